@@ -430,6 +430,7 @@ fn revision_of(meta: &ObjectMeta) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::subscription::UNDELIVERED_MAX;
     use super::super::{Delta, Subscription};
     use super::*;
     use k8s_openapi::api::core::v1::ConfigMap;
@@ -537,6 +538,32 @@ mod tests {
         take(&store, Event::Apply(object("a", 1)));
         take(&store, Event::Delete(object("a", 2)));
         assert_eq!(reported(&mut subscription), ["+a", "-a"]);
+    }
+
+    #[test]
+    fn stalled_subscriber_misses_only_the_oldest_short_lived_objects() {
+        let store = store();
+        let (mut stalled, mut reading) = (follow(&store), follow(&store));
+        take(&store, Event::Apply(object("known", 1)));
+        assert_eq!(reported(&mut stalled), ["+known"]);
+        take(&store, Event::Delete(object("known", 2)));
+        take(&store, Event::Apply(object("recreated", 3)));
+        take(&store, Event::Delete(object("recreated", 4)));
+        take(&store, Event::Apply(object("recreated", 5)));
+        assert_eq!(reported(&mut reading), ["+known", "-known", "+recreated"]);
+
+        let mut expected = vec!["-known".to_owned(), "+recreated".to_owned()];
+        for index in 0..=UNDELIVERED_MAX {
+            let name = index.to_string();
+            take(&store, Event::Apply(object(&name, 6)));
+            take(&store, Event::Delete(object(&name, 7)));
+            let changes = [format!("+{name}"), format!("-{name}")];
+            assert_eq!(reported(&mut reading), changes);
+            if index > UNDELIVERED_MAX / 2 {
+                expected.extend(changes);
+            }
+        }
+        assert_eq!(reported(&mut stalled), expected);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! A slow subscriber costs at most one entry per object, and always receives the latest state. An object that
 //! is created and deleted between two deliveries is still reported, because a controller may have created it or
-//! read it from the cache in the meantime.
+//! read it from the cache in the meantime. Only a subscriber that is thousands of such objects behind misses some.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -13,6 +13,10 @@ use tokio::sync::Notify;
 
 use super::store::{ErasedObject, Filter, downcast_filtered};
 use super::{Object, ObjectKey};
+
+/// How many objects a queue retains that were deleted before their first delivery. The size of the cache bounds
+/// all other entries. On overflow, the older half is never reported, as if a watch had been interrupted.
+pub(super) const UNDELIVERED_MAX: usize = 4096;
 
 /// How an object changed since it was last delivered to this subscriber.
 #[derive(Debug)]
@@ -68,7 +72,24 @@ impl PendingDelta {
 struct State {
     order: VecDeque<Arc<ObjectKey>>,
     deltas: HashMap<Arc<ObjectKey>, PendingDelta>,
+    /// The number of `deltas` that have an `undelivered` object.
+    undelivered_count: usize,
     closed: bool,
+}
+
+impl State {
+    /// Drops many entries at once, so that a stalled subscriber does not cost a scan per deletion.
+    fn drop_oldest_undelivered(&mut self) {
+        for key in std::mem::take(&mut self.order) {
+            let is_undelivered = self.deltas.get(&key).is_some_and(|delta| delta.undelivered.is_some());
+            if is_undelivered && self.undelivered_count > UNDELIVERED_MAX / 2 {
+                self.deltas.remove(&key);
+                self.undelivered_count -= 1;
+            } else {
+                self.order.push_back(key);
+            }
+        }
+    }
 }
 
 /// The shared half of a subscription.
@@ -79,7 +100,8 @@ pub(super) struct DeltaQueue {
 
 impl DeltaQueue {
     pub(super) fn new() -> Self {
-        let state = State { order: VecDeque::new(), deltas: HashMap::new(), closed: false };
+        let state =
+            State { order: VecDeque::new(), deltas: HashMap::new(), undelivered_count: 0, closed: false };
         DeltaQueue { state: Mutex::new(state), wake: Notify::new() }
     }
 
@@ -90,8 +112,17 @@ impl DeltaQueue {
             Entry::Occupied(mut known) => {
                 // The subscriber was notified when this entry was added.
                 let known = known.get_mut();
+                state.undelivered_count -= usize::from(known.undelivered.is_some());
                 known.undelivered = old.filter(|_| known.old.is_none() && new.is_none());
                 known.new = new;
+                state.undelivered_count += usize::from(known.undelivered.is_some());
+                if state.undelivered_count > UNDELIVERED_MAX {
+                    state.drop_oldest_undelivered();
+                    drop(guard);
+                    tracing::warn!(
+                        "dropped changes of short-lived objects for a stalled informer subscriber"
+                    );
+                }
                 return;
             }
             Entry::Vacant(free) => {
@@ -117,6 +148,7 @@ impl DeltaQueue {
             match (delta.old, delta.new) {
                 (None, None) => {
                     let Some(object) = delta.undelivered else { continue };
+                    state.undelivered_count -= 1;
                     state.order.push_front(key.clone());
                     state.deltas.insert(key, PendingDelta::new(Some(Arc::clone(&object)), None));
                     return Ok((None, Some(object)));
@@ -136,7 +168,8 @@ impl DeltaQueue {
 
 /// The changes of an informer, each object's coalesced until taken. Dropping it unsubscribes.
 ///
-/// Keep reading it, or drop it: it retains deleted objects until then, even those that its filter rejects.
+/// Keep reading it, or drop it: it retains up to a few thousand short-lived objects until then, even those that
+/// its filter rejects.
 pub struct Subscription<K: Object> {
     pending: Arc<DeltaQueue>,
     filter: Filter<K>,
