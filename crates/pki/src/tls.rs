@@ -338,7 +338,11 @@ pub fn fingerprint(ca_pem: &str) -> Result<[u8; 32], Error> {
 
 fn fingerprint_der(der: &CertificateDer<'_>) -> Option<[u8; 32]> {
     let (_, certificate) = X509Certificate::from_der(der.as_ref()).ok()?;
-    Some(Sha256::digest(certificate.public_key().raw).into())
+    Some(key_digest(&certificate))
+}
+
+fn key_digest(certificate: &X509Certificate<'_>) -> [u8; 32] {
+    Sha256::digest(certificate.public_key().raw).into()
 }
 
 /// The trust policies other than standard CA verification.
@@ -526,7 +530,7 @@ pub(crate) fn subject_name(cert_pem: &str) -> Result<Vec<u8>, Error> {
 /// # Errors
 /// If the PEM holds no certificate.
 pub fn key_sha256(cert_pem: &str) -> Result<String, Error> {
-    inspect(cert_pem, |cert| hex::encode(Sha256::digest(cert.public_key().raw)))
+    inspect(cert_pem, |cert| hex::encode(key_digest(cert)))
 }
 
 /// Splits a PEM bundle after each certificate. The last part holds any trailing text.
