@@ -7,9 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use coracle_pki::{Pki, RenewedCas};
-use coracle_store::{
-    Compare, CompareResult, CompareTarget, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
-};
+use coracle_store::{KeyRange, Kv, PutRequest, RangeRequest, TxnRequest};
 use k8s_openapi::jiff::Timestamp;
 
 /// The store key of the [`RenewedCas`], as PEM. It is absent before the first renewal.
@@ -23,13 +21,8 @@ const KEY: &str = "/coracle/pki/renewed-cas";
 pub(crate) async fn apply(kv: &dyn Kv, pki: &Pki, pki_dir: &Path) -> Result<bool> {
     let (mut renewed, revision) = read(kv).await?;
     if renewed.renew_due(pki, Timestamp::now().as_second()).context("failed to renew the CA certificates")? {
-        let unchanged = Compare {
-            range: KeyRange::Key(KEY.into()),
-            result: CompareResult::Equal,
-            target: CompareTarget::ModRevision(revision),
-        };
-        let put = Op::Put(PutRequest::new(KEY, renewed.to_pem()));
-        let request = TxnRequest { compare: vec![unchanged], success: vec![put], failure: Vec::new() };
+        let put = PutRequest::new(KEY, renewed.to_pem());
+        let request = TxnRequest::put_if_unchanged(put, revision);
         // A server must be able to start when the store is over its quota.
         if let Err(error) = kv.txn(request).await {
             tracing::warn!(%error, "failed to store the renewed CA certificates");

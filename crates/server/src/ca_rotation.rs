@@ -19,9 +19,7 @@ use coracle_apiserver::Extension;
 use coracle_bootstrap::ca_rotation::{NodeTrust, PATH, RotationRequest, RotationStatus};
 use coracle_client::Api;
 use coracle_pki::{Pki, Rotation, tls};
-use coracle_store::{
-    Compare, CompareResult, CompareTarget, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
-};
+use coracle_store::{KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest};
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -168,14 +166,8 @@ impl CaRotationApi {
             Some(current) if request.finish => current.finish(),
             previous => Rotation::start(&self.pki, previous.as_ref()).map_err(Status::internal)?,
         };
-        let unchanged = Compare {
-            range: KeyRange::Key(ROTATION_KEY.into()),
-            result: CompareResult::Equal,
-            target: CompareTarget::ModRevision(revision),
-        };
-        let put =
-            Op::Put(PutRequest::new(ROTATION_KEY, serde_json::to_vec(&next).map_err(Status::internal)?));
-        let request = TxnRequest { compare: vec![unchanged], success: vec![put], failure: Vec::new() };
+        let put = PutRequest::new(ROTATION_KEY, serde_json::to_vec(&next).map_err(Status::internal)?);
+        let request = TxnRequest::put_if_unchanged(put, revision);
         match self.store.kv().txn(request).await.map_err(Status::internal)?.succeeded {
             true => Ok(()),
             false => Err(conflict("the CA rotation was changed concurrently")),

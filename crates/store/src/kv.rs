@@ -275,6 +275,19 @@ pub struct TxnRequest {
     pub failure: Vec<Op>,
 }
 
+impl TxnRequest {
+    /// Runs `put` only if its key was last modified at `revision`, which is 0 for an absent key.
+    #[must_use]
+    pub fn put_if_unchanged(put: PutRequest, revision: i64) -> Self {
+        let unchanged = Compare {
+            range: KeyRange::Key(put.key.clone()),
+            result: CompareResult::Equal,
+            target: CompareTarget::ModRevision(revision),
+        };
+        Self { compare: vec![unchanged], success: vec![Op::Put(put)], failure: Vec::new() }
+    }
+}
+
 /// The response to one [`Op`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpResponse {
