@@ -10,6 +10,8 @@ mod checkpoint;
 mod initial;
 mod secrets;
 mod services;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashSet;
 use std::net::IpAddr;
