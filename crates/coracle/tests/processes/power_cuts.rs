@@ -10,6 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_pki::tls;
 use coracle_testkit::eventually;
 use coracle_util::durable::simulation::SimulatedDisk;
 use rand::rngs::StdRng;
@@ -379,6 +380,39 @@ async fn first_start_survives_a_power_cut_at_any_sync() -> Result<()> {
         testbed.until("/api/v1/nodes/edge", |_| true).await.with_context(|| agent.output())?;
         drop((server, agent));
         ["server", "edge"].into_iter().try_for_each(|name| fs::remove_dir_all(testbed.data(name)))?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn ca_renewal_survives_a_power_cut() -> Result<()> {
+    let Some(openssl) = coracle_test_support::tool("openssl") else { return Ok(()) };
+    let testbed = Testbed::with_cold_caches();
+    let data = testbed.data("server");
+    let files = ["ca", "peer-ca", "front-proxy-ca"].map(|name| data.join(format!("pki/{name}.crt")));
+    // The first cut lands about when the store has been written, and the second between two certificate files.
+    for syncs_max in [14, 22] {
+        testbed.start_server().stop();
+        let mut expiring = Vec::new();
+        for file in &files {
+            let mut shorten = Command::new(&openssl);
+            shorten.args(["x509", "-days", "30", "-in"]).arg(file);
+            let pem = try_stdout(shorten.arg("-signkey").arg(file.with_extension("key")))?;
+            fs::write(file, &pem)?;
+            expiring.push(pem);
+        }
+        let machine = Machine::boot(&data, testbed.server_command(), syncs_max)?;
+        ensure!(!machine.process.has_started()?, "the server started within {syncs_max} syncs");
+        machine.halt().cut_power(&mut || false)?;
+
+        let server = Process::try_start(&mut testbed.server_command()).context(syncs_max)?;
+        for (file, old) in files.iter().zip(&expiring) {
+            let new = fs::read_to_string(file)?;
+            assert_eq!(tls::fingerprint(&new)?, tls::fingerprint(old)?);
+            assert!(tls::validity(&new)?.1 > tls::validity(old)?.1, "{} was not renewed", file.display());
+        }
+        drop(server);
+        fs::remove_dir_all(&data)?;
     }
     Ok(())
 }
