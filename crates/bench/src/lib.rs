@@ -50,6 +50,10 @@ pub fn run(options: &Options) -> Result<()> {
 
 async fn measure(options: &Options) -> Result<()> {
     let (programs, sizes, output) = (Programs::find(options)?, options.sizes(), options.output());
+    let commit = servers::commit(&programs.builds[0]).await.context("failed to read the binary's commit")?;
+    if commit.is_none() {
+        eprintln!("warning: the results name no commit, because the build did not set CORACLE_GIT_COMMIT");
+    }
     let mut failures = Vec::new();
     for section in options.sections() {
         let (versions, missing) = programs.versions(section)?;
@@ -59,6 +63,7 @@ async fn measure(options: &Options) -> Result<()> {
         let record = Record {
             date: time::OffsetDateTime::now_utc().date().to_string(),
             machine: machine::describe()?,
+            commit: commit.clone(),
             versions,
             missing,
             correction: None,

@@ -22,6 +22,9 @@ const SUCCESS_RATE_MIN: f64 = 0.9;
 pub struct Record {
     pub date: String,
     pub machine: String,
+    /// The commit that the measured binary reports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     pub versions: BTreeMap<String, String>,
     /// Peers that were left out.
     pub missing: Vec<String>,

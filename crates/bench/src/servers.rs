@@ -213,6 +213,13 @@ impl Server {
     }
 }
 
+/// Returns the commit that a build embeds, if any. Only a running server reports it.
+pub async fn commit(build: &Build) -> Result<Option<String>> {
+    let server = Server::coracle(System::new()?, build, &["apiserver"]).await?;
+    let version = server.admin().await?.get("/version").await?;
+    Ok(version["gitCommit"].as_str().filter(|commit| *commit != "unknown").map(str::to_owned))
+}
+
 /// Creates a namespace with the ServiceAccount that pods need, unless a controller is faster.
 pub async fn create_namespace(api: &Api, name: &str) -> Result<()> {
     api.create(None, &objects::namespace(name)).await?;

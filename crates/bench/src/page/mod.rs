@@ -86,6 +86,9 @@ fn conditions(section: Section, record: &Record) -> String {
     let versions: Vec<_> =
         record.versions.iter().map(|(name, version)| format!("{name} {version}")).collect();
     let mut text = format!("- **Versions:** {}\n- **Machine:** {}\n", versions.join(", "), record.machine);
+    if let Some(commit) = &record.commit {
+        text += &format!("- **Commit:** `{commit}`\n");
+    }
     if !record.missing.is_empty() {
         text += &format!("- **Not measured:** {}\n", record.missing.join(", "));
     }

@@ -13,6 +13,7 @@ fn generate(sections: Vec<(Section, Results)>) -> impl Fn(&str) -> String {
         let record = Record {
             date: "2027-01-02".into(),
             machine: "a machine".into(),
+            commit: Some("0123abcd".into()),
             versions: BTreeMap::from([("etcd".into(), "3.6.0".into())]),
             missing: vec!["nginx".into()],
             correction: Some("A row is withdrawn.".into()),
@@ -53,6 +54,7 @@ fn comparison_reports_wins_losses_and_baselines() {
         "| Noisy | 9.00 MB (8.00–12.0) | 10.0 MB (10.0–10.0) | similar |",
         "1,500 ConfigMaps",
         "etcd 3.6.0",
+        "**Commit:** `0123abcd`",
         "**Not measured:** nginx",
         "**Correction:** A row is withdrawn.",
     ] {
