@@ -89,7 +89,6 @@ jobs:
           - { target: aarch64-unknown-linux-gnu, glibc: .2.17, runner: ubuntu-24.04-arm }
           - { target: aarch64-unknown-linux-musl, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    # A glibc job has four optimized builds: instrumented, benchmark, final and agent-only.
     timeout-minutes: 360
     env:
       TARGET: ${{ matrix.target }}
@@ -106,19 +105,15 @@ jobs:
           name: console
           path: ui/dist
 
-      - name: Install the linker and profiling tools
+      - name: Install the linker
         run: |
           python3 -m venv "$RUNNER_TEMP/zig"
           "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild==0.24.1 ziglang==0.17.1
           echo "$RUNNER_TEMP/zig/bin" >> "$GITHUB_PATH"
-          sudo apt-get update
-          sudo apt-get install -y nginx wrk
-          # The gateway benchmark runs in a user namespace.
-          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
 
       - name: Build
         run: |
-          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools --target "$TARGET"
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target "$TARGET"
           CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
           export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE
           cargo fetch --locked

@@ -144,10 +144,6 @@ impl Server {
         sizes.ticks(if matches!(self.subject, Subject::Peer(_)) { 1.0 } else { 5.5 })
     }
 
-    pub async fn stop(self) -> Result<()> {
-        if matches!(self.subject, Subject::Peer(_)) { Ok(()) } else { self.system.stop().await }
-    }
-
     fn new(subject: Subject, system: System, ca_file: &str) -> Result<Self> {
         let secret = format!("{:x}", rand::random::<u128>());
         let users = ["admin,admin,1,system:masters", "bench,bench,2", "scheduler,system:kube-scheduler,3"];

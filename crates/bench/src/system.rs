@@ -6,7 +6,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::client::TIMEOUT;
@@ -54,17 +53,6 @@ impl System {
 
     pub fn kill_main(&mut self) {
         self.processes.pop();
-    }
-
-    /// Lets the main process exit cleanly, which an instrumented binary needs to write its PGO profile.
-    pub async fn stop(self) -> Result<()> {
-        let (main, started_at) = (self.main()?, Instant::now());
-        main.signal(Signal::TERM)?;
-        while !main.has_exited()? {
-            ensure!(started_at.elapsed() < TIMEOUT, "a process ignored SIGTERM; {}", main.last_output()?);
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        Ok(())
     }
 
     pub fn ensure_running(&self) -> Result<()> {

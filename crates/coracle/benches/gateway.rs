@@ -123,8 +123,6 @@ fn proxying(nginx: &Nginx) -> Measurements {
     std::thread::sleep(Duration::from_secs(4));
     measurements.push((format!("{} idle connections (MB)", idle.len()), cluster.up.rss_mb() - before));
     drop(idle);
-    // A killed process writes no PGO profile for `cargo xtask dist`.
-    cluster.up.stop();
     measurements
 }
 

@@ -21,16 +21,9 @@ pub fn run(root: &Path, arguments: &[String]) -> Result<()> {
         return harness(root, &arguments);
     }
     cargo(root, &["build", "--release", "-p", "coracle"])?;
-    measure(root, &metadata(root)?.target_directory.join("release/coracle"), &arguments)
-}
-
-/// Runs the benchmarks on a binary that is already built.
-///
-/// # Errors
-/// If a benchmark fails.
-pub fn measure(root: &Path, binary: &Path, arguments: &[&str]) -> Result<()> {
+    let binary = metadata(root)?.target_directory.join("release/coracle");
     let binary = binary.to_str().context("invalid binary path: expected UTF-8")?;
-    harness(root, &[&["--binary", binary], arguments].concat())
+    harness(root, &[&["--binary", binary], arguments.as_slice()].concat())
 }
 
 fn harness(root: &Path, arguments: &[&str]) -> Result<()> {

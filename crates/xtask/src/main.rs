@@ -57,9 +57,9 @@ enum Task {
         #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
         arguments: Vec<String>,
     },
-    /// Build a binary with profile-guided optimization
+    /// Build the portable binary that `release` packages
     Dist {
-        /// Build a portable binary for this target, as `release` does
+        /// Linux target to build with cargo-zigbuild [default: the host]
         #[arg(long, value_name = "TRIPLE")]
         target: Option<String>,
     },
@@ -93,7 +93,7 @@ fn run_task() -> Result<()> {
         Task::Conformance(conformance) => conformance.run(&root),
         Task::Qualify(qualify) => qualify.run(&root),
         Task::Bench { arguments } => bench::run(&root, &arguments),
-        Task::Dist { target } => dist::build(&root, target.as_deref()),
+        Task::Dist { target } => dist::build(&root, target),
         Task::Release(release) => release.run(&root),
         Task::Arm64 => arm64::check(&root),
         Task::UpdateKubernetes { check: true } => kubernetes::check(&root),

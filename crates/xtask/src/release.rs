@@ -8,9 +8,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 
-use crate::compiler::Compiler;
 use crate::layers::metadata;
-use crate::{dist, ui};
+use crate::{compiler, dist, ui};
 
 /// The target suffix of agent-only binaries.
 const AGENT_SUFFIX: &str = "-agent";
@@ -42,11 +41,11 @@ impl Release {
     /// If a tool is missing or fails, or none of the binaries runs on this machine.
     pub fn run(self, root: &Path) -> Result<()> {
         let Self { mut targets, agents_only, mut binaries, out, strict } = self;
-        let (compiler, version) = (Compiler::detect()?, env!("CARGO_PKG_VERSION"));
+        let (host, version) = (compiler::host_target()?, env!("CARGO_PKG_VERSION"));
         if targets.is_empty() && binaries.is_empty() {
-            targets.push(compiler.host.clone());
+            targets.push(host.clone());
         }
-        let runs_here = |target: &str| platform(target) == platform(&compiler.host);
+        let runs_here = |target: &str| platform(target) == platform(&host);
         let mut all = targets.iter().chain(binaries.iter().map(|(target, _)| target));
         ensure!(
             all.any(|target| runs_here(target)),
@@ -57,7 +56,9 @@ impl Release {
         }
         ui::build(root)?;
         if !agents_only {
-            binaries.extend(dist::build_portable(root, &compiler, &targets)?);
+            for target in &targets {
+                binaries.push((target.clone(), dist::build_full(root, target)?));
+            }
         }
         for target in &targets {
             binaries.push((format!("{target}{AGENT_SUFFIX}"), dist::build_agent(root, target)?));

@@ -12,8 +12,7 @@ use std::{env, fs};
 use anyhow::{Result, ensure};
 use coracle_hint::Message;
 
-use crate::compiler::Compiler;
-use crate::{cargo_command, failures};
+use crate::{cargo_command, compiler, failures};
 
 /// Test targets and name filters for tests that take minutes on two cores. They run only with `--slow`.
 pub const SLOW_TESTS: [(&str, &str); 11] = [
@@ -84,7 +83,7 @@ pub fn run_all(root: &Path, &Options { slow, deny_skips }: &Options) -> Result<(
 /// If the compiler's host target cannot be determined.
 pub fn use_runner(cargo: &mut Command) -> Result<bool> {
     let Some(runner) = env::var_os("CORACLE_TEST_RUNNER") else { return Ok(false) };
-    let host = Compiler::detect()?.host.to_ascii_uppercase().replace('-', "_");
+    let host = compiler::host_target()?.to_ascii_uppercase().replace('-', "_");
     cargo.env(format!("CARGO_TARGET_{host}_RUNNER"), runner);
     Ok(true)
 }

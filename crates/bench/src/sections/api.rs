@@ -51,9 +51,7 @@ pub async fn round(round: &Round<'_>, results: &mut Comparison) -> Result<()> {
     for format in Format::ALL {
         config_maps(&targets, format, sizes, results).await?;
     }
-    for target in targets {
-        target.stop().await?;
-    }
+    drop(targets);
     without_controllers(round, results).await
 }
 
@@ -101,11 +99,6 @@ impl Target {
         cost.cpu_seconds += self.server.system.lap()?;
         cost.operations += operations;
         Ok(())
-    }
-
-    async fn stop(self) -> Result<()> {
-        drop(self.api);
-        self.server.stop().await
     }
 }
 
@@ -159,9 +152,6 @@ async fn without_controllers(round: &Round<'_>, results: &mut Comparison) -> Res
     let earlier = results.0.iter().find(|measure| measure.name == "Pod creation CPU, JSON");
     if let Some(&sample) = earlier.and_then(|measure| measure.peer.as_ref()?.samples.last()) {
         results.add(&Subject::KUBERNETES, name, Unit::Microseconds, sample);
-    }
-    for target in targets {
-        target.stop().await?;
     }
     Ok(())
 }

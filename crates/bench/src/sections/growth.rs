@@ -58,9 +58,6 @@ async fn grow(build: &Build, etcd: Option<&Path>, deadline: Instant, sizes: &Siz
     };
     // The steps before an error are still worth saving.
     let end = end.unwrap_or_else(|error| End::Error(format!("{error:#}")));
-    if end == End::Target {
-        server.stop().await?;
-    }
     Ok(Growth { store: store.to_owned(), idle_cpu_percent, steps, end })
 }
 

@@ -59,8 +59,7 @@ async fn coracle(build: &Build, sizes: &Sizes, results: &mut Comparison) -> Resu
     add("Pod start throughput", Unit::PerSecond, pods / seconds);
     add(CPU, Unit::Microseconds, server.system.lap()? * 1e6 / pods);
     add(MEMORY, Unit::Kilobytes, (server.system.memory()?.proportional - before) * 1e3 / pods);
-    drop(api);
-    server.stop().await
+    Ok(())
 }
 
 /// Waits until no Event has been created for as long as the store takes to flush. Events are rate limited, so most

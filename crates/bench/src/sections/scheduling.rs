@@ -26,7 +26,6 @@ pub async fn round(round: &Round<'_>, results: &mut Comparison) -> Result<()> {
     for contender in round.order(Contender::all(round.programs, true)) {
         let server = contender.start().await?;
         measure(&server, round.sizes, results).await?;
-        server.stop().await?;
     }
     Ok(())
 }

@@ -37,5 +37,5 @@ async fn measure_idle(round: &Round<'_>, server: Server, name: &str, results: &m
     add("idle memory", Unit::Megabytes, memory.proportional);
     add("idle anonymous memory", Unit::Megabytes, memory.anonymous);
     add("idle CPU", Unit::PercentOfCore, cores * 100.0);
-    server.stop().await
+    Ok(())
 }
