@@ -52,30 +52,29 @@ sha256() {
     if have sha256sum; then sha256sum; else shasum -a 256; fi < "$1" | cut -d' ' -f1
 }
 
-# Prints the candidate targets for this machine in order of preference.
-targets() {
-    case $(uname -m) in
-        x86_64 | amd64) arch=x86_64 ;;
-        aarch64 | arm64) arch=aarch64 ;;
-        *) return ;;
+# Sets $target to the suffix of this machine's tarball.
+detect_target() {
+    case $(uname -sm) in
+        'Linux x86_64' | 'Linux amd64') arch=x86_64 ;;
+        'Linux aarch64' | 'Linux arm64') arch=aarch64 ;;
+        *) fail "unsupported platform $(uname -sm): expected Linux on x86-64 or arm64" ;;
     esac
-    [ "$(uname -s)" != Linux ] || echo "$arch-unknown-linux-gnu $arch-unknown-linux-musl"
+    case $(ldd --version 2>&1) in
+        *musl*) fail "unsupported C library: this system uses musl, and Coracle requires glibc 2.17 or later" ;;
+    esac
+    target=$arch-unknown-linux-gnu$variant
 }
 
-# Unpacks the first tarball whose binary runs on this machine and sets $unpacked to its directory.
+# Unpacks the tarball for $target and sets $unpacked to its directory.
 unpack() {
-    for target in $(targets); do
-        target=$target$variant
-        line=$(grep "^[0-9a-f]*  coracle-[0-9a-z.-]*-$target\\.tar\\.gz\$" "$work/SHA256SUMS") || continue
-        name=${line##* }
-        fetch "$name"
-        [ "$(sha256 "$work/$name")" = "${line%% *}" ] || fail "checksum mismatch for $name"
-        tar -xzof "$work/$name" -C "$work"
-        unpacked=$work/${name%.tar.gz}
-        "$unpacked/coracle" version >/dev/null </dev/null && return
-        log "note: the binary for $target does not run on this machine"
-    done
-    fail "$from has no ${variant:+agent-only }binary for this machine ($(uname -sm))"
+    line=$(grep "^[0-9a-f]*  coracle-[0-9a-z.-]*-$target\\.tar\\.gz\$" "$work/SHA256SUMS") ||
+        fail "$from has no binary for $target"
+    name=${line##* }
+    fetch "$name"
+    [ "$(sha256 "$work/$name")" = "${line%% *}" ] || fail "checksum mismatch for $name"
+    tar -xzof "$work/$name" -C "$work"
+    unpacked=$work/${name%.tar.gz}
+    "$unpacked/coracle" version >/dev/null </dev/null || fail "the binary for $target does not run on this machine"
 }
 
 main() {
@@ -95,6 +94,7 @@ main() {
     done
     [ -n "$from" ] || fail "no release location specified: pass --from URL or --from DIR"
     from=${from%/}
+    detect_target
     if [ -z "$prefix" ]; then
         if [ "$(id -u)" = 0 ]; then prefix=/usr/local; else prefix=$HOME/.local; fi
     fi

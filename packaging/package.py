@@ -13,7 +13,7 @@ from pathlib import Path
 
 import toolenv
 
-FORMATS = ("tarball", "deb", "image", "wheel", "npm")
+FORMATS = ("tarball", "deb", "wheel", "npm")
 
 
 def parse_arguments() -> argparse.Namespace:

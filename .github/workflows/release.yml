@@ -84,15 +84,12 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { target: x86_64-unknown-linux-gnu, glibc: .2.17, runner: ubuntu-24.04 }
-          - { target: x86_64-unknown-linux-musl, runner: ubuntu-24.04 }
-          - { target: aarch64-unknown-linux-gnu, glibc: .2.17, runner: ubuntu-24.04-arm }
-          - { target: aarch64-unknown-linux-musl, runner: ubuntu-24.04-arm }
+          - { target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04 }
+          - { target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 360
     env:
       TARGET: ${{ matrix.target }}
-      GLIBC: ${{ matrix.glibc }}
       CORACLE_RELEASE_KEY: ${{ needs.preflight.outputs.key }}
       CORACLE_CONSOLE_DIST: ${{ github.workspace }}/ui/dist
     steps:
@@ -129,7 +126,7 @@ jobs:
         run: |
           CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
           export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE
-          cargo zigbuild --locked -p coracle --no-default-features --profile agent --target "$TARGET$GLIBC"
+          cargo zigbuild --locked -p coracle --no-default-features --profile agent --target "$TARGET.2.17"
 
       - uses: actions/upload-artifact@v5
         with:
@@ -158,7 +155,7 @@ jobs:
       - name: Install tools and generate completions and man pages
         run: |
           sudo apt-get update
-          sudo apt-get install -y minisign umoci
+          sudo apt-get install -y minisign
           python3 -m venv target/packaging-venv
           target/packaging-venv/bin/pip install -r packaging/requirements.txt
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
@@ -204,8 +201,7 @@ jobs:
       - name: Run the quick start, a device join and a signed upgrade from each package
         run: |
           sudo apt-get update
-          sudo apt-get install -y bubblewrap minisign skopeo umoci
-          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+          sudo apt-get install -y minisign
           python3 -m venv target/venv
           target/venv/bin/pip install -r packaging/requirements.txt
           CORACLE_RELEASE=target/files target/venv/bin/python -m pytest packaging/tests/test_{install,release}.py
@@ -216,10 +212,10 @@ jobs:
           /usr/bin/coracle cluster run -- true
           sudo apt-get remove -y coracle
 
-      - name: Run the image as a non-root user with a read-only root filesystem
+      - name: Run the documented Dockerfile as a non-root user with a read-only root filesystem
         run: |
-          image=$(docker load -q -i target/files/coracle-*-"$(dpkg --print-architecture)".oci.tar | sed 's/.*: //')
-          docker run -d --name coracle --read-only --cap-drop ALL --user 4711 "$image"
+          sed -n '/^FROM /,/^CMD /p' docs/getting-started/installation.md | docker build -t coracle -f - target/files
+          docker run -d --name coracle --read-only --cap-drop ALL --user 4711 coracle
           timeout 60 sh -c 'until docker exec coracle coracle run coracle.local/samples/hello; do sleep 1; done'
 
       - uses: ./sdk/ci/start

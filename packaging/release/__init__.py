@@ -5,13 +5,13 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from . import checksums, deb, image, installer, inventory, npm, publishing, tarball, wheel
+from . import checksums, deb, installer, inventory, npm, publishing, tarball, wheel
 from .inputs import Release
 from .support import ReleaseError, note
 
 __all__ = ["ReleaseError", "build"]
 
-BUILDERS = {"tarball": tarball, "deb": deb, "image": image, "wheel": wheel, "npm": npm}
+BUILDERS = {"tarball": tarball, "deb": deb, "wheel": wheel, "npm": npm}
 
 
 def build(arguments: argparse.Namespace, formats: Sequence[str], work: Path) -> list[Path]:

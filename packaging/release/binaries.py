@@ -10,7 +10,7 @@ from elftools.elf.elffile import ELFFile
 
 from .support import ReleaseError
 
-TRIPLE = re.compile(r"(x86_64|aarch64)-unknown-linux-(gnu|musl)")
+TRIPLE = re.compile(r"(x86_64|aarch64)-unknown-linux-gnu")
 #: Target suffix for agent-only binaries.
 AGENT = "-agent"
 ELF_MACHINES = {"x86_64": "EM_X86_64", "aarch64": "EM_AARCH64"}
@@ -27,9 +27,9 @@ class Binary:
     triple: str
     path: Path
     arch: str
-    #: The minimum glibc version; `None` for a static binary.
-    min_version: tuple[int, int] | None
-    libraries: tuple[str, ...] = ()
+    #: The minimum glibc version.
+    min_version: tuple[int, int]
+    libraries: tuple[str, ...]
     #: Built with `--no-default-features`.
     is_agent: bool = False
 
@@ -39,12 +39,8 @@ class Binary:
         return self.triple + AGENT * self.is_agent
 
     @property
-    def static(self) -> bool:
-        return self.min_version is None
-
-    @property
     def go_arch(self) -> str:
-        """The architecture name used by Debian and OCI."""
+        """The architecture name used by Debian."""
         return {"x86_64": "amd64", "aarch64": "arm64"}[self.arch]
 
 
@@ -59,8 +55,6 @@ def inspect(argument: str) -> Binary:
         binary = _inspect_elf(triple, path, match[1])
     except (ELFError, ValueError, struct.error) as error:
         raise ReleaseError(f"{path} is not a valid binary for {triple}: {error}") from error
-    if match[2] == "musl" and not binary.static:
-        raise ReleaseError(f"{path} is not statically linked, which {triple} requires")
     return replace(binary, is_agent=target != triple)
 
 
@@ -70,7 +64,7 @@ def _inspect_elf(triple: str, path: Path, arch: str) -> Binary:
         if elf["e_machine"] != ELF_MACHINES[arch]:
             raise ValueError(f"unexpected architecture {elf['e_machine']}")
         if not any(elf.iter_segments("PT_INTERP")):
-            return Binary(triple, path, arch, None)
+            raise ValueError("expected a dynamically linked executable")
         libraries = [tag.needed for s in elf.iter_segments("PT_DYNAMIC") for tag in s.iter_tags("DT_NEEDED")]
         sections = elf.iter_sections("SHT_GNU_verneed")
         names = [version.name for s in sections for _, versions in s.iter_versions() for version in versions]

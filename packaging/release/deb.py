@@ -20,7 +20,7 @@ For the licenses of bundled libraries, see THIRD-PARTY-LICENSES.txt
 def build(release: Release) -> None:
     # A tilde sorts a release candidate before its release.
     version = release.version.replace("-", "~")
-    for binary in release.one_per_platform(prefer_static=False):
+    for binary in release.binaries:
         share = release.share(zsh_directory="vendor-completions")
         documents = {name: file for name, file in release.notices(binary).items() if name != "LICENSE"}
         documents |= {"copyright": COPYRIGHT, "changelog.gz": _compress(project.published("CHANGELOG.md"))}
@@ -51,7 +51,7 @@ def _compress(content: bytes) -> bytes:
 
 
 def _control(release: Release, binary: Binary, version: str, size_kib: int) -> str:
-    depends = [] if binary.static else ["libc6 (>= {}.{})".format(*binary.min_version)]
+    depends = ["libc6 (>= {}.{})".format(*binary.min_version)]
     if "libgcc_s.so.1" in binary.libraries:
         depends.append("libgcc-s1 | libgcc1")
     fields = {

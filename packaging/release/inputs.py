@@ -66,11 +66,6 @@ class Release:
         """The name of a target's tarball and its root directory. Used by `install.sh` and `coracle upgrade`."""
         return f"coracle-{self.version}-{binary.target}"
 
-    def one_per_platform(self, *, prefer_static: bool) -> list[Binary]:
-        """Selects one binary per platform, for formats that do not distinguish glibc from musl."""
-        ordered = sorted(self.binaries, key=lambda binary: binary.static == prefer_static)
-        return list({binary.arch: binary for binary in ordered}.values())
-
     def executables(self, binary: Binary) -> Files:
         return {"coracle": binary.path}
 

@@ -20,7 +20,7 @@ def build(release: Release) -> None:
     main |= {"version": release.version, "peerDependencies": {}, "peerDependenciesMeta": {}}
     if project.REPOSITORY:
         main["homepage"] = project.REPOSITORY
-    for binary in release.one_per_platform(prefer_static=True):
+    for binary in release.binaries:
         cpu = {"x86_64": "x64", "aarch64": "arm64"}[binary.arch]
         manifest = {
             "name": f"{main['name']}-linux-{cpu}",
@@ -29,7 +29,7 @@ def build(release: Release) -> None:
             "license": main["license"],
             "os": ["linux"],
             "cpu": [cpu],
-            **({"libc": ["glibc"]} if not binary.static else {}),
+            "libc": ["glibc"],
             # Yarn must extract the package, because binaries cannot run from its zip archives.
             "preferUnplugged": True,
         }

@@ -7,7 +7,6 @@ import tomli_w
 from project import REPOSITORY, published
 from toolenv import ROOT
 
-from .binaries import GLIBC_MIN, Binary
 from .inputs import Release
 from .support import files_of, prefixed, run, stage
 
@@ -34,7 +33,7 @@ def build(release: Release) -> None:
             "shared-scripts": {f"scripts/{name}": name for name in release.executables(binary)},
             "shared-data": {"share": "share"},
             "sbom-files": ["sbom.cdx.json"],
-            "hooks": {"custom": {"platform": platform_tag(release, binary)}},
+            "hooks": {"custom": {"platform": "manylinux_{}_{}_{}".format(*binary.min_version, binary.arch)}},
         }
         project["tool"]["hatch"] = {"build": {"targets": {"wheel": target}}}
         files = {
@@ -49,14 +48,3 @@ def build(release: Release) -> None:
         directory = stage(release.work / f"wheel-{binary.triple}", files)
         env = {"SOURCE_DATE_EPOCH": str(release.epoch)}
         run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", release.out, cwd=directory, env=env)
-
-
-def platform_tag(release: Release, binary: Binary) -> str:
-    """Returns the platform tags that this binary supports (PEP 600, PEP 656)."""
-    if not binary.static:
-        return "manylinux_{}_{}_{}".format(*binary.min_version, binary.arch)
-    musl = f"musllinux_1_1_{binary.arch}"
-    # A static binary also runs on glibc systems. Tag it manylinux unless another wheel covers every version.
-    if any((other.arch, other.min_version) == (binary.arch, GLIBC_MIN) for other in release.binaries):
-        return musl
-    return "manylinux_{}_{}_{}.{}".format(*GLIBC_MIN, binary.arch, musl)

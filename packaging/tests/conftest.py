@@ -16,8 +16,8 @@ import pytest
 from support import ROOT, require_tools, run
 
 ARCH = platform.machine()
-#: Stub binaries available on every glibc system: one dynamically linked and one static.
-SHELL, STATIC = "/bin/sh", "/sbin/ldconfig"
+#: A stub binary that is available on every glibc system.
+SHELL = "/bin/sh"
 CORACLE = Path(os.environ.get("CORACLE_BIN") or ROOT / "target/debug/coracle").absolute()
 IS_REAL = bool(os.environ.get("CORACLE_RELEASE"))
 VERSION, REPOSITORY = "1.2.3-rc.1", "https://localhost/acme/boat"

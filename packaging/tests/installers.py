@@ -1,8 +1,5 @@
 """Installs the packages in `$RELEASE` as documented. Each function returns the directory that contains `coracle`."""
 
-import json
-import os
-import shlex
 import shutil
 import sys
 from pathlib import Path
@@ -44,27 +41,3 @@ def deb(home):
     require_tools("dpkg-deb")
     sh(f'dpkg-deb --extract "$RELEASE"/coracle_*_{GO_ARCH}.deb root')
     return home / "root/usr/bin"
-
-
-def image(home):
-    """Writes a script that runs the image as a non-root user with a read-only root file system."""
-    release, root = Path(os.environ["RELEASE"]), home / "root"
-    [archive] = release.glob(f"coracle-*-{GO_ARCH}.oci.tar")
-    run("skopeo", "copy", f"oci-archive:{archive}", "oci:layout:image")
-    run("umoci", "raw", "unpack", "--rootless", "--image=layout:image", root)
-    config = json.loads(run("skopeo", "inspect", "--config", "oci:layout:image"))["config"]
-    sandbox = shlex.split(f"bwrap --unshare-user --uid 4711 --gid 4711 --ro-bind {root} / --unsetenv TMPDIR")
-    # Add the mounts that a container engine would provide, and the test's files.
-    for name in ("proc", "dev"):
-        (root / name).mkdir()
-        sandbox += [f"--{name}", f"/{name}"]
-    mounts = {volume: home / f"volumes{volume}" for volume in config["Volumes"]} | {home: home, release: release}
-    for target, source in mounts.items():
-        run("mkdir", "-p", source, f"{root}{target}")
-        sandbox += ["--bind", str(source), str(target)]
-    for variable in config["Env"]:
-        sandbox += ["--setenv", *variable.split("=", 1)]
-    (home / "bin").mkdir()
-    (home / "bin/coracle").write_text(f'#!/bin/sh\nexec {shlex.join(sandbox + config["Entrypoint"])} "$@"\n')
-    (home / "bin/coracle").chmod(0o755)
-    return home / "bin"

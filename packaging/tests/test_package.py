@@ -8,20 +8,20 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from conftest import ARCH, REPOSITORY, SHELL, STATIC, VERSION, write_checkout
+from conftest import ARCH, REPOSITORY, SHELL, VERSION, write_checkout
 from cyclonedx.schema import SchemaVersion
 from cyclonedx.validation.json import JsonStrictValidator
 from project import DOCS_PATH, PLACEHOLDER
 from support import require_tools, run, sh
 
-GNU, MUSL = f"{ARCH}-unknown-linux-gnu", f"{ARCH}-unknown-linux-musl"
+GNU = f"{ARCH}-unknown-linux-gnu"
 GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64"}[ARCH]
 
 
 @pytest.fixture(scope="module")
 def flags():
-    require_tools("dpkg-deb", "npm", "umoci")
-    return ["--binary", f"{GNU}={SHELL}", f"{MUSL}={STATIC}"]
+    require_tools("dpkg-deb", "npm")
+    return ["--binary", f"{GNU}={SHELL}"]
 
 
 @pytest.fixture(scope="module")
@@ -43,8 +43,8 @@ def test_metadata_matches_binary_requirements(out):
     glibc = run("dpkg-deb", "--field", out / f"coracle_{VERSION}_{GO_ARCH}.deb", "Depends").strip()
     minor = int(glibc.removeprefix("libc6 (>= 2.").removesuffix(")"))
     assert minor > 17 and f"GLIBC_2.{minor}\0".encode() in Path(SHELL).read_bytes()
-    tags = [f"manylinux_2_17_{ARCH}.musllinux_1_1_{ARCH}", f"manylinux_2_{minor}_{ARCH}"]
-    assert {file.name for file in out.glob("*.whl")} == {f"coracle_cluster-1.2.3rc1-py3-none-{t}.whl" for t in tags}
+    [wheel] = out.glob("*.whl")
+    assert wheel.name == f"coracle_cluster-1.2.3rc1-py3-none-manylinux_2_{minor}_{ARCH}.whl"
 
 
 def test_npm_package_fetches_nothing_from_the_registry(out):
@@ -81,19 +81,6 @@ def test_inventory_lists_runtime_dependencies(out):
     assert "Copyright list" in licenses and "tester" not in licenses
 
 
-def test_image_is_valid_oci_and_docker_archive(out):
-    require_tools("skopeo")
-    archive = out / f"coracle-{VERSION}-{GO_ARCH}.oci.tar"
-    for source in (f"oci-archive:{archive}:{VERSION}", f"docker-archive:{archive}:coracle:{VERSION}"):
-        config = json.loads(run("skopeo", "--tmpdir=.", "inspect", "--config", source, stderr=None))
-        assert (config["os"], config["architecture"]) == ("linux", GO_ARCH)
-    sh(f"mkdir layout && tar -xf {archive} -C layout && umoci unpack --rootless --image layout:{VERSION} bundle")
-    root = Path("bundle/rootfs")
-    for binary in (config["config"]["Entrypoint"][0], "/bin/k3s", "/bin/ctr", "/bin/cat"):
-        assert (root / binary[1:]).read_bytes() == Path(STATIC).read_bytes()
-    assert all((root / volume[1:]).stat().st_mode & 0o7777 == 0o1777 for volume in config["config"]["Volumes"])
-
-
 def test_agent_binary_ships_only_as_tarball(package):
     package("out", f"--binary={GNU}-agent={SHELL}", signed=False)
     stem = f"coracle-{VERSION}-{GNU}-agent"
@@ -107,15 +94,15 @@ def test_agent_binary_ships_only_as_tarball(package):
 
 def test_reports_omissions(package, home):
     root = write_checkout(home / "checkout", repository="")
-    printed = package("out", f"--binary={GNU}={SHELL}", "--format=image", signed=False, root=root)
+    printed = package("out", f"--binary={GNU}={SHELL}", "--format=tarball", signed=False, root=root)
     assert "the project has no address" in printed
-    assert "requires a static binary" in printed and "the release is unsigned" in printed
+    assert "the release is unsigned" in printed
 
 
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        ([f"--binary={MUSL}={SHELL}"], "is not static"),
+        ([f"--binary={ARCH}-unknown-linux-musl={SHELL}"], "invalid --binary"),
         ([f"--binary=aarch64-apple-darwin={SHELL}"], "invalid --binary"),
         (
             [f"--binary={'aarch64' if ARCH == 'x86_64' else 'x86_64'}-unknown-linux-gnu={SHELL}"],
@@ -144,7 +131,9 @@ def test_installer_rejects_tampered_files(out):
     assert os.listdir("prefix/bin") == []
 
 
-def test_installer_falls_back_to_static_binary(out):
-    # Both stub binaries fail on `version`.
-    printed = sh(f"sh {out}/install.sh --prefix prefix", status=1)
-    assert printed.index(f"{GNU} does not run") < printed.index(f"{MUSL} does not run") < printed.index("error")
+def test_installer_rejects_musl_systems(out, home, monkeypatch):
+    (home / "ldd").write_text("#!/bin/sh\necho 'musl libc' >&2\nexit 1\n")
+    (home / "ldd").chmod(0o755)
+    monkeypatch.setenv("PATH", str(home), prepend=os.pathsep)
+    assert "this system uses musl" in sh(f"sh {out}/install.sh --prefix prefix", status=1)
+    assert not Path("prefix").exists()

@@ -38,7 +38,7 @@ def trusted_key(home, release, embeds_key):
         shutil.copy(release / "minisign.pub", home / name / "release.pub")
 
 
-@pytest.mark.parametrize("method", ["script", "wheel", "npm", "deb", "image"])
+@pytest.mark.parametrize("method", ["script", "wheel", "npm", "deb"])
 def test_package(method, home, monkeypatch):
     monkeypatch.setenv("PATH", str(getattr(installers, method)(home)), prepend=os.pathsep)
     quick_start()

@@ -1,5 +1,5 @@
-//! Drop-in replacements selected by the program name: `etcd` and `kube-apiserver` for envtest; `k3s`, `ctr`
-//! and `cat` for Testcontainers; and `kind`. Each accepts the original's command line. [`envtest`] implements
+//! Drop-in replacements selected by the program name: `etcd` and `kube-apiserver` for envtest; `k3s` and
+//! `ctr` for Testcontainers; and `kind`. Each accepts the original's command line. [`envtest`] implements
 //! `coracle envtest`, which provides the binary under the first two names.
 //!
 //! The `coracle` binary calls [`run`], and provides the commands that it shares with the drop-ins as a [`Cli`].
@@ -79,7 +79,6 @@ pub fn run(arguments: &[OsString], cli: &dyn Cli) -> Option<Result<()>> {
         "kubectl" => Some(envtest::missing_kubectl()),
         "k3s" => Some(k3s::run(rest, cli)),
         "ctr" => Some(k3s::ctr::run(rest, cli)),
-        "cat" => Some(k3s::cat(rest)),
         name if kind::matches_name(name) => Some(kind::run(rest, cli)),
         // The entry point of an image is `coracle`, whatever arguments it gets.
         _ if k3s::matches_arguments(rest) => Some(k3s::run(rest, cli)),

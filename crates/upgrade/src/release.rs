@@ -121,15 +121,11 @@ pub(crate) fn verified_tarball(
 /// Returns the targets that can run on this machine, best first. An agent-only build prefers agent-only
 /// targets.
 fn compatible_targets(variant: BuildVariant) -> Vec<String> {
-    let systems: &[&str] = match (cfg!(target_os = "macos"), cfg!(target_env = "musl")) {
-        (true, _) => &["apple-darwin"],
-        (_, true) => &["unknown-linux-musl"],
-        _ => &["unknown-linux-gnu", "unknown-linux-musl"],
-    };
-    let full = systems.iter().map(|system| format!("{}-{system}", std::env::consts::ARCH));
-    let agents =
-        full.clone().filter(|_| variant == BuildVariant::AgentOnly).map(|target| format!("{target}-agent"));
-    agents.chain(full).collect()
+    let full = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    match variant {
+        BuildVariant::Full => vec![full],
+        BuildVariant::AgentOnly => vec![format!("{full}-agent"), full],
+    }
 }
 
 /// Returns the built-in key and those in [`KEYS_FILE`]. Keys never come from the cluster, so that a

@@ -61,13 +61,13 @@ fn check_console(binary: &[u8], page: &[u8]) -> Result<()> {
 }
 
 fn compile(root: &Path, target: &str, profile: &str, features: &[&str]) -> Result<PathBuf> {
-    ensure!(target.contains("-linux-"), "invalid target {target}: expected a Linux target");
+    ensure!(target.ends_with("-linux-gnu"), "invalid target {target}: expected ARCH-unknown-linux-gnu");
     ensure!(
         crate::installed("cargo-zigbuild"),
         anyhow!("portable Linux builds require cargo-zigbuild")
             .hint("run `pip install cargo-zigbuild ziglang`")
     );
-    let versioned = if target.ends_with("-gnu") { format!("{target}.{GLIBC}") } else { target.to_owned() };
+    let versioned = format!("{target}.{GLIBC}");
     let mut arguments =
         vec!["zigbuild", "-p", "coracle", "--profile", profile, "--target", versioned.as_str()];
     arguments.extend_from_slice(features);

@@ -63,7 +63,7 @@ enum Task {
         #[arg(long, value_name = "TRIPLE")]
         target: Option<String>,
     },
-    /// Build release artifacts: tarballs, a container image, and Debian, Python and npm packages
+    /// Build release artifacts: tarballs, and Debian, Python and npm packages
     Release(release::Release),
     /// Build the arm64 agent and run a pod on it under QEMU
     Arm64,

@@ -45,7 +45,7 @@ impl Release {
         if targets.is_empty() && binaries.is_empty() {
             targets.push(host.clone());
         }
-        let runs_here = |target: &str| platform(target) == platform(&host);
+        let runs_here = |target: &str| target.trim_end_matches(AGENT_SUFFIX) == host;
         let mut all = targets.iter().chain(binaries.iter().map(|(target, _)| target));
         ensure!(
             all.any(|target| runs_here(target)),
@@ -93,11 +93,6 @@ fn preflight(root: &Path) -> Result<()> {
     let status = Command::new(root.join("packaging/preflight.py")).status();
     ensure!(status.context("failed to run packaging/preflight.py")?.success(), "the release checks failed");
     Ok(())
-}
-
-/// The architecture and OS of a target.
-fn platform(target: &str) -> &str {
-    target.trim_end_matches(AGENT_SUFFIX).trim_end_matches("-gnu").trim_end_matches("-musl")
 }
 
 fn write_share(program: &Path, share: &Path) -> Result<()> {

@@ -56,7 +56,7 @@ async fn supports_testcontainers_workflow() {
 
     let file = root.join("etc/rancher/k3s/k3s.yaml");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o644);
-    let text = stdout(&mut named("cat", root, file.to_str().unwrap()));
+    let text = fs::read_to_string(&file).unwrap();
     assert_eq!(Kubeconfig::from_yaml(&text).unwrap().contexts[0].name, "default");
     // Like the Testcontainers modules, connect by the name passed as `--tls-san`.
     fs::write(root.join("kubeconfig"), text.replace("https://127.0.0.1:", "https://localhost:")).unwrap();

@@ -40,7 +40,7 @@ impl Signer {
 
     /// Builds a release whose binary declares data format `format` and runs `script`. Returns its directory.
     fn release(&self, version: &str, format: u32, script: &str) -> Result<String> {
-        let stem = format!("coracle-{version}-{}-unknown-linux-musl", std::env::consts::ARCH);
+        let stem = format!("coracle-{version}-{}-unknown-linux-gnu", std::env::consts::ARCH);
         let about = format!(r#"{{"version":"{version}","dataFormat":{format},"oldestReader":{format}}}"#);
         let program =
             format!("#!/bin/sh\nif [ \"$1\" = version ]; then echo '{about}'; exit; fi\n{script}\n");
@@ -196,7 +196,7 @@ async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()>
             .contains("more than one minor version")
     );
     let changed = signer.release(&new, FORMAT, "exit 1")?;
-    let name = format!("coracle-{new}-{}-unknown-linux-musl.tar.gz", std::env::consts::ARCH);
+    let name = format!("coracle-{new}-{}-unknown-linux-gnu.tar.gz", std::env::consts::ARCH);
     fs::copy(Path::new(&good).join(&name), Path::new(&changed).join(&name))?;
     ensure!(rejection(&changed, &[]).contains("does not match its digest"));
 

@@ -113,17 +113,6 @@ pub(super) fn run(arguments: &[OsString], cli: &dyn Cli) -> Result<()> {
     cli.block_on(Box::pin(serve(flags)))
 }
 
-/// `cat FILE…`. Testcontainers for Python reads the kubeconfig with it, and the image contains no other
-/// binary.
-pub(super) fn cat(files: &[OsString]) -> Result<()> {
-    for file in files {
-        let copied =
-            fs::File::open(file).and_then(|mut file| std::io::copy(&mut file, &mut std::io::stdout()));
-        copied.with_context(|| format!("failed to read {}", file.display()))?;
-    }
-    Ok(())
-}
-
 async fn serve(flags: ServerFlags) -> Result<()> {
     let start = Cluster::start(cluster_config(&flags)?, Progress::quiet());
     let on_ready = |cluster: &Cluster| {
