@@ -149,6 +149,8 @@ fn start_cluster(binary: &Path, version: &str, data_dir: &Path, reports: &Path) 
     // The host port test needs a node address other than 127.0.0.1.
     command.args(["up", "--port=0", "--agents=2", "--node-ip=127.0.0.2", "--emulated-version", version]);
     command.args(cfg!(target_os = "linux").then_some("--workload-isolation=process"));
+    // The results must not depend on how full the host's disk is.
+    command.args(["--eviction-hard=memory.available<100Mi", "--image-gc-high-threshold=100"]);
     command.args(["--allow-host-path", "--allow-host-network", "--data-dir"]).arg(data_dir);
     let log = reports.join("coracle.log");
     Daemon::start(command, &log, || fs::read_to_string(&log).is_ok_and(|text| text.contains("kubeconfig: ")))
