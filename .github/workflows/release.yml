@@ -259,6 +259,7 @@ jobs:
 
   # Unlike actions/deploy-pages, pushing to a branch works from a tag with a repository's default settings.
   publish-site:
+    if: ${{ !contains(github.ref_name, '-') }}
     needs: publish
     runs-on: ubuntu-24.04
     timeout-minutes: 10

@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 from conftest import ARCH, CONSOLE, CORACLE, REPOSITORY, SHELL, VERSION, write_checkout
 from project import DOCS_PATH, PLACEHOLDER
 from release.publishing import docs_paths
@@ -65,6 +66,11 @@ def test_strict_packaging_checks_every_binary(package, key):
     }
     assert not Path("out").exists()
     assert "note:" not in strict(key + REPOSITORY + CONSOLE, key + REPOSITORY, 0)
+
+
+def test_prerelease_does_not_publish_the_site():
+    job = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())["jobs"]["publish-site"]
+    assert (job["needs"], job["if"]) == ("publish", "${{ !contains(github.ref_name, '-') }}")
 
 
 def test_binary_has_no_docs_paths():
