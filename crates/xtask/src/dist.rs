@@ -94,7 +94,11 @@ fn commit_variables(git: impl Fn(&[&str]) -> Result<String>) -> Result<[(&'stati
     Ok([(COMMIT_VARIABLE, git(&["rev-parse", "HEAD"])?), ("CORACLE_BUILD_DATE", date)])
 }
 
-fn git(root: &Path, arguments: &[&str]) -> Result<String> {
+/// Runs Git in `root` and returns its trimmed output.
+///
+/// # Errors
+/// If the command fails.
+pub fn git(root: &Path, arguments: &[&str]) -> Result<String> {
     Ok(stdout(Command::new("git").current_dir(root).env("TZ", "UTC").args(arguments))?.trim().to_owned())
 }
 

@@ -16,7 +16,6 @@ use std::time::Instant;
 use std::{env, thread};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use coracle_hint::WithHint as _;
 
 use self::plan::outcome::{Counts, Record, Status};
 use self::plan::report;
@@ -47,35 +46,36 @@ pub struct Qualify {
     /// Number of steps to run at once. Conformance steps always run one at a time
     #[arg(long, value_name = "N", default_value = "1")]
     jobs: NonZeroUsize,
-    /// Accept a binary that was not built from the checked-out commit, and state that in the report
-    #[arg(long)]
-    allow_other_commit: bool,
 }
 
 impl Qualify {
     /// Runs the selected steps that have not passed yet.
     ///
     /// # Errors
-    /// If the checkout has changes, the binary is from another commit, or a selected step fails.
+    /// If the checkout has changes, the binary is not from its history, or a selected step fails.
     pub fn run(self, root: &Path) -> Result<()> {
         ensure!(cfg!(target_os = "linux"), "qualification requires Linux");
         let steps = steps::all(&SLOW_TESTS);
         let selected = steps::select(&steps, &self.prefixes)?;
         let target = metadata(root)?.target_directory;
-        let state = State::open(&target.join("qualify"), clean_commit(root)?, &self.binary)?;
+        let commit = clean_commit(root)?;
+        let history = dist::git(root, &["rev-list", &commit])?;
+        let state = State::open(&target.join("qualify"), &history, &self.binary)?;
         if self.list {
             for step in selected {
                 println!("{:10} {}", state.load(step)?.status.label(), step.name);
             }
             return Ok(());
         }
-        ensure!(
-            state.candidate.has_commit || self.allow_other_commit,
-            anyhow!("the binary does not contain the commit hash {}", state.candidate.commit)
-                .hint("build it with that hash in CORACLE_GIT_COMMIT, or pass --allow-other-commit")
-        );
-        let run =
-            Run { root, target, steps: &steps, state, machine: machine()?, report_lock: Mutex::new(()) };
+        let run = Run {
+            root,
+            target,
+            steps: &steps,
+            state,
+            commit,
+            machine: machine()?,
+            report_lock: Mutex::new(()),
+        };
         let (exclusive, shared): (Vec<&Step>, Vec<&Step>) =
             selected.iter().partition(|step| step.is_exclusive());
         run.run_steps(&shared, self.jobs.get())?;
@@ -95,6 +95,8 @@ struct Run<'a> {
     target: PathBuf,
     steps: &'a [Step],
     state: State,
+    /// The commit of the checkout, and therefore of the tests.
+    commit: String,
     machine: String,
     report_lock: Mutex<()>,
 }
@@ -126,7 +128,7 @@ impl Run<'_> {
             // Building is not part of the step's duration or result.
             stdout(self.cargo_test(target).args(["--no-run", "--quiet"]))?;
         }
-        let record = previous.next_attempt(&self.machine);
+        let record = previous.next_attempt(&self.machine, &self.commit);
         self.state.save(step, &record)?;
         let dir = self.state.attempt_dir(step, &record);
         dist::remove_dir(&dir)?;
@@ -194,10 +196,7 @@ impl Run<'_> {
     }
 
     fn check_checkout(&self) -> Result<()> {
-        ensure!(
-            clean_commit(self.root)? == self.state.candidate.commit,
-            "the checked-out commit has changed"
-        );
+        ensure!(clean_commit(self.root)? == self.commit, "the checked-out commit has changed");
         Ok(())
     }
 
@@ -222,10 +221,12 @@ fn run_logged(command: &mut Command, dir: &Path) -> Result<(bool, String)> {
 
 /// Returns the checked-out commit, or an error if any file but the report differs from it.
 fn clean_commit(root: &Path) -> Result<String> {
-    let git = |arguments: &[&str]| stdout(Command::new("git").current_dir(root).args(arguments));
-    let changes = git(&["status", "--porcelain", "--untracked-files=normal", "--", &format!(":!{REPORT}")])?;
-    ensure!(changes.is_empty(), "the checkout has uncommitted changes:\n{}", changes.trim_end());
-    Ok(git(&["rev-parse", "HEAD"])?.trim().to_owned())
+    let changes = dist::git(
+        root,
+        &["status", "--porcelain", "--untracked-files=normal", "--", &format!(":!{REPORT}")],
+    )?;
+    ensure!(changes.is_empty(), "the checkout has uncommitted changes:\n{changes}");
+    dist::git(root, &["rev-parse", "HEAD"])
 }
 
 /// Describes the hardware and the kernel, without the host name.

@@ -1,5 +1,6 @@
 //! The saved state of one qualification: a copy of the binary, and each step's result and logs.
 
+use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use coracle_hint::WithHint as _;
 use tempfile::NamedTempFile;
 
 use super::plan::outcome::Record;
@@ -14,7 +16,7 @@ use super::plan::report::Candidate;
 use super::plan::steps::Step;
 use crate::conformance::stdout;
 
-/// A directory that is named after the commit and the binary's hash.
+/// A directory that is named after the binary's commit and hash.
 pub struct State {
     pub candidate: Candidate,
     dir: PathBuf,
@@ -22,14 +24,17 @@ pub struct State {
 
 impl State {
     /// Opens or creates the state below `parent`. Steps run a copy of `binary`, which a build cannot replace.
-    pub fn open(parent: &Path, commit: String, binary: &Path) -> Result<Self> {
+    /// `history` lists the commits that the binary may have been built from, one per line.
+    pub fn open(parent: &Path, history: &str, binary: &Path) -> Result<Self> {
         let content = fs::read(binary).with_context(|| format!("failed to read {}", binary.display()))?;
+        let commit = embedded_commit(&content, history)
+            .context("the binary was not built from the checked-out commit or one of its ancestors")
+            .hint("build it with `cargo xtask dist` in a checkout without uncommitted changes")?;
         let copy = stage(parent, &content)?;
         let printed = stdout(Command::new("sha256sum").stdin(File::open(&copy)?))?;
         let sha256 = printed.split_once(' ').context("invalid output of sha256sum")?.0.to_owned();
-        let has_commit = String::from_utf8_lossy(&content).contains(&commit);
         let dir = parent.join(format!("{commit}-{sha256}"));
-        let state = Self { candidate: Candidate { commit, sha256, has_commit }, dir };
+        let state = Self { candidate: Candidate { commit, sha256 }, dir };
         if !state.binary().exists() {
             fs::create_dir_all(state.dir.join("bin"))?;
             copy.as_file().set_permissions(Permissions::from_mode(0o755))?;
@@ -67,6 +72,14 @@ impl State {
     }
 }
 
+/// Returns the first hash in `history` that occurs in `binary`.
+fn embedded_commit(binary: &[u8], history: &str) -> Option<String> {
+    let length = history.lines().next()?.len();
+    let hex_strings = binary.split(|byte| !byte.is_ascii_hexdigit()).filter(|digits| digits.len() >= length);
+    let hashes: HashSet<&[u8]> = hex_strings.flat_map(|digits| digits.windows(length)).collect();
+    history.lines().find(|commit| hashes.contains(commit.as_bytes())).map(str::to_owned)
+}
+
 /// Writes and syncs a temporary file in `dir`.
 fn stage(dir: &Path, content: &[u8]) -> Result<NamedTempFile> {
     fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
@@ -84,22 +97,23 @@ mod tests {
     use crate::qualify::plan::steps;
 
     #[test]
-    fn results_belong_to_one_commit_and_binary() -> Result<()> {
+    fn results_belong_to_one_binary_from_the_history() -> Result<()> {
         let dir = tempfile::tempdir()?;
-        let open = |commit: &str, content: &str| {
+        let open = |history: &str, content: &str| {
             let binary = dir.path().join("download");
             fs::write(&binary, content)?;
-            State::open(dir.path(), commit.to_owned(), &binary)
+            State::open(dir.path(), history, &binary)
         };
         let step = &steps::all(&[])[0];
         open("abc", "1 abc")?.save(step, &Record { status: Status::Passed, ..Record::default() })?;
-        for (commit, content, expected) in [
-            ("abc", "2 abc", (Status::NotRun, true)),
-            ("def", "1 abc", (Status::NotRun, false)),
-            ("abc", "1 abc", (Status::Passed, true)),
+        assert!(open("def", "1 abc").is_err());
+        for (history, content, expected) in [
+            ("abc", "2abcd", Status::NotRun),
+            ("abc", "1 abc", Status::Passed),
+            ("def\nabc", "1 abc", Status::Passed),
         ] {
-            let state = open(commit, content)?;
-            assert_eq!((state.load(step)?.status, state.candidate.has_commit), expected);
+            let state = open(history, content)?;
+            assert_eq!((state.load(step)?.status, state.candidate.commit.as_str()), (expected, "abc"));
             assert_eq!(fs::read_to_string(state.binary())?, content);
         }
         Ok(())

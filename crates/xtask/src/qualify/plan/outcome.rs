@@ -12,15 +12,18 @@ pub struct Record {
     pub seconds: u64,
     pub earlier_failures: usize,
     pub machine: String,
+    /// The commit that the tests came from.
+    pub commit: String,
 }
 
 impl Record {
     /// The record to save before the next attempt starts. It remains if that attempt is interrupted.
-    pub fn next_attempt(&self, machine: &str) -> Self {
+    pub fn next_attempt(&self, machine: &str, commit: &str) -> Self {
         Self {
             status: Status::Unfinished,
             earlier_failures: self.earlier_failures + usize::from(self.status == Status::Failed),
             machine: machine.to_owned(),
+            commit: commit.to_owned(),
             ..Self::default()
         }
     }

@@ -7,21 +7,14 @@ use super::steps::Step;
 
 /// What is being qualified.
 pub struct Candidate {
-    /// The commit of the checkout, and therefore of the tests.
+    /// The commit that the binary was built from.
     pub commit: String,
     pub sha256: String,
-    /// Whether the binary was built with `commit` in `CORACLE_GIT_COMMIT`.
-    pub has_commit: bool,
 }
 
 /// Returns the report as Markdown.
 pub fn render(candidate: &Candidate, results: &[(&Step, Record)]) -> String {
-    let Candidate { commit, sha256, has_commit } = candidate;
-    let warning = if *has_commit {
-        ""
-    } else {
-        "\n**Warning:** The tests come from this commit, but the binary was built from another or an unknown commit.\n"
-    };
+    let Candidate { commit, sha256 } = candidate;
     let started = results.iter().filter(|(_, record)| record.status != Status::NotRun);
     let machines: BTreeSet<_> =
         started.map(|(_, record)| format!("- Machine: {}\n", record.machine)).collect();
@@ -39,15 +32,15 @@ pub fn render(candidate: &Candidate, results: &[(&Step, Record)]) -> String {
 - Commit: `{commit}`
 - Binary SHA-256: `{sha256}`
 {machines}- Sum of step durations: {total}
-{warning}
-Steps marked \"In-process\" cannot use the binary, and test a debug build of the commit's libraries instead. Conformance
+
+Steps marked \"In-process\" cannot use the binary, and test a debug build of the libraries instead. Conformance
 steps use [replacement images and the suite's Kubernetes version](conformance.md).
 
 The counts are numbers of tests in a step's latest attempt, and a sweep counts as one test. A step fails if it skips a
-test or runs none.
+test or runs none. The last column shows the commit that the step's tests came from.
 
-| Step | Subject | Result | Passed | Failed | Skipped | Duration | Earlier failed attempts |
-|---|---|---|--:|--:|--:|--:|--:|
+| Step | Subject | Result | Passed | Failed | Skipped | Duration | Earlier failed attempts | Tests |
+|---|---|---|--:|--:|--:|--:|--:|---|
 {rows}"
     )
 }
@@ -69,11 +62,12 @@ fn row(step: &Step, record: &Record) -> String {
     let subject = if step.uses_binary() { "Binary" } else { "In-process" };
     let Counts { passed, failed, skipped } = record.counts;
     format!(
-        "| `{}` | {subject} | {} | {passed} | {failed} | {skipped} | {} | {} |\n",
+        "| `{}` | {subject} | {} | {passed} | {failed} | {skipped} | {} | {} | {:.8} |\n",
         step.name,
         record.status.label(),
         duration(record.seconds),
-        record.earlier_failures
+        record.earlier_failures,
+        record.commit
     )
 }
 

@@ -6,7 +6,11 @@ use super::steps;
 use crate::test::SLOW_TESTS;
 
 fn attempt(previous: &Record, is_success: bool) -> Record {
-    previous.next_attempt("2 CPUs").finish(is_success, Counts { passed: 1, ..Counts::default() }, 61)
+    previous.next_attempt("2 CPUs", "0123456789").finish(
+        is_success,
+        Counts { passed: 1, ..Counts::default() },
+        61,
+    )
 }
 
 fn judge(counts: Counts) -> ([usize; 3], Status) {
@@ -59,7 +63,7 @@ fn conformance_step_fails_unless_every_selected_test_passes() {
 
 #[test]
 fn retries_count_failures_but_not_interruptions() {
-    let interrupted = attempt(&Record::default(), false).next_attempt("2 CPUs");
+    let interrupted = attempt(&Record::default(), false).next_attempt("2 CPUs", "0123456789");
     assert_eq!(interrupted.status, Status::Unfinished);
     let passed = attempt(&interrupted, true);
     assert_eq!((passed.status, passed.earlier_failures), (Status::Passed, 1));
@@ -69,16 +73,18 @@ fn retries_count_failures_but_not_interruptions() {
 fn report_discloses_what_was_not_tested() {
     let all = steps::all(&[("store", "growth::")]);
     let mut results: Vec<_> = all.iter().map(|step| (step, attempt(&Record::default(), true))).collect();
-    let mut candidate = Candidate { commit: "abc".into(), sha256: "def".into(), has_commit: true };
+    let candidate = Candidate { commit: "abc".into(), sha256: "def".into() };
     let page = report::render(&candidate, &results);
-    assert!(page.contains("**All ") && !page.contains("Warning"), "{page}");
+    assert!(page.contains("**All "), "{page}");
     assert!(page.contains("`abc`\n- Binary SHA-256: `def`\n- Machine: 2 CPUs\n- Sum"), "{page}");
-    assert!(page.contains("| `slow/growth` | In-process | Passed | 1 | 0 | 0 | 1 min 1 s | 0 |"), "{page}");
+    assert!(
+        page.contains("| `slow/growth` | In-process | Passed | 1 | 0 | 0 | 1 min 1 s | 0 | 01234567 |"),
+        "{page}"
+    );
 
     results[0].1 = Record::default();
-    candidate.has_commit = false;
     let page = report::render(&candidate, &results);
-    for text in ["**Not qualified", "**Warning:**", "| `soak` | Binary | Not run |"] {
+    for text in ["**Not qualified", "| `soak` | Binary | Not run |"] {
         assert!(page.contains(text), "{page}");
     }
 }
