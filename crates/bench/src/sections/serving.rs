@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use futures::future::try_join_all;
 use tokio::time::sleep;
 
 use super::Round;
@@ -64,7 +63,7 @@ pub async fn round(round: &Round<'_>, results: &mut Comparison) -> Result<()> {
         }
     }
     routes.iter().for_each(|route| route.report(results));
-    try_join_all(systems.into_iter().map(System::stop)).await.map(drop)
+    Ok(())
 }
 
 /// Starts a cluster and measures its cold starts. Returns it with the node port and gateway address of [`APP`].
