@@ -127,15 +127,24 @@ fn build_images(root: &Path, suite: &Path, archive: &Path) -> Result<()> {
     stdout(Command::new(root.join("wasm-samples/conformance/images.sh")).arg(archive).args(names)).map(drop)
 }
 
-/// Pushes the images in `archive` to `mirror` and configures the cluster to pull from it.
+/// Returns a command that shares its compiled code with every node of the cluster in `data_dir`.
+fn coracle(binary: &Path, data_dir: &Path) -> Command {
+    let mut command = Command::new(binary);
+    command.env("CORACLE_CODE_CACHE_DIR", data_dir.with_file_name("code"));
+    command
+}
+
+/// Compiles the images in `archive`, pushes them to `mirror`, and configures the cluster to pull from it.
 fn mirror_images(binary: &Path, data_dir: &Path, archive: &Path, mirror: SocketAddr) -> Result<()> {
     let image = |subcommand| {
-        let mut command = Command::new(binary);
+        let mut command = coracle(binary, data_dir);
         command.args(["image", subcommand, "--data-dir"]).arg(data_dir);
         command
     };
     for name in stdout(image("load").arg(archive))?.lines().filter_map(|line| line.split(' ').next()) {
         let (_, repository) = name.split_once('/').with_context(|| format!("invalid image name {name:?}"))?;
+        // Nodes compile at a low priority, so a test's hook could time out while the suite keeps the CPUs busy.
+        stdout(image("compile").arg(name))?;
         stdout(image("push").args([name, &format!("{mirror}/{repository}")]))?;
     }
     let hosts = data_dir.join("certs.d/_default");
@@ -145,7 +154,7 @@ fn mirror_images(binary: &Path, data_dir: &Path, archive: &Path, mirror: SocketA
 }
 
 fn start_cluster(binary: &Path, version: &str, data_dir: &Path, reports: &Path) -> Result<Daemon> {
-    let mut command = Command::new(binary);
+    let mut command = coracle(binary, data_dir);
     // The host port test needs a node address other than 127.0.0.1.
     command.args(["up", "--port=0", "--agents=2", "--node-ip=127.0.0.2", "--emulated-version", version]);
     command.args(cfg!(target_os = "linux").then_some("--workload-isolation=process"));
