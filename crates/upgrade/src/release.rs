@@ -118,7 +118,7 @@ pub(crate) fn verified_tarball(
     own.cloned().with_context(|| format!("the release has no binary for {}", targets.join(" or ")))
 }
 
-/// Returns the targets that can run on this machine, best first. An agent-only build prefers agent-only
+/// Returns the published targets for this architecture, best first. An agent-only build prefers agent-only
 /// targets.
 fn compatible_targets(variant: BuildVariant) -> Vec<String> {
     let full = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);

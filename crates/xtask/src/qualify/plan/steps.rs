@@ -50,6 +50,7 @@ pub fn all(slow_tests: &[(&'static str, &'static str)]) -> Vec<Step> {
         processes("upgrades/rolling", "rolling_upgrade::", &[]),
         processes("power-cuts/first-start", "power_cuts::first_start_", &[FULL_SWEEP]),
         processes("power-cuts/guest-data", "power_cuts::acknowledged_", &[]),
+        processes("power-cuts/ca-renewal", "power_cuts::ca_renewal_", &[]),
         processes("power-cuts/config-map", "power_cuts::pod_has_", &[]),
     ]);
     steps.extend((1..=10).map(|seed| {
