@@ -64,15 +64,15 @@ def files_of(directory: Path) -> Files:
 
 
 def write_tar(archive: Path, directory: Path, epoch: int) -> None:
-    """Creates a reproducible tar archive of a directory, compressed if the name ends in `.gz`."""
+    """Creates a reproducible `.tar.gz` archive of a directory."""
 
     def normalize(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.uid, member.gid, member.uname, member.gname = 0, 0, "root", "root"
-        member.mtime, member.mode = epoch, member.mode & 0o1777
+        member.mtime, member.mode = epoch, member.mode & 0o777
         return member
 
     with archive.open("wb") as file:
-        stream = gzip.GzipFile("", "wb", GZIP_LEVEL, file, mtime=0) if archive.suffix == ".gz" else file
+        stream = gzip.GzipFile("", "wb", GZIP_LEVEL, file, mtime=0)
         with stream, tarfile.open(fileobj=stream, mode="w", format=tarfile.GNU_FORMAT) as tar:
             for path in sorted(directory.iterdir()):
                 tar.add(path, path.name, filter=normalize)
