@@ -17,6 +17,7 @@ use super::worker::PodState;
 use super::{PodWorkers, image, image_rules, sandbox};
 use crate::convert::{self, ContainerInput};
 use crate::cri::{CallError, Runtime};
+use crate::objects::FetchError;
 use crate::plan::env::{EnvInput, environment, expand_all, visible_services};
 use crate::plan::field::Addresses;
 use crate::plan::service_env;
@@ -209,6 +210,15 @@ fn mount_error(error: MountError) -> StartError {
     }
 }
 
+/// An outage is not reported as a configuration error, because that reason fails an application's release.
+fn fetch_error(error: &FetchError) -> StartError {
+    if error.is_outage() {
+        StartError::new(reason::CONTAINER_CREATING, error.to_string())
+    } else {
+        config_error(error)
+    }
+}
+
 fn config_error(cause: impl ToString) -> StartError {
     StartError::new(reason::CREATE_CONTAINER_CONFIG_ERROR, cause.to_string())
 }
@@ -311,7 +321,7 @@ async fn make_environment(
         Ok(sources) => sources,
         Err(error) => {
             let saved = checkpoint::load_environment(config, uid, name).filter(|_| error.is_outage());
-            return saved.ok_or_else(|| config_error(error.to_string()));
+            return saved.ok_or_else(|| fetch_error(&error));
         }
     };
     sources.env_files = volumes::env_files(config, uid, &state.pod, container);
@@ -346,4 +356,17 @@ async fn make_environment(
         checkpoint::save_environment(config, uid, name, &resolved, &service_variables);
     }
     Ok(resolved)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn api_server_outage_is_not_a_configuration_error() {
+        let outage = FetchError::Outage { what: "secret".into(), message: "connection reset".into() };
+        let forbidden = FetchError::Api { what: "secret".into(), message: "forbidden".into() };
+        assert_eq!(fetch_error(&outage).reason, reason::CONTAINER_CREATING);
+        assert_eq!(fetch_error(&forbidden).reason, reason::CREATE_CONTAINER_CONFIG_ERROR);
+    }
 }
