@@ -75,8 +75,10 @@ pub enum State {
 
 impl App {
     pub(crate) fn of(snapshot: &Snapshot) -> Self {
+        let is_deploying = snapshot.history.latest().is_some_and(|it| it.outcome.is_none());
         let (state, message) = match stage(snapshot) {
             Stage::Failed(reason) => (State::Failed, Some(reason)),
+            Stage::RegistryOutage(cause) if !is_deploying => (State::Failed, Some(cause)),
             Stage::Done if snapshot.desired_replicas() == 0 => (State::Idle, None),
             Stage::Done => (State::Serving, None),
             stage => (State::Progressing, Some(stage.to_string())),

@@ -22,6 +22,8 @@ const FATAL_REASONS: [&str; 7] = [
     reason::RUN_CONTAINER_ERROR,
     reason::VOLUME_MISSING,
 ];
+/// The Container Runtime Interface's name for a pull error that a retry may resolve.
+const REGISTRY_UNAVAILABLE: &str = "RegistryUnavailable";
 /// The reasons of events that explain a missing certificate.
 const ISSUANCE_FAILURES: [&str; 4] = ["CannotIssue", "IssuingFailed", "OrderDelayed", "HostConflict"];
 
@@ -32,6 +34,8 @@ pub(crate) enum Stage {
     Waiting(String),
     /// Waiting for something that will not happen automatically, unless the report is outdated.
     Stuck(String),
+    /// Waiting for a node to retry an image pull that failed with this message.
+    RegistryOutage(String),
     /// Waiting for the running pod with this name to pass its health check.
     Unhealthy(String),
     /// The release does not start, for this reason.
@@ -44,6 +48,7 @@ impl fmt::Display for Stage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Waiting(what) | Self::Stuck(what) => write!(f, "waiting for {what}"),
+            Self::RegistryOutage(cause) => write!(f, "waiting for the registry: {cause}"),
             Self::Unhealthy(pod) => write!(f, "waiting for pod {pod} to pass its health check"),
             Self::Failed(reason) => f.write_str(reason),
             Self::Done => f.write_str("complete"),
@@ -64,9 +69,9 @@ pub(crate) fn stage(snapshot: &Snapshot) -> Stage {
 
 /// Decides whether a trial pod is healthy. The pod as a whole never becomes ready.
 pub(crate) fn trial_stage(pod: &Pod) -> Stage {
-    match (pod_failure(pod), pod_blocker(pod)) {
+    match (failure_stage(pod), pod_blocker(pod)) {
         _ if has_condition(pod, "ContainersReady", "True") => Stage::Done,
-        (Some(failure), _) => Stage::Failed(failure),
+        (Some(failure), _) => failure,
         (None, Stage::Waiting(what)) if has_condition(pod, "PodScheduled", "False") => Stage::Stuck(what),
         (None, stage) => stage,
     }
@@ -133,8 +138,8 @@ fn rollout_blocker(snapshot: &Snapshot) -> Stage {
     let current = snapshot.revisions().filter(|set| snapshot.is_current(set));
     let pods = current.flat_map(|set| snapshot.pods_of(set));
     let unready: Vec<_> = pods.filter(|pod| object::is_active(pod) && !object::is_ready(pod)).collect();
-    if let Some(failure) = unready.iter().find_map(|pod| pod_failure(pod)) {
-        return Stage::Failed(failure);
+    if let Some(failure) = unready.iter().find_map(|pod| failure_stage(pod)) {
+        return failure;
     }
     let message = |it: &DeploymentCondition| it.message.clone().unwrap_or_default();
     if let Some(failure) =
@@ -169,7 +174,16 @@ fn condition<'a>(snapshot: &'a Snapshot, kind: &str) -> Option<&'a DeploymentCon
         .find(|it| it.type_.as_deref() == Some(kind))
 }
 
-/// Describes why a pod cannot start, if waiting will not help.
+/// Distinguishes a registry outage, such as the loss of one server, from a defect of the release.
+fn failure_stage(pod: &Pod) -> Option<Stage> {
+    let mut messages = containers(pod).filter_map(|it| it.state.as_ref()?.waiting.as_ref()?.message.as_ref());
+    match messages.find(|message| message.contains(REGISTRY_UNAVAILABLE)) {
+        Some(message) => Some(Stage::RegistryOutage(message.clone())),
+        None => pod_failure(pod).map(Stage::Failed),
+    }
+}
+
+/// Describes why a pod has failed to start, if it has.
 #[must_use]
 pub fn pod_failure(pod: &Pod) -> Option<String> {
     let (reason, message) =
@@ -272,6 +286,22 @@ mod tests {
             ("a-new", broken, Stage::Failed("pod pod failed to start: CreateContainerError: no".to_owned())),
         ] {
             assert_eq!(stage(&rollout(set, status)), expected);
+        }
+    }
+
+    #[test]
+    fn registry_outage_does_not_fail_a_release_immediately() {
+        let outage = "RegistryUnavailable: broken pipe";
+        let missing = "pod pod failed to start: ImagePullBackOff: not found";
+        for (reason, message, expected) in [
+            ("ErrImagePull", outage, Stage::RegistryOutage(outage.to_owned())),
+            ("ImagePullBackOff", outage, Stage::RegistryOutage(outage.to_owned())),
+            ("ImagePullBackOff", "not found", Stage::Failed(missing.to_owned())),
+        ] {
+            let state = json!({"waiting": {"reason": reason, "message": message}});
+            let snapshot = rollout("a-new", json!({"containerStatuses": [{"state": state}]}));
+            assert_eq!(trial_stage(&snapshot.pods[0]), expected);
+            assert_eq!(stage(&snapshot), expected);
         }
     }
 

@@ -28,6 +28,8 @@ use crate::snapshot::Snapshot;
 
 /// How long [`Stage::Stuck`] may last before the rollout counts as failed.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long [`Stage::RegistryOutage`] may last. A kubelet retries a pull after 10 seconds, and again after 20 more.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum watch events that are applied before the rollout is evaluated again.
 const COALESCED_MAX: usize = 64;
 
@@ -55,8 +57,15 @@ pub(crate) enum Kind {
 pub(crate) struct Watcher {
     pub(crate) snapshot: Snapshot,
     updates: BoxStream<'static, Vec<Update>>,
-    /// When the current stage is overdue, and the pod that it concerns, if any.
-    deadline: Option<(Instant, Option<String>)>,
+    deadline: Option<Deadline>,
+}
+
+/// The time at which the current stage is overdue.
+struct Deadline {
+    at: Instant,
+    timeout: Duration,
+    /// The pod that the stage concerns, if any.
+    pod: Option<String>,
 }
 
 impl Watcher {
@@ -78,17 +87,19 @@ impl Watcher {
     pub(crate) fn is_overdue(&mut self, stage: &Stage, health_timeout: Duration) -> bool {
         let (timeout, pod) = match stage {
             Stage::Stuck(_) => (Some(STUCK_TIMEOUT), None),
+            Stage::RegistryOutage(_) => (Some(REGISTRY_TIMEOUT), None),
             Stage::Unhealthy(pod) => (Some(health_timeout), Some(pod.clone())),
             _ => (None, None),
         };
-        let running = self.deadline.take().filter(|it| it.1 == pod);
-        self.deadline = timeout.map(|timeout| running.unwrap_or((Instant::now() + timeout, pod)));
-        self.deadline.as_ref().is_some_and(|it| it.0 <= Instant::now())
+        let running = self.deadline.take().filter(|it| Some(it.timeout) == timeout && it.pod == pod);
+        self.deadline =
+            timeout.map(|timeout| running.unwrap_or(Deadline { at: Instant::now() + timeout, timeout, pod }));
+        self.deadline.as_ref().is_some_and(|it| it.at <= Instant::now())
     }
 
     /// Waits until the snapshot changes or the stage is overdue. This is cancel safe.
     pub(crate) async fn changed(&mut self) -> Result<(), Status> {
-        let deadline = self.deadline.as_ref().map(|it| it.0);
+        let deadline = self.deadline.as_ref().map(|it| it.at);
         let updates = tokio::select! {
             next = self.updates.next() => next.ok_or_else(closed)?,
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => Vec::new(),
@@ -191,6 +202,18 @@ fn charge<K: kube::Resource + ToJson>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn registry_outage_has_its_own_deadline() {
+        let updates = futures::stream::pending().boxed();
+        let mut watcher = Watcher { snapshot: Snapshot::default(), updates, deadline: None };
+        let mut is_overdue = |stage| watcher.is_overdue(&stage, Duration::ZERO);
+        assert!(!is_overdue(Stage::Stuck("a node".to_owned())));
+        for (message, expected) in [("broken pipe", false), ("back-off", false), ("refused", true)] {
+            assert_eq!(is_overdue(Stage::RegistryOutage(message.to_owned())), expected, "{message}");
+            tokio::time::advance(REGISTRY_TIMEOUT / 2).await;
+        }
+    }
 
     #[test]
     fn watched_objects_are_limited_per_namespace() {

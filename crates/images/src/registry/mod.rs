@@ -84,7 +84,8 @@ pub enum RegistryError {
 
 impl RegistryError {
     /// Whether a retry may succeed.
-    pub(crate) fn is_transient(&self) -> bool {
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Refused { code, .. } => *code >= 500 || *code == 429,

@@ -264,7 +264,7 @@ fn pull_status(error: &PullError) -> Status {
     match error {
         PullError::Name(_) => Status::invalid_argument(format!("InvalidImageName: {text}")),
         PullError::Signature(_) => Status::failed_precondition(format!("SignatureValidationFailed: {text}")),
-        PullError::Registry(RegistryError::Unreachable { .. }) => {
+        PullError::Registry(error) if error.is_transient() => {
             Status::unavailable(format!("RegistryUnavailable: {text}"))
         }
         PullError::Registry(RegistryError::NotFound { .. }) => Status::not_found(text),
@@ -285,6 +285,18 @@ fn image_name(image: Option<cri::ImageSpec>) -> Result<String, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn server_errors_are_reported_as_an_unavailable_registry() {
+        for (code, expected) in [(503, true), (429, true), (400, false)] {
+            let error = RegistryError::Refused { host: "a.io".to_owned(), code, reason: String::new() };
+            assert_eq!(
+                pull_status(&error.into()).message().starts_with("RegistryUnavailable"),
+                expected,
+                "{code}"
+            );
+        }
+    }
 
     #[test]
     fn credentials_are_scoped_to_their_registry() {
