@@ -6,8 +6,8 @@ use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_apps::{JournalChange, JournalStore};
 use coracle_store::{
-    Compare, CompareResult, CompareTarget, DeleteRequest, EventKind, KeyRange, KeyValue, Kv, Op, PutRequest,
-    RangeRequest, TxnRequest, WatchMessage, WatchRequest,
+    Compare, DeleteRequest, EventKind, KeyRange, KeyValue, Kv, Op, PutRequest, RangeRequest, TxnRequest,
+    WatchMessage, WatchRequest,
 };
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -32,13 +32,11 @@ impl JournalStore for AppsJournal {
         value: Option<Bytes>,
     ) -> BoxFuture<'a, Result<bool, Status>> {
         let key = Bytes::from(format!("{PREFIX}{key}"));
-        let range = KeyRange::Key(key.clone());
+        let compare = Compare::unchanged(key.clone(), revision);
         let write = match value {
             Some(value) => Op::Put(PutRequest::new(key, value)),
-            None => Op::Delete(DeleteRequest { range: range.clone(), prev_kv: false }),
+            None => Op::Delete(DeleteRequest { range: KeyRange::Key(key), prev_kv: false }),
         };
-        let compare =
-            Compare { range, result: CompareResult::Equal, target: CompareTarget::ModRevision(revision) };
         let request = TxnRequest { compare: vec![compare], success: vec![write], ..TxnRequest::default() };
         Box::pin(async move { Ok(self.0.txn(request).await.map_err(unavailable)?.succeeded) })
     }

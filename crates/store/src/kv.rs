@@ -182,6 +182,18 @@ pub struct Compare {
     pub target: CompareTarget,
 }
 
+impl Compare {
+    /// Requires that `key` was last modified at `revision`, which is 0 for an absent key.
+    #[must_use]
+    pub fn unchanged(key: Bytes, revision: i64) -> Self {
+        Self {
+            range: KeyRange::Key(key),
+            result: CompareResult::Equal,
+            target: CompareTarget::ModRevision(revision),
+        }
+    }
+}
+
 /// The operator that compares the stored value with the operand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompareResult {
@@ -279,11 +291,7 @@ impl TxnRequest {
     /// Runs `put` only if its key was last modified at `revision`, which is 0 for an absent key.
     #[must_use]
     pub fn put_if_unchanged(put: PutRequest, revision: i64) -> Self {
-        let unchanged = Compare {
-            range: KeyRange::Key(put.key.clone()),
-            result: CompareResult::Equal,
-            target: CompareTarget::ModRevision(revision),
-        };
+        let unchanged = Compare::unchanged(put.key.clone(), revision);
         Self { compare: vec![unchanged], success: vec![Op::Put(put)], failure: Vec::new() }
     }
 }

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use coracle_store::{
-    Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, KeyValue, Kv, Op, OpResponse, PutRequest,
-    RangeRequest, TxnRequest,
+    Compare, DeleteRequest, KeyRange, KeyValue, Kv, Op, OpResponse, PutRequest, RangeRequest, TxnRequest,
 };
 
 use crate::storage::error::StorageError;
@@ -43,7 +42,7 @@ impl Transaction {
 
     /// Adds a put that requires the key's mod revision to be `revision`.
     pub(crate) fn add_put_if_unchanged(&mut self, key: Bytes, revision: i64, value: Bytes) {
-        self.compare.push(unchanged_since(key.clone(), revision));
+        self.compare.push(Compare::unchanged(key.clone(), revision));
         self.add_put(key, value);
     }
 
@@ -97,7 +96,7 @@ impl Transaction {
     ) -> Result<TxnOutcome, StorageError> {
         let mut read = RangeRequest::new(KeyRange::Key(key.clone()));
         read.limit = 1;
-        self.compare.push(unchanged_since(key, expected));
+        self.compare.push(Compare::unchanged(key, expected));
         self.success.push(write);
         let request =
             TxnRequest { compare: self.compare, success: self.success, failure: vec![Op::Range(read)] };
@@ -109,14 +108,6 @@ impl Transaction {
             Some(OpResponse::Range(mut range)) => Ok(TxnOutcome::Conflict(range.kvs.pop())),
             _ => Ok(TxnOutcome::Conflict(None)),
         }
-    }
-}
-
-fn unchanged_since(key: Bytes, revision: i64) -> Compare {
-    Compare {
-        range: KeyRange::Key(key),
-        result: CompareResult::Equal,
-        target: CompareTarget::ModRevision(revision),
     }
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use coracle_api::status::Status;
 use coracle_apiserver::Handle;
 use coracle_apiserver::config::Encryption;
-use coracle_store::{Compare, CompareResult, CompareTarget, KeyRange, Kv as _, Op, PutRequest, TxnRequest};
+use coracle_store::{Compare, Kv as _, Op, PutRequest, TxnRequest};
 use tokio::time::Instant;
 
 use super::guard::retired_key;
@@ -103,11 +103,7 @@ impl KeyManager {
             let old = Encryption::parse(&next.config)?.static_key_ids("secrets").into_iter().skip(1);
             success.extend(old.map(|id| Op::Put(PutRequest::new(retired_key(id), ""))));
         }
-        let unchanged = Compare {
-            range: KeyRange::Key(record::KEY.into()),
-            result: CompareResult::Equal,
-            target: CompareTarget::ModRevision(revision),
-        };
+        let unchanged = Compare::unchanged(record::KEY.into(), revision);
         let written =
             self.store.txn(TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }).await;
         if !written.context("failed to write the encryption keys to the datastore")?.succeeded {

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use coracle_apiserver::{KEY_VALUE_DATA_PREFIX as DATA, KEY_VALUE_USAGE_PREFIX as USAGE};
 use coracle_host_interfaces::keyvalue::cluster::Response;
 use coracle_store::{
-    Compare, CompareResult, CompareTarget, DeleteRequest, Error, KeyRange, KeyValue, Kv, Op, OpResponse,
-    PutRequest, RangeRequest, TxnRequest,
+    Compare, DeleteRequest, Error, KeyRange, KeyValue, Kv, Op, OpResponse, PutRequest, RangeRequest,
+    TxnRequest,
 };
 use http::StatusCode;
 
@@ -141,12 +141,7 @@ impl Storage {
         }
         let usage = (batch.bytes() > 0).then(|| batch.bytes().to_string().into());
         success.push(write(owner.usage_key(), usage));
-        let range = KeyRange::Key(owner.usage_key());
-        let compare = vec![Compare {
-            range,
-            result: CompareResult::Equal,
-            target: CompareTarget::ModRevision(revision),
-        }];
+        let compare = vec![Compare::unchanged(owner.usage_key(), revision)];
         Ok(self.0.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded)
     }
 

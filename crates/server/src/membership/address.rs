@@ -66,11 +66,9 @@ pub(crate) async fn claim_owners(kv: &dyn Kv) -> Result<Vec<String>> {
 pub(super) async fn release_address(kv: &dyn Kv, owner: &str) -> Result<(), coracle_store::Error> {
     let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
     for claim in found.kvs.into_iter().filter(|claim| claim.value == owner.as_bytes()) {
-        let range = KeyRange::Key(claim.key);
         // Another server may have freed the address already, and a new one claimed it.
-        let target = CompareTarget::ModRevision(claim.mod_revision);
-        let unchanged = Compare { range: range.clone(), result: CompareResult::Equal, target };
-        let delete = Op::Delete(DeleteRequest { range, prev_kv: false });
+        let unchanged = Compare::unchanged(claim.key.clone(), claim.mod_revision);
+        let delete = Op::Delete(DeleteRequest { range: KeyRange::Key(claim.key), prev_kv: false });
         kv.txn(TxnRequest { compare: vec![unchanged], success: vec![delete], failure: Vec::new() }).await?;
     }
     Ok(())
