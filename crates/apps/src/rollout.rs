@@ -69,7 +69,7 @@ pub(crate) fn stage(snapshot: &Snapshot) -> Stage {
 
 /// Decides whether a trial pod is healthy. The pod as a whole never becomes ready.
 pub(crate) fn trial_stage(pod: &Pod) -> Stage {
-    match (failure_stage(pod), pod_blocker(pod)) {
+    match (failure_stage(&[pod]), pod_blocker(pod)) {
         _ if has_condition(pod, "ContainersReady", "True") => Stage::Done,
         (Some(failure), _) => failure,
         (None, Stage::Waiting(what)) if has_condition(pod, "PodScheduled", "False") => Stage::Stuck(what),
@@ -138,7 +138,7 @@ fn rollout_blocker(snapshot: &Snapshot) -> Stage {
     let current = snapshot.revisions().filter(|set| snapshot.is_current(set));
     let pods = current.flat_map(|set| snapshot.pods_of(set));
     let unready: Vec<_> = pods.filter(|pod| object::is_active(pod) && !object::is_ready(pod)).collect();
-    if let Some(failure) = unready.iter().find_map(|pod| failure_stage(pod)) {
+    if let Some(failure) = failure_stage(&unready) {
         return failure;
     }
     let message = |it: &DeploymentCondition| it.message.clone().unwrap_or_default();
@@ -175,19 +175,31 @@ fn condition<'a>(snapshot: &'a Snapshot, kind: &str) -> Option<&'a DeploymentCon
 }
 
 /// Distinguishes a registry outage, such as the loss of one server, from a defect of the release.
-fn failure_stage(pod: &Pod) -> Option<Stage> {
-    let mut messages = containers(pod).filter_map(|it| it.state.as_ref()?.waiting.as_ref()?.message.as_ref());
-    match messages.find(|message| message.contains(REGISTRY_UNAVAILABLE)) {
-        Some(message) => Some(Stage::RegistryOutage(message.clone())),
-        None => pod_failure(pod).map(Stage::Failed),
-    }
+/// A defect in any container takes precedence, because waiting for the registry would not fix it.
+fn failure_stage(pods: &[&Pod]) -> Option<Stage> {
+    let all = || pods.iter().flat_map(|&pod| containers(pod).map(move |container| (pod, container)));
+    let defect = all()
+        .filter(|(_, container)| registry_outage(container).is_none())
+        .find_map(|(pod, container)| container_failure(pod, container));
+    let outage = || all().find_map(|(_, container)| registry_outage(container)).map(str::to_owned);
+    defect.map(Stage::Failed).or_else(|| outage().map(Stage::RegistryOutage))
+}
+
+/// Returns the message of a failed image pull, if the registry was unavailable.
+fn registry_outage(container: &ContainerStatus) -> Option<&str> {
+    let waiting = container.state.as_ref()?.waiting.as_ref()?;
+    let is_pull = matches!(waiting.reason.as_deref()?, reason::ERR_IMAGE_PULL | reason::IMAGE_PULL_BACK_OFF);
+    waiting.message.as_deref().filter(|message| is_pull && message.contains(REGISTRY_UNAVAILABLE))
 }
 
 /// Describes why a pod has failed to start, if it has.
 #[must_use]
 pub fn pod_failure(pod: &Pod) -> Option<String> {
-    let (reason, message) =
-        containers(pod).filter_map(waiting_reason).find(|it| FATAL_REASONS.contains(&it.0))?;
+    containers(pod).find_map(|container| container_failure(pod, container))
+}
+
+fn container_failure(pod: &Pod, container: &ContainerStatus) -> Option<String> {
+    let (reason, message) = waiting_reason(container).filter(|it| FATAL_REASONS.contains(&it.0))?;
     let advice = if reason == reason::VOLUME_MISSING {
         "; to restore a stored backup, run `coracle app restore`"
     } else {
@@ -293,16 +305,34 @@ mod tests {
     fn registry_outage_does_not_fail_a_release_immediately() {
         let outage = "RegistryUnavailable: broken pipe";
         let missing = "pod pod failed to start: ImagePullBackOff: not found";
+        let key = "couldn't find key RegistryUnavailable in Secret default/a";
+        let invalid = format!("pod pod failed to start: CreateContainerConfigError: {key}");
         for (reason, message, expected) in [
             ("ErrImagePull", outage, Stage::RegistryOutage(outage.to_owned())),
             ("ImagePullBackOff", outage, Stage::RegistryOutage(outage.to_owned())),
             ("ImagePullBackOff", "not found", Stage::Failed(missing.to_owned())),
+            ("CreateContainerConfigError", key, Stage::Failed(invalid)),
         ] {
             let state = json!({"waiting": {"reason": reason, "message": message}});
             let snapshot = rollout("a-new", json!({"containerStatuses": [{"state": state}]}));
             assert_eq!(trial_stage(&snapshot.pods[0]), expected);
             assert_eq!(stage(&snapshot), expected);
         }
+    }
+
+    #[test]
+    fn registry_outage_does_not_hide_a_crash() {
+        let waiting = |reason, message| json!({"state": {"waiting": {"reason": reason, "message": message}}});
+        let outage = waiting("ImagePullBackOff", "RegistryUnavailable: broken pipe");
+        let crash = waiting("CrashLoopBackOff", "back-off");
+        let expected = Stage::Failed("pod pod failed to start: CrashLoopBackOff: back-off".to_owned());
+
+        let one_pod = rollout("a-new", json!({"containerStatuses": [outage, crash]}));
+        assert_eq!(trial_stage(&one_pod.pods[0]), expected);
+
+        let mut two_pods = rollout("a-new", json!({"containerStatuses": [outage]}));
+        two_pods.pods.extend(rollout("a-new", json!({"containerStatuses": [crash]})).pods);
+        assert_eq!(stage(&two_pods), expected);
     }
 
     #[test]
