@@ -176,7 +176,7 @@ fn condition<'a>(snapshot: &'a Snapshot, kind: &str) -> Option<&'a DeploymentCon
 
 /// Distinguishes a registry outage, such as the loss of one server, from a defect of the release.
 /// A defect in any container takes precedence, because waiting for the registry would not fix it.
-fn failure_stage(pods: &[&Pod]) -> Option<Stage> {
+pub(crate) fn failure_stage(pods: &[&Pod]) -> Option<Stage> {
     let all = || pods.iter().flat_map(|&pod| containers(pod).map(move |container| (pod, container)));
     let defect = all()
         .filter(|(_, container)| registry_outage(container).is_none())

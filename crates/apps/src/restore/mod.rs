@@ -42,9 +42,10 @@ use crate::journal::Journal;
 use crate::probe::{Route, probe};
 use crate::query::Query;
 use crate::reason::{ROLLOUT_FAILED, ROLLOUT_TIMEOUT};
+use crate::rollout::{Stage, failure_stage};
 use crate::snapshot::Snapshot;
 use crate::volume::{conflict, named_claim};
-use crate::{manage, rollout, urls};
+use crate::{manage, urls};
 
 /// The media type of an uploaded archive.
 const ARCHIVE_TYPE: &str = "application/gzip";
@@ -224,42 +225,79 @@ impl Restore {
 
 /// Waits until the application serves from `node`. The Deployment's status may still count the deleted pods.
 async fn wait(caller: &Caller<'_>, id: &AppId, node: &str, timeout: Duration) -> Result<(), Status> {
+    let mut stage = Stage::Waiting("a pod".to_owned());
     let serving = async {
         let mut backoff = switch::backoff();
         loop {
-            let snapshot = manage::get(caller, id).await?;
-            if is_serving(&snapshot, node).await? {
-                return Ok::<(), Status>(());
+            stage = serving_stage(&manage::get(caller, id).await?, node).await;
+            match &stage {
+                Stage::Done => return Ok(()),
+                Stage::Failed(message) => return Err(Status::failure(422, ROLLOUT_FAILED, message.clone())),
+                _ => backoff.sleep().await,
             }
-            backoff.sleep().await;
         }
     };
     let stopping = caller.server.stopping();
-    match tokio::time::timeout(timeout, stopping.run_until_cancelled(serving)).await {
+    let outcome = tokio::time::timeout(timeout, stopping.run_until_cancelled(serving)).await;
+    match outcome {
         Ok(Some(result)) => result,
         Ok(None) => Err(Status::service_unavailable("the server is shutting down")),
-        Err(_) => Err(Status::failure(504, ROLLOUT_TIMEOUT, "the application did not become ready in time")),
+        Err(_) => {
+            let message = format!("the application did not become ready in time: {stage}");
+            Err(Status::failure(504, ROLLOUT_TIMEOUT, message))
+        }
     }
 }
 
-async fn is_serving(snapshot: &Snapshot, node: &str) -> Result<bool, Status> {
+/// Decides whether a pod on `node` uses the application's claim, is ready, and has a route.
+async fn serving_stage(snapshot: &Snapshot, node: &str) -> Stage {
     if snapshot.deployment.spec.replicas == Some(0) {
-        return Ok(true);
+        return Stage::Done;
     }
-    let (claim, mut is_ready, mut failure) = (snapshot.claim_name().unwrap_or_default(), false, None);
-    for pod in &snapshot.pods {
-        if object::is_active(pod) && node_name(pod) == Some(node) && plan::mounts(pod, claim) {
-            is_ready |= object::is_ready(pod);
-            failure = failure.or_else(|| rollout::pod_failure(pod));
-        }
-    }
-    if !is_ready {
-        return failure.map_or(Ok(false), |message| Err(Status::failure(422, ROLLOUT_FAILED, message)));
+    let claim = snapshot.claim_name().unwrap_or_default();
+    let mut pods: Vec<&Pod> = snapshot.pods.iter().map(Arc::as_ref).collect();
+    pods.retain(|pod| object::is_active(pod) && node_name(pod) == Some(node) && plan::mounts(pod, claim));
+    if !pods.iter().any(|pod| object::is_ready(pod)) {
+        return failure_stage(&pods).unwrap_or_else(|| Stage::Waiting("a pod".to_owned()));
     }
     let host =
         snapshot.ingress.as_ref().and_then(|it| it.spec.as_ref()?.rules.as_ref()?.first()?.host.as_ref());
-    let Some(((address, _), host)) = snapshot.ingress.as_deref().and_then(urls::gateway).zip(host) else {
-        return Ok(true);
-    };
-    Ok(probe(address, host).await != Route::Missing)
+    match snapshot.ingress.as_deref().and_then(urls::gateway).zip(host) {
+        Some(((address, _), host)) if probe(address, host).await == Route::Missing => {
+            Stage::Waiting("the gateway".to_owned())
+        }
+        _ => Stage::Done,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn registry_outage_does_not_fail_a_restore() {
+        let outage = "RegistryUnavailable: broken pipe";
+        let missing = "pod a failed to start: ImagePullBackOff: not found";
+        for (message, expected) in [
+            (outage, Stage::RegistryOutage(outage.to_owned())),
+            ("not found", Stage::Failed(missing.to_owned())),
+        ] {
+            let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "a"}});
+            let container = json!({"name": "a", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+            let spec = json!({"nodeName": "node", "containers": [container], "volumes": [volume]});
+            let state = json!({"waiting": {"reason": "ImagePullBackOff", "message": message}});
+            let status = json!({"containerStatuses": [{"state": state}]});
+            let deployment =
+                json!({"metadata": {"name": "a"}, "spec": {"selector": {}, "template": {"spec": spec}}});
+            let pod = json!({"metadata": {"name": "a"}, "spec": spec, "status": status});
+            let snapshot = Snapshot {
+                deployment: Arc::new(serde_json::from_value(deployment).unwrap()),
+                pods: vec![Arc::new(serde_json::from_value(pod).unwrap())],
+                ..Snapshot::default()
+            };
+            assert_eq!(serving_stage(&snapshot, "node").await, expected);
+        }
+    }
 }
