@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_client::{Api, ApiServers, ObjectKey, api_message, await_condition, remote_with_tls, user_agent};
 use coracle_hint::WithHint as _;
 use coracle_pki::{CertRequest, Credential, Pki, TrustBundle, Usage, integrity, tls};
@@ -204,9 +204,7 @@ impl NodeCredentials {
         let bootstrap_client =
             remote_with_tls(&servers, trust.client(None)?, Some(token.bearer()), &user_agent("join"))?;
         let client = submit_csr(&bootstrap_client, &client_request(node_name), key_pem).await;
-        let client = client
-            .context("failed to join the cluster")
-            .hint("run `coracle token create --agent` on a server to create an agent token")?;
+        let client = client.map_err(join_error)?;
         let tls = trust.client(Some(&tls::Identity::new(&client)?))?;
         let node_client = remote_with_tls(&servers, tls, None, &user_agent("join"))?;
         let serving = submit_csr(&node_client, &serving_request(node_name), None).await?;
@@ -461,12 +459,7 @@ async fn submit_csr(
         }
     };
     let decided = tokio::time::timeout(SIGNING_TIMEOUT, waiting).await;
-    let Ok(decided) = decided else {
-        bail!(
-            "certificate signing request {name} is not approved; delete any stale Node with the same name \
-             or run `kubectl certificate approve {name}`, then restart the agent"
-        )
-    };
+    let decided = decided.map_err(|_| not_approved(&name))?;
     let status =
         decided.and_then(|request| request.status).context("certificate signing request was deleted")?;
     let reason = status.conditions.iter().flatten().filter_map(|one| one.message.clone()).next_back();
@@ -474,6 +467,26 @@ async fn submit_csr(
         bail!("certificate signing request {name} was rejected: {}", reason.unwrap_or_default())
     };
     Ok(Credential { cert_pem: String::from_utf8(certificate.0)?, key_pem })
+}
+
+fn not_approved(request: &str) -> anyhow::Error {
+    anyhow!("certificate signing request {request} is not approved").hint([
+        "if another machine has the same node name, choose a different one with --node-name".to_owned(),
+        format!(
+            "if this machine replaces a node, delete the old Node or run `kubectl certificate approve {request}`, \
+             then restart the agent"
+        ),
+    ])
+}
+
+/// Suggests a new token, unless the error has a more specific remedy.
+fn join_error(error: anyhow::Error) -> anyhow::Error {
+    let error = error.context("failed to join the cluster");
+    if coracle_hint::hints(error.as_ref()).is_empty() {
+        error.hint("run `coracle token create --agent` on a server to create an agent token")
+    } else {
+        error
+    }
 }
 
 #[cfg(test)]
@@ -484,6 +497,14 @@ mod tests {
     use super::*;
     use crate::live_credentials::LiveCredentials;
     use crate::renewal::CertRenewer;
+
+    #[test]
+    fn duplicate_node_name_is_not_blamed_on_the_token() {
+        let hints = |error| coracle_hint::hints(join_error(error).as_ref()).join("\n");
+        let duplicate = hints(not_approved("node-csr-a"));
+        assert!(duplicate.contains("--node-name") && !duplicate.contains("token"), "{duplicate}");
+        assert!(hints(anyhow!("Unauthorized")).contains("coracle token create --agent"));
+    }
 
     #[tokio::test]
     async fn failed_renewals_are_counted() {
