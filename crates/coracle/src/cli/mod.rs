@@ -195,7 +195,7 @@ pub(crate) fn is_explicit(matches: &ArgMatches, id: &str) -> bool {
 
 /// A Kubernetes cluster in one unprivileged binary, with WebAssembly containers.
 #[derive(Debug, Parser)]
-#[command(name = "coracle", version = coracle_api::VERSION, propagate_version = true)]
+#[command(name = "coracle", version, propagate_version = true)]
 pub struct Cli {
     /// Increase log verbosity: `-v` for info, `-vv` for debug.
     ///
@@ -384,6 +384,11 @@ mod tests {
     #[test]
     fn clap_definition_is_valid() {
         command().debug_assert();
+    }
+
+    #[test]
+    fn version_flag_prints_the_release() {
+        assert_eq!(command().render_version(), format!("coracle {}\n", env!("CARGO_PKG_VERSION")));
     }
 
     #[test]
