@@ -212,7 +212,10 @@ async fn watch_crds(registry: &Registry, prefix: &str) {
             match registry.0.storage.kv.watch(WatchRequest::new(KeyRange::prefix(prefix.to_owned()))).await {
                 Ok(changes) => changes,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to watch CustomResourceDefinitions, retrying");
+                    // The store can close after this task has checked for shutdown.
+                    if error != coracle_store::Error::Closed {
+                        tracing::warn!(%error, "failed to watch CustomResourceDefinitions, retrying");
+                    }
                     tokio::time::sleep(WATCH_RETRY_DELAY).await;
                     continue;
                 }
@@ -582,6 +585,20 @@ mod tests {
         rules.default(&mut definition);
         rules.prepare_create(&mut definition);
         definition
+    }
+
+    #[tokio::test]
+    async fn closed_store_is_not_logged_as_a_watch_failure() {
+        let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+        store.shutdown().await;
+        let registry = Registry::new(store, Config::default());
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+        let _guard = tracing::subscriber::set_default(subscriber);
+        tokio::time::pause();
+        tokio::time::timeout(WATCH_RETRY_DELAY * 2, watch_crds(&registry, "/a/")).await.unwrap_err();
+        let log = std::fs::read_to_string(log.path()).unwrap();
+        assert!(!log.contains("failed to watch"), "{log}");
     }
 
     #[tokio::test]

@@ -251,7 +251,10 @@ impl Allocators {
     pub(super) async fn watch_claims(self, kv: Arc<dyn Kv>, shutdown: CancellationToken) {
         let watching = async {
             loop {
-                if let Err(error) = self.watch_once(&*kv).await {
+                // The store can close after this task has checked for shutdown.
+                if let Err(error) = self.watch_once(&*kv).await
+                    && !matches!(error, StorageError::Store(coracle_store::Error::Closed))
+                {
                     tracing::warn!(%error, "failed to watch cluster IP and node port allocations, retrying");
                 }
                 tokio::time::sleep(WATCH_RETRY_DELAY).await;

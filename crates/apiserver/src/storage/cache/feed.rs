@@ -225,11 +225,12 @@ impl Caches {
             match stream.recv().await {
                 Some(Ok(WatchMessage::Events { revision, events })) => self.dispatch(revision, events),
                 Some(Ok(WatchMessage::Progress { revision })) => self.advance(revision),
+                // The store can close after this task has checked for shutdown.
+                None | Some(Err(coracle_store::Error::Closed)) => stream = self.reopen().await,
                 Some(Err(error)) => {
                     tracing::warn!(%error, "store watch closed");
                     stream = self.reopen().await;
                 }
-                None => stream = self.reopen().await,
             }
         }
     }
@@ -243,6 +244,7 @@ impl Caches {
             };
             match opened {
                 Ok(stream) => return stream,
+                Err(coracle_store::Error::Closed) => {}
                 Err(error) => tracing::warn!(%error, "failed to watch the store, retrying"),
             }
         }
