@@ -30,7 +30,7 @@ updates:
         update-types: [minor, patch]
 
   - package-ecosystem: gomod
-    directories: [/sdk/go, /crates/api-semantics/tests/go]
+    directories: [/sdk/go, /crates/control-plane/api-semantics/tests/go]
     schedule:
       interval: monthly
 

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the guests into prebuilt/ and conformance/, and records source and module digests in the
-# SOURCES file of each directory. Tests in crates/images use the digests to detect stale modules.
+# SOURCES file of each directory. Tests in crates/node/images use the digests to detect stale modules.
 #
 # Requires the wasm32-wasip1 and wasm32-wasip2 targets:
 #     rustup target add wasm32-wasip1 wasm32-wasip2

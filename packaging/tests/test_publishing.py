@@ -78,7 +78,7 @@ def test_binary_has_no_docs_paths():
 
 
 def test_messages_link_to_existing_pages():
-    texts = sources("crates/*/src/**/*.rs").values()
+    texts = sources("crates/*/*/src/**/*.rs").values()
     pages = [page for text in texts for page in re.findall(r'DocPage\(\s*"(.*?)"', text)]
     assert pages and [page for page in pages if not (ROOT / f"docs/{page}.md").exists()] == []
 
@@ -90,11 +90,11 @@ def test_console_has_no_docs_paths():
 
 
 def test_sources_have_no_placeholders():
-    patterns = ("*.md", "docs/**/*.md", "crates/*/src/**/*.rs", "crates/*/assets/**/*", "ui/src/**/*", "sdk/**/*")
+    patterns = ("*.md", "docs/**/*.md", "crates/*/*/src/**/*.rs", "crates/*/*/assets/**/*", "ui/src/**/*", "sdk/**/*")
     found = {(path, word) for path, text in sources(*patterns).items() for word in PLACEHOLDER.findall(text)}
     assert found <= {
         # Matched against the proxy settings, and never printed.
-        ("crates/coracle/src/commands/doctor/findings.rs", "://registry.invalid"),
+        ("crates/cli/coracle/src/commands/doctor/findings.rs", "://registry.invalid"),
     }
 
 

@@ -1,7 +1,7 @@
 //! A cluster whose objects live in a real etcd: it serves and runs pods like any other, and
 //! survives restarts of either side.
 
-#[path = "../../crates/store/tests/store/support/etcd.rs"]
+#[path = "../../crates/control-plane/store/tests/store/support/etcd.rs"]
 mod etcd;
 
 use anyhow::{Result, ensure};

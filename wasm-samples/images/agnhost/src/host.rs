@@ -1,5 +1,5 @@
 //! Bindings for Coracle's WASI extensions: processes, file permissions and stop notifications. `wit/`
-//! contains copies of the interfaces in `crates/runtime/wit`.
+//! contains copies of the interfaces in `crates/runtime/cri-server/wit`.
 
 use wstd::runtime::AsyncPollable;
 use wstd::task::sleep;

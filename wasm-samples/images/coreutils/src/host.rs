@@ -1,4 +1,4 @@
-//! Bindings for Coracle's WASI extensions. `wit/` contains copies of the interfaces in `crates/runtime/wit`.
+//! Bindings for Coracle's WASI extensions. `wit/` contains copies of the interfaces in `crates/runtime/cri-server/wit`.
 
 use std::io::{self, Read, Write};
 

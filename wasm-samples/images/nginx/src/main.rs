@@ -17,7 +17,7 @@ mod site;
 
 use std::process::ExitCode;
 
-// `wit/` contains a copy of the interface in crates/runtime/wit/lifecycle.wit.
+// `wit/` contains a copy of the interface in crates/runtime/cri-server/wit/lifecycle.wit.
 wit_bindgen::generate!({
     path: "wit",
     world: "nginx",

@@ -1,0 +1,194 @@
+//! The configuration of an in-process cluster.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+
+use anyhow::{anyhow, bail, ensure};
+use coracle_cri_server::{Isolation, WorkerConfig};
+use coracle_hint::WithHint as _;
+use coracle_kubelet::plan::eviction;
+use coracle_kubelet::{FakeSpec, Settings};
+use coracle_objects::address_ranges::AddressRanges;
+use coracle_server::{BackupSchedule, ConsoleConfig, Datastore, Overrides, RegistryConfig, SecurityConfig};
+use ipnet::Ipv4Net;
+
+use crate::node_spec::NodeSpec;
+
+/// Configuration of an in-process cluster.
+#[derive(Debug, Clone)]
+pub struct ClusterConfig {
+    /// The data directory; `None` uses a temporary one that is removed on shutdown.
+    pub data_dir: Option<PathBuf>,
+    /// Keep the store in memory, without fsync.
+    pub ephemeral: bool,
+    /// Run only the store and the API: no controllers, scheduler or nodes.
+    pub safe_mode: bool,
+    /// Address of the API server.
+    pub bind: IpAddr,
+    /// The API server port; 0 chooses one.
+    pub port: u16,
+    /// Number of servers, each with its API server and its copy of the state.
+    pub servers: u16,
+    /// Number of agents.
+    pub agents: u16,
+    /// Individual settings of the first agents.
+    pub nodes: Vec<NodeSpec>,
+    /// Number of nodes with a fake runtime.
+    pub fake_nodes: u16,
+    /// Configuration of the fake nodes.
+    pub fake_spec: FakeSpec,
+    /// Whether to add kind's `standard` StorageClass, and mirror pods for the built-in components.
+    pub kind_compat: KindCompat,
+    /// Whether to run the cert-manager test controller.
+    pub cert_manager: bool,
+    /// The loopback port of the proxy for host processes; 0 chooses one, `None` disables it.
+    pub proxy_port: Option<u16>,
+    /// The snapshot that an ephemeral cluster starts from.
+    pub snapshot: Option<PathBuf>,
+    /// Address of the first agent; the others take the following ones.
+    pub node_ip: Ipv4Addr,
+    /// The external etcd to use in place of the embedded store.
+    pub datastore: Option<Datastore>,
+    /// Authentication, authorization, audit and TLS settings.
+    pub security: SecurityConfig,
+    /// Settings of the cluster's image registry.
+    pub registry: RegistryConfig,
+    /// The total size of applications' key-value stores.
+    pub key_value_quota_bytes: u64,
+    /// The web console.
+    pub console: ConsoleConfig,
+    /// The address pool for LoadBalancer Services; `None` uses the nodes' addresses.
+    pub load_balancer_range: Option<Ipv4Net>,
+    /// ACME settings for Ingress and Gateway certificates.
+    pub acme: Option<coracle_controllers::AcmeConfig>,
+    /// The backups of the cluster and its volumes; `None` schedules none.
+    pub backups: Option<BackupSchedule>,
+    /// Server settings that differ from the defaults of `coracle up`.
+    pub overrides: Overrides,
+    /// Kubelet settings for all nodes.
+    pub node: Settings,
+    /// Where the nodes run guests. Workers need a binary that calls [`coracle_cri_server::run_if_child`].
+    pub isolation: Isolation,
+    /// Gateway settings for all nodes.
+    pub gateway: coracle_gateway::Settings,
+    /// Where the nodes export traces and pod logs.
+    pub telemetry: coracle_telemetry::Config,
+}
+
+/// Whether a cluster has the objects that test suites written for kind assume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KindCompat {
+    /// It does not.
+    Off,
+    /// The pods follow just after startup, so that they do not delay it.
+    Background,
+    /// Startup waits until the pods are ready.
+    Awaited,
+}
+
+impl Default for ClusterConfig {
+    fn default() -> Self {
+        Self {
+            data_dir: None,
+            ephemeral: false,
+            safe_mode: false,
+            bind: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            port: 6443,
+            servers: 1,
+            agents: 1,
+            nodes: Vec::new(),
+            fake_nodes: 0,
+            fake_spec: FakeSpec::default(),
+            kind_compat: KindCompat::Off,
+            cert_manager: false,
+            proxy_port: None,
+            snapshot: None,
+            node_ip: Ipv4Addr::LOCALHOST,
+            datastore: None,
+            security: SecurityConfig::default(),
+            registry: RegistryConfig::default(),
+            key_value_quota_bytes: coracle_server::KEY_VALUE_QUOTA_BYTES,
+            console: ConsoleConfig::default(),
+            load_balancer_range: None,
+            acme: None,
+            backups: None,
+            overrides: Overrides::default(),
+            node: Settings::default(),
+            isolation: if cfg!(target_os = "linux") {
+                Isolation::Workers(WorkerConfig::default())
+            } else {
+                Isolation::InProcess
+            },
+            gateway: coracle_gateway::Settings::default(),
+            telemetry: coracle_telemetry::Config::default(),
+        }
+    }
+}
+
+impl ClusterConfig {
+    /// Fails if an agent would wait forever for a pod CIDR.
+    pub(crate) fn check_pod_range(&self, ranges: AddressRanges) -> anyhow::Result<()> {
+        let node_mask = if self.node.autonomous { 24 } else { ranges.node_mask() };
+        let agents_max = 1_u32 << node_mask.saturating_sub(ranges.pods.prefix_len());
+        ensure!(
+            u32::from(self.agents) <= agents_max,
+            anyhow!("too many agents for the cluster CIDR {}: expected at most {agents_max}", ranges.pods)
+                .hint("create a cluster with a larger --cluster-cidr, or use --fake-nodes")
+        );
+        Ok(())
+    }
+
+    /// Host commands give API users access to this machine, so they require a disposable cluster that no other
+    /// machine can reach.
+    pub(crate) fn check_host_commands(&self) -> anyhow::Result<()> {
+        if !self.node.image_rules.has_host_commands() {
+            return Ok(());
+        }
+        ensure!(
+            self.ephemeral && self.datastore.is_none(),
+            anyhow!("host commands require an ephemeral cluster with the embedded store")
+                .hint("use `coracle up --ephemeral` or a named cluster without --persistent")
+        );
+        let mapped = self.nodes.iter().flat_map(|node| &node.port_mappings).map(|port| port.listen.ip());
+        let mut addresses = mapped.chain([self.bind, self.node_ip.into()]).chain(self.gateway.bind_address);
+        if let Some(address) = addresses.find(|address| !address.is_loopback()) {
+            bail!(
+                anyhow!(
+                    "host commands require a cluster that is bound to loopback, \
+                     but it would listen on {address}"
+                )
+                .hint("use loopback addresses in flags and in the listenAddress of kind port mappings")
+            );
+        }
+        Ok(())
+    }
+
+    /// The name of the `index`-th agent, counted from 0.
+    #[must_use]
+    pub fn node_name(&self, index: u32) -> String {
+        self.nodes.get(index as usize).map_or_else(|| format!("node-{}", index + 1), |node| node.name.clone())
+    }
+
+    /// Defaults for an ephemeral cluster. Image GC and disk eviction are off: CI disks are often nearly full,
+    /// and a loaded image cannot be pulled again.
+    #[must_use]
+    pub fn ephemeral() -> Self {
+        let mut node = Settings::default();
+        node.image_gc.high_percent = 100;
+        node.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::MemoryAvailable);
+        Self { ephemeral: true, node, isolation: Isolation::InProcess, ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_more_agents_than_pod_cidrs() {
+        let check = |agents| {
+            ClusterConfig { agents, ..ClusterConfig::default() }.check_pod_range(AddressRanges::default())
+        };
+        assert!(check(128).is_ok() && check(129).is_err());
+    }
+}

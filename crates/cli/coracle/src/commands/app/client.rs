@@ -1,0 +1,86 @@
+//! The client of the applications API, for `coracle app` and `coracle run`.
+
+use anyhow::{Context as _, Result};
+use coracle_apps_api::{App, AppId};
+use coracle_http_client::{Body, Incoming, full, read_body};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::commands::connection::Connection;
+
+/// Maximum size of a response that is held in memory. A larger one fails the command.
+pub(super) const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// A list, or one page of it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct List<T> {
+    pub(super) items: Vec<T>,
+    /// The token of the next page.
+    #[serde(rename = "continue", skip_serializing)]
+    pub(super) next: Option<String>,
+}
+
+/// Sends requests about one application. Each `suffix` follows its path, e.g. `/releases` or `?wait=true`.
+pub(in crate::commands) struct AppClient {
+    pub(in crate::commands) connection: Connection,
+    pub(in crate::commands) id: AppId,
+}
+
+impl AppClient {
+    /// Reads the application.
+    pub(in crate::commands) async fn app(&self) -> Result<App> {
+        self.call(Method::GET, "").await
+    }
+
+    /// Sends a request without a body, and decodes the JSON response.
+    pub(super) async fn call<T: DeserializeOwned>(&self, method: Method, suffix: &str) -> Result<T> {
+        decode(self.send(method, suffix, full("")).await?).await
+    }
+
+    /// Sends JSON, and decodes the JSON response.
+    pub(super) async fn call_with<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        suffix: &str,
+        body: &Value,
+    ) -> Result<T> {
+        let request = self.request(method, suffix).header(CONTENT_TYPE, "application/json");
+        decode(self.connection.send(request.body(full(body.to_string()))?).await?.into_body()).await
+    }
+
+    /// Sends a request. Both bodies can be streams.
+    pub(in crate::commands) async fn send(
+        &self,
+        method: Method,
+        suffix: &str,
+        body: Body,
+    ) -> Result<Incoming> {
+        Ok(self.connection.send(self.request(method, suffix).body(body)?).await?.into_body())
+    }
+
+    /// Starts a request that needs headers.
+    pub(in crate::commands) fn request(&self, method: Method, suffix: &str) -> http::request::Builder {
+        Request::builder().method(method).uri(format!("{}{suffix}", self.id.path()))
+    }
+
+    /// Formats a `coracle app` command for this application, for hints.
+    pub(in crate::commands) fn command(&self, subcommand: &str) -> String {
+        format!("`coracle app {subcommand} -a {} -n {}`", self.id.name(), self.id.namespace())
+    }
+}
+
+/// Reads a JSON response.
+pub(in crate::commands) async fn decode<T: DeserializeOwned>(body: Incoming) -> Result<T> {
+    let bytes = read_body(body, RESPONSE_BYTES_MAX).await.context("failed to read the response")?;
+    serde_json::from_slice(&bytes).context("invalid response from the applications API")
+}
+
+/// Percent-encodes a path segment or a query value.
+pub(super) fn escape(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}

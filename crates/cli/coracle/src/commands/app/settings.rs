@@ -1,0 +1,171 @@
+//! `coracle app rollback|scale|env|secret|host`. Each change creates a release and waits for it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_apps_api::{App, Options, Release};
+use http::Method;
+use serde_json::{Value, json};
+
+use super::change::{Change, item_name};
+use super::client::{AppClient, List};
+use super::{input, output, rollout};
+use crate::cli::{
+    AppOutput, EnvCommand, HostArgs, HostCommand, ScaleArgs, SecretCommand, UnsetArgs, WaitArgs,
+};
+use crate::terminal;
+
+pub(super) async fn roll_back(
+    client: &AppClient,
+    release: Option<u64>,
+    wait: WaitArgs,
+    format: AppOutput,
+) -> Result<()> {
+    let query = release.map(|number| format!("?release={number}")).unwrap_or_default();
+    let response = client.call::<App>(Method::POST, &format!("/rollback{query}")).await;
+    // The description names the target. The rollback continues even if that cannot be read.
+    if let Ok(app) = &response
+        && let Ok(releases) = client.call::<List<Release>>(Method::GET, "/releases").await
+        && let Some(created) = releases.items.iter().find(|it| it.number == app.release)
+    {
+        terminal::note(format_args!(
+            "release {}: {}",
+            created.number,
+            output::printable(&created.description)
+        ));
+    }
+    finish(client, response, wait, format).await
+}
+
+pub(super) async fn scale(
+    client: &AppClient,
+    flags: &ScaleArgs,
+    wait: WaitArgs,
+    format: AppOutput,
+) -> Result<()> {
+    let change = Change { options: flags.options(), ..Change::default() };
+    change.options.validate().map_err(|status| anyhow::Error::msg(change.reword(&status)))?;
+    set(client, change.options, wait, format).await
+}
+
+pub(super) async fn env(client: &AppClient, command: EnvCommand, format: AppOutput) -> Result<()> {
+    let current = client.app().await?.options.env;
+    match command {
+        EnvCommand::List => output::print_items(format, &current),
+        EnvCommand::Set { variables, wait } => {
+            set(client, Options { env: variables, ..Options::default() }, wait, format).await
+        }
+        EnvCommand::Unset(UnsetArgs { names, wait }) => {
+            warn_if_missing("variable", &names, &current);
+            unset(client, "env", &names, wait, format).await
+        }
+    }
+}
+
+pub(super) async fn host(client: &AppClient, command: HostCommand, format: AppOutput) -> Result<()> {
+    let app = client.app().await?;
+    match command {
+        HostCommand::List => output::print_items(format, &app.hosts),
+        HostCommand::Add(HostArgs { mut hosts, wait }) => {
+            // The first host would replace the default one.
+            if app.options.hosts.is_empty() {
+                hosts.retain(|host| !app.hosts.contains(host));
+                hosts.extend(app.hosts);
+            }
+            set(client, Options { hosts, ..Options::default() }, wait, format).await
+        }
+        HostCommand::Remove(HostArgs { hosts, wait }) => {
+            warn_if_missing("host", &hosts, &app.hosts);
+            // Default hosts are not among the options, so the remaining ones have to be set.
+            if app.options.hosts.is_empty() && hosts.iter().any(|host| app.hosts.contains(host)) {
+                let hosts: Vec<_> = app.hosts.into_iter().filter(|host| !hosts.contains(host)).collect();
+                ensure!(!hosts.is_empty(), "cannot remove all default hosts: add another host first");
+                return set(client, Options { hosts, ..Options::default() }, wait, format).await;
+            }
+            unset(client, "host", &hosts, wait, format).await
+        }
+    }
+}
+
+pub(super) async fn secret(client: &AppClient, command: SecretCommand, format: AppOutput) -> Result<()> {
+    let (patch, wait): (Value, _) = match command {
+        SecretCommand::List => return output::print_items(format, &secret_names(client).await?),
+        SecretCommand::Set { secrets, from_file, wait } => (json!(read_secrets(&secrets, &from_file)?), wait),
+        SecretCommand::Unset(UnsetArgs { names, wait }) => {
+            warn_if_missing("secret", &names, &secret_names(client).await?);
+            (Value::Object(names.into_iter().map(|name| (name, Value::Null)).collect()), wait)
+        }
+    };
+    match client.call_with::<App>(Method::PATCH, "/secrets", &patch).await {
+        Ok(app) if app.release == 0 => {
+            let text = format!(
+                "application {} does not exist yet; saved the secrets for its first release",
+                app.name
+            );
+            output::print(format, &app, &text)
+        }
+        response => finish(client, response, wait, format).await,
+    }
+}
+
+async fn secret_names(client: &AppClient) -> Result<Vec<String>> {
+    Ok(client.call::<List<String>>(Method::GET, "/secrets").await?.items)
+}
+
+fn read_secrets<'a>(operands: &'a [String], files: &'a [String]) -> Result<BTreeMap<&'a str, String>> {
+    ensure!(
+        operands.iter().filter(|operand| !operand.contains('=')).count() <= 1,
+        "invalid secrets: expected NAME=VALUE, or one NAME whose value is read from stdin"
+    );
+    let mut secrets = BTreeMap::new();
+    for operand in files {
+        let (name, file) = operand.split_once('=').context("invalid --from-file: expected NAME=FILE")?;
+        secrets.insert(name, input::text(&format!("the value of {name}"), Some(Path::new(file)))?);
+    }
+    for operand in operands {
+        if let Some((name, value)) = operand.split_once('=') {
+            secrets.insert(name, value.to_owned());
+            continue;
+        }
+        let text = input::secret(&format!("the value of {operand}"))?;
+        let value = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(&text);
+        // A failed command in a pipeline must not erase a secret.
+        ensure!(!value.is_empty(), "failed to read the value of {operand}: stdin is empty");
+        secrets.insert(operand.as_str(), value.to_owned());
+    }
+    Ok(secrets)
+}
+
+/// `current` has names, or `NAME=VALUE` pairs.
+fn warn_if_missing(kind: &str, names: &[String], current: &[String]) {
+    for name in names {
+        if !current.iter().any(|item| item_name("env", item) == name.as_str()) {
+            terminal::warning(format!("{kind} {name} is not set"));
+        }
+    }
+}
+
+async fn set(client: &AppClient, options: Options, wait: WaitArgs, format: AppOutput) -> Result<()> {
+    let query = Change { options, ..Change::default() }.query(None);
+    finish(client, client.call(Method::PATCH, &query).await, wait, format).await
+}
+
+async fn unset(
+    client: &AppClient,
+    parameter: &str,
+    items: &[String],
+    wait: WaitArgs,
+    format: AppOutput,
+) -> Result<()> {
+    let unset = items.iter().map(|item| format!("{parameter}:{item}")).collect();
+    let query = Change { unset, ..Change::default() }.query(None);
+    finish(client, client.call(Method::PATCH, &query).await, wait, format).await
+}
+
+async fn finish(client: &AppClient, response: Result<App>, wait: WaitArgs, format: AppOutput) -> Result<()> {
+    let context = || format!("failed to update {}", client.id.name());
+    rollout::finish(client, &response.with_context(context)?, wait.timeout, format)
+        .await
+        .with_context(context)
+}

@@ -1,0 +1,159 @@
+//! `coracle agent`, `coracle kubelet` and the kubeconfigs that they run with.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use coracle_agent::Connectivity;
+use coracle_agent::standalone::{LanAddress, StandaloneAgent, StandaloneAgentConfig, node_name};
+use coracle_bootstrap::credentials::{NodeCredentials, node_credential};
+use coracle_bootstrap::kubeconfig::{CurrentContext, kubeconfig_text};
+use coracle_hint::WithHint as _;
+use coracle_pki::Pki;
+use coracle_upgrade::{Launch, NodeHealth, watch_node_upgrades};
+use coracle_util::datadir::DataDir;
+
+use super::lifecycle::Foreground;
+use super::shutdown_signal;
+use super::token::TokenKind;
+use crate::cli;
+
+pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
+    coracle_agent::check_heartbeat(arguments.heartbeat_interval, arguments.node.autonomous)?;
+    let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
+    let isolation = arguments.runtime.isolation(false)?;
+    let dir = DataDir::open(&arguments.dir.data_dir)?;
+    let node_name = node_name(dir.path(), arguments.node_name)?;
+    let pki_dir = dir.path().join(&node_name).join("pki");
+    let urls = &arguments.server;
+    let credentials = match &arguments.kubeconfig {
+        Some(kubeconfig) => NodeCredentials::from_kubeconfig(kubeconfig, &pki_dir, &node_name, urls)?,
+        None => {
+            if let Some(token) = &arguments.token {
+                TokenKind::Agent.parse(token)?;
+            }
+            let saved = NodeCredentials::load_or_join(&pki_dir, &node_name, urls, arguments.token.as_deref());
+            let Some(credentials) = saved.await? else {
+                bail!(anyhow!("this node has not joined a cluster").hint([
+                    "pass --server and --token, or --kubeconfig",
+                    "run `coracle token create --agent` on a server to create an agent token"
+                ]))
+            };
+            credentials
+        }
+    };
+    // An external runtime would keep its ports on the old address.
+    let can_move = arguments.node.autonomous && endpoint.is_none();
+    let address = arguments.node_ip.filter(|_| can_move).map(LanAddress::select);
+    let config = StandaloneAgentConfig {
+        connectivity: Connectivity::for_agent(address.map(|address| address.in_use).or(arguments.node_ip)),
+        runtime_endpoint: endpoint,
+        compiles_on_server: arguments.compile_on_server,
+        heartbeat: arguments.heartbeat_interval,
+        isolation,
+        settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
+        gateway: arguments.node.gateway.settings(),
+        telemetry: coracle_telemetry::Config::from_env()?,
+    };
+    let shutdown = shutdown_or_move(shutdown_signal(), address, launch.clone());
+    run(&dir, &credentials, config, Some(launch), shutdown).await
+}
+
+/// Waits for `signal`, or requests a restart when the node has to move to another address.
+async fn shutdown_or_move(
+    signal: impl Future<Output = Result<()>>,
+    address: Option<LanAddress>,
+    launch: Launch,
+) -> Result<()> {
+    let Some(address) = address else { return signal.await };
+    let mut signal = std::pin::pin!(signal);
+    loop {
+        let new = tokio::select! {
+            biased;
+            requested = &mut signal => return requested,
+            new = address.changed() => new,
+        };
+        if launch.request_restart_unless_on_trial() {
+            tracing::warn!("the node's address changed from {} to {new}; restarting", address.in_use);
+            return Ok(());
+        }
+    }
+}
+
+pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()> {
+    let endpoint = unix_path(&arguments.container_runtime_endpoint)?;
+    let dir = DataDir::open(&arguments.dir.data_dir)?;
+    let node_name = node_name(dir.path(), arguments.node_name)?;
+    let pki_dir = dir.path().join(&node_name).join("pki");
+    let credentials =
+        NodeCredentials::from_kubeconfig(&arguments.remote.kubeconfig, &pki_dir, &node_name, &[])?;
+    let config = StandaloneAgentConfig {
+        connectivity: Connectivity::Port(arguments.node_ip),
+        runtime_endpoint: Some(endpoint),
+        compiles_on_server: false,
+        heartbeat: None,
+        isolation: coracle_cri_server::Isolation::default(),
+        settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
+        gateway: arguments.node.gateway.settings(),
+        telemetry: coracle_telemetry::Config::from_env()?,
+    };
+    run(&dir, &credentials, config, None, shutdown_signal()).await
+}
+
+/// Runs a node in the foreground. With `launch`, also returns when an upgrade is staged.
+async fn run(
+    dir: &DataDir,
+    credentials: &NodeCredentials,
+    config: StandaloneAgentConfig,
+    launch: Option<Launch>,
+    shutdown: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let name = credentials.node_name();
+    let start = StandaloneAgent::start(dir.path(), credentials, config);
+    Foreground::until(shutdown)
+        .run(start, |agent| {
+            println!("node {name} is running");
+            let (node, kubelet) = ((agent.client(), agent.nodes()), agent.kubelet());
+            let health = NodeHealth {
+                ready: Box::pin(kubelet.clone().ready()),
+                pods: Box::new(move || kubelet.pods()),
+            };
+            Ok(async move {
+                match launch {
+                    Some(launch) => watch_node_upgrades(&launch, node, name, health).await,
+                    None => std::future::pending().await,
+                }
+            })
+        })
+        .await
+}
+
+pub(super) fn run_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
+    let path = arguments.dir.data_dir.join("kubeconfig");
+    let text = std::fs::read_to_string(&path)
+        .with_context(|| format!("failed to read the kubeconfig in {}", arguments.dir.data_dir.display()))
+        .hint("start a cluster with `coracle up`, or select another --data-dir")?;
+    let Some(node) = &arguments.node else {
+        print!("{text}");
+        return Ok(());
+    };
+    let pki_dir = arguments.dir.data_dir.join("pki");
+    if !pki_dir.join("ca.key").is_file() {
+        bail!(
+            anyhow!("no CA key found in {}", pki_dir.display())
+                .hint("run this command on a server of a cluster that is not ephemeral")
+        );
+    }
+    let pki = Pki::load_or_create(Some(&pki_dir))?;
+    let server = CurrentContext::read(&path)?.server;
+    let credential = node_credential(&pki, node, arguments.node_ip)?;
+    print!("{}", kubeconfig_text(pki.ca_pem(), &server, &credential, &format!("system:node:{node}")));
+    Ok(())
+}
+
+/// The path of a `unix://` endpoint.
+pub(super) fn unix_path(endpoint: &str) -> Result<PathBuf> {
+    match endpoint.strip_prefix("unix://") {
+        Some(path) if path.starts_with('/') => Ok(PathBuf::from(path)),
+        _ => bail!("invalid endpoint {endpoint:?}: expected unix:///path"),
+    }
+}

@@ -1,0 +1,55 @@
+//! Spin's MQTT and cron triggers, with `docs/guides/applications/triggers.md`.
+
+use std::fs;
+use std::net::Ipv4Addr;
+
+use coracle_test_support::{Mosquitto, tool};
+
+use crate::harness::{Cluster, GUEST_P2, guide, typed_module};
+
+const GUIDE: &str = include_str!("../../../../../../docs/guides/applications/triggers.md");
+/// An HTTP component, which follows one that has no HTTP handler.
+const WEB: &str = r#"
+[[trigger.http]]
+route = "/web"
+component = { source = "web.wasm", environment = { ROLE = "web" } }
+"#;
+const LOGS: &str = "kubectl logs -l app.kubernetes.io/name=alarms --tail -1";
+
+#[tokio::test]
+async fn failed_message_is_retried_and_reaches_the_next_release() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mut broker) = tool("mosquitto_pub").and_then(|_| Mosquitto::new(dir.path())) else { return };
+    broker.address.set_ip(Ipv4Addr::LOCALHOST.into());
+    let port = broker.address.port();
+    let Some(machine) = Cluster::local(&[&format!("--expose-host-ports={port}")], &[]) else { return };
+    machine.run("mosquitto_passwd -c -b users alarms PASSWORD");
+    broker.start(&format!("password_file {}", machine.path("users").display())).await;
+
+    let handler = typed_module(include_str!("handler.wat"), include_str!("handler.wit"));
+    fs::write(machine.path("alarms.wasm"), handler).unwrap();
+    fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
+    let (manifest, _) = GUIDE.split_once("```toml").unwrap().1.split_once("```").unwrap();
+    let manifest = manifest
+        .replace("mqtts://broker.example.com", &format!("mqtt://host.coracle.internal:{port}"))
+        .replace("0 */5", "* *");
+    machine.write("spin.toml", &format!("{manifest}environment.FAIL = '1'"));
+    let printed = machine.run(&guide("guides/applications/triggers.md")[0]);
+    assert!(printed.contains("alarms is deployed"), "{printed}");
+    machine.until(LOGS, "subscribed to MQTT topic").await;
+    let publish = format!("mosquitto_pub -h 127.0.0.1 -p {port} -u alarms -P PASSWORD -t sensors/a -q 1");
+    machine.run(&format!("{publish} -m first; {publish} -m second"));
+    machine.until(&format!("{LOGS} | grep -o 'MQTT message: .*'"), "first\nMQTT message: first").await;
+    machine.until(LOGS, "tick").await;
+
+    machine.write("spin.toml", &format!("{manifest}{WEB}"));
+    let url = machine.deploy("coracle run spin.toml");
+    machine.until(&format!("{LOGS} | grep ^handled"), "handled first\nhandled second").await;
+    machine.until(&format!("curl -s '{url}/web?env,ROLE'"), "web").await;
+    // Mosquitto sends at most 20 unacknowledged messages.
+    machine.run(&format!("seq 30 | {publish} -l"));
+    machine.until(LOGS, "handled 30").await;
+
+    let error = machine.try_run("coracle run spin.toml --scale-to-zero 1m").unwrap_err();
+    assert!(format!("{error:#}").contains("need a running pod"), "{error:#}");
+}

@@ -1,0 +1,85 @@
+//! The applications API, mounted in the API server: the same port, the same credentials, the same roles.
+
+use std::net::IpAddr;
+
+use axum::body::Body;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_apiserver::config::{Access, Mount};
+use coracle_apiserver::request::Verb;
+use coracle_apps_api::reason::INVALID_MODULE;
+use coracle_apps_api::{ApiServer, Handler, Service};
+use coracle_cri_server::ValidationError;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use tokio_util::sync::CancellationToken;
+
+/// Serves the applications API on the API server's port.
+pub(crate) struct AppsMount(pub(crate) Service);
+
+impl Mount for AppsMount {
+    fn serves(&self, path: &str) -> bool {
+        Service::serves(path)
+    }
+
+    fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
+        async move { self.0.handle(&Api(access), request).await }.boxed()
+    }
+
+    fn unauthorized(&self) -> Response<Body> {
+        Service::unauthorized()
+    }
+}
+
+struct Api<'a>(&'a dyn Access);
+
+impl ApiServer for Api<'_> {
+    fn user(&self) -> &UserInfo {
+        self.0.user()
+    }
+
+    fn authorize<'a>(
+        &'a self,
+        verb: &'static str,
+        resource: (&'a str, &'a str),
+        namespace: &'a str,
+        name: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        let verbs =
+            [Verb::Get, Verb::List, Verb::Watch, Verb::Create, Verb::Update, Verb::Patch, Verb::Delete];
+        async move {
+            let known = verbs.into_iter().find(|known| known.as_str() == verb);
+            let verb = known.ok_or_else(|| Status::internal(format!("unknown verb {verb}")))?;
+            self.0.authorize(verb, resource, Some(namespace), name).await
+        }
+        .boxed()
+    }
+
+    fn handler(&self) -> Handler {
+        self.0.handler()
+    }
+
+    fn validate(&self, module: Bytes) -> BoxFuture<'_, Result<(), Status>> {
+        let to_status = |error| match error {
+            ValidationError::Invalid(problem) => {
+                Status::failure(422, INVALID_MODULE, format!("invalid module: {problem}"))
+            }
+            interrupted => Status::service_unavailable(interrupted.to_string()),
+        };
+        coracle_cri_server::validate(module).map(move |result| result.map_err(to_status)).boxed()
+    }
+
+    fn describe(&self, module: &coracle_images::ModuleInfo) -> serde_json::Value {
+        coracle_cri_server::describe(module)
+    }
+
+    fn client_address(&self) -> Option<IpAddr> {
+        self.0.client_address()
+    }
+
+    fn stopping(&self) -> CancellationToken {
+        self.0.shutdown_token()
+    }
+}

@@ -1,0 +1,211 @@
+//! Gives the applications API access to the volume backups of all servers, whose destinations may differ.
+//!
+//! Servers read each other's backups with `GET /coracle/v1/volume-backups/NAMESPACE/CLAIM[/NAME]`, which requires
+//! the same permission as a backup of the cluster. A server that does not respond is skipped, because recovery
+//! must work without it, but the result is then never "no backups" or "not found".
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::response::IntoResponse as _;
+use coracle_api::status::Status;
+use coracle_apiserver::config::{Access, Kubelets, Mount};
+use coracle_apiserver::request::Verb;
+use coracle_apps_api::{Backup, VolumeBackups};
+use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup};
+use coracle_uplink::Hub;
+use coracle_util::fair::{Quota, Share};
+use futures::StreamExt as _;
+use futures::future::{BoxFuture, join_all};
+use http::{Method, Request, Response, StatusCode};
+use jiff::Timestamp;
+
+use super::claims::record_backup;
+use super::service::{VolumeBackupService, storage_error};
+use crate::backup::api::RESOURCE;
+
+const PREFIX: &str = "/coracle/v1/volume-backups/";
+/// Concurrent requests, of which a namespace gets at most half. Further ones get 429.
+const REQUESTS_MAX: usize = 64;
+/// A server is skipped if its response takes longer, or its list is larger.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
+const LIST_BYTES_MAX: usize = 1 << 20;
+
+/// The address of another server, or `None` for this one.
+type Server = Option<SocketAddr>;
+
+/// The volume backups of the cluster.
+pub(crate) struct VolumeBackupApi {
+    service: Arc<VolumeBackupService>,
+    hub: Hub,
+    /// Authenticates as a server.
+    peer_client: coracle_http_client::Client,
+    requests: Quota,
+}
+
+impl VolumeBackups for VolumeBackupApi {
+    fn list<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Vec<Backup>, Status>> {
+        Box::pin(async move {
+            let _share = self.admit(namespace)?;
+            let found = self.find(&self.service.identify(namespace, claim).await?, None).await?;
+            let (mut backups, now): (Vec<Backup>, _) =
+                (found.into_iter().map(|(_, backup)| backup).collect(), Timestamp::now());
+            backups.sort_by_cached_key(|it| std::cmp::Reverse((it.created_at <= now, it.name.clone())));
+            backups.dedup();
+            Ok(backups)
+        })
+    }
+
+    fn create<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Backup, Status>> {
+        Box::pin(async move {
+            let _share = self.admit(namespace)?;
+            let (id, client) = (self.service.identify(namespace, claim).await?, self.service.client()?);
+            let backup = self.service.back_up(&id, Kind::Manual).await?;
+            if let Err(error) = record_backup(&client, namespace, claim, backup.time).await {
+                tracing::warn!(namespace, claim, %error, "failed to record the time of a volume backup");
+            }
+            Ok(describe(backup))
+        })
+    }
+
+    fn open<'a>(
+        &'a self,
+        namespace: &'a str,
+        claim: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Body, Status>> {
+        Box::pin(async move {
+            let share = self.admit(namespace)?;
+            let id = self.service.identify(namespace, claim).await?;
+            let found = self.find(&id, Some(name)).await?;
+            let body = match found.first().ok_or_else(|| not_found(name))?.0 {
+                Some(address) => self.query(address, &format!("{namespace}/{claim}/{name}")).await?,
+                None => self.open_own(&id, name).await?,
+            };
+            Ok(Body::from_stream(body.into_data_stream().map(move |chunk| {
+                let _share = &share;
+                chunk
+            })))
+        })
+    }
+}
+
+impl Mount for VolumeBackupApi {
+    fn serves(&self, path: &str) -> bool {
+        path.starts_with(PREFIX)
+    }
+
+    fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
+        let (method, uri) = (request.method().clone(), request.uri().clone());
+        Box::pin(async move {
+            let to_response = |status: Status| {
+                (
+                    StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+                    status.message,
+                )
+            };
+            self.serve_peer(access, &method, uri.path()).await.map_err(to_response).into_response()
+        })
+    }
+
+    fn unauthorized(&self) -> Response<Body> {
+        StatusCode::UNAUTHORIZED.into_response()
+    }
+}
+
+impl VolumeBackupApi {
+    pub(crate) fn new(service: Arc<VolumeBackupService>, kubelets: &Kubelets) -> Self {
+        let peer_client = coracle_http_client::Client::direct((*kubelets.tls).clone());
+        Self { service, hub: kubelets.hub.clone(), peer_client, requests: Quota::new(REQUESTS_MAX) }
+    }
+
+    fn admit(&self, namespace: &str) -> Result<Share, Status> {
+        let share = self.requests.try_take(namespace, 1);
+        share.ok_or_else(|| Status::too_many_requests("too many backup requests in progress", 5))
+    }
+
+    async fn serve_peer(&self, access: &dyn Access, method: &Method, path: &str) -> Result<Body, Status> {
+        access.authorize(Verb::Create, RESOURCE, None, None).await?;
+        let path: Vec<&str> = path.strip_prefix(PREFIX).unwrap_or_default().splitn(3, '/').collect();
+        let ("GET", [namespace, claim, name @ ..]) = (method.as_str(), &path[..]) else {
+            return Err(Status::no_such_path());
+        };
+        let id = self.service.identify(namespace, claim).await?;
+        let backups = self.list_on(None, &id).await?;
+        let [name] = name else {
+            return serde_json::to_vec(&backups).map(Body::from).map_err(Status::internal);
+        };
+        if !backups.iter().any(|backup| backup.name == *name) {
+            return Err(not_found(name));
+        }
+        self.open_own(&id, name).await
+    }
+
+    /// Finds a claim's backups, or the copies of one, with this server's first.
+    async fn find(&self, id: &ClaimId, name: Option<&str>) -> Result<Vec<(Server, Backup)>, Status> {
+        let mut servers = vec![None];
+        servers.extend(self.hub.peer_addresses().into_iter().map(Some));
+        let lists: Vec<_> = servers
+            .iter()
+            .map(|server| tokio::time::timeout(SERVER_TIMEOUT, self.list_on(*server, id)))
+            .collect();
+        let lists = join_all(lists).await;
+        let (mut found, mut failure) = (Vec::<(Server, Backup)>::new(), None);
+        for (server, list) in servers.into_iter().zip(lists) {
+            match list
+                .unwrap_or_else(|_| Err(Status::service_unavailable("timed out listing a server's backups")))
+            {
+                Ok(backups) => found.extend(backups.into_iter().map(|backup| (server, backup))),
+                Err(error) => {
+                    tracing::warn!(?server, %error, "failed to list volume backups");
+                    failure = Some(error);
+                }
+            }
+        }
+        found.retain(|(_, backup)| name.is_none_or(|name| backup.name == name));
+        failure.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+    }
+
+    async fn list_on(&self, server: Server, id: &ClaimId) -> Result<Vec<Backup>, Status> {
+        if let Some(address) = server {
+            let body = self.query(address, &format!("{}/{}", id.namespace, id.claim)).await?;
+            let body = to_bytes(body, LIST_BYTES_MAX).await.map_err(Status::internal)?;
+            return serde_json::from_slice(&body).map_err(Status::internal);
+        }
+        let id = id.clone();
+        let backups = self.service.with_store(move |store| id.backups_in(store.location())).await?;
+        Ok(backups.into_iter().map(describe).collect())
+    }
+
+    /// `name` must come from a list of the claim's backups.
+    async fn open_own(&self, id: &ClaimId, name: &str) -> Result<Body, Status> {
+        let file = id.directory_in(self.service.store.location()).join(name);
+        file.stream().await.map(Body::from_stream).map_err(storage_error)
+    }
+
+    async fn query(&self, address: SocketAddr, path: &str) -> Result<Body, Status> {
+        let request = Request::get(format!("https://{address}{PREFIX}{path}"));
+        let request = request.body(coracle_http_client::full("")).map_err(Status::internal)?;
+        let cause = match coracle_http_client::timeout(SERVER_TIMEOUT, self.peer_client.send(request)).await {
+            Ok(response) if response.status().is_success() => return Ok(Body::new(response.into_body())),
+            Ok(response) => response.status().to_string(),
+            Err(error) => error.to_string(),
+        };
+        Err(Status::service_unavailable(format!("failed to read the backups of server {address}: {cause}")))
+    }
+}
+
+fn describe(backup: VolumeBackup) -> Backup {
+    Backup {
+        encrypted: backup.is_encrypted(),
+        name: backup.name,
+        created_at: backup.time,
+        bytes: backup.bytes,
+    }
+}
+
+fn not_found(name: &str) -> Status {
+    Status::not_found("", "backups", name)
+}

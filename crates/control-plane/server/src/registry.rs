@@ -1,0 +1,150 @@
+//! The cluster's own image registry, mounted in the API server: the same port, the same credentials, the
+//! same roles. So it costs nothing at start-up, and agents behind NAT reach it as they reach the server.
+
+use std::collections::HashSet;
+use std::error::Error;
+use std::sync::Arc;
+
+use axum::body::Body;
+use coracle_apiserver::config::{Access, Mount};
+use coracle_apiserver::request::Verb;
+use coracle_images::{CLUSTER_REGISTRY, ClusterRegistry, Reference};
+use coracle_registry::{AccessDenied, Config, Peers, RetainedImages, Service};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+
+use crate::config::ServerConfig;
+use crate::store::Store;
+
+/// The API group and resource that represent a repository in RBAC rules.
+const RESOURCE: (&str, &str) = ("registry.coracle.dev", "repositories");
+
+/// Creates a server's registry. `tls` authenticates it to the other servers.
+pub(crate) fn service(config: &ServerConfig, store: &Store, tls: Arc<rustls::ClientConfig>) -> Service {
+    Service::new(Config {
+        dir: config.dir.join("registry"),
+        durable: !config.ephemeral,
+        quota_bytes: config.registry.quota_bytes,
+        kv: store.kv(),
+        peers: Arc::new(Servers { store: store.clone(), tls }),
+    })
+}
+
+/// Serves a registry on the API server's port.
+pub(crate) fn mount(service: Service) -> Arc<dyn Mount> {
+    Arc::new(RegistryMount(service))
+}
+
+/// Makes a registry keep the images of applications' releases. The result must live as long as the server.
+pub(crate) fn retain_releases(
+    service: &Service,
+    handler: coracle_apps_api::Handler,
+) -> Arc<dyn RetainedImages> {
+    let images: Arc<dyn RetainedImages> = Arc::new(ReleaseImages(handler));
+    service.set_retained(&images);
+    images
+}
+
+struct ReleaseImages(coracle_apps_api::Handler);
+
+impl RetainedImages for ReleaseImages {
+    fn list(&self) -> BoxFuture<'_, Result<HashSet<Reference>, Box<dyn Error + Send + Sync>>> {
+        Box::pin(async move { coracle_apps_api::release_images(self.0.clone()).await.map_err(Into::into) })
+    }
+}
+
+struct RegistryMount(Service);
+
+impl Mount for RegistryMount {
+    fn serves(&self, path: &str) -> bool {
+        Service::serves(path)
+    }
+
+    fn uses_dedicated_port(&self) -> bool {
+        true
+    }
+
+    fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
+        async move { self.0.handle(&Authorizer(access), request).await }.boxed()
+    }
+
+    fn unauthorized(&self) -> Response<Body> {
+        Service::unauthorized()
+    }
+}
+
+/// Authorizes registry requests through the API server.
+struct Authorizer<'a>(&'a dyn Access);
+
+impl Authorizer<'_> {
+    /// Whether the caller is a node that needs this repository for a pod that may use it.
+    fn is_for_node(&self, namespace: Option<&str>, name: &str) -> bool {
+        let path = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
+        let is_in_repository = |image: &str| {
+            image.parse::<Reference>().is_ok_and(|it| it.domain() == CLUSTER_REGISTRY && it.path() == path)
+        };
+        let user = self.0.user();
+        // Certificates not bound to a Node were issued on a server; its in-process nodes pull with one of
+        // them.
+        user.in_group("system:nodes")
+            && (user.uid.is_empty()
+                || path == coracle_upgrade::REPOSITORY
+                || self.0.runs_image(namespace, &is_in_repository))
+    }
+}
+
+impl coracle_registry::Access for Authorizer<'_> {
+    fn authorize<'a>(
+        &'a self,
+        verb: &'static str,
+        namespace: Option<&'a str>,
+        name: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(), AccessDenied>> {
+        async move {
+            if verb == "get" && name.is_some_and(|name| self.is_for_node(namespace, name)) {
+                return Ok(());
+            }
+            let verb = match verb {
+                "get" => Verb::Get,
+                "list" => Verb::List,
+                "delete" => Verb::Delete,
+                _ => Verb::Update,
+            };
+            self.0
+                .authorize(verb, RESOURCE, namespace, name)
+                .await
+                .map_err(|status| AccessDenied { reason: status.message })
+        }
+        .boxed()
+    }
+
+    fn is_anonymous(&self) -> bool {
+        self.0.user().in_group(coracle_api::user::UserInfo::UNAUTHENTICATED)
+    }
+}
+
+/// Lists the running servers as registry peers. That includes this one, which just reports a miss.
+struct Servers {
+    store: Store,
+    tls: Arc<rustls::ClientConfig>,
+}
+
+impl Peers for Servers {
+    fn servers(&self) -> BoxFuture<'_, Result<Vec<ClusterRegistry>, coracle_store::Error>> {
+        async move {
+            let mut servers = coracle_apiserver::servers(&*self.store.kv()).await?;
+            // The record of a replaced server may have the same address as its replacement's.
+            servers.sort_unstable();
+            servers.dedup();
+            let to_registry =
+                |address| ClusterRegistry { url: format!("https://{address}"), tls: (*self.tls).clone() };
+            Ok(servers.into_iter().map(to_registry).collect())
+        }
+        .boxed()
+    }
+
+    fn voters(&self) -> Option<usize> {
+        Some(self.store.embedded()?.members().iter().filter(|member| member.is_voter).count())
+    }
+}

@@ -1,0 +1,179 @@
+//! `cargo xtask`: the checks that every change must pass, and build and release tasks.
+
+mod arm64;
+mod bench;
+mod compiler;
+mod conformance;
+mod dist;
+mod failures;
+mod features;
+mod kubernetes;
+mod layers;
+mod modules;
+mod purity;
+mod qualify;
+mod release;
+mod test;
+mod tidy;
+mod ui;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context as _, Result, bail};
+use clap::{Parser, Subcommand};
+use coracle_hint::Message;
+
+#[derive(Parser)]
+#[command(about = "Development tasks for the Coracle repository")]
+struct Cli {
+    #[command(subcommand)]
+    task: Task,
+}
+
+#[derive(Subcommand)]
+enum Task {
+    /// Build and run the tests, and report those that were skipped
+    Test(test::Options),
+    /// Run formatting checks, lints, architecture checks and tests
+    Verify {
+        /// Do not run the Rust tests
+        #[arg(long, conflicts_with = "test_options")]
+        no_tests: bool,
+        #[command(flatten)]
+        tests: test::Options,
+    },
+    /// Format the code and apply Clippy's automatic fixes
+    Fix,
+    /// Run the Kubernetes conformance suite with the `e2e.test` binary on PATH
+    Conformance(conformance::Conformance),
+    /// Run the long test suites against a release binary, and write the qualification report
+    Qualify(qualify::Qualify),
+    /// Compare a release build with the peers on PATH, or run the soak test
+    #[command(disable_help_flag = true)]
+    Bench {
+        /// Sections and options; see `cargo xtask bench --help`
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        arguments: Vec<String>,
+    },
+    /// Build the portable binary that `release` packages
+    Dist {
+        /// Linux target to build with cargo-zigbuild [default: the host]
+        #[arg(long, value_name = "TRIPLE")]
+        target: Option<String>,
+    },
+    /// Build release artifacts: tarballs, and Debian, Python and npm packages
+    Release(release::Release),
+    /// Build the arm64 agent and run a pod on it under QEMU
+    Arm64,
+    /// Generate the protobuf, merge and per-version tables in `crates/common/api/data`
+    UpdateKubernetes {
+        /// Fail if a table is out of date, instead of writing it
+        #[arg(long)]
+        check: bool,
+    },
+    /// Print the dependencies between the workspace's crates
+    Map,
+}
+
+fn main() -> ExitCode {
+    let Err(error) = run_task() else { return ExitCode::SUCCESS };
+    eprintln!("Error: {}", Message::from_error(&*error).lines());
+    ExitCode::FAILURE
+}
+
+fn run_task() -> Result<()> {
+    let root = root()?;
+    match Cli::parse().task {
+        Task::Test(tests) => test::run_all(&root, &tests),
+        Task::Verify { no_tests: true, .. } => lint(&root),
+        Task::Verify { tests, .. } => lint(&root).and_then(|()| test::run_all(&root, &tests)),
+        Task::Fix => fix(&root),
+        Task::Conformance(conformance) => conformance.run(&root),
+        Task::Qualify(qualify) => qualify.run(&root),
+        Task::Bench { arguments } => bench::run(&root, &arguments),
+        Task::Dist { target } => dist::build(&root, target),
+        Task::Release(release) => release.run(&root),
+        Task::Arm64 => arm64::check(&root),
+        Task::UpdateKubernetes { check: true } => kubernetes::check(&root),
+        Task::UpdateKubernetes { check: false } => kubernetes::update(&root),
+        Task::Map => {
+            print!("{}", layers::map(&root)?);
+            Ok(())
+        }
+    }
+}
+
+fn lint(root: &Path) -> Result<()> {
+    cargo(root, &["fmt", "--all", "--check"])?;
+    tidy::check(root)?;
+    layers::check(root)?;
+    features::check(root)?;
+    modules::check(root)?;
+    kubernetes::check(root)?;
+    cargo(root, &["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])?;
+    if installed("cargo-deny") {
+        cargo(root, &["deny", "check"])?;
+    } else {
+        println!("cargo-deny is not installed, so licenses and advisories were not checked");
+    }
+    // This also installs the packages that the browser test needs.
+    if ui::has_toolchain() {
+        ui::build(root)?;
+        ui::check(root)?;
+    }
+    Ok(())
+}
+
+fn fix(root: &Path) -> Result<()> {
+    cargo(root, &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"])?;
+    cargo(root, &["fmt", "--all"])
+}
+
+fn cargo(root: &Path, arguments: &[&str]) -> Result<()> {
+    run(&mut cargo_command(root, arguments), arguments)
+}
+
+fn cargo_program() -> OsString {
+    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+}
+
+fn cargo_command(root: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(cargo_program());
+    command.args(arguments).current_dir(root);
+    // Remove the variables that Cargo set for xtask. Build scripts (ring's) track them, so half the tree
+    // would be rebuilt after each manual build.
+    let variables = std::env::vars_os().map(|(name, _)| name);
+    for name in variables
+        .filter(|name| name.to_string_lossy().starts_with("CARGO_PKG_") || name == "CARGO_MANIFEST_DIR")
+    {
+        command.env_remove(name);
+    }
+    command
+}
+
+fn run(command: &mut Command, arguments: &[&str]) -> Result<()> {
+    println!("$ cargo {}", arguments.join(" "));
+    let status = command.status().context("failed to run cargo")?;
+    if !status.success() {
+        bail!("cargo {} failed", arguments.join(" "));
+    }
+    Ok(())
+}
+
+fn installed(tool: &str) -> bool {
+    find_on_path(tool).is_some()
+}
+
+fn find_on_path(tool: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join(tool)).find(|path| path.is_file())
+}
+
+fn root() -> Result<PathBuf> {
+    // Prefer the run-time value, since several checkouts may share one build directory.
+    let manifest =
+        std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    let manifest = PathBuf::from(manifest);
+    manifest.ancestors().nth(3).map(Path::to_owned).context("failed to locate the workspace root")
+}

@@ -1,0 +1,193 @@
+//! Style checks that no lint covers: module docs, file length, hints, purity and the use of `kube::Api`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+
+/// Maximum lines per source file, excluding tests (see `docs/contributing/code-style.md`).
+const FILE_LINES_MAX: usize = 800;
+
+/// The document that names a test, as `module::function`, for each of its guarantees.
+const THREAT_MODEL: &str = "docs/concepts/threat-model.md";
+
+/// Where `kube::Api` is allowed: the watchers of untyped objects, and crates that are not part of the binary.
+const KUBE_API_USERS: [&str; 4] = [
+    "crates/common/client/src/informer/",
+    "crates/control-plane/controllers/src/garbagecollector/",
+    "crates/dev/bench/",
+    "crates/testing/testkit/",
+];
+
+/// The code that may write hints into text: the renderer, and the test kit, which depends on no other Coracle crate.
+const HINT_RENDERERS: [&str; 2] = ["crates/common/hint/src/message.rs", "crates/testing/testkit/"];
+
+/// Checks every Rust file in the workspace, and that the tests named in [`THREAT_MODEL`] exist.
+///
+/// # Errors
+/// Lists every file that breaks a rule.
+pub fn check(root: &Path) -> Result<()> {
+    let mut files = Vec::new();
+    for directory in ["crates", "tests"] {
+        collect(&root.join(directory), &mut files)?;
+    }
+    let (mut violations, mut sources) = (Vec::new(), Vec::new());
+    for file in &files {
+        let text =
+            std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
+        let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
+        violations.extend(check_file(&name, &text));
+        violations.extend(check_hints(&name, &text));
+        violations.extend(crate::purity::check_file(&name, &text));
+        // A `mod.rs` takes the name of its directory.
+        let named = if file.ends_with("mod.rs") { file.parent().unwrap_or(file) } else { file };
+        let module = named.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        sources.push((module, text));
+    }
+    let threat_model = root.join(THREAT_MODEL);
+    let text = std::fs::read_to_string(&threat_model)
+        .with_context(|| format!("failed to read {}", threat_model.display()))?;
+    violations.extend(missing_tests(&text, &sources));
+    if !violations.is_empty() {
+        bail!("{}", violations.join("\n"));
+    }
+    println!("tidy: {} files", files.len());
+    Ok(())
+}
+
+fn check_file(name: &str, text: &str) -> Vec<String> {
+    let mut violations = Vec::new();
+    if !text.starts_with("//!") {
+        violations.push(format!("{name}: missing module documentation (//!) on the first line"));
+    }
+    let lines = text.lines().take_while(|l| l.trim() != "#[cfg(test)]").count();
+    let is_test = name.ends_with("tests.rs") || name.contains("/tests/");
+    if lines > FILE_LINES_MAX && !is_test {
+        violations.push(format!("{name}: file has {lines} lines, but the limit is {FILE_LINES_MAX}"));
+    }
+    let is_product = name.starts_with("crates/") && name.contains("/src/") && !is_test;
+    if is_product && !KUBE_API_USERS.iter().any(|user| name.starts_with(user)) && uses_kube_api(text) {
+        violations
+            .push(format!("{name}: use coracle_client::Api, which is compiled once, instead of kube's Api"));
+    }
+    violations
+}
+
+/// Whether the code above the tests imports `kube::Api` or names it by its path.
+fn uses_kube_api(text: &str) -> bool {
+    let code = without_tests(text);
+    let mut imports = code.split("\nuse kube::").skip(1).filter_map(|rest| rest.split(';').next());
+    let paths = ["::", "<"].map(|next| format!("kube::Api{next}"));
+    imports.any(|import| import.split(|letter: char| !letter.is_alphanumeric()).any(|word| word == "Api"))
+        || paths.iter().any(|path| code.contains(path.as_str()))
+}
+
+/// Reports string literals outside tests that have a hint after a line break.
+fn check_hints(name: &str, text: &str) -> Vec<String> {
+    let is_test = name.ends_with("tests.rs") || name.split('/').any(|part| part == "tests");
+    if is_test || HINT_RENDERERS.iter().any(|renderer| name.starts_with(renderer)) {
+        return Vec::new();
+    }
+    let code = without_tests(text);
+    let (mut violations, mut previous) = (Vec::new(), "");
+    for (line, number) in code.lines().map(str::trim).zip(1..) {
+        let has_label = line.match_indices("hint:").any(|(index, _)| match &line[..index] {
+            "" => previous.ends_with("\\n\\"),
+            before => before.ends_with("\\n"),
+        });
+        if has_label && !line.starts_with("//") {
+            violations.push(format!("{name}:{number}: use coracle_hint instead of a hint in a string"));
+        }
+        previous = line;
+    }
+    violations
+}
+
+/// Returns the tests named in `page` that do not exist. `sources` holds module names and contents.
+fn missing_tests(page: &str, sources: &[(String, String)]) -> Vec<String> {
+    let named = page.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::"));
+    let missing = named.filter(|(module, function)| {
+        let start = format!("fn {function}(");
+        !sources.iter().any(|(name, text)| name == module && text.contains(&start))
+    });
+    missing
+        .map(|(module, function)| format!("{THREAT_MODEL}: test {module}::{function} does not exist"))
+        .collect()
+}
+
+/// Returns the part of a source file above its inline test module.
+pub fn without_tests(text: &str) -> &str {
+    text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()
+}
+
+/// Appends the Rust files below `directory` to `files`.
+///
+/// # Errors
+/// If a directory cannot be read.
+pub fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    for entry in
+        std::fs::read_dir(directory).with_context(|| format!("failed to read {}", directory.display()))?
+    {
+        let path = entry?.path();
+        if path.is_dir() && !path.ends_with("target") {
+            collect(&path, files)?;
+        } else if path.extension().is_some_and(|e| e == "rs") {
+            files.push(path);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{check_file, check_hints, missing_tests};
+
+    #[test]
+    fn rejects_hints_in_strings_outside_tests_and_the_renderer() {
+        let inline = r#"bail!("a\nhint: b");"#;
+        for (name, text, count) in [
+            ("crates/a/src/b.rs", inline, 1),
+            ("crates/a/src/b.rs", "bail!(\"a\\n\\\n    hint: b\");", 1),
+            ("crates/a/src/b.rs", "struct A {\n    hint: String,\n}", 0),
+            ("crates/a/src/b.rs", r"// a\nhint: b", 0),
+            ("crates/a/src/b.rs", "#[cfg(test)]\nmod tests {\n\"a\\nhint: b\"", 0),
+            ("crates/a/tests/b.rs", inline, 0),
+            ("crates/common/hint/src/message.rs", inline, 0),
+        ] {
+            assert_eq!(check_hints(name, text).len(), count, "{name}: {text}");
+        }
+    }
+
+    #[test]
+    fn reports_cited_tests_that_do_not_exist() {
+        let sources = [("a".to_owned(), "fn it_holds() {}".to_owned())];
+        assert!(missing_tests("- kept, see `a::it_holds` and `--flag`", &sources).is_empty());
+        assert_eq!(missing_tests("`a::it_holds` `b::it_holds`", &sources).len(), 1);
+    }
+
+    #[test]
+    fn requires_module_documentation() {
+        assert_eq!(check_file("a.rs", "fn f() {}\n").len(), 1);
+        assert!(check_file("a.rs", "//! Does a thing.\nfn f() {}\n").is_empty());
+    }
+
+    #[test]
+    fn rejects_kube_api_in_product_code() {
+        for (name, code, violations) in [
+            ("crates/a/src/b.rs", "use kube::{Api, Client};", 1),
+            ("crates/a/src/b.rs", "fn f(pods: kube::Api<Pod>) {}", 1),
+            ("crates/a/src/b.rs", "use kube::api::ApiResource;\nuse coracle_client::Api;", 0),
+            ("crates/a/src/b.rs", "#[cfg(test)]\nmod tests {\nuse kube::Api;\n}", 0),
+            ("crates/a/src/tests.rs", "use kube::Api;", 0),
+        ] {
+            assert_eq!(check_file(name, &format!("//! x\n{code}")).len(), violations, "{name}: {code}");
+        }
+    }
+
+    #[test]
+    fn limits_file_length_excluding_tests() {
+        let long = format!("//! x\n{}", "// line\n".repeat(800));
+        assert_eq!(check_file("a.rs", &long).len(), 1);
+        let tested = format!("//! x\n#[cfg(test)]\n{}", "// line\n".repeat(900));
+        assert!(check_file("a.rs", &tested).is_empty());
+    }
+}
