@@ -40,7 +40,8 @@ impl User {
         let request =
             self.headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let response = self.client.send(request.body(body.to_vec().into())?).await?;
-        let (code, body) = (response.status().as_u16(), response.into_body().collect_bytes().await?);
+        let code = response.status().as_u16();
+        let body = response.into_body().collect_bytes().await?;
         Ok((code, serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into())))
     }
 
@@ -141,7 +142,8 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
     let app = admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
-    let (pod, before) = (serving_pod(&cluster, &app).await?, versions(&cluster).await?);
+    let pod = serving_pod(&cluster, &app).await?;
+    let before = versions(&cluster).await?;
     for (target, body, code, expected) in [
         ("default/apps/web", &b""[..], 400, "no body"),
         ("default/apps/web", b"(module)", 422, "magic number"),
@@ -208,12 +210,14 @@ fn manifest_path(app: &Value) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deploying_follows_a_moved_tag_and_rollback_does_not() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, other) = (User::new(&cluster, &[]), other_hello());
+    let admin = User::new(&cluster, &[]);
+    let other = other_hello();
     let old = admin.expect(201, "PUT default/apps/web", HELLO).await?;
     let new = admin.expect(200, "PUT default/apps/web", &other).await?;
     // The server resolves the tag of a pushed image, and the node that of a loaded one.
     for (name, image) in [("pushed", "coracle.local/default/web:v1"), ("loaded", "web:v1")] {
-        let (deploy, mut images) = (format!("PUT default/apps/{name}?wait=true&image={image}"), Vec::new());
+        let deploy = format!("PUT default/apps/{name}?wait=true&image={image}");
+        let mut images = Vec::new();
         for (code, upload, module) in [(201, &old, HELLO), (200, &new, other.as_slice())] {
             match name {
                 "pushed" => tag(&admin, upload, "v1").await?,
@@ -255,8 +259,8 @@ async fn collects_only_uploaded_images_without_another_use() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn release_with_server_errors_fails_and_custom_probes_remain() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, deployments) =
-        (User::new(&cluster, &[]), Api::<Deployment>::default_namespaced(cluster.client()));
+    let admin = User::new(&cluster, &[]);
+    let deployments = Api::<Deployment>::default_namespaced(cluster.client());
     let bad = "PATCH default/apps/web?wait=true&image=coracle.local/samples/caller&env=TARGET_URL=x&healthTimeout=1s";
     admin.expect(422, &format!("{bad}&scaleToZero=1m"), b"").await?;
     admin.expect(200, "PUT default/apps/web?wait=true", HELLO).await?;
@@ -371,7 +375,8 @@ async fn logs_outlive_pods_but_not_the_application() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edits_key_value_data() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, stores) = (User::new(&cluster, &[]), "default/apps/web/keyvalue");
+    let admin = User::new(&cluster, &[]);
+    let stores = "default/apps/web/keyvalue";
     admin.expect(201, "PUT default/apps/web?image=coracle.local/samples/hello", b"").await?;
     for path in ["a/x%2Fy", "a/z", "a0/z"] {
         admin.expect(200, &format!("PUT {stores}/{path}"), b"value").await?;
@@ -440,7 +445,8 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
 
     let dee =
         |content_type| User::new(&cluster, &[("impersonate-user", "dee"), ("content-type", content_type)]);
-    let (creator, patcher) = (dee("application/json"), dee("application/merge-patch+json"));
+    let creator = dee("application/json");
+    let patcher = dee("application/merge-patch+json");
     let labels = json!({"app.kubernetes.io/name": "web", "apps.coracle.dev/release": "9"});
     for (user, method, path, body) in [
         (&creator, "POST", "", json!({"metadata": {"name": "forged", "labels": labels}})),

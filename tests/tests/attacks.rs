@@ -220,7 +220,8 @@ async fn monitoring_token_reads_only_metrics() -> Result<()> {
     })
     .await?;
 
-    let (node, pods) = ("/api/v1/nodes/node-1/proxy", "/api/v1/namespaces/default/pods");
+    let node = "/api/v1/nodes/node-1/proxy";
+    let pods = "/api/v1/namespaces/default/pods";
     let scrapes = [format!("{node}/metrics/cadvisor"), format!("{pods}/http:open:8080/proxy/stats")];
     let bearer = format!("Bearer {token}");
     for path in &scrapes {
@@ -318,7 +319,8 @@ async fn rejects_foreign_tokens_and_certificates() -> Result<()> {
     let [head, claims, signature] = good.split('.').collect::<Vec<_>>()[..] else { bail!("{good}") };
     let reported: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
     let signed = |pki: &Pki, now: i64| {
-        let (kubernetes, audiences) = (reported.kubernetes.clone(), vec![issuer.to_owned()]);
+        let kubernetes = reported.kubernetes.clone();
+        let audiences = vec![issuer.to_owned()];
         let spec = TokenSpec { kubernetes, audiences, ttl_s: 3600, id: "forged".to_owned() };
         anyhow::Ok(pki.token_signer(issuer)?.issue(spec, now)?.0)
     };
@@ -407,7 +409,8 @@ spec:
         let request = CertRequest::client(&format!("system:node:{name}"), Some("system:nodes"));
         target.pki.issue(&request)
     };
-    let (own, elsewhere) = (of_node(&node)?, of_node("elsewhere")?);
+    let own = of_node(&node)?;
+    let elsewhere = of_node("elsewhere")?;
     for (credential, path, wanted) in [
         (&own, "/api/v1/namespaces/default/secrets/used", 200),
         (&own, "/api/v1/namespaces/default/secrets/other", 403),

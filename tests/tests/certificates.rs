@@ -91,7 +91,8 @@ impl Fixture {
         let (Some(pebble), Some(name_server)) = (tool("pebble"), tool("pebble-challtestsrv")) else {
             return Ok(None);
         };
-        let (dir, pki) = (tempfile::tempdir()?, Pki::load_or_create(None)?);
+        let dir = tempfile::tempdir()?;
+        let pki = Pki::load_or_create(None)?;
         let own = pki.issue(&CertRequest {
             cn: "pebble".into(),
             org: None,
@@ -101,14 +102,14 @@ impl Fixture {
         let file = |name: &str, text: &str| {
             std::fs::write(dir.path().join(name), text).map(|()| dir.path().join(name))
         };
-        let (ca_file, held) =
-            (file("ca.crt", pki.ca_pem())?, [(); 5].map(|()| TcpListener::bind("127.0.0.1:0")));
+        let ca_file = file("ca.crt", pki.ca_pem())?;
+        let held = [(); 5].map(|()| TcpListener::bind("127.0.0.1:0"));
         let free: Vec<_> = held.iter().flatten().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
         let [acme, management, dns, dns_management, nowhere] = free[..] else {
             anyhow::bail!("no free ports")
         };
-        let (directory, webhook) =
-            (format!("https://localhost:{}/dir", acme.port()), dns_webhook(dns_management).await?);
+        let directory = format!("https://localhost:{}/dir", acme.port());
+        let webhook = dns_webhook(dns_management).await?;
         let cluster = Cluster::start()
             .acme(coracle_controllers::AcmeConfig {
                 directory: directory.clone(),
@@ -121,7 +122,8 @@ impl Fixture {
         cluster
             .apply(&format!("{}\n---\n{}", web("default"), ingress("plain", "plain.example.com", json!({}))))
             .await?;
-        let (http, https) = (address(&cluster, 80).await?, address(&cluster, 443).await?);
+        let http = address(&cluster, 80).await?;
+        let https = address(&cluster, 443).await?;
         let config = json!({"pebble": {
             "listenAddress": acme, "managementListenAddress": management,
             "certificate": file("tls.crt", &own.cert_pem)?, "privateKey": file("tls.key", &own.key_pem)?,
@@ -187,7 +189,8 @@ async fn dns_webhook(name_server: SocketAddr) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acme_uses_http01_and_dns01_for_wildcards() -> Result<()> {
     let Some(fixture) = Fixture::start(true).await? else { return Ok(()) };
-    let (cluster, client_tls) = (&fixture.cluster, Some(&fixture.client_tls));
+    let cluster = &fixture.cluster;
+    let client_tls = Some(&fixture.client_tls);
     cluster
         .apply(&ingress("shop", "shop.example.com", json!({"cert-manager.io/cluster-issuer": "letsencrypt"})))
         .await?;
@@ -230,8 +233,8 @@ async fn acme_backs_off_after_a_failure_and_then_tries_tls_alpn() -> Result<()> 
     cluster.apply(&touched("2")).await?;
     cluster.event("shop", "OrderDelayed").await?;
 
-    let (accounts, name) =
-        (Api::<Secret>::namespaced(cluster.client(), "kube-system"), account_secret_name(&fixture.directory));
+    let accounts = Api::<Secret>::namespaced(cluster.client(), "kube-system");
+    let name = account_secret_name(&fixture.directory);
     let mut account = accounts.get(&name).await?;
     let mut orders: Vec<Value> = serde_json::from_str(&text(&account, "orders.json")?)?;
     ensure!(orders.len() == 1, "{orders:?}");

@@ -102,7 +102,8 @@ async fn each_component_reports_its_work() -> Result<()> {
         ensure!(!requests.is_empty() || component == "proxy", "{text}");
     }
     for path in [SERVER, NODE] {
-        let (text, mut seen) = (scrape(&cluster, path).await?, HashSet::new());
+        let text = scrape(&cluster, path).await?;
+        let mut seen = HashSet::new();
         for (series, _) in samples(&text) {
             ensure!(seen.insert(series), "{path} has {series} twice");
         }

@@ -25,7 +25,8 @@ async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
     if tool("openssl").is_none() {
         return Ok(None);
     }
-    let (archive, data) = (dir.join("images.tar"), dir.join("data"));
+    let archive = dir.join("images.tar");
+    let data = dir.join("data");
     let script = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/conformance/images.sh");
     let created =
         std::process::Command::new(script).arg(&archive).args([AGNHOST, SAMPLE_APISERVER]).output()?;
@@ -179,7 +180,8 @@ async fn groups_of_the_image_are_merged_unless_strict(cluster: &Cluster) -> Resu
     for (policy, expected) in [("Merge", "1000 50000 60000\n"), ("Strict", "1000 60000\n")] {
         let context =
             json!({"runAsUser": 1000, "supplementalGroups": [60000], "supplementalGroupsPolicy": policy});
-        let (name, container) = (policy.to_lowercase(), json!({"image": AGNHOST, "command": ["id", "-G"]}));
+        let name = policy.to_lowercase();
+        let container = json!({"image": AGNHOST, "command": ["id", "-G"]});
         create(cluster, &name, json!({"securityContext": context}), container).await?;
         assert_eq!(output(cluster, &name).await?, expected);
     }

@@ -148,7 +148,8 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
     let mut cluster = Cluster::start().servers(2).agents(0).await?;
-    let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
+    let admin = Browser::admin(&cluster, 0).await?;
+    let ann = Browser::ann(&cluster).await?;
     let get = async |path: &str| admin.ok(Request::get(path), json!(null)).await;
     for path in ["/coracle/v1/server", "/coracle/v1/servers"] {
         ensure!(ann.status(Request::get(path), json!({})).await? == 403, "{path}");
@@ -182,7 +183,8 @@ async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
-    let (anonymous, admin) = (Browser::at(&cluster, 1, ""), Browser::admin(&cluster, 1).await?);
+    let anonymous = Browser::at(&cluster, 1, "");
+    let admin = Browser::admin(&cluster, 1).await?;
     let at_first = Browser::at(&cluster, 0, &admin.token);
     ensure!(at_first.name().await? == "kubernetes-admin");
     let codes = || Request::post("/ui/api/codes");
@@ -221,7 +223,8 @@ async fn login_code_is_single_use_across_servers_and_cannot_escalate() -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn namespace_user_deploys_file_without_access_to_other_namespaces() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
+    let admin = Browser::admin(&cluster, 0).await?;
+    let ann = Browser::ann(&cluster).await?;
     let put = |namespace: &str| Request::put(format!("/coracle/v1/namespaces/{namespace}/apps/pushed"));
     let inspect =
         |namespace: &str| Request::post(format!("/coracle/v1/namespaces/{namespace}/modules/a/inspect"));
@@ -288,9 +291,11 @@ async fn gateway_requests_appear_in_route_history() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pod_content_never_shares_console_origin() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
+    let admin = Browser::admin(&cluster, 0).await?;
+    let ann = Browser::ann(&cluster).await?;
     deploy(&cluster, "default", "coracle.local/samples/hello").await?;
-    let (anonymous, origin) = (Browser::at(&cluster, 0, ""), format!("http://{}", admin.address));
+    let anonymous = Browser::at(&cluster, 0, "");
+    let origin = format!("http://{}", admin.address);
     let page = json!({"namespace": "default", "resource": "pods", "name": "web", "port": "8080"});
     ensure!(ann.status(Request::post("/ui/api/pages"), page.clone()).await? == 403);
     let open = async |origin: &str| -> Result<http::Uri> {
@@ -332,7 +337,8 @@ async fn pod_content_never_shares_console_origin() -> Result<()> {
 fn fake_upstreams(parts: &Parts, body: &Value) -> Value {
     let header =
         |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let (url, form) = (format!("https://{}", header("host")), body.as_str().unwrap_or_default());
+    let url = format!("https://{}", header("host"));
+    let form = body.as_str().unwrap_or_default();
     match parts.uri.path() {
         "/.well-known/openid-configuration" => json!({
             "issuer": url, "authorization_endpoint": format!("{url}/authorize"),
@@ -353,7 +359,8 @@ fn fake_upstreams(parts: &Parts, body: &Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_queries_issuer_and_prometheus_for_console() -> Result<()> {
-    let (dir, pki) = (tempfile::tempdir()?, Pki::load_or_create(None)?);
+    let dir = tempfile::tempdir()?;
+    let pki = Pki::load_or_create(None)?;
     let request =
         CertRequest { cn: "others".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };
     let url = format!(

@@ -84,7 +84,8 @@ async fn deployment_deletion_cascades_to_pods() -> Result<()> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let sets: Api<ReplicaSet> = Api::default_namespaced(cluster.client());
     eventually("all dependents to be deleted", || async {
-        let (p, s) = (pods.list(&ListParams::default()).await?, sets.list(&ListParams::default()).await?);
+        let p = pods.list(&ListParams::default()).await?;
+        let s = sets.list(&ListParams::default()).await?;
         ensure!(p.items.is_empty() && s.items.is_empty(), "{} pods, {} sets", p.items.len(), s.items.len());
         Ok(())
     })

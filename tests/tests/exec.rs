@@ -148,7 +148,8 @@ async fn files_are_copied_both_ways() -> Result<()> {
     std::fs::write(path("there/deep/er/file"), &content)?;
     std::fs::write(path(&format!("there/{}", "long".repeat(40))), "named at length")?;
     for (index, program) in versions(&program)?.iter().enumerate() {
-        let (there, back) = (path("there"), path(&format!("back-{index}")));
+        let there = path("there");
+        let back = path(&format!("back-{index}"));
         cluster.run(program, &["cp", &there, &format!("toolbox:/data/{index}")]).await?;
         let listed =
             cluster.run(program, &["exec", "toolbox", "--", "ls", &format!("/data/{index}/deep")]).await?;

@@ -101,8 +101,8 @@ spec:
     )
     .await?;
 
-    let (nodes, pods) =
-        (Api::<Node>::all(cluster.client()), Api::<Pod>::default_namespaced(cluster.client()));
+    let nodes = Api::<Node>::all(cluster.client());
+    let pods = Api::<Pod>::default_namespaced(cluster.client());
     let web = pods.list(&ListParams::default().labels("app=web")).await?.items;
     let mut zones = BTreeMap::<String, usize>::new();
     for pod in &web {

@@ -68,7 +68,8 @@ spec:
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn injected_faults_exempt_internal_requests() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
-    let (controls, maps) = (cluster.controls(), Api::<ConfigMap>::default_namespaced(cluster.client()));
+    let controls = cluster.controls();
+    let maps = Api::<ConfigMap>::default_namespaced(cluster.client());
     let all = ListParams::default();
     let twice = RequestFault {
         matching: only("configmaps"),
@@ -109,7 +110,8 @@ async fn injected_faults_exempt_internal_requests() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_ends_with_410_and_a_webhook_hangs() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
-    let (controls, maps) = (cluster.controls(), Api::<ConfigMap>::default_namespaced(cluster.client()));
+    let controls = cluster.controls();
+    let maps = Api::<ConfigMap>::default_namespaced(cluster.client());
     let watch = maps.watch(&WatchParams::default(), "0").await?.boxed();
     ensure!(controls.inject(Fault::ExpireWatches(only("secrets"))).await?.expired_watches == 0);
     ensure!(controls.inject(Fault::ExpireWatches(only("configmaps"))).await?.expired_watches == 1);
@@ -132,7 +134,8 @@ webhooks:
     let secrets = Api::<Secret>::default_namespaced(cluster.client());
     let secret: Secret = serde_json::from_value(json!({"metadata": {"generateName": "s-"}}))?;
     let refused = |why: &'static str| {
-        let (secrets, secret) = (&secrets, &secret);
+        let secrets = &secrets;
+        let secret = &secret;
         eventually(why, move || async move {
             let response = secrets.create(&PostParams::default(), secret).await;
             ensure!(response.as_ref().is_err_and(|error| error.to_string().contains(why)), "{response:?}");

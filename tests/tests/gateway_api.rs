@@ -143,8 +143,8 @@ async fn gateways_with_address_range_are_isolated() -> Result<()> {
     let class = "name: own, annotations: {gateway.coracle.dev/address-range: 127.0.2.0/24}";
     apply(&cluster, "GatewayClass", class, "controllerName: coracle.dev/gateway").await?;
     for name in ["a", "b"] {
-        let (metadata, listeners) =
-            (format!("name: {name}"), "listeners: [{name: l, port: 80, protocol: HTTP}]");
+        let metadata = format!("name: {name}");
+        let listeners = "listeners: [{name: l, port: 80, protocol: HTTP}]";
         apply(&cluster, "Gateway", &metadata, &format!("gatewayClassName: own, {listeners}")).await?;
         let filter = format!("{{type: RequestRedirect, requestRedirect: {{hostname: {name}.test}}}}");
         let route = format!("parentRefs: [{{name: {name}}}], rules: [{{filters: [{filter}]}}]");

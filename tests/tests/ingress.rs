@@ -71,7 +71,8 @@ async fn start(agents: u16, manifest: &str) -> Result<(Cluster, Vec<[SocketAddr;
             ingresses.get("hello").await?.status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default();
         ensure!(nodes.len() == usize::from(agents), "{nodes:?}");
         let addresses = nodes.into_iter().map(|node| {
-            let (ip, ports) = (node.ip.unwrap_or_default(), node.ports.unwrap_or_default());
+            let ip = node.ip.unwrap_or_default();
+            let ports = node.ports.unwrap_or_default();
             Ok([format!("{ip}:{}", ports[0].port).parse()?, format!("{ip}:{}", ports[1].port).parse()?])
         });
         addresses.collect::<Result<_>>()

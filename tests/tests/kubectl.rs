@@ -34,7 +34,8 @@ async fn deploys_scales_and_rolls_back() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let cluster = Cluster::start().await?;
     let run = |line: String| {
-        let (cluster, program) = (&cluster, &program);
+        let cluster = &cluster;
+        let program = &program;
         async move { kubectl(cluster, program, &line).await }
     };
 

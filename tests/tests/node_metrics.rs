@@ -122,8 +122,8 @@ async fn metrics_match_the_activity_of_pods() -> Result<()> {
 
     pods.delete("writer", &Default::default()).await?;
     eventually("the series of the deleted pod to disappear", || async {
-        let (kubelet, containers) =
-            (Scrape::get(&cluster, "").await?, Scrape::get(&cluster, "/cadvisor").await?);
+        let kubelet = Scrape::get(&cluster, "").await?;
+        let containers = Scrape::get(&cluster, "/cadvisor").await?;
         ensure!(!kubelet.0.contains("kubelet_volume_stats") && !containers.0.contains("pod=\"writer\""));
         kubelet.expect(&[("kubelet_running_pods", "", 2)])
     })
@@ -192,7 +192,8 @@ async fn check_network(cluster: &Cluster) -> Result<()> {
     let address = (cluster.node_ip(0), cluster.node_port("default", "echo").await?);
     // An attempt fails only while the Service has no endpoint, so it does not reach the pod.
     eventually("an echo", || async {
-        let (mut stream, mut bytes) = (TcpStream::connect(address).await?, vec![b'x'; ECHO_BYTES]);
+        let mut stream = TcpStream::connect(address).await?;
+        let mut bytes = vec![b'x'; ECHO_BYTES];
         stream.write_all(&bytes).await?;
         Ok(stream.read_exact(&mut bytes).await?)
     })

@@ -107,7 +107,8 @@ async fn get(client: &kube::Client, path: &str, accept: &str) -> Result<(u16, St
     let request = http::Request::get(path).header("accept", accept).body(Body::empty())?;
     let response = client.send(request).await?;
     let media_type = response.headers().get("content-type").map(|value| value.to_str()).transpose()?;
-    let (code, media_type) = (response.status().as_u16(), media_type.unwrap_or_default().to_owned());
+    let code = response.status().as_u16();
+    let media_type = media_type.unwrap_or_default().to_owned();
     Ok((code, media_type, response.into_body().collect_bytes().await?.to_vec()))
 }
 

@@ -218,7 +218,8 @@ async fn pulls_from_private_registry_with_pull_secret() -> Result<()> {
 async fn another_registry_cannot_claim_a_cached_private_layer() -> Result<()> {
     let Some(private) = DockerRegistry::start().await? else { return Ok(()) };
     let hostile = DockerRegistry::start().await?.context("docker-registry is not installed")?;
-    let (cluster, outside) = (Cluster::start().await?, Puller::from(Store::open(None)?));
+    let cluster = Cluster::start().await?;
+    let outside = Puller::from(Store::open(None)?);
     for (name, registry) in [("private", &private), ("hostile", &hostile)] {
         let image = registry.image("team/tool:v1");
         outside.push_module(CLI.into(), &image, &registry.login(), &Progress::default()).await?;
@@ -231,8 +232,8 @@ async fn another_registry_cannot_claim_a_cached_private_layer() -> Result<()> {
 
     // The attacker has a copy of the manifest, and a different one with the same layer, but not the layer.
     hostile.tag_altered_manifest("team/tool", "v1", "v2")?;
-    let (layer, login) =
-        (hostile.blob_file(&Digest::of(CLI).to_hex()), "imagePullSecrets: [{name: hostile}]");
+    let layer = hostile.blob_file(&Digest::of(CLI).to_hex());
+    let login = "imagePullSecrets: [{name: hostile}]";
     std::fs::remove_file(&layer)?;
     for tag in ["v1", "v2"] {
         cluster.apply(&pod(tag, &hostile.image(&format!("team/tool:{tag}")), login)).await?;
@@ -252,7 +253,8 @@ async fn runs_layered_images_and_rejects_linux_images() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let mut archive = Archive::new();
-    let (wasm, linux) = (registry.image("app:v1"), registry.image("alpine:3"));
+    let wasm = registry.image("app:v1");
+    let linux = registry.image("alpine:3");
     let files = tar(&[
         ("./app.wasm".to_owned(), CLI),
         ("./etc/greeting".to_owned(), b"hello from a layer\n"),
@@ -270,7 +272,8 @@ async fn runs_layered_images_and_rejects_linux_images() -> Result<()> {
     // This image cannot be loaded, so push it to the registry directly.
     let mut foreign = Archive::new();
     foreign.image(&linux, (CONFIG, &config), &[(LAYER, shell)]);
-    let (good, bad) = (dir.path().join("good.tar"), dir.path().join("bad.tar"));
+    let good = dir.path().join("good.tar");
+    let bad = dir.path().join("bad.tar");
     archive.write(&good)?;
     foreign.write(&bad)?;
 
@@ -440,7 +443,8 @@ async fn image_pushed_to_builtin_registry_runs_on_every_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     let (own, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
     let puller = puller_of(&own)?;
-    let (image, shared) = ("coracle.local/team/app:v1", "coracle.local/app:v1");
+    let image = "coracle.local/team/app:v1";
+    let shared = "coracle.local/app:v1";
     for name in [image, shared] {
         puller.push_module(CLI.into(), name, &credentials, &Progress::default()).await?;
     }
@@ -535,7 +539,8 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
     use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
     let outside = Puller::from(Store::open(None)?);
-    let (login, progress) = (registry.login(), Progress::default());
+    let login = registry.login();
+    let progress = Progress::default();
     let digest =
         outside.push_module(CLI.into(), &registry.image("library/tool:v1"), &login, &progress).await?;
 

@@ -131,7 +131,8 @@ async fn webhooks_authenticate_and_authorize() -> Result<()> {
         std::fs::write(&file, config.to_string())?;
         Ok(file)
     };
-    let (who, may) = (kubeconfig("who")?, kubeconfig("may")?);
+    let who = kubeconfig("who")?;
+    let may = kubeconfig("may")?;
     let cluster = Cluster::start()
         .agents(0)
         .security(|security| {
@@ -153,7 +154,8 @@ async fn webhooks_authenticate_and_authorize() -> Result<()> {
         ensure!(code == wanted, "{token} {path}: {code} {body}");
     }
     for (who, told) in [("bob", "User \\\"bob\\\" cannot list"), ("eve", "cannot impersonate")] {
-        let (header, url) = (format!("Impersonate-User: {who}"), format!("{base}/configmaps"));
+        let header = format!("Impersonate-User: {who}");
+        let url = format!("{base}/configmaps");
         let request = curl(&cluster, &["-H", "Authorization: Bearer sesame", "-H", &header, &url]).await?;
         let Some((code, body)) = request else { return Ok(()) };
         ensure!(code == 403 && body.contains(told), "{who}: {code} {body}");

@@ -87,7 +87,8 @@ async fn rewrites_custom_resources_and_updates_stored_versions() -> Result<()> {
     ensure!(stored_as_v1(&cluster).await? == 0 && stored_versions(&cluster).await? == json!(["v2"]));
 
     let migrations: Api<StorageVersionMigration> = Api::all(cluster.client());
-    let (params, undone) = (PatchParams::default(), Patch::Merge(json!({"status": {"conditions": []}})));
+    let params = PatchParams::default();
+    let undone = Patch::Merge(json!({"status": {"conditions": []}}));
     ensure!(migrations.patch_status("tides", &params, &undone).await.is_err());
     let redirected = Patch::Merge(json!({"spec": {"resource": {"resource": "waves"}}}));
     ensure!(migrations.patch("tides", &params, &redirected).await.is_err());

@@ -43,7 +43,8 @@ fn ingress(namespace: &str, host: &str, path: &str) -> String {
 
 /// The namespace that serves `/login` of a host; `None` if there is no such route.
 async fn owner(gateway: SocketAddr, host: &str) -> Result<Option<String>> {
-    let (mut stream, mut response) = (TcpStream::connect(gateway).await?, String::new());
+    let mut stream = TcpStream::connect(gateway).await?;
+    let mut response = String::new();
     stream
         .write_all(format!("GET /login HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").as_bytes())
         .await?;

@@ -119,7 +119,8 @@ impl FakeApi {
         if self.state.lock().unavailable.contains(client) {
             return error_response(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
         }
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let skipped = if uri.path().starts_with("/apis/") { 4 } else { 3 };

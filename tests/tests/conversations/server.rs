@@ -103,8 +103,8 @@ impl Server {
         body: Option<String>,
     ) -> Result<ApiResponse> {
         let response = self.send(method, path, headers, body).await?;
-        let (code, warnings) =
-            (response.status().as_u16(), response.headers().get_all(WARNING).iter().count());
+        let code = response.status().as_u16();
+        let warnings = response.headers().get_all(WARNING).iter().count();
         let body = tokio::time::timeout(TIMEOUT, response.into_body().collect()).await??.to_bytes();
         let text = || Value::String(String::from_utf8_lossy(&body).into_owned());
         Ok(ApiResponse { code, body: decode::stored(&body).unwrap_or_else(|_| text()), warnings })

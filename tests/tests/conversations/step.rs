@@ -189,7 +189,8 @@ async fn watch(server: &Server, step: &Value, variables: &mut Variables, trail: 
     let count = usize::try_from(step["count"].as_u64().unwrap_or_default())?;
     let mut body = response.into_body();
     let reading = tokio::spawn(async move {
-        let (mut lines, mut events) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut events = Vec::new();
         while let Some(Ok(frame)) = body.frame().await {
             lines.extend_from_slice(&frame.into_data().unwrap_or_default());
             while let Some(end) = lines.iter().position(|byte| *byte == b'\n') {

@@ -26,7 +26,8 @@ async fn decide_next(cluster: &Cluster, decide: impl FnOnce(&[u8]) -> Result<Val
     })
     .await?;
     ensure!(request.spec.unverified_user_annotations.is_some_and(|all| all["example.com/a"] == "b"));
-    let (name, stub) = (request.metadata.name.unwrap_or_default(), request.spec.stub_pkc_s10_request.0);
+    let name = request.metadata.name.unwrap_or_default();
+    let stub = request.spec.stub_pkc_s10_request.0;
     requests.patch_status(&name, &PatchParams::default(), &Patch::Merge(decide(&stub)?)).await?;
     Ok(stub)
 }
@@ -34,7 +35,8 @@ async fn decide_next(cluster: &Cluster, decide: impl FnOnce(&[u8]) -> Result<Val
 /// Checks that the volume holds the key of `stub`, with a chain that ends in the signer's CA.
 fn check_files(dir: &Path, stub: &[u8], signer: &Signer) -> Result<()> {
     let [bundle, key, chain] = ["bundle", "key", "chain"].map(|file| read_to_string(dir.join(file)));
-    let (key, chain) = (key?, chain?);
+    let key = key?;
+    let chain = chain?;
     let requested = CertificateSigningRequestParams::from_der(&stub.into())?.public_key;
     ensure!(KeyPair::from_pem(&key)?.der_bytes() == requested.der_bytes());
     ensure!(chain.starts_with("-----BEGIN CERTIFICATE") && chain.ends_with(&signer.ca_pem()));
@@ -44,7 +46,8 @@ fn check_files(dir: &Path, stub: &[u8], signer: &Signer) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pod_starts_with_its_certificate_and_gets_a_new_one_in_time() -> Result<()> {
-    let (cluster, signer) = (Cluster::start().await?, Signer::new()?);
+    let cluster = Cluster::start().await?;
+    let signer = Signer::new()?;
     let controls = cluster.controls();
     cluster.apply(&pod("p", &json!([source()]))).await?;
     let now = controls.now().await?;

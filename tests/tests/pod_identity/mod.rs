@@ -37,7 +37,8 @@ async fn grant(cluster: &Cluster, user: &str, resources: &str, verb: Option<&str
     let group = ["certificates.k8s.io"];
     let rules = json!([{"apiGroups": group, "resources": [resources], "verbs": ["*"]},
         {"apiGroups": group, "resources": ["signers"], "resourceNames": ["example.com/*"], "verbs": [verb.unwrap_or("get")]}]);
-    let (version, metadata) = ("rbac.authorization.k8s.io/v1", json!({"name": user}));
+    let version = "rbac.authorization.k8s.io/v1";
+    let metadata = json!({"name": user});
     let role = json!({"apiVersion": version, "kind": "ClusterRole", "metadata": metadata, "rules": rules});
     let binding = json!({"apiVersion": version, "kind": "ClusterRoleBinding", "metadata": metadata,
         "roleRef": {"kind": "ClusterRole", "name": user}, "subjects": [{"kind": "User", "name": user}]});

@@ -98,7 +98,8 @@ async fn only_the_signer_decides_a_request_and_only_once() -> Result<()> {
     let path = path_of(&send_as(&cluster, &node, Method::POST, REQUESTS, &with_key(&request, &stub)).await?);
     let status = format!("{path}/status");
     let decide = async |user, patch: &Value| send_as(&cluster, user, Method::PATCH, &status, patch).await;
-    let (signer, now) = (Signer::new()?, cluster.controls().now().await?);
+    let signer = Signer::new()?;
+    let now = cluster.controls().now().await?;
     let issued = signer.issue(&stub, now, 3600)?;
     let changed = |field: &str, value: Value| {
         let mut changed = issued.clone();

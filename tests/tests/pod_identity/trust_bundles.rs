@@ -24,7 +24,8 @@ async fn bundles_of_a_signer_need_attestation_and_valid_anchors() -> Result<()> 
     grant(&cluster, "writer", "clustertrustbundles", None).await?;
     grant(&cluster, "attester", "clustertrustbundles", Some("attest")).await?;
     let create = async |user, bundle: Value| send_as(&cluster, user, Method::POST, BUNDLES, &bundle).await;
-    let (ca, name) = (Signer::new()?.ca_pem(), "example.com:mesh:a");
+    let ca = Signer::new()?.ca_pem();
+    let name = "example.com:mesh:a";
     let leaf = rcgen::generate_simple_self_signed([])?;
     let invalid = [
         (bundle("a", Some(SIGNER), &ca), "must be named with prefix example.com:mesh:"),
@@ -71,7 +72,8 @@ async fn publishes_the_api_server_ca_to_service_accounts() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volume_waits_for_bundles_and_follows_them() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (first, second) = (Signer::new()?.ca_pem(), Signer::new()?.ca_pem());
+    let first = Signer::new()?.ca_pem();
+    let second = Signer::new()?.ca_pem();
     let sources = json!([
         {"clusterTrustBundle": {"name": "named", "path": "named"}},
         {"clusterTrustBundle": {"signerName": SIGNER, "labelSelector": {"matchLabels": {"live": "yes"}}, "path": "mesh"}},

@@ -10,9 +10,11 @@ use super::*;
 
 /// Returns a URL that leads to `server`, and the number of bytes that the server has sent through it.
 async fn meter(server: &str) -> Result<(String, Arc<AtomicUsize>)> {
-    let (listener, sent) = (TcpListener::bind("127.0.0.1:0").await?, Arc::new(AtomicUsize::new(0)));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let sent = Arc::new(AtomicUsize::new(0));
     let url = format!("https://{}", listener.local_addr()?);
-    let (address, counter) = (server.trim_start_matches("https://").to_owned(), Arc::clone(&sent));
+    let address = server.trim_start_matches("https://").to_owned();
+    let counter = Arc::clone(&sent);
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await
             && let Ok(server) = TcpStream::connect(&address).await

@@ -13,7 +13,8 @@ fn pod_with_policy(name: &str, image: &str, policy: &str) -> String {
 async fn cached_image_is_private_to_its_namespace() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (registry, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
-    let (puller, progress) = (puller_of(&registry)?, Progress::default());
+    let puller = puller_of(&registry)?;
+    let progress = Progress::default();
     let id = puller.push_module(CLI.into(), PRIVATE, &credentials, &progress).await?;
     cluster.apply("{apiVersion: v1, kind: Namespace, metadata: {name: team}}").await?;
     let owner = pod("owner", PRIVATE, "").replace("name: owner", "name: owner, namespace: team");

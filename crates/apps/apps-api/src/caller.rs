@@ -158,7 +158,8 @@ impl Client {
         &self,
         is_wanted: impl Fn(&K) -> bool,
     ) -> Result<Vec<Arc<K>>, Status> {
-        let (mut found, mut token) = (Vec::new(), String::new());
+        let mut found = Vec::new();
+        let mut token = String::new();
         loop {
             let path = format!("{}?limit={PAGE_OBJECTS}&continue={token}", collection_path::<K>(None));
             let page: ObjectList<K> = decode(&self.send(Request::get(path), Body::empty()).await?)?;

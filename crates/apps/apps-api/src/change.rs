@@ -77,7 +77,8 @@ impl Change {
 impl Draft {
     /// Describes what the application loses although the request may not have named it.
     pub(crate) fn warnings(&self, id: &AppId, base: &Spec) -> Vec<String> {
-        let (spec, mut warnings) = (&self.record.spec, Vec::new());
+        let spec = &self.record.spec;
+        let mut warnings = Vec::new();
         let hosts = spec.hosts(&id.name);
         for host in base.hosts(&id.name) {
             if base.options.hosts.is_empty() && !hosts.contains(&host) {

@@ -57,7 +57,8 @@ pub(crate) async fn submit(
     id: &AppId,
     change: Change,
 ) -> Result<Accepted, Status> {
-    let (client, app) = (client.clone(), id.clone());
+    let client = client.clone();
+    let app = id.clone();
     journal
         .with_lock(id, None, |lock| async move { submit_locked(&client, &app, &lock, change).await }.boxed())
         .await
@@ -162,7 +163,8 @@ impl Live {
         };
         let applied = applied_release(&snapshot.deployment).and_then(|number| snapshot.history.get(number));
         if snapshot.history.latest().is_none() && applied_release(&snapshot.deployment) != Some(NO_RELEASE) {
-            let (spec, description) = (snapshot.base_spec(), "Adopt existing objects".to_owned());
+            let spec = snapshot.base_spec();
+            let description = "Adopt existing objects".to_owned();
             let record =
                 Record { number: 1, spec, description, created_at: Timestamp::now(), ..Record::default() };
             let object = record.encode(id, snapshot.deployment.metadata.uid.as_deref());
@@ -208,7 +210,8 @@ impl Live {
 
 /// Sends the release's objects as dry runs, and returns the result.
 async fn check(client: &Client, id: &AppId, draft: &Draft, live: &Live) -> Result<Snapshot, Status> {
-    let (record, current) = (&draft.record, live.snapshot.as_ref().map(|it| &*it.deployment));
+    let record = &draft.record;
+    let current = live.snapshot.as_ref().map(|it| &*it.deployment);
     let spec = &record.spec;
     if current.is_some_and(|it| it.spec.paused == Some(true)) {
         return Err(Status::failure(409, "Conflict", format!("Deployment {} is paused", id.name)));

@@ -21,7 +21,8 @@ static CHECKS: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
 ///
 /// This reads the Ingresses of all namespaces, so the user must be known to be allowed to write one.
 pub(crate) async fn check_available(client: &Client, id: &AppId, hosts: &[String]) -> Result<(), Status> {
-    let (_turn, reader) = (CHECKS.wait(&id.namespace).await, client.privileged());
+    let _turn = CHECKS.wait(&id.namespace).await;
+    let reader = client.privileged();
     let ingresses = reader.find(|ingress| may_overlap(ingress, hosts)).await?;
     check(id, hosts, &ingresses, &reader.list::<IngressClass>(None, "").await?)
 }

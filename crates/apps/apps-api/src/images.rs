@@ -91,8 +91,10 @@ pub(crate) async fn resolve(
 /// # Errors
 /// If the releases cannot be read.
 pub async fn release_images(handler: Handler) -> Result<HashSet<Reference>, Status> {
-    let (client, (api, resource, selector)) = (Client::system(handler), RELEASES);
-    let (mut images, mut token) = (HashSet::new(), String::new());
+    let client = Client::system(handler);
+    let (api, resource, selector) = RELEASES;
+    let mut images = HashSet::new();
+    let mut token = String::new();
     loop {
         let path =
             format!("/{api}/{resource}?labelSelector={selector}&limit={PAGE_OBJECTS}&continue={token}");
@@ -161,7 +163,8 @@ impl Collector {
 
     fn schedule(&self, repository: String, pass: usize) {
         let Some(&delay_s) = PASS_DELAYS_S.get(pass) else { return };
-        let (due, mut pending) = (Instant::now() + Duration::from_secs(delay_s), self.pending.lock());
+        let due = Instant::now() + Duration::from_secs(delay_s);
+        let mut pending = self.pending.lock();
         if pending.len() < PENDING_MAX {
             let next = pending.entry(repository).or_insert((due, pass));
             *next = (next.0.min(due), next.1.min(pass));
@@ -264,7 +267,8 @@ async fn retain_unused(
         "/{api}/namespaces/{}/{resource}?labelSelector={selector}&limit={PAGE_OBJECTS}",
         id.namespace
     );
-    let (repository, mut token) = (format!("{CLUSTER_REGISTRY}/{}", repository(id)), String::new());
+    let repository = format!("{CLUSTER_REGISTRY}/{}", repository(id));
+    let mut token = String::new();
     while !tags.is_empty() {
         let page = match client.send(Request::get(format!("{path}&continue={token}")), Body::empty()).await {
             // The definition is optional.
@@ -300,7 +304,8 @@ fn remove_used(value: &Value, repository: &str, tags: &mut BTreeSet<String>) {
 async fn list_names(client: &Client, path: &str, field: &str) -> Result<BTreeSet<String>, Status> {
     let mut names = BTreeSet::<String>::new();
     loop {
-        let (count, last) = (names.len(), names.last().cloned().unwrap_or_default());
+        let count = names.len();
+        let last = names.last().cloned().unwrap_or_default();
         if let Some(page) = read(client, format!("{path}?last={last}")).await? {
             let page = Value::from_slice(&page).map_err(Status::internal)?;
             names.extend(
@@ -351,7 +356,8 @@ mod tests {
 
     #[test]
     fn finds_uses_by_tag_and_digest() {
-        let (repository, digests) = ("coracle.local/a/web", [0, 1, 2, 3].map(|byte| Digest::of(&[byte])));
+        let repository = "coracle.local/a/web";
+        let digests = [0, 1, 2, 3].map(|byte| Digest::of(&[byte]));
         let objects = json!([
             {"data": {"image": format!("{repository}@{}", digests[0])}},
             {"spec": {"initContainers": [{"image": format!("{repository}:{}", upload_tag(&digests[1]))}]}},

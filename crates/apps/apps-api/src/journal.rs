@@ -178,8 +178,10 @@ impl Lock {
     }
 
     async fn acquire(&self, expected: Option<&Operation>) -> Result<(), Status> {
-        let (started_at, mut backoff) = (Instant::now(), Backoff::new(PAUSE_MIN, PAUSE_MAX));
-        let (mut last_revision, mut changed_at) = (0, started_at);
+        let started_at = Instant::now();
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut last_revision = 0;
+        let mut changed_at = started_at;
         while started_at.elapsed() < ACQUIRE_TIMEOUT {
             let (entry, revision) = self.read().await?;
             if expected.is_some() && expected != entry.operation.as_ref() {
@@ -284,7 +286,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lock_expires_only_after_its_holder_has_stopped() {
-        let (id, connection) = (AppId::new("a", "b").unwrap(), Arc::new(Connection::default()));
+        let id = AppId::new("a", "b").unwrap();
+        let connection = Arc::new(Connection::default());
         let first = Journal::new(connection.clone());
         let second =
             Journal::new(Arc::new(Connection { key: connection.key.clone(), ..Connection::default() }));

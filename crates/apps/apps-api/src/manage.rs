@@ -26,7 +26,8 @@ const ISSUED_DIGEST: &str = "gateway.coracle.dev/certificate-sha256";
 
 /// Reads an application; 404 if there is none.
 pub(crate) async fn get(client: &Client, id: &AppId) -> Result<Snapshot, Status> {
-    let (namespace, selector) = (Some(id.namespace()), id.selector());
+    let namespace = Some(id.namespace());
+    let selector = id.selector();
     // An outcome is recorded after the objects have changed, so the records are read before them.
     let records = client.list::<ConfigMap>(namespace, &release_selector(id)).await?;
     let deployment = get_managed::<Deployment>(client, id, &id.name).await?.ok_or_else(|| not_found(id))?;
@@ -56,7 +57,8 @@ pub(crate) fn release_selector(id: &AppId) -> String {
 
 /// Lists the applications of a namespace, ordered by name.
 pub(crate) async fn list(caller: &Caller<'_>, namespace: &str) -> Result<Vec<App>, Status> {
-    let (namespace, managed) = (Some(namespace), format!("{}={}", MANAGED_BY.0, MANAGED_BY.1));
+    let namespace = Some(namespace);
+    let managed = format!("{}={}", MANAGED_BY.0, MANAGED_BY.1);
     let mut records = by_application(caller.list::<ConfigMap>(namespace, RELEASE).await?);
     let claims = caller.list::<PersistentVolumeClaim>(namespace, "").await?;
     let deployments = caller.list::<Deployment>(namespace, &managed).await?;
@@ -134,7 +136,8 @@ pub(crate) async fn delete(client: &Client, id: &AppId, deletes_data: bool) -> R
 
 /// Deletes the certificate, unless a user provided it, another Ingress uses it, or the caller may not delete Secrets.
 async fn delete_certificate(client: &Client, id: &AppId) -> Result<(), Status> {
-    let (system, name) = (client.privileged(), id.secret_name());
+    let system = client.privileged();
+    let name = id.secret_name();
     let path = named_path::<Secret>(id, &name);
     let Some(secret) = system.read::<Secret>(&path).await?.filter(is_issued) else { return Ok(()) };
     let ingresses = system.list::<Ingress>(Some(&id.namespace), "").await?;

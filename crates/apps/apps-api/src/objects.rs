@@ -253,7 +253,8 @@ pub(crate) fn ingress(id: &AppId, spec: &Spec) -> Value {
 
 /// The Ingress while the certificate of `spec` is being issued. It retains the hosts of the release that is serving.
 pub(crate) fn transitional_ingress(id: &AppId, spec: &Spec, serving: &Spec) -> Value {
-    let (hosts, mut both) = (spec.hosts(&id.name), spec.clone());
+    let hosts = spec.hosts(&id.name);
+    let mut both = spec.clone();
     both.options.hosts.clone_from(&hosts);
     both.options.hosts.extend(serving.hosts(&id.name).into_iter().filter(|it| !hosts.contains(it)));
     let mut ingress = ingress(id, &both);

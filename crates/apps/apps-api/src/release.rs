@@ -149,7 +149,8 @@ impl Spec {
 
     /// The hosts of its certificate. No ACME server can validate `*.localhost`, which must not block the others.
     pub(crate) fn certificate_hosts(&self, name: &str) -> Vec<String> {
-        let (mut hosts, is_public) = (self.hosts(name), |host: &String| !host.ends_with(".localhost"));
+        let mut hosts = self.hosts(name);
+        let is_public = |host: &String| !host.ends_with(".localhost");
         if self.options.issuer == Some(Issuer::Acme) && hosts.iter().any(is_public) {
             hosts.retain(is_public);
         }
@@ -233,7 +234,8 @@ impl History {
 
     /// Splits the releases into those to retain and those to delete.
     pub(crate) fn partition(&self) -> (Vec<&Record>, Vec<&Record>) {
-        let (mut served, mut unserved) = (0..SERVED_MAX, 0..UNSERVED_MAX);
+        let mut served = 0..SERVED_MAX;
+        let mut unserved = 0..UNSERVED_MAX;
         self.0.iter().partition(|it| if it.has_served() { served.next() } else { unserved.next() }.is_some())
     }
 
@@ -264,7 +266,8 @@ impl History {
                 Some(Outcome::Failed { message }) => (ReleaseState::Failed, None, Some(message)),
                 Some(Outcome::Superseded) => (ReleaseState::Superseded, None, None),
             };
-            let (Spec { image, options, secret_names, .. }, created_at) = (spec, Some(created_at));
+            let Spec { image, options, secret_names, .. } = spec;
+            let created_at = Some(created_at);
             Release {
                 number,
                 state,

@@ -14,7 +14,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads a whole body; 413 if it is too large, and 408 if it is too slow.
 pub(crate) async fn read_body(body: &mut Body) -> Result<Bytes, Status> {
-    let (mut bytes, deadline) = (Vec::new(), tokio::time::Instant::now() + REQUEST_TIMEOUT);
+    let mut bytes = Vec::new();
+    let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
     let timed_out = |_| Status::failure(408, "Timeout", "timed out reading the request body");
     while let Some(frame) = tokio::time::timeout_at(deadline, body.frame()).await.map_err(timed_out)? {
         let frame = frame

@@ -43,7 +43,8 @@ pub(crate) async fn create(
     let expendable = history.expendable(applied_release(live));
     let Some(expired) = expendable.get(..count) else { return result };
     delete(client, id, live, &history, expired, &spec.sources).await?;
-    let (started_at, mut backoff) = (Instant::now(), Backoff::new(PAUSE_MIN, PAUSE_MAX));
+    let started_at = Instant::now();
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     loop {
         sleep(backoff.next_delay()).await;
         let result = sources::create(client, id, object, false).await;

@@ -90,8 +90,8 @@ pub(crate) fn pods_stage(snapshot: &Snapshot) -> Stage {
 
 /// Decides whether a release's certificate has been issued.
 pub(crate) fn certificate_stage(snapshot: &Snapshot, record: &Record) -> Stage {
-    let (hosts, since) =
-        (record.spec.certificate_hosts(object::name(&snapshot.deployment.metadata)), record.created_at);
+    let hosts = record.spec.certificate_hosts(object::name(&snapshot.deployment.metadata));
+    let since = record.created_at;
     let is_issued = snapshot.certificate.as_ref().is_some_and(|secret| {
         let annotation = |key| object::annotation(&secret.metadata, key);
         // A certificate that the user has provided is never replaced.

@@ -108,7 +108,8 @@ impl Routes {
     ) -> Result<Response<Body>, Status> {
         match (parts.method.as_str(), path) {
             ("GET", []) => {
-                let (release, timeout) = (release(&mut query)?, wait_parameters(caller, id, query).await?);
+                let release = release(&mut query)?;
+                let timeout = wait_parameters(caller, id, query).await?;
                 Ok(ok(&json!(
                     wait::finish(caller, id, self.read(caller, id).await?, release, timeout).await?
                 )))
@@ -122,7 +123,8 @@ impl Routes {
                 Ok(ok(&json!({"items": self.read(caller, id).await?.history.describe()})))
             }
             ("POST", ["rollback"]) => {
-                let (release, timeout) = (release(&mut query)?, wait_parameters(caller, id, query).await?);
+                let release = release(&mut query)?;
+                let timeout = wait_parameters(caller, id, query).await?;
                 deploy::authorize(caller, id).await?;
                 self.submit(caller, id, Change::Rollback(release), timeout).await
             }
@@ -143,7 +145,8 @@ impl Routes {
             (_, ["keyvalue", rest @ ..]) => {
                 caller.may_access_data(id).await?;
                 let request = KeyValueRequest::parse(&parts.method, rest, query, body).await?;
-                let (system, snapshot) = (caller.privileged(), self.read(caller, id).await?);
+                let system = caller.privileged();
+                let snapshot = self.read(caller, id).await?;
                 let (content_type, body) =
                     keyvalue::execute(&*self.key_values, &system, id, snapshot, request).await?;
                 Ok(respond(StatusCode::OK, content_type, body))
@@ -229,7 +232,9 @@ impl Routes {
         deploy::authorize(caller, id).await?;
         let secrets = sources::read_changes(body).await?;
         if caller.get::<Deployment>(id).await?.is_none() {
-            let (client, app, changes) = (Client::clone(caller), id.clone(), secrets.clone());
+            let client = Client::clone(caller);
+            let app = id.clone();
+            let changes = secrets.clone();
             let stage = async move { staged::update(&client, &app, changes).await };
             if let Some(secret_names) = self.journal.exclusive(id, stage.boxed()).await? {
                 let AppId { namespace, name } = id.clone();
@@ -269,7 +274,9 @@ impl Routes {
         let deletes_data = query.flag("deleteData")?;
         query.finish()?;
         manage::authorize_deletion(caller, id, deletes_data).await?;
-        let (client, app, key_values) = (Client::clone(caller), id.clone(), Arc::clone(&self.key_values));
+        let client = Client::clone(caller);
+        let app = id.clone();
+        let key_values = Arc::clone(&self.key_values);
         let delete = move |lock: Lock| async move {
             let mut has_existed = manage::delete(&client, &app, deletes_data).await?;
             lock.save(None).await?;
@@ -292,7 +299,8 @@ impl Routes {
         method: &str,
         path: &[&str],
     ) -> Result<Response<Body>, Status> {
-        let (namespace, claim) = (&id.namespace, &authorized_claim(caller, id).await?);
+        let namespace = &id.namespace;
+        let claim = &authorized_claim(caller, id).await?;
         match (method, path) {
             ("GET", []) => {
                 let items = self.backups.list(namespace, claim).await?;
@@ -377,7 +385,8 @@ mod tests {
                 assert_eq!(document["components"]["parameters"][name]["name"], name);
             }
         }
-        let (text, time) = (|| Some(String::new()), Some(Timestamp::UNIX_EPOCH));
+        let text = || Some(String::new());
+        let time = Some(Timestamp::UNIX_EPOCH);
         let app = App {
             message: text(),
             url: text(),

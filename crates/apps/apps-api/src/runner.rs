@@ -67,7 +67,8 @@ async fn dispatch(system: &Client, journal: &Journal, collector: &Collector) -> 
 }
 
 async fn run_phase(system: Client, journal: Journal, id: AppId, operation: Operation) {
-    let (deadline, mut backoff) = (Instant::now() + PHASE_TIMEOUT, Backoff::new(RETRY_MIN, RETRY_MAX));
+    let deadline = Instant::now() + PHASE_TIMEOUT;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut obstacle = String::new();
     loop {
         let attempt = async {
@@ -75,7 +76,9 @@ async fn run_phase(system: Client, journal: Journal, id: AppId, operation: Opera
                 Ok(verdict) if Instant::now() < deadline => verdict?,
                 _ => Verdict::Failed(format!("timed out: {obstacle}")),
             };
-            let (client, app, current) = (system.clone(), id.clone(), operation.clone());
+            let client = system.clone();
+            let app = id.clone();
+            let current = operation.clone();
             let step =
                 |lock| async move { steps::advance(&client, &app, &lock, current, verdict).await }.boxed();
             journal.with_lock(&id, Some(operation.clone()), step).await

@@ -51,7 +51,8 @@ impl Service {
 
     /// Continues deployments and restores, collects images and tracks the nodes that have logs, until `shutdown` is canceled.
     pub fn run(&self, handler: Handler, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-        let (system, Routes { journal, collector, .. }) = (Client::system(handler), &self.routes);
+        let system = Client::system(handler);
+        let Routes { journal, collector, .. } = &self.routes;
         let tasks = futures::future::join4(
             runner::run(system.clone(), journal.clone(), collector.clone()),
             collector.clone().run(system.clone(), journal.clone()),

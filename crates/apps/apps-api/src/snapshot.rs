@@ -97,7 +97,8 @@ impl Snapshot {
 
     /// The trial pod of a release, unless it has terminated.
     pub(crate) fn trial_pod(&self, number: u64) -> Option<&Pod> {
-        let (uid, number) = (object::uid(&self.deployment.metadata), number.to_string());
+        let uid = object::uid(&self.deployment.metadata);
+        let number = number.to_string();
         self.pods.iter().map(Arc::as_ref).find(|pod| {
             object::is_controlled_by(&pod.metadata, uid)
                 && object::label(&pod.metadata, RELEASE) == Some(&number)

@@ -51,7 +51,8 @@ pub(crate) async fn copy(
 ) -> Result<Vec<(SourceKind, Value)>, Status> {
     let mut desired = Vec::new();
     for source in std::mem::take(&mut spec.sources) {
-        let (kind, name) = (source.kind, &source.name);
+        let kind = source.kind;
+        let name = &source.name;
         let parameter = if kind == SourceKind::Secret { "secret" } else { "configMap" };
         let missing = || invalid(parameter, name, format!("a {kind:?} in namespace {}", id.namespace));
         desired.push((kind, source.original.clone(), read(client, id, &source).await?.ok_or_else(missing)?));

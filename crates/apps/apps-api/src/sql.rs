@@ -93,7 +93,9 @@ impl Sql {
         let backs_up = query.one("backup", "true or false", |text| text.parse::<bool>().ok())?;
         query.finish()?;
         caller.may_access_data(id).await?;
-        let (this, client, app) = (self.clone(), Client::clone(caller), id.clone());
+        let this = self.clone();
+        let client = Client::clone(caller);
+        let app = id.clone();
         let backups = backs_up.unwrap_or(true).then_some(backups);
         let revert = move |lock: Lock| async move {
             // A deployment does not hold the lock while its pods run migrations.
@@ -144,7 +146,8 @@ async fn send(
     database: Option<String>,
     action: Action<'_>,
 ) -> Result<Body, Status> {
-    let (snapshot, privileged) = (manage::get(caller, id).await?, caller.privileged());
+    let snapshot = manage::get(caller, id).await?;
+    let privileged = caller.privileged();
     let claim = volume::claim(&privileged, id, &snapshot).await?;
     let mut path = format!("{}/sql", AppVolume::bound_to(&privileged, &claim).await?.proxy_path());
     let container =

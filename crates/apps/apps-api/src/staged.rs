@@ -20,7 +20,8 @@ pub(crate) async fn update(
     if client.get::<Deployment>(id).await?.is_some() {
         return Ok(None);
     }
-    let (name, existing) = (id.staged_name(), client.read::<Secret>(&path(id)).await?);
+    let name = id.staged_name();
+    let existing = client.read::<Secret>(&path(id)).await?;
     if existing.as_ref().is_some_and(|it| !is_managed(&it.metadata)) {
         let message = format!("Secret {name} already exists and is not part of an application");
         return Err(Status::failure(409, NAME_CONFLICT, message));

@@ -111,7 +111,9 @@ impl Step<'_> {
 
     /// Creates a Deployment without pods, which owns the records and the trial pod.
     async fn create_application(&mut self) -> Result<Arc<Deployment>, Status> {
-        let (client, id, record) = (&self.client, self.id, &self.operation.record);
+        let client = &self.client;
+        let id = self.id;
+        let record = &self.operation.record;
         let live = client.apply::<Deployment>(id, &objects::initial_deployment(id, record), false).await?;
         self.operation.owner.clone_from(&live.metadata.uid);
         self.create_record(&live).await?;
@@ -125,7 +127,9 @@ impl Step<'_> {
             self.create_record(live).await?;
         }
         self.delete_trials(&self.client).await?;
-        let (client, id, Operation { record, needs_digest, .. }) = (&self.client, self.id, &self.operation);
+        let client = &self.client;
+        let id = self.id;
+        let Operation { record, needs_digest, .. } = &self.operation;
         // The result includes the fields that other tools have added to the template.
         let desired =
             client.apply::<Deployment>(id, &objects::deployment(id, record, Some(live)), true).await?;
@@ -143,7 +147,9 @@ impl Step<'_> {
 
     /// Records the release, which supersedes any that is pending.
     async fn create_record(&self, live: &Deployment) -> Result<(), Status> {
-        let (client, id, record) = (&self.client, self.id, &self.operation.record);
+        let client = &self.client;
+        let id = self.id;
+        let record = &self.operation.record;
         let history = manage::history(client, id, live).await?;
         if history.get(record.number).is_none() {
             let object = (SourceKind::ConfigMap, record.encode(id, live.metadata.uid.as_deref()));
@@ -197,7 +203,8 @@ impl Step<'_> {
 
     async fn revert(&self, live: &Deployment, mut message: String, may_retry: bool) -> Result<(), Status> {
         // The failure must be recorded even if its cause is that the user has lost a permission.
-        let (system, number) = (self.client.privileged(), self.operation.record.number);
+        let system = self.client.privileged();
+        let number = self.operation.record.number;
         let history = manage::history(&system, self.id, live).await?;
         self.delete_trials(&system).await?;
         if let Some(serving) = history.serving().filter(|it| Some(it.number) != applied_release(live)) {
@@ -241,7 +248,9 @@ impl Step<'_> {
     }
 
     async fn apply_schedules(&self, spec: &Spec, live: &Deployment) -> Result<(), Status> {
-        let (client, id, owner) = (&self.client, self.id, object::uid(&live.metadata));
+        let client = &self.client;
+        let id = self.id;
+        let owner = object::uid(&live.metadata);
         let desired = objects::cron_jobs(id, spec, Some(owner));
         for object in &desired {
             client.apply::<CronJob>(id, object, false).await?;
@@ -270,7 +279,8 @@ impl Step<'_> {
 
     /// Deletes old releases and the copies that only they use. After a failure, the next deployment deletes them.
     async fn prune(&self, live: &Deployment) {
-        let (client, id) = (&self.client, self.id);
+        let client = &self.client;
+        let id = self.id;
         if let Err(error) = retention::prune(client, id, live).await {
             tracing::warn!(namespace = id.namespace, name = id.name, %error, "failed to delete old releases");
         }

@@ -105,7 +105,8 @@ impl Uploads {
     }
 
     fn reserve(&self, namespace: &str, buffer: &mut Buffer, needed: usize) -> Result<(), Status> {
-        let (held, max) = (buffer.bytes.capacity(), module_bytes_max());
+        let held = buffer.bytes.capacity();
+        let max = module_bytes_max();
         check_size(needed)?;
         if needed > held {
             let capacity = held.saturating_mul(2).clamp(needed, max);

@@ -138,7 +138,8 @@ fn check_exists(snapshot: &Snapshot) -> Result<(), Status> {
 
 /// Describes the application, unless the gateway does not route all of its hosts yet.
 async fn confirm_routes(snapshot: &Snapshot) -> Option<App> {
-    let (mut app, ingress) = (App::of(snapshot), snapshot.ingress.as_ref()?);
+    let mut app = App::of(snapshot);
+    let ingress = snapshot.ingress.as_ref()?;
     let (address, _) = gateway(ingress)?;
     if app.replicas == 0 && app.options.scale_to_zero.is_none() {
         return Some(app);

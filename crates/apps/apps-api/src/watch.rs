@@ -71,7 +71,8 @@ struct Deadline {
 impl Watcher {
     /// Returns once the objects are listed.
     pub(crate) async fn start(client: &Client, id: &AppId, kinds: &[Kind]) -> Result<Self, Status> {
-        let (source, mut snapshot) = ((client.client(), id.namespace()), Snapshot::default());
+        let source = (client.client(), id.namespace());
+        let mut snapshot = Snapshot::default();
         let mut watches: Vec<_> = kinds.iter().map(|kind| watch_kind(&source, id, *kind)).collect();
         for watch in &mut watches {
             watch.next().await.ok_or_else(closed)??(&mut snapshot);
@@ -160,7 +161,8 @@ where
 {
     let (store, mut writer) = reflector::store::<K>();
     let events = watch_objects::<K>(client.clone(), namespace, config.page_size(PAGE_OBJECTS));
-    let (namespace, mut shares) = ((*namespace).to_owned(), HashMap::new());
+    let namespace = (*namespace).to_owned();
+    let mut shares = HashMap::new();
     let updates = events.filter_map(move |event| {
         let event = match event {
             Ok(event) => event,
@@ -187,7 +189,8 @@ fn charge<K: kube::Resource + ToJson>(
 ) -> bool {
     match event {
         watcher::Event::Apply(object) | watcher::Event::InitApply(object) => {
-            let (name, bytes) = (object::name(object.meta()), object.to_json().map_or(0, |json| json.len()));
+            let name = object::name(object.meta());
+            let bytes = object.to_json().map_or(0, |json| json.len());
             shares.remove(name);
             let Some(share) = quota.try_take(namespace, bytes) else { return false };
             shares.insert(name.to_owned(), share);
@@ -217,7 +220,8 @@ mod tests {
 
     #[test]
     fn watched_objects_are_limited_per_namespace() {
-        let (quota, mut shares) = (Quota::new(4000), HashMap::new());
+        let quota = Quota::new(4000);
+        let mut shares = HashMap::new();
         let pod = |name: &str| {
             let metadata = serde_json::json!({"name": name, "annotations": {"a": "x".repeat(1500)}});
             serde_json::from_value::<Pod>(serde_json::json!({"metadata": metadata})).unwrap()

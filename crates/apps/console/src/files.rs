@@ -103,7 +103,8 @@ impl Files {
         if let Some(bytes) = self.read(path).await {
             return Some(bytes);
         }
-        let (packed, mut bytes) = (self.read(&format!("{path}.gz")).await?, Vec::new());
+        let packed = self.read(&format!("{path}.gz")).await?;
+        let mut bytes = Vec::new();
         flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut bytes).ok()?;
         Some(bytes.into())
     }

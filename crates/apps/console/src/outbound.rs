@@ -49,7 +49,8 @@ impl Outbound {
             client.fetch(request, RESPONSE_BYTES_MAX).await
         });
         let response = exchange.await.map_err(|error| self.bad_gateway(error))?;
-        let (status, value) = (response.status(), serde_json::from_slice(response.body()));
+        let status = response.status();
+        let value = serde_json::from_slice(response.body());
         Ok((
             status,
             value.map_err(|error| {

@@ -71,8 +71,9 @@ pub(crate) async fn issue_ticket(
     if !matches!(resource.as_str(), "pods" | "services") {
         return Err(Status::bad_request("resource must be pods or services"));
     }
-    let (namespace, name, port) =
-        (wire::valid_name(namespace)?, wire::valid_name(name)?, wire::valid_name(port)?);
+    let namespace = wire::valid_name(namespace)?;
+    let name = wire::valid_name(name)?;
+    let port = wire::valid_name(port)?;
     let proxy = format!("/api/v1/namespaces/{namespace}/{resource}/{name}:{port}/proxy");
     api.authorize(&caller.user, Method::GET, &proxy).await?;
     let grant = Grant::for_caller(caller)?;
@@ -119,7 +120,8 @@ pub(crate) async fn serve(api: &dyn ApiServer, vault: &Vault, request: Request<B
         return Err(Status::bad_request("invalid path: must start with '/' and must not contain '..'"));
     }
     let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let (uri, prefix) = (format!("{proxy}{rest}{query}"), prefix.to_owned());
+    let uri = format!("{proxy}{rest}{query}");
+    let prefix = prefix.to_owned();
     let host = wire::authority(&parts).parse().map_err(Status::internal)?;
     parts.uri = uri.parse().map_err(Status::internal)?;
     parts.headers.insert(header::HOST, host);

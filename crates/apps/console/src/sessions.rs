@@ -76,7 +76,8 @@ impl Sessions {
     /// Issues the startup code, which only this server knows.
     pub(crate) fn issue_startup_code(&self, user: UserInfo) -> String {
         let code = vault::new_secret(&user.name);
-        let (digest, expires) = (Sha256::digest(&code).into(), now_s() + STARTUP_CODE_TTL_S);
+        let digest = Sha256::digest(&code).into();
+        let expires = now_s() + STARTUP_CODE_TTL_S;
         *self.startup.lock() = Some(StartupCode { digest, user, expires });
         code
     }

@@ -152,7 +152,8 @@ impl Vault {
 }
 
 fn unseal<T: DeserializeOwned>(secret: &str, sealed: &[u8]) -> Option<T> {
-    let ((cipher, nonce), mut sealed) = (cipher(secret)?, sealed.to_vec());
+    let (cipher, nonce) = cipher(secret)?;
+    let mut sealed = sealed.to_vec();
     let entry: Entry<T> =
         serde_json::from_slice(cipher.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?).ok()?;
     (now_s() < entry.expires).then_some(entry.value)
@@ -194,7 +195,8 @@ mod tests {
             async |user, expires| vault.issue(Purpose::Code, user, "the token", expires).await.unwrap();
         let get = async |purpose, secret: &str| vault.get::<String>(purpose, secret).await.unwrap();
         let later = now_s() + 600;
-        let (first, bob) = (issue("ann", later).await, issue("bob", later).await);
+        let first = issue("ann", later).await;
+        let bob = issue("bob", later).await;
         assert_eq!(get(Purpose::Code, &first).await.as_deref(), Some("the token"));
         assert_eq!(get(Purpose::Session, &first).await, None);
         assert_eq!(get(Purpose::Code, &issue("eve", now_s()).await).await, None);

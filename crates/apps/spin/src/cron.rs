@@ -31,9 +31,11 @@ impl Schedule {
     }
 
     fn matches(&self, time: Timestamp) -> Result<bool, CronError> {
-        let (pattern, time) = (&self.0.pattern, Offset::UTC.to_datetime(time));
+        let pattern = &self.0.pattern;
+        let time = Offset::UTC.to_datetime(time);
         let number = |field: i8| u32::from(field.unsigned_abs());
-        let (year, month) = (i32::from(time.year()), number(time.month()));
+        let year = i32::from(time.year());
+        let month = number(time.month());
         let weekday = Weekday::from_days_from_sunday(number(time.weekday().to_sunday_zero_offset()));
         Ok(pattern.second_match(number(time.second()))?
             && pattern.minute_match(number(time.minute()))?
@@ -71,7 +73,8 @@ impl<'a> Timer<'a> {
     /// Returns the next step. A small correction of the clock does not repeat a run, and after a large one, the
     /// schedule continues from the new time.
     pub fn poll(&mut self, now: Timestamp) -> Step {
-        let (schedule, second) = (self.schedule, now.as_second());
+        let schedule = self.schedule;
+        let second = now.as_second();
         let first_match = |after: i64, last: i64| {
             let mut times = (after + 1..=last).filter_map(|second| Timestamp::from_second(second).ok());
             times.find(|time| schedule.matches(*time).unwrap_or(false))

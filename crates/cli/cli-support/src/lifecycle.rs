@@ -33,7 +33,8 @@ impl<S: Future<Output = Result<()>>> Foreground<S> {
         start: impl Future<Output = Result<C>>,
         on_ready: impl FnOnce(&C) -> Result<T>,
     ) -> Result<()> {
-        let (mut shutdown, mut start) = (pin!(self.shutdown), pin!(start));
+        let mut shutdown = pin!(self.shutdown);
+        let mut start = pin!(start);
         let mut component = tokio::select! {
             biased;
             requested = &mut shutdown => {
@@ -69,7 +70,8 @@ pub fn shutdown_signal() -> impl Future<Output = Result<()>> {
     let terminate = signal(SignalKind::terminate()).context("failed to listen for SIGTERM");
     let interrupt = signal(SignalKind::interrupt()).context("failed to listen for SIGINT");
     async move {
-        let (mut terminate, mut interrupt) = (terminate?, interrupt?);
+        let mut terminate = terminate?;
+        let mut interrupt = interrupt?;
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}

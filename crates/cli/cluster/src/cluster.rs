@@ -250,7 +250,8 @@ impl Cluster {
 
     async fn bring_up(&mut self, config: &ClusterConfig, progress: Progress) -> Result<()> {
         config.check_pod_range(self.server().address_ranges())?;
-        let (rules, table) = (&self.settings.image_rules, &config.overrides.simulated_services);
+        let rules = &self.settings.image_rules;
+        let table = &config.overrides.simulated_services;
         if let Some(tracker) = SimulatedServiceTracker::new(rules, table, self.server().informers()) {
             tokio::spawn(self.renewals_stop.clone().run_until_cancelled_owned(tracker.run()));
         }
@@ -268,7 +269,8 @@ impl Cluster {
         if config.kind_compat != KindCompat::Off {
             standard_class::create(self.admin_client(), self.server().informers()).await?;
         }
-        let (mut renewals, mut power_states) = (CertRenewer::default(), Vec::new());
+        let mut renewals = CertRenewer::default();
+        let mut power_states = Vec::new();
         for index in 0..u32::from(config.agents) {
             power_states.push(self.start_agent(index, config, &mut renewals).await?);
         }
@@ -313,7 +315,8 @@ impl Cluster {
         let user = UserInfo::new("system:kube-cert-manager", [UserInfo::MASTERS]);
         let client = server.client(user, &user_agent("cert-manager"));
         coracle_certmanager::install(&client).await?;
-        let (informers, ca_pem) = (server.informers().clone(), server.pki().ca_pem().to_owned());
+        let informers = server.informers().clone();
+        let ca_pem = server.pki().ca_pem().to_owned();
         let service = coracle_certmanager::Service::new(client, informers, ca_pem);
         self.nodes.spawn("cert-manager", service.run(self.nodes_stop.clone()).map(anyhow::Ok));
         Ok(())
@@ -349,8 +352,8 @@ impl Cluster {
     /// Starts the configured fake nodes, and then simulates those that are created through the API.
     async fn start_fake_nodes(&mut self, config: &ClusterConfig) -> Result<()> {
         let user = UserInfo::new("system:kube-fake-nodes", [UserInfo::MASTERS]);
-        let (client, informers) =
-            (self.server().client(user, &user_agent("kubelet")), self.server().informers().clone());
+        let client = self.server().client(user, &user_agent("kubelet"));
+        let informers = self.server().informers().clone();
         let nodes = FakeNodes::new(config.fake_spec.clone(), client, informers, self.clock.clone());
         let nodes = Arc::new(nodes.with_version(self.settings.version));
         let mut starting = futures::stream::FuturesUnordered::new();
@@ -371,7 +374,8 @@ impl Cluster {
             self.power_states.clone(),
             self.clock.clone(),
         );
-        let (watched, stop) = (self.server().informers().get(), self.nodes_stop.clone());
+        let watched = self.server().informers().get();
+        let stop = self.nodes_stop.clone();
         self.nodes.spawn("fake node controller", async move {
             tokio::join!(kwok.run(watched, &stop), stop.run_until_cancelled(nodes.reclaim_volumes()));
             anyhow::Ok(())
@@ -422,17 +426,17 @@ impl Cluster {
             node_name,
         };
         let clients = self.agent_clients(&config);
-        let (power, images, clock) =
-            (self.power_states.add(config.node_name.clone()), self.images.clone(), self.clock.clone());
+        let power = self.power_states.add(config.node_name.clone());
+        let images = self.images.clone();
+        let clock = self.clock.clone();
         let host_proxy = self.host_proxy.clone();
         let rules = &self.settings.image_rules;
         let simulation = rules.has_simulations().then(|| (self.server().informers().clone(), rules.clone()));
         let node = RealNode {
             start: Box::new(move || {
-                let (starting, host_proxy) = (
-                    Agent::start_with_clock(config.clone(), clients.clone(), images.clone(), clock.clone()),
-                    host_proxy.clone(),
-                );
+                let starting =
+                    Agent::start_with_clock(config.clone(), clients.clone(), images.clone(), clock.clone());
+                let host_proxy = host_proxy.clone();
                 let simulation = simulation.clone();
                 Box::pin(starting.inspect_ok(move |agent| {
                     if let Some(((informers, rules), network)) = simulation.zip(agent.fabric()) {
@@ -576,7 +580,9 @@ async fn start_servers(
             tracing::warn!("failed to start server {}: {reason}", index + 1)
         })
     });
-    let (mut servers, mut failure, mut lost) = (BTreeMap::new(), None, None);
+    let mut servers = BTreeMap::new();
+    let mut failure = None;
+    let mut lost = None;
     for (index, started) in existing.iter().zip(join_all(starting).await) {
         match started {
             Ok(server) => drop(servers.insert(*index, server)),

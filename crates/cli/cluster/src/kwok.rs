@@ -41,7 +41,8 @@ impl KwokNodes {
         power_states: NodePowerStates,
         clock: Clock,
     ) -> Self {
-        let (running, released) = (HashMap::new(), VecDeque::new());
+        let running = HashMap::new();
+        let released = VecDeque::new();
         Self { fake, power_states, clock, running, unused: first_index..FAKE_NODES_MAX, released }
     }
 
@@ -69,7 +70,8 @@ impl KwokNodes {
             tracing::warn!(%name, "failed to simulate node: the limit is {FAKE_NODES_MAX} fake nodes");
             return;
         };
-        let (fake, power) = (Arc::clone(&self.fake), self.power_states.add(name.clone()));
+        let fake = Arc::clone(&self.fake);
+        let power = self.power_states.add(name.clone());
         let kubelet =
             run_fake(move || fake.adopt(Arc::clone(&node), index), power, (self.clock.clone(), stop));
         self.running.insert(name, (index, AbortOnDropHandle::new(tokio::spawn(kubelet))));

@@ -31,7 +31,8 @@ impl NodeSpec {
     /// Creates the Node before its kubelet starts. Kubelets may not set role labels, and no pod must be scheduled
     /// before the taints are in place.
     pub(crate) async fn register(&self, client: kube::Client) -> Result<()> {
-        let (name, labels) = (Some(self.name.clone()), Some(self.labels.clone()));
+        let name = Some(self.name.clone());
+        let labels = Some(self.labels.clone());
         // kind binds claims of any size, and has neither the Gateway API nor a default IngressClass.
         let annotations =
             Some([OVERCOMMIT, SKIP_DEFAULTS].map(|key| (key.to_owned(), "true".to_owned())).into());

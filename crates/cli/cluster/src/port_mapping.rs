@@ -172,10 +172,12 @@ mod tests {
     #[tokio::test]
     async fn returns_udp_replies_to_their_clients() {
         let bind = || UdpSocket::bind("127.0.0.1:0");
-        let (listener, node) = (bind().await.unwrap(), bind().await.unwrap());
+        let listener = bind().await.unwrap();
+        let node = bind().await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(forward_udp(Arc::new(listener), node.local_addr().unwrap()));
-        let (clients, mut buffer) = ([bind().await.unwrap(), bind().await.unwrap()], [0]);
+        let clients = [bind().await.unwrap(), bind().await.unwrap()];
+        let mut buffer = [0];
         for (index, client) in (0..).zip(&clients) {
             client.send_to(&[index], address).await.unwrap();
             let (_, from) = node.recv_from(&mut buffer).await.unwrap();

@@ -68,9 +68,10 @@ impl SimulatedServiceTracker {
     }
 
     fn update(&self, namespace: &str) {
-        let (pods, deployments) = (self.pods.list_in(namespace), self.deployments.list_in(namespace));
-        let (stateful_sets, daemon_sets) =
-            (self.stateful_sets.list_in(namespace), self.daemon_sets.list_in(namespace));
+        let pods = self.pods.list_in(namespace);
+        let deployments = self.deployments.list_in(namespace);
+        let stateful_sets = self.stateful_sets.list_in(namespace);
+        let daemon_sets = self.daemon_sets.list_in(namespace);
         let templates = (deployments.iter().map(|it| &it.spec.template))
             .chain(stateful_sets.iter().map(|it| &it.spec.template))
             .chain(daemon_sets.iter().map(|it| &it.spec.template));
@@ -175,7 +176,8 @@ mod tests {
 
     #[test]
     fn skips_only_ports_without_a_real_backend() {
-        let (simulated, real) = (json!({"name": "simulated"}), json!({"name": "real"}));
+        let simulated = json!({"name": "simulated"});
+        let real = json!({"name": "real"});
         let sidecar = json!({"name": "simulated", "ports": [{"name": "metrics", "containerPort": 8080}]});
         assert_eq!(skipped_ports(&[]), None);
         assert_eq!(skipped_ports(&[json!([simulated])]), Some(vec![443, 80]));

@@ -43,7 +43,8 @@ fn one_run() -> Measurements {
         };
         measurements.push((name.to_owned(), median((0..REPEATS).map(start))));
     }
-    let (count, started_at) = (number("CORACLE_BENCH_CLUSTERS", 100), Instant::now());
+    let count = number("CORACLE_BENCH_CLUSTERS", 100);
+    let started_at = Instant::now();
     let starting: Vec<_> = (0..count).map(|_| std::thread::spawn(|| Up::ephemeral(&[]).1)).collect();
     let all: Vec<Up> = starting.into_iter().map(|thread| thread.join().unwrap()).collect();
     measurements.push((format!("{count} at once: all ready (ms)"), started_at.elapsed().as_secs_f64() * 1e3));
@@ -55,7 +56,8 @@ fn one_run() -> Measurements {
 /// Times resets, then fills the cluster and takes its snapshot.
 async fn prepare(kubeconfig: &Path, snapshot: &Path) -> Measurements {
     let client = coracle_client::remote(kubeconfig, "bench").await.unwrap();
-    let (controls, mut resets) = (Controls::new(client.clone()), Vec::new());
+    let controls = Controls::new(client.clone());
+    let mut resets = Vec::new();
     for _ in 0..REPEATS {
         let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
         create(&client, "/api/v1/namespaces/default/services", service).await;

@@ -195,10 +195,8 @@ fn definition(n: usize) -> Value {
     let spec = json!({"type": "object", "properties": parts,
         "x-kubernetes-validations": [{"rule": "!has(self.part1) || !has(self.part1.field1x1) || self.part1.field1x1 != 'no'"}]});
     let schema = json!({"type": "object", "properties": {"spec": spec, "status": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}});
-    let (group, plural) = (
-        format!("bench-{}.example", n % 10),
-        if n < 10 { "widgets".to_owned() } else { format!("widget{n}s") },
-    );
+    let group = format!("bench-{}.example", n % 10);
+    let plural = if n < 10 { "widgets".to_owned() } else { format!("widget{n}s") };
     json!({"metadata": {"name": format!("{plural}.{group}")}, "spec": {"group": group, "scope": "Namespaced",
         "names": {"plural": plural, "singular": format!("widget{n}"), "kind": format!("Widget{n}")},
         "versions": [{"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},

@@ -40,7 +40,8 @@ impl Drop for Server {
 #[tokio::main]
 async fn main() {
     tls::install();
-    let (dir, count) = (tempfile::tempdir().unwrap(), up::number("CORACLE_BENCH_AGENTS", 5000));
+    let dir = tempfile::tempdir().unwrap();
+    let count = up::number("CORACLE_BENCH_AGENTS", 5000);
     let first = dir.path().join("0");
     let (mut servers, urls): (Vec<_>, Vec<_>) = (0..3).map(|index| server(dir.path(), index)).unzip();
     let admin = coracle_client::remote(&dir.path().join("2/kubeconfig"), "bench").await.unwrap();
@@ -52,7 +53,8 @@ async fn main() {
     };
     stream::iter(0..count).for_each_concurrent(STARTS_MAX, create).await;
 
-    let (pki, started_at) = (Pki::load_or_create(Some(&first.join("pki"))).unwrap(), Instant::now());
+    let pki = Pki::load_or_create(Some(&first.join("pki"))).unwrap();
+    let started_at = Instant::now();
     let agents = stream::iter(0..count).map(|index| agent(&pki, name(index), urls.clone()));
     let agents: Vec<(Uplink, kube::Client)> = agents.buffer_unordered(STARTS_MAX).collect().await;
     let at = |url: &String| agents.iter().filter(|(uplink, _)| uplink.server().as_ref() == Some(url)).count();
@@ -70,7 +72,8 @@ async fn main() {
     let (lost, others): (Vec<_>, Vec<_>) =
         agents.iter().zip(&homes).partition(|(_, home)| home.as_ref() == Some(&urls[0]));
     drop(servers.remove(0));
-    let (started_at, mut writes) = (Instant::now(), Vec::new());
+    let started_at = Instant::now();
+    let mut writes = Vec::new();
     let is_back = async |(uplink, client): &(Uplink, kube::Client)| {
         while uplink.server().is_none_or(|url| url == urls[0]) || client.apiserver_version().await.is_err() {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -119,7 +122,8 @@ fn server(dir: &Path, index: usize) -> (Server, String) {
 async fn agent(pki: &Pki, name: String, servers: Vec<String>) -> (Uplink, kube::Client) {
     let credential =
         coracle_bootstrap::credentials::node_credential(pki, &name, [127, 0, 0, 1].into()).unwrap();
-    let (tls, never) = (tls::client(Some(&credential), pki.ca_pem()).unwrap(), CancellationToken::new());
+    let tls = tls::client(Some(&credential), pki.ca_pem()).unwrap();
+    let never = CancellationToken::new();
     let config = coracle_uplink::Config {
         name: name.clone(),
         servers: Arc::new(move || servers.clone()),
@@ -128,15 +132,18 @@ async fn agent(pki: &Pki, name: String, servers: Vec<String>) -> (Uplink, kube::
         heartbeat: Duration::from_secs(8),
     };
     let uplink = Uplink::start(config, never.clone());
-    let (servers, follower) = (ApiServers::via_uplink(uplink.clone()), uplink.clone());
+    let servers = ApiServers::via_uplink(uplink.clone());
+    let follower = uplink.clone();
     tokio::spawn(async move { follower.watch_directory(|_| {}).await });
     let node = coracle_client::remote_with_tls(&servers, tls.clone(), None, "bench").unwrap();
     let proxy = coracle_client::remote_impersonating(&servers, tls, "system:kube-proxy", "bench").unwrap();
-    let (own, routing) = (Informers::new(node.clone(), never.clone()), Informers::new(proxy, never));
+    let own = Informers::new(node.clone(), never.clone());
+    let routing = Informers::new(proxy, never);
     let object = own.get_filtered::<Node>(None, Some(&format!("metadata.name={name}")));
     let pods = own.get_filtered::<Pod>(None, Some(&format!("spec.nodeName={name}")));
-    let (services, slices, policies) =
-        (routing.get::<Service>(), routing.get::<EndpointSlice>(), routing.get::<NetworkPolicy>());
+    let services = routing.get::<Service>();
+    let slices = routing.get::<EndpointSlice>();
+    let policies = routing.get::<NetworkPolicy>();
     tokio::join!(object.synced(), pods.synced(), services.synced(), slices.synced(), policies.synced());
     (uplink, node)
 }

@@ -134,7 +134,8 @@ fn load(url: &str, cpu_s: impl Fn() -> f64) -> [f64; 2] {
     let before = cpu_s();
     // Long enough for the initial handshakes to take less than 1% of the time.
     let output = wrk("6s").unwrap();
-    let (cpu_s, text) = (cpu_s() - before, String::from_utf8(output.stdout).unwrap());
+    let cpu_s = cpu_s() - before;
+    let text = String::from_utf8(output.stdout).unwrap();
     assert!(!text.contains("Non-2xx") && !text.contains("errors"), "{text}");
     let requests: f64 =
         text.split(" requests in").next().unwrap().rsplit(' ').next().unwrap().parse().unwrap();
@@ -274,12 +275,10 @@ impl Cluster {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let client = coracle_client::remote(&self.data.path().join("kubeconfig"), "bench").await.unwrap();
             let create = async |object: Value| {
-                let (version, kind) =
-                    (object["apiVersion"].as_str().unwrap(), object["kind"].as_str().unwrap());
-                let (root, ending) = (
-                    if version == "v1" { "api" } else { "apis" },
-                    if kind == "Ingress" { "es" } else { "s" },
-                );
+                let version = object["apiVersion"].as_str().unwrap();
+                let kind = object["kind"].as_str().unwrap();
+                let root = if version == "v1" { "api" } else { "apis" };
+                let ending = if kind == "Ingress" { "es" } else { "s" };
                 let request = http::Request::post(format!(
                     "/{root}/{version}/namespaces/default/{}{ending}",
                     kind.to_lowercase()

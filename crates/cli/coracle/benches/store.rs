@@ -149,8 +149,10 @@ impl Server {
 
     fn etcd(data: &Path) -> Self {
         let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let (client, peer) = (port(), port());
-        let (url, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+        let client = port();
+        let peer = port();
+        let url = format!("http://127.0.0.1:{client}");
+        let peer = format!("http://127.0.0.1:{peer}");
         let child = Command::new("etcd")
             .args(["--name", "bench", "--log-level", "error", "--data-dir"])
             .arg(data)
@@ -195,14 +197,17 @@ async fn measure(server: &Server, workload: Workload, clients: usize) -> Measure
         _ => Vec::new(),
     };
     let next = Arc::new(AtomicU64::new(1));
-    let (started_at, cpu) = (Instant::now(), server.cpu_s());
+    let started_at = Instant::now();
+    let cpu = server.cpu_s();
     let until = started_at + WINDOW;
     let running = (0..clients).map(|n| {
-        let (caller, next) = (callers[n % callers.len()].clone(), next.clone());
+        let caller = callers[n % callers.len()].clone();
+        let next = next.clone();
         tokio::spawn(run_client(caller, workload, next, until))
     });
     let mut times: Vec<f64> = join_all(running).await.into_iter().flat_map(Result::unwrap).collect();
-    let (elapsed, cpu) = (started_at.elapsed().as_secs_f64(), server.cpu_s() - cpu);
+    let elapsed = started_at.elapsed().as_secs_f64();
+    let cpu = server.cpu_s() - cpu;
     watchers.into_iter().for_each(|watcher| watcher.abort());
     times.sort_by(f64::total_cmp);
     let count = times.len();

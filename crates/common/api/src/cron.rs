@@ -200,8 +200,8 @@ impl Schedule {
 
     fn has_day(&self, time: &Zoned) -> bool {
         let Form::Fields { day, weekday, .. } = &self.0 else { return true };
-        let (by_day, by_weekday) =
-            (day.has(time.day()), weekday.has(Weekday::to_sunday_zero_offset(time.weekday())));
+        let by_day = day.has(time.day());
+        let by_weekday = weekday.has(Weekday::to_sunday_zero_offset(time.weekday()));
         if day.is_star || weekday.is_star { by_day && by_weekday } else { by_day || by_weekday }
     }
 }

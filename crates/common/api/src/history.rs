@@ -32,7 +32,8 @@ impl Missing {
     pub fn new(version: Version) -> Self {
         // `never` is later than every release.
         let is_later = |text: &str| !text.parse().is_ok_and(|since: Version| since <= version);
-        let (mut missing, mut definition) = (Self::default(), "");
+        let mut missing = Self::default();
+        let mut definition = "";
         for line in TEXT.lines().filter(|line| !line.starts_with('#')) {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
                 [name] => definition = name,
@@ -52,7 +53,8 @@ impl Missing {
 
     /// See [`crate::ServedApis::set_gate`].
     pub(crate) fn set_gate(&mut self, gate: &str, is_enabled: bool) -> Option<bool> {
-        let (mut outcome, mut definition) = (None, "");
+        let mut outcome = None;
+        let mut definition = "";
         for line in GATES.lines().filter(|line| !line.starts_with('#')) {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
                 [name] => definition = name,

@@ -97,7 +97,9 @@ pub fn wildcard_dns1123_subdomain(text: &str) -> Vec<String> {
 /// A label or annotation key: an optional subdomain and `/`, then a name.
 pub fn qualified_name(text: &str) -> Vec<String> {
     let mut parts = text.splitn(3, '/');
-    let (first, second, third) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
+    let first = parts.next().unwrap_or_default();
+    let second = parts.next();
+    let third = parts.next();
     if third.is_some() {
         return vec![QUALIFIED_SHAPE.to_owned()];
     }

@@ -168,7 +168,9 @@ fn read(text: &'static str) -> Table {
 
 fn read_field(line: &'static str, numbers: &HashMap<&'static str, usize>) -> Option<Field> {
     let mut words = line.split_whitespace();
-    let (number, name, code) = (words.next()?.parse().ok()?, words.next()?, words.next()?);
+    let number = words.next()?.parse().ok()?;
+    let name = words.next()?;
+    let code = words.next()?;
     let (shape, code) = match (name, code.strip_prefix("[]"), code.strip_prefix("{}")) {
         ("=", ..) => (Shape::Inlined, code),
         (_, Some(code), _) => (Shape::List, code),

@@ -277,7 +277,9 @@ impl FromStr for Quantity {
 
 /// The digits as `mantissa * 10^exponent`, with at most `max` digits, rounded up.
 fn digits(whole: &str, fraction: &str, max: usize) -> (i128, i32) {
-    let (mut mantissa, mut kept, mut lost) = (0_i128, 0_usize, false);
+    let mut mantissa = 0_i128;
+    let mut kept = 0_usize;
+    let mut lost = false;
     let mut exponent = 0_i32;
     for (digit, is_fraction) in whole.bytes().map(|b| (b, false)).chain(fraction.bytes().map(|b| (b, true))) {
         let digit = i128::from(digit - b'0');
@@ -316,14 +318,16 @@ impl fmt::Display for Quantity {
         }
         let small = self.nano.abs() < 1024 * NANO;
         if self.format == Format::Binary && !small && self.is_integer() {
-            let (mut value, mut suffix) = (self.nano / NANO, 0);
+            let mut value = self.nano / NANO;
+            let mut suffix = 0;
             while value % 1024 == 0 && suffix < 6 {
                 value /= 1024;
                 suffix += 1;
             }
             return write!(f, "{value}{}", ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][suffix]);
         }
-        let (mut value, mut power) = (self.nano, -9_i32);
+        let mut value = self.nano;
+        let mut power = -9_i32;
         // There is no suffix beyond `E`, but there are exponents.
         while value % 1000 == 0 && (power < 18 || self.format == Format::Exponent) {
             value /= 1000;

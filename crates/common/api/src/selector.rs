@@ -129,7 +129,8 @@ impl Requirement {
 
 impl fmt::Display for Requirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (key, first) = (&self.key, self.values.first().map(String::as_str).unwrap_or_default());
+        let key = &self.key;
+        let first = self.values.first().map(String::as_str).unwrap_or_default();
         let sorted = || {
             let mut values: Vec<&str> = self.values.iter().map(String::as_str).collect();
             values.sort_unstable();
@@ -522,7 +523,9 @@ impl FieldSelector {
 
 /// Splits at unescaped commas.
 fn split_terms(text: &str) -> Vec<&str> {
-    let (mut out, mut start, mut escaped) = (Vec::new(), 0, false);
+    let mut out = Vec::new();
+    let mut start = 0;
+    let mut escaped = false;
     for (i, c) in text.char_indices() {
         match c {
             _ if escaped => escaped = false,

@@ -176,7 +176,8 @@ impl Status {
 
     /// 422: validation failed. Lists all errors, up to a size limit.
     pub fn invalid(group: &str, kind: &str, name: &str, mut errors: Vec<FieldError>) -> Self {
-        let (mut texts, mut bytes) = (Vec::new(), 0);
+        let mut texts = Vec::new();
+        let mut bytes = 0;
         for text in errors.iter().map(ToString::to_string) {
             if bytes > ERRORS_BYTES_MAX {
                 break;

@@ -215,7 +215,8 @@ mod tests {
 
     #[tokio::test]
     async fn writes_and_reads_objects_of_one_namespace() {
-        let (client, params) = (FakeApi::default().client("api"), PostParams::default());
+        let client = FakeApi::default().client("api");
+        let params = PostParams::default();
         let maps = Api::<ConfigMap>::namespaced(client.clone(), "team");
         let new = ConfigMap::from_value(&json!({ "metadata": { "name": "a" } })).unwrap();
         let created = maps.create(&params, &new).await.unwrap();

@@ -91,14 +91,16 @@ pub fn in_process(handler: Handler, user: UserInfo, options: impl Into<ClientOpt
 
 fn connect_in_process(handler: Handler, user: UserInfo, options: ClientOptions) -> kube::Client {
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (handler, user) = (handler.clone(), user.clone());
+        let handler = handler.clone();
+        let user = user.clone();
         let ClientOptions { user_agent, metrics } = options.clone();
         async move {
             let (mut parts, body) = request.into_parts();
             let body = body.collect_bytes().await.map_err(BoxError::from)?;
             parts.extensions.insert(user);
             parts.headers.insert(USER_AGENT, user_agent);
-            let (method, started) = (parts.method.clone(), Instant::now());
+            let method = parts.method.clone();
+            let started = Instant::now();
             let result = handler(Request::from_parts(parts, ServerBody::from(body))).await;
             if let Some(metrics) = metrics {
                 metrics.record(&method, IN_PROCESS_HOST, started, &result);
@@ -204,9 +206,12 @@ fn through_proxy(config: kube::Config, metrics: Option<ClientMetrics>) -> Result
     let Some(metrics) = metrics else { return Ok(client) };
     let namespace = client.default_namespace().to_owned();
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (client, metrics, host) = (client.clone(), metrics.clone(), host.clone());
+        let client = client.clone();
+        let metrics = metrics.clone();
+        let host = host.clone();
         async move {
-            let (method, started) = (request.method().clone(), Instant::now());
+            let method = request.method().clone();
+            let started = Instant::now();
             let result = client.send(request).await;
             metrics.record(&method, &host, started, &result);
             result

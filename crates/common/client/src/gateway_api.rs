@@ -97,7 +97,8 @@ async fn host_owners_inner(client: &kube::Client, informers: &Informers) -> Host
     if is_used(client, informers).await {
         return GatewayApi::start(client, informers).await.objects().owners;
     }
-    let (ingresses, classes) = (informers.get::<Ingress>(), informers.get::<IngressClass>());
+    let ingresses = informers.get::<Ingress>();
+    let classes = informers.get::<IngressClass>();
     tokio::join!(ingresses.synced(), classes.synced());
     claims::host_owners(&ingresses.list(), &classes.list(), Vec::new())
 }
@@ -176,7 +177,8 @@ impl GatewayApi {
             policies: self.policies.list(),
             owners: HostOwners::default(),
         };
-        let (ingresses, classes) = (self.ingresses.list(), self.ingress_classes.list());
+        let ingresses = self.ingresses.list();
+        let classes = self.ingress_classes.list();
         objects.owners = claims::host_owners(&ingresses, &classes, api::claims(&objects, self));
         objects
     }

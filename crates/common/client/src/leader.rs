@@ -346,7 +346,8 @@ impl Elector {
         let old = current.and_then(|lease| lease.spec.clone()).unwrap_or_default();
         let ours = old.holder_identity.as_deref() == Some(self.identity.as_str());
         let transitions = old.lease_transitions.unwrap_or(0);
-        let (first, extension) = (current.is_none(), self.extension());
+        let first = current.is_none();
+        let extension = self.extension();
         let spec = LeaseSpec {
             holder_identity: Some(self.identity.clone()),
             lease_duration_seconds: Some(seconds(self.durations.lease + extension)),

@@ -303,7 +303,8 @@ impl Writer {
             "metadata": {"name": name, "labels": {REPORTER: self.component}, "annotations": {LOAD: page}},
             "spec": {"leaseDurationSeconds": REPORT_TTL.as_secs(), "renewTime": MicroTime(jiff::Timestamp::now())},
         });
-        let (params, patch) = (PatchParams::apply(&self.component).force(), Patch::Apply(lease));
+        let params = PatchParams::apply(&self.component).force();
+        let patch = Patch::Apply(lease);
         let response = timeout(WRITE_TIMEOUT, self.leases.patch(&name, &params, &patch)).await;
         response.map_err(|error| error.to_string())?.map(drop).map_err(|error| crate::api_message(&error))
     }

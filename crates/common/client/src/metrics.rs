@@ -37,7 +37,8 @@ metrics! {
 pub fn register_build_info(registry: &Registry, version: Version) -> Registration {
     let architecture = coracle_util::host::architecture();
     let platform = format!("{}/{architecture}", std::env::consts::OS);
-    let (minor, git_version) = (version.minor().to_string(), version.git_version());
+    let minor = version.minor().to_string();
+    let git_version = version.git_version();
     let commit = option_env!("CORACLE_GIT_COMMIT").unwrap_or("unknown");
     let date = option_env!("CORACLE_BUILD_DATE").unwrap_or("unknown");
     let build = BuildInfo::default();
@@ -74,7 +75,8 @@ impl ClientMetrics {
         started: Instant,
         result: &Result<Response<B>, E>,
     ) {
-        let (metrics, component) = (&self.0.metrics, self.0.component.name());
+        let metrics = &self.0.metrics;
+        let component = self.0.component.name();
         let status = result.as_ref().ok().map(Response::status);
         let code = status.as_ref().map_or("<error>", http::StatusCode::as_str);
         metrics.requests.with([code, host, method.as_str(), component]).inc();

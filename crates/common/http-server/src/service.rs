@@ -66,7 +66,8 @@ impl hyper::service::Service<Request<Incoming>> for Service {
 
 /// Estimates the memory of a decoded request head. HPACK can make it a hundred times larger than on the wire.
 fn head_bytes(request: &Request<Incoming>) -> usize {
-    let (uri, headers) = (request.uri(), request.headers());
+    let uri = request.uri();
+    let headers = request.headers();
     let target = uri.authority().map_or(0, |authority| authority.as_str().len())
         + uri.path_and_query().map_or(0, |path| path.as_str().len());
     let fields: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();

@@ -71,7 +71,8 @@ async fn serves_only_the_configured_protocols() {
         [(Protocol::Detect, (true, true)), (Protocol::Http1, (true, false)), (Protocol::Http2, (false, true))]
     {
         let limits = Limits { protocol, ..Limits::COMPONENT };
-        let (mut stream, mut response) = (connect(limits, &stop), Vec::new());
+        let mut stream = connect(limits, &stop);
+        let mut response = Vec::new();
         stream.write_all(b"PUT / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await.unwrap();
         stream.read_to_end(&mut response).await.unwrap();
         let sender = http2(connect(limits, &stop), 1024).await;
@@ -90,7 +91,8 @@ async fn stopping_closes_unused_connections() {
 
 #[tokio::test]
 async fn grpc_calls_end_at_their_deadline() {
-    let ((near, far), stop) = (tokio::io::duplex(1 << 16), CancellationToken::new());
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let stop = CancellationToken::new();
     tokio::spawn(serve(Box::new(far), with_grpc_timeout(handler(respond)), Limits::CRI, None, &stop));
     let mut sender = http2(near, 1024).await.ready().await.unwrap();
     let request = Request::post("http://a/never").header("grpc-timeout", "1m").body(()).unwrap();
@@ -103,7 +105,8 @@ async fn grpc_calls_end_at_their_deadline() {
 #[tokio::test]
 async fn refuses_streams_of_a_client_with_large_pending_requests() {
     let pool = pool();
-    let (sender, mut pending) = (counted(&pool, 1, 1024).await, Vec::new());
+    let sender = counted(&pool, 1, 1024).await;
+    let mut pending = Vec::new();
     // HPACK can encode each repeated field in one byte. Decoded, the requests exceed the client's limit.
     let mut request = Request::get("http://a/never").body(()).unwrap();
     for _ in 0..1700 {
@@ -122,7 +125,8 @@ async fn refuses_streams_of_a_client_with_large_pending_requests() {
 #[tokio::test]
 async fn closes_a_connection_with_too_much_unread_response_data() {
     let pool = pool();
-    let (deaf, other) = (counted(&pool, 1, 0).await, counted(&pool, 2, 1 << 16).await);
+    let deaf = counted(&pool, 1, 0).await;
+    let other = counted(&pool, 2, 1 << 16).await;
     // All requests are admitted before the first response has any data.
     let responses = join_all((0..10).map(|_| get(&deaf, "/large"))).await;
     for response in responses.into_iter().flatten() {
@@ -131,7 +135,8 @@ async fn closes_a_connection_with_too_much_unread_response_data() {
     }
     // A client that reads can download more than its limit.
     for _ in 0..5 {
-        let (mut body, mut bytes) = (get(&other, "/large").await.unwrap().into_body(), 0);
+        let mut body = get(&other, "/large").await.unwrap().into_body();
+        let mut bytes = 0;
         while let Some(chunk) = body.data().await {
             let length = chunk.unwrap().len();
             body.flow_control().release_capacity(length).unwrap();
@@ -160,7 +165,8 @@ async fn counts_unread_request_data() {
 #[tokio::test]
 async fn closes_a_connection_with_too_many_unread_trailers() {
     let pool = pool();
-    let (sender, mut open) = (counted(&pool, 1, 0).await, Vec::new());
+    let sender = counted(&pool, 1, 0).await;
+    let mut open = Vec::new();
     // The handler drops each request body, and the closed window keeps the stream open.
     for _ in 0..30 {
         let request = Request::post("http://a/").body(()).unwrap();
@@ -180,7 +186,8 @@ async fn closes_a_connection_with_too_many_unread_trailers() {
 #[tokio::test]
 async fn streams_that_wait_for_data_are_not_counted() {
     let pool = pool();
-    let (sender, mut open) = (counted(&pool, 1, 1024).await, Vec::new());
+    let sender = counted(&pool, 1, 1024).await;
+    let mut open = Vec::new();
     for _ in 0..100 {
         let request = Request::post("http://a/echo").body(()).unwrap();
         let (response, mut upload) =

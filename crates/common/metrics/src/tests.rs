@@ -42,7 +42,8 @@ requests_total{verb="GET",path="a\"\\\n"} 2
 
 #[test]
 fn series_beyond_the_limit_share_an_overflow_series() {
-    let (bounded, scraped) = (Example::default(), Example::for_scrape());
+    let bounded = Example::default();
+    let scraped = Example::for_scrape();
     for path in (0..SERIES_MAX + 3).chain([0]) {
         bounded.requests.with(["GET", &path.to_string()]).inc();
         scraped.requests.with(["GET", &path.to_string()]).inc();

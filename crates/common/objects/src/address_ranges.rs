@@ -43,7 +43,8 @@ impl AddressRanges {
     /// # Errors
     /// If a range is too small or too large, or overlaps the other or a reserved one.
     pub fn with(self, pods: Option<Ipv4Net>, services: Option<Ipv4Net>) -> Result<Self, InvalidRange> {
-        let (pods, services) = (pods.unwrap_or(self.pods).trunc(), services.unwrap_or(self.services).trunc());
+        let pods = pods.unwrap_or(self.pods).trunc();
+        let services = services.unwrap_or(self.services).trunc();
         for (name, range, longest) in [("cluster", pods, 24), ("Service", services, 28)] {
             let problem = if !(8..=longest).contains(&range.prefix_len()) {
                 format!("expected a prefix length from 8 to {longest}")

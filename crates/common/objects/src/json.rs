@@ -205,8 +205,8 @@ pub mod vec {
 
 /// Removes the line and column, which refer to intermediate text that the user never sees.
 fn without_position(error: Error) -> Error {
-    let (message, position) =
-        (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
+    let message = error.to_string();
+    let position = format!(" at line {} column {}", error.line(), error.column());
     message.strip_suffix(position.as_str()).map_or(error, Error::custom)
 }
 

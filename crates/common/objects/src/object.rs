@@ -130,7 +130,8 @@ pub enum Claim {
 /// Decides whether `owner` keeps, adopts or releases `object`. Neither adopts nor releases while
 /// one of them is being deleted.
 pub fn claim<O: TypedObject, K: TypedObject>(owner: &O, selector: &LabelSelector, object: &K) -> Claim {
-    let (own, meta) = (owner.metadata(), object.metadata());
+    let own = owner.metadata();
+    let meta = object.metadata();
     let matches = selects(selector, meta.labels.as_ref());
     let deleting = is_deleting(own) || is_deleting(meta);
     match controller_of(meta) {

@@ -105,7 +105,8 @@ fn failure(pod: &Pod) -> Option<String> {
     }
     status.init_container_statuses.iter().chain(&status.container_statuses).flatten().find_map(|container| {
         let waiting = container.state.as_ref()?.waiting.as_ref()?;
-        let (cause, message) = (waiting.reason.as_deref()?, waiting.message.as_deref().unwrap_or_default());
+        let cause = waiting.reason.as_deref()?;
+        let message = waiting.message.as_deref().unwrap_or_default();
         let is_lasting = match cause {
             reason::INVALID_IMAGE_NAME | reason::ERR_IMAGE_NEVER_PULL | reason::CREATE_CONTAINER_ERROR => {
                 true

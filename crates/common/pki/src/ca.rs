@@ -391,7 +391,8 @@ impl Authority {
 
     /// Generates the CA `name`. Also returns a certificate for its name and key that this CA has signed.
     pub(crate) fn create_successor(&self, name: &str) -> Result<(Self, String), Error> {
-        let (new, mut params) = (Self::create(name)?, Self::params(name));
+        let new = Self::create(name)?;
+        let mut params = Self::params(name);
         params.use_authority_key_identifier_extension = true;
         let cross = params.signed_by(new.issuer.key(), &self.issuer);
         Ok((new, cross.map_err(|source| certificate_error(name, source))?.pem()))
@@ -417,7 +418,8 @@ impl Authority {
 
     /// Loads `<file>.crt` and `<file>.key`, or generates both.
     fn load_or_create(dir: &Path, file: &str, name: &str) -> Result<Self, Error> {
-        let (cert, key) = (dir.join(format!("{file}.crt")), dir.join(format!("{file}.key")));
+        let cert = dir.join(format!("{file}.crt"));
+        let key = dir.join(format!("{file}.key"));
         match (cert.exists(), key.exists()) {
             (true, true) => {
                 let key_pem = read(&key)?;
@@ -556,8 +558,8 @@ mod tests {
 
     #[test]
     fn completes_an_interrupted_import() {
-        let (dir, (cert, key)) =
-            (tempfile::tempdir().unwrap(), Pki::load_or_create(None).unwrap().export_keys().ca);
+        let dir = tempfile::tempdir().unwrap();
+        let (cert, key) = Pki::load_or_create(None).unwrap().export_keys().ca;
         Pki::load_or_create(Some(dir.path())).unwrap();
         let files = serde_json::json!([["ca.key", key], ["ca.crt", cert]]).to_string();
         write_private(dir.path(), &[(IMPORT_FILE, &files), ("ca.key", &key)]).unwrap();

@@ -152,7 +152,8 @@ mod tests {
 
     /// Renews `pki` as a server does, and checks that a second attempt changes nothing.
     fn renew(pki: &Pki) -> Option<Pki> {
-        let (mut cas, now_s) = (RenewedCas::default(), OffsetDateTime::now_utc().unix_timestamp());
+        let mut cas = RenewedCas::default();
+        let now_s = OffsetDateTime::now_utc().unix_timestamp();
         let was_due = cas.renew_due(pki, now_s).unwrap();
         let mut cas = RenewedCas::from_pem(cas.to_pem().as_bytes());
         assert!(!cas.renew_due(pki, now_s).unwrap());
@@ -192,7 +193,8 @@ mod tests {
 
     #[test]
     fn ignores_forged_and_older_certificates() {
-        let (pki, other) = (expiring(&generate(), Authority::params(CA_NAME), 30), generate());
+        let pki = expiring(&generate(), Authority::params(CA_NAME), 30);
+        let other = generate();
         let forged =
             Authority::params(CA_NAME).signed_by(pki.ca.issuer.key(), &other.ca.issuer).unwrap().pem();
         let older = expiring(&pki, Authority::params(CA_NAME), 10);
@@ -204,7 +206,8 @@ mod tests {
     #[test]
     fn rotation_recognizes_renewed_cas() {
         let before = expiring(&generate(), Authority::params(CA_NAME), 30);
-        let (rotation, renewed) = (Rotation::start(&before, None).unwrap(), renew(&before).unwrap());
+        let rotation = Rotation::start(&before, None).unwrap();
+        let renewed = renew(&before).unwrap();
         let during = Pki::from_keys(&rotation.apply(&renewed).unwrap().unwrap()).unwrap();
         let during = renew(&expiring(&during, Authority::params(rotation.issuer()), 30)).unwrap();
         assert!(rotation.apply(&during).unwrap().is_none());

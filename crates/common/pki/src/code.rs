@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn signature_is_bound_to_module_target_code_and_cluster() {
-        let (pki, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
+        let pki = Pki::load_or_create(None).unwrap();
+        let other = Pki::load_or_create(None).unwrap();
         let signed = CompiledCode { module: &[1; 32], target: "aarch64", code: b"code" };
         let signature = signed.sign(&pki).unwrap();
         assert!(signed.is_signature_valid(&signature, pki.ca_pem()));

@@ -124,7 +124,8 @@ impl PublicKey {
             Parsed::RSA(rsa) => {
                 let bare =
                     |number: &[u8]| number.iter().copied().skip_while(|byte| *byte == 0).collect::<Vec<u8>>();
-                let (n, e) = (bare(rsa.modulus), bare(rsa.exponent));
+                let n = bare(rsa.modulus);
+                let e = bare(rsa.exponent);
                 let jwk = json!({"use": "sig", "kty": "RSA", "kid": id, "alg": "RS256", "n": encoded(&n), "e": encoded(&e)});
                 Ok(Self {
                     id,

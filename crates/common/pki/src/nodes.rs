@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn an_expired_certificate_is_renewed_for_its_own_key_and_name_only() {
-        let (pki, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
+        let pki = Pki::load_or_create(None).unwrap();
+        let other = Pki::load_or_create(None).unwrap();
         let (request, key) = node("a").to_pkcs10().unwrap();
         let expired = pki.sign_with_uid(&request, Usage::Client, -60, Some("u")).unwrap();
         let subject = validate_renewal(pki.ca_pem(), &expired, &request).unwrap();
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_forged_certificate_with_a_second_group_is_not_renewed() {
-        let (pki, key) = (Pki::load_or_create(None).unwrap(), KeyPair::generate().unwrap());
+        let pki = Pki::load_or_create(None).unwrap();
+        let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 10]), "system:masters");

@@ -57,11 +57,9 @@ impl Rotation {
             let successor = Successor { new: new.pem, cross, old: old.pem.clone() };
             Ok::<_, Error>((successor, new.key_pem))
         };
-        let (ca, peer, proxy) = (
-            replace(&pki.ca, CA_NAME)?,
-            replace(&pki.peer_ca, PEER_CA_NAME)?,
-            replace(&pki.front_proxy_ca, FRONT_PROXY_CA_NAME)?,
-        );
+        let ca = replace(&pki.ca, CA_NAME)?;
+        let peer = replace(&pki.peer_ca, PEER_CA_NAME)?;
+        let proxy = replace(&pki.front_proxy_ca, FRONT_PROXY_CA_NAME)?;
         Ok(Self {
             stage: previous.map_or(0, |previous| previous.stage) + 1,
             issuer: format!("{CA_NAME}-{suffix}"),
@@ -177,7 +175,8 @@ fn fingerprints(bundle: &str) -> Vec<[u8; 32]> {
 
 /// Encrypts `text` so that read access to the store, such as an external etcd, does not reveal it.
 fn seal(pki: &Pki, text: String) -> Result<String, Error> {
-    let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), text.into_bytes());
+    let nonce = rand::random::<[u8; NONCE_LEN]>();
+    let mut bytes = text.into_bytes();
     let sealed = sealing_key(pki).and_then(|key| {
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes).ok()
     });
@@ -247,7 +246,8 @@ mod tests {
 
     #[test]
     fn only_a_server_with_the_old_key_gets_the_new_one() {
-        let (pki, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
+        let pki = Pki::load_or_create(None).unwrap();
+        let other = Pki::load_or_create(None).unwrap();
         let rotation = Rotation::start(&pki, None).unwrap();
         assert!(!serde_json::to_string(&rotation).unwrap().contains("PRIVATE"));
         assert!(matches!(rotation.apply(&other), Err(Error::MissedRotation(_))));
@@ -256,7 +256,8 @@ mod tests {
 
     #[test]
     fn retired_chain_spans_a_bounded_number_of_rotations() {
-        let (mut pki, mut previous) = (Pki::load_or_create(None).unwrap(), None);
+        let mut pki = Pki::load_or_create(None).unwrap();
+        let mut previous = None;
         let first = pki.ca_pem().to_owned();
         for count in 1..=PREDECESSORS_MAX + 1 {
             let rotation = Rotation::start(&pki, previous.as_ref()).unwrap();

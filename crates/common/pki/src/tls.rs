@@ -648,7 +648,8 @@ mod tests {
             let cert_pem = params.self_signed(&key).unwrap().pem();
             Credential { cert_pem, key_pem: key.serialize_pem() }
         };
-        let (right, wrong) = (signed("127.0.0.1"), signed("192.0.2.1"));
+        let right = signed("127.0.0.1");
+        let wrong = signed("192.0.2.1");
         let presented = |credential: &Credential, known: &Credential| {
             let server = server(credential, None).unwrap();
             handshake(server, third_party_client(None, &known.cert_pem).unwrap())

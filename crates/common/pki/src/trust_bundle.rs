@@ -169,7 +169,8 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let (current, clock) = (self.bundle.current(), &self.bundle.clock);
+        let current = self.bundle.current();
+        let clock = &self.bundle.clock;
         let verify = |at| current.clients.verify_client_cert(end_entity, intermediates, at);
         match clock.server_time() {
             Some(time) => verify(time),
@@ -219,7 +220,8 @@ mod tests {
 
     #[tokio::test]
     async fn replacement_applies_to_existing_configurations() {
-        let (old, new) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
+        let old = Pki::load_or_create(None).unwrap();
+        let new = Pki::load_or_create(None).unwrap();
         let request =
             CertRequest { sans: vec!["node".into()], usage: Usage::Both, ..CertRequest::client("n", None) };
         let identity = Identity::new(&new.issue(&request).unwrap()).unwrap();
@@ -254,14 +256,16 @@ mod tests {
         // As a server, as a tunnel's client, and as a client of the kubelet API.
         let accepted = |credential: &crate::Credential, since_epoch| {
             let chain = tls::to_certified_key(credential).unwrap().cert;
-            let (name, now) = (ServerName::try_from("a").unwrap(), UnixTime::since_unix_epoch(since_epoch));
+            let name = ServerName::try_from("a").unwrap();
+            let now = UnixTime::since_unix_epoch(since_epoch);
             [
                 bundle.verifier(true).verify_server_cert(&chain[0], &[], &name, &[], now).is_ok(),
                 bundle.verifier(true).verify_client_cert(&chain[0], &[], now).is_ok(),
                 bundle.verifier(false).verify_client_cert(&chain[0], &[], now).is_ok(),
             ]
         };
-        let (behind, ahead) = (Duration::ZERO, SystemTime::UNIX_EPOCH.elapsed().unwrap() * 2);
+        let behind = Duration::ZERO;
+        let ahead = SystemTime::UNIX_EPOCH.elapsed().unwrap() * 2;
         assert_eq!(accepted(&credential, behind), [true, true, false]);
         assert_eq!(accepted(&credential, ahead), [false; 3]);
         bundle.clock().set_own_certificate(Identity::new(&credential).unwrap());

@@ -160,8 +160,8 @@ mod tests {
     }
 
     fn ca(name: &str, parent: Option<&Ca>) -> Ca {
-        let (params, key) =
-            (named(name, IsCa::Ca(BasicConstraints::Unconstrained)), KeyPair::generate().unwrap());
+        let params = named(name, IsCa::Ca(BasicConstraints::Unconstrained));
+        let key = KeyPair::generate().unwrap();
         match parent {
             Some(parent) => Ca::signed_by(params, key, parent).unwrap(),
             None => Ca::self_signed(params, key).unwrap(),
@@ -170,7 +170,8 @@ mod tests {
 
     /// Issues a version 1 certificate, followed by its issuer's.
     fn issue(ca: &Ca, expiry_year: i32) -> CertifiedKey {
-        let (mut params, key) = (named("user", IsCa::NoCa), KeyPair::generate().unwrap());
+        let mut params = named("user", IsCa::NoCa);
+        let key = KeyPair::generate().unwrap();
         params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
         let template = params.signed_by(&key, ca).unwrap();
         let (fields, rest) = split_sequence(whole_sequence(template.der()).unwrap()).unwrap();

@@ -89,7 +89,8 @@ impl Config {
         if env.get("OTEL_SDK_DISABLED").boolean()? {
             return Ok(Self::default());
         }
-        let (traces, logs) = (env.export(&TRACES)?, env.export(&LOGS)?);
+        let traces = env.export(&TRACES)?;
+        let logs = env.export(&LOGS)?;
         if traces.is_none() && logs.is_none() {
             return Ok(Self::default());
         }

@@ -34,8 +34,8 @@ impl Scope {
     /// Creates the scope of a request that has these headers and this server span.
     #[must_use]
     pub fn for_request(tracer: &Tracer, span: &Span, headers: &HeaderMap) -> Self {
-        let (request, baggage) =
-            (Some(span.context().clone()), tracer.settings.propagators.extract_baggage(headers));
+        let request = Some(span.context().clone());
+        let baggage = tracer.settings.propagators.extract_baggage(headers);
         Self(Arc::new(ScopeState { request, baggage, open: Mutex::default() }))
     }
 
@@ -110,7 +110,8 @@ impl InstanceTracer {
     ///
     /// A `traceparent` that the guest has set is the parent, and is not replaced, since a signature may cover it.
     pub fn start_client<B>(&self, request: &mut Request<B>) -> Option<Span> {
-        let (tracer, scope) = (&self.0.tracer, self.scope());
+        let tracer = &self.0.tracer;
+        let scope = self.scope();
         let explicit = tracer.settings.propagators.extract(request.headers());
         let is_explicit = explicit.is_some();
         let parent = explicit.or_else(|| scope.parent())?;

@@ -95,7 +95,8 @@ impl Collector {
 /// Builds an exporter on the collector's connections. An exporter has one resource, so each batch needs a new one.
 macro_rules! exporter {
     ($type:ty, $collector:expr) => {{
-        let (builder, ExportConfig { url, timeout, .. }) = (<$type>::builder(), &$collector.config);
+        let builder = <$type>::builder();
+        let ExportConfig { url, timeout, .. } = &$collector.config;
         match &$collector.transport {
             Transport::Grpc(channel) => {
                 builder.with_tonic().with_channel(channel.clone()).with_timeout(*timeout).build()

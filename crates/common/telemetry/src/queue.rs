@@ -102,10 +102,11 @@ impl<R> Queue<R> {
 
     /// Adds a record that points to `heap_bytes` of memory, or drops it.
     pub(crate) fn push(&self, resource: &Arc<Resource>, record: R, heap_bytes: usize) {
-        let (key, size) =
-            (Arc::as_ptr(resource).addr(), Size { records: 1, bytes: size_of::<R>() + heap_bytes });
+        let key = Arc::as_ptr(resource).addr();
+        let size = Size { records: 1, bytes: size_of::<R>() + heap_bytes };
         let mut state = self.state.lock();
-        let (was_empty, was_due) = (state.backlogs.is_empty(), state.is_due);
+        let was_empty = state.backlogs.is_empty();
+        let was_due = state.is_due;
         let held = state.backlogs.get(&key).map_or_else(Size::default, |(held, _)| *held);
         if state.size.plus(held).plus(size).fits(self.capacity) {
             state.size = state.size.plus(size);

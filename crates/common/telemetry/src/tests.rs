@@ -37,7 +37,8 @@ const TRACE: &str = "abababababababababababababababab";
 
 #[tokio::test(start_paused = true)]
 async fn flushes_at_shutdown_over_each_transport() {
-    let (pki, dir) = (Pki::load_or_create(None).unwrap(), tempfile::tempdir().unwrap());
+    let pki = Pki::load_or_create(None).unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let request = CertRequest { cn: HOST.into(), org: None, sans: vec![HOST.into()], usage: Usage::Server };
     let tls = coracle_pki::tls::mutual_server(&pki.issue(&request).unwrap(), pki.ca_pem()).unwrap();
     let tls = TlsAcceptor::from(Arc::new(tls));
@@ -58,8 +59,8 @@ async fn flushes_at_shutdown_over_each_transport() {
             start(&format!("*ENDPOINT={scheme}://{HOST} *PROTOCOL={protocol} {variables}"));
         drop(serve(&service.handle().container(POD).tracer.unwrap(), &[]));
         drop(serve(&service.handle().gateway().unwrap(), &[]));
-        let ((dialer, mut received), stop) =
-            (collector((scheme == "https").then(|| tls.clone())), CancellationToken::new());
+        let (dialer, mut received) = collector((scheme == "https").then(|| tls.clone()));
+        let stop = CancellationToken::new();
         stop.cancel();
         service.run(dialer, stop).await.unwrap();
         let mut resources: Vec<_> = std::iter::from_fn(|| received.try_recv().ok())
@@ -81,7 +82,8 @@ async fn flushes_at_shutdown_over_each_transport() {
 async fn counts_records_lost_to_a_stalled_collector() {
     let (service, registry) =
         start(&format!("*ENDPOINT=http://{HOST} LOGS_EXPORTER=otlp BLRP_MAX_QUEUE_SIZE=8"));
-    let (logger, stop) = (service.handle().container(POD).logger.unwrap(), CancellationToken::new());
+    let logger = service.handle().container(POD).logger.unwrap();
+    let stop = CancellationToken::new();
     let running = tokio::spawn(service.run(Arc::new(|_, _| Box::pin(std::future::pending())), stop.clone()));
     (0..10).for_each(|_| logger.emit(LogRecord::line(std::time::UNIX_EPOCH, "stdout", b"line", false)));
     // First the queue overflows, and then the export times out.
@@ -113,7 +115,8 @@ fn outgoing_requests_continue_the_incoming_trace() {
             start(&format!("*ENDPOINT=http://a {variables}")).0.handle().container(POD).tracer.unwrap();
         let incoming =
             [("traceparent", &**parent), ("tracestate", "a=1"), ("tracestate", "b=2"), ("baggage", "user=1")];
-        let ((span, headers), instance) = (serve(&tracer, &incoming), InstanceTracer::new(tracer.clone()));
+        let (span, headers) = serve(&tracer, &incoming);
+        let instance = InstanceTracer::new(tracer.clone());
         let mut request = Request::new(());
         assert!(instance.start_client(&mut request).is_none());
         instance.enter(Some(&Scope::for_request(&tracer, &span, &headers)));
@@ -154,7 +157,9 @@ fn collector(tls: Option<TlsAcceptor>) -> (Dialer, mpsc::UnboundedReceiver<Expor
     let (sender, received) = mpsc::unbounded_channel();
     let dialer: Dialer = Arc::new(move |host, port| {
         assert_eq!((&*host, port), (HOST, if tls.is_some() { 443 } else { 80 }));
-        let ((client, server), tls, sender) = (tokio::io::duplex(1 << 16), tls.clone(), sender.clone());
+        let (client, server) = tokio::io::duplex(1 << 16);
+        let tls = tls.clone();
+        let sender = sender.clone();
         tokio::spawn(async move {
             let io: BoxIo = match tls {
                 Some(tls) => Box::new(tls.accept(server).await.unwrap()),

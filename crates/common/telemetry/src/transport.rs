@@ -41,13 +41,15 @@ pub(crate) enum Transport {
 
 impl Transport {
     pub(crate) fn new(config: &ExportConfig, dialer: Dialer) -> Self {
-        let (connector, mut tls) = (Connector(dialer), ClientConfig::clone(&config.tls));
+        let connector = Connector(dialer);
+        let mut tls = ClientConfig::clone(&config.tls);
         if !config.is_grpc {
             let client = coracle_http_client::Client::new(connector, tls);
             return Self::Http(Arc::new(Http { client, is_failing: AtomicBool::new(false) }));
         }
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        let (https, url) = (HttpsConnector::from((connector, tls)), config.url.clone());
+        let https = HttpsConnector::from((connector, tls));
+        let url = config.url.clone();
         // tonic rejects an `https` endpoint unless it implements TLS itself, so it gets a placeholder.
         let endpoint = Endpoint::from_static("http://collector")
             .origin(url.clone())

@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn stays_saturated_until_reset() {
-        let (min, max) = (Duration::from_millis(20), Duration::from_secs(10));
+        let min = Duration::from_millis(20);
+        let max = Duration::from_secs(10);
         let mut backoff = Backoff::new(min, max);
         backoff.saturate();
         assert_eq!([backoff.next_delay(), backoff.next_delay()], [max, max]);

@@ -173,7 +173,8 @@ impl Budget {
     fn charge(&self, resource: Resource, amount: u64) -> Result<(), Exhausted> {
         let free = self.free_at_root(resource).saturating_sub(amount);
         for (depth, budget) in self.lineage().enumerate() {
-            let (counter, ceiling) = (budget.counter(resource), budget.ceiling(resource, free));
+            let counter = budget.counter(resource);
+            let ceiling = budget.ceiling(resource, free);
             let add = |used: u64| used.checked_add(amount).filter(|sum| *sum <= ceiling);
             let Err(used) = counter.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add) else {
                 continue;
@@ -341,7 +342,8 @@ mod tests {
     #[test]
     fn reservations_count_against_ancestors_until_dropped() {
         let pod = root(Memory, 100);
-        let (first, second) = (pod.child(), pod.child());
+        let first = pod.child();
+        let second = pod.child();
         let mut held = first.reserve(Memory, 60).unwrap();
         assert_eq!(second.reserve(Memory, 41).unwrap_err(), Exhausted(Memory));
         assert_eq!((second.used(Memory), second.peak(Memory), pod.used(Memory)), (0, 0, 60));
@@ -366,7 +368,8 @@ mod tests {
     #[test]
     fn rejections_are_counted_by_the_limit_that_caused_them() {
         let node = root(InstanceSlots, 100);
-        let (fair, limited) = (node.fair_child(1), node.fair_child(1));
+        let fair = node.fair_child(1);
+        let limited = node.fair_child(1);
         limited.set_limit(InstanceSlots, Some(5));
         let requests = [(&node.child(), 101), (&fair, 60), (&fair, 70), (&limited, 6), (&limited, 5)];
         let granted = requests.map(|(budget, amount)| budget.reserve(InstanceSlots, amount).is_ok());

@@ -79,7 +79,8 @@ impl Checkpoint {
     }
 
     async fn try_save(&self) -> Option<u64> {
-        let (path, bytes) = (self.path.clone(), self.latest.borrow().clone());
+        let path = self.path.clone();
+        let bytes = self.latest.borrow().clone();
         let task = tokio::task::spawn_blocking(move || {
             if bytes.is_empty() || std::fs::read(&path).is_ok_and(|saved| saved == bytes) {
                 return Some(0);

@@ -145,7 +145,8 @@ mod tests {
 
     #[tokio::test]
     async fn advance_wakes_sleepers_and_preserves_past_times() {
-        let (clock, other) = (Clock::movable(), Clock::movable());
+        let clock = Clock::movable();
+        let other = Clock::movable();
         let before = Timestamp::now() - Duration::from_millis(1);
         tokio::join!(clock.sleep_until(before + DAY), async { clock.advance(DAY).unwrap() });
         let after = Timestamp::now();

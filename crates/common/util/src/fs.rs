@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn access_is_not_granted_through_a_symlink() {
-        let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         fs::set_permissions(&outside, fs::Permissions::from_mode(0o500)).unwrap();
         std::os::unix::fs::symlink(&outside, dir.path().join("link")).unwrap();
         let _ = grant_access(CWD, dir.path().join("link"));

@@ -63,7 +63,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let (dialing, timeout) = ((self.dialer.0)(), self.timeout);
+        let dialing = (self.dialer.0)();
+        let timeout = self.timeout;
         Box::pin(async move {
             let stream = match timeout {
                 Some(limit) => {

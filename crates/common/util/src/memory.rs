@@ -43,7 +43,8 @@ pub fn physical_memory() -> Memory {
 fn cgroup_memory_bytes(cgroups: &str, root: &Path) -> Option<u64> {
     let limits = cgroups.lines().flat_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
+        let controllers = fields.next().unwrap_or_default();
+        let path = fields.next().unwrap_or_default();
         let (base, file) = match controllers {
             "" => (root.to_owned(), "memory.max"),
             list if list.split(',').any(|one| one == "memory") => {

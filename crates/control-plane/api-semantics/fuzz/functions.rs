@@ -96,7 +96,8 @@ pub fn strategic_patch(data: &[u8]) {
 fn is_contradictory(patch: &Value, schema: Option<&Schema>) -> bool {
     let deleted = |(name, gone): (&String, &Value)| {
         let desired = name.strip_prefix("$deleteFromPrimitiveList/").and_then(|name| patch.get(name));
-        let (desired, gone) = (desired.and_then(Value::as_array), gone.as_array());
+        let desired = desired.and_then(Value::as_array);
+        let gone = gone.as_array();
         desired.into_iter().flatten().any(|one| gone.is_some_and(|gone| gone.contains(one)))
     };
     let repeated = |(name, items): (&String, &Value)| {
@@ -205,7 +206,8 @@ impl Kind {
     }
 
     fn writer<'a>(&'a self, manager: &'a str) -> Writer<'a> {
-        let (group, plural) = (&*self.resource.group, &*self.resource.plural);
+        let group = &*self.resource.group;
+        let plural = &*self.resource.plural;
         let has_status = kinds::rules(group, &self.gvk.kind).has_status();
         Writer {
             manager,
@@ -277,7 +279,8 @@ fn object_and_rest(data: &[u8]) -> Option<(Value, Kind, &[u8])> {
 
 fn pair(data: &[u8]) -> Option<(Value, Value, Kind)> {
     let (first, second) = lines(data)?;
-    let ((one, kind), (two, other)) = (object(first)?, object(second)?);
+    let (one, kind) = object(first)?;
+    let (two, other) = object(second)?;
     (kind.gvk == other.gvk).then_some((one, two, kind))
 }
 
@@ -359,7 +362,8 @@ fn diff_objects(old: &Object, new: &Object, schema: Option<&Schema>) -> Option<O
         patch.insert(name.clone(), Value::Null);
     }
     for (name, after) in new {
-        let (field, child) = (schema.and_then(|s| s.field(name)), schema.and_then(|s| s.child(name)));
+        let field = schema.and_then(|s| s.field(name));
+        let child = schema.and_then(|s| s.child(name));
         let strategy = field.map(|field| field.patch).unwrap_or_default();
         let key = field.map(|field| &*field.merge_key).unwrap_or_default();
         match (old.get(name), after) {
@@ -408,7 +412,8 @@ fn diff_lists(
         let unique = all.iter().enumerate().all(|(i, one)| !all[..i].contains(one));
         unique.then_some(all)
     };
-    let (before, after) = (identities(old)?, identities(new)?);
+    let before = identities(old)?;
+    let after = identities(new)?;
     let mut items = Vec::new();
     for (item_after, id) in new.iter().zip(&after) {
         match before.iter().position(|other| other == id).map(|at| &old[at]) {

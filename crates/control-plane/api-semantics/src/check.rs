@@ -89,7 +89,8 @@ fn at_least(
 
 /// The field at a dotted path may not change.
 pub(crate) fn immutable(new: &Value, old: &Value, path: &str, errors: &mut FieldErrors) {
-    let (new, old) = (at(new, path), at(old, path));
+    let new = at(new, path);
+    let old = at(old, path);
     if new != old {
         errors.push(FieldError::invalid(path, new.clone(), IMMUTABLE));
     }

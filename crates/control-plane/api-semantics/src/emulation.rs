@@ -118,7 +118,8 @@ impl<'a> Search<'a, '_> {
             Value::Object(members) => {
                 let missing = self.missing.fields(&schema.definition);
                 for &(name, absence) in missing.iter().filter(|field| members.contains_key(field.0)) {
-                    let (parent, path) = (self.pointer.clone(), path.child(name).with_dotted_keys());
+                    let parent = self.pointer.clone();
+                    let path = path.child(name).with_dotted_keys();
                     self.found.push(Use { field: (&schema.definition, name), absence, parent, path });
                 }
                 for (name, member) in members.iter().filter(|(_, member)| is_container(member)) {
@@ -162,8 +163,10 @@ mod tests {
 
     /// The pod spec that a release stores, and its warnings.
     fn stored(minor: u8, spec: &Value, old: Option<&Value>) -> (Value, Vec<String>) {
-        let (missing, schema) = (Missing::new(Version::v1(minor)), schema("core.v1.Pod"));
-        let (mut pod, old) = (json!({ "spec": spec }), old.map(|spec| json!({ "spec": spec })));
+        let missing = Missing::new(Version::v1(minor));
+        let schema = schema("core.v1.Pod");
+        let mut pod = json!({ "spec": spec });
+        let old = old.map(|spec| json!({ "spec": spec }));
         let warnings =
             prune_unknown(&mut pod, old.as_ref(), schema, &missing, FieldValidation::Warn).unwrap();
         drop_disabled(&mut pod, old.as_ref(), schema, &missing);
@@ -182,8 +185,8 @@ mod tests {
 
     #[test]
     fn fields_that_the_stored_object_uses_are_kept() {
-        let (old, new) =
-            (json!({"hostnameOverride": "a"}), json!({"hostnameOverride": "b", "resources": {}}));
+        let old = json!({"hostnameOverride": "a"});
+        let new = json!({"hostnameOverride": "b", "resources": {}});
         assert_eq!(stored(33, &new, Some(&old)), (json!({"hostnameOverride": "b"}), vec![]));
     }
 

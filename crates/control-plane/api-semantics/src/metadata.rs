@@ -83,7 +83,8 @@ pub(crate) fn validate_name(
     object: &Value,
     errors: &mut FieldErrors,
 ) {
-    let (name, prefix) = (meta::name(object), meta::generate_name(object));
+    let name = meta::name(object);
+    let prefix = meta::generate_name(object);
     if !prefix.is_empty() {
         let masked = prefix.strip_suffix('-').map_or_else(|| prefix.to_owned(), |p| format!("{p}a"));
         check::report_invalid(prefix, name_errors(&masked), &METADATA.child("generateName"), errors);
@@ -132,7 +133,8 @@ pub(crate) fn validate_update(resource: &Resource, new: &Value, old: &Value, err
     let (metadata, stored) = (at(new, "metadata"), at(old, "metadata"));
     let namespace = resource.is_namespaced().then_some("namespace");
     for name in ["name"].into_iter().chain(namespace).chain(["uid"]) {
-        let (new, old) = (text(metadata, name), text(stored, name));
+        let new = text(metadata, name);
+        let old = text(stored, name);
         if new != old {
             errors.push(FieldError::invalid(METADATA.child(name), new, IMMUTABLE));
         }
@@ -214,7 +216,8 @@ pub(crate) fn validate_qualified_finalizer(name: &str, path: &FieldPath<'_>, err
 /// Validates `ownerReferences`. Error paths have no index, as in kube-apiserver.
 fn owners(metadata: &Value, errors: &mut FieldErrors) {
     let path = METADATA.child("ownerReferences");
-    let (mut first, mut others): (Option<String>, usize) = (None, 0);
+    let mut first: Option<String> = None;
+    let mut others: usize = 0;
     for reference in list(metadata, "ownerReferences") {
         owner(reference, &path, errors);
         if !flag(reference, "controller") {

@@ -110,7 +110,9 @@ impl Aggregation {
             }
             Err(status) => tracing::warn!(%status, "failed to list APIServices"),
         }
-        let (this, registry, stop) = (self.clone(), registry.clone(), stop.clone());
+        let this = self.clone();
+        let registry = registry.clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -191,7 +193,8 @@ async fn remote_services(registry: &Registry) -> Result<(Vec<Value>, bool), Stat
 /// An extension before its check: unavailable, with any previously discovered resources.
 fn unchecked_extension(service: &Value, previous: &Extensions) -> Extension {
     let spec = service.get("spec").unwrap_or(&Value::Null);
-    let (group, version) = (text(spec, "group"), text(spec, "version"));
+    let group = text(spec, "group");
+    let version = text(spec, "version");
     Extension {
         group: group.to_owned(),
         version: version.to_owned(),
@@ -275,7 +278,8 @@ async fn discover(
 ) -> Result<Vec<Resource>, (&'static str, String)> {
     let Extension { group, version, .. } = extension;
     let named = |key: &str| spec.pointer(key).and_then(Value::as_str).unwrap_or_default();
-    let (namespace, name) = (named("/service/namespace"), named("/service/name"));
+    let namespace = named("/service/namespace");
+    let name = named("/service/name");
     if loopback::get(registry, ResourcePath::core("services").in_namespace(namespace).named(name))
         .await
         .is_err()
@@ -318,7 +322,8 @@ fn resources_of(group: &str, version: &str, list: &Value) -> Vec<Resource> {
         })
     };
     let parse_resource = |entry: &&Value| {
-        let (plural, kind) = (text(entry, "name"), text(entry, "kind"));
+        let plural = text(entry, "name");
+        let kind = text(entry, "kind");
         let is_namespaced = entry.get("namespaced") == Some(&Value::Bool(true));
         Resource {
             group: own(group),

@@ -241,7 +241,8 @@ mod tests {
 
     #[test]
     fn expired_tokens_do_not_accumulate() {
-        let (mut cache, mut now) = (TokenCache::default(), Instant::now());
+        let mut cache = TokenCache::default();
+        let mut now = Instant::now();
         let key = |index: u32| (Sha256::digest(index.to_be_bytes()).into(), Freshness::Cached);
         for index in 0..1000 {
             now += TOKEN_CACHE_TTL / 10;

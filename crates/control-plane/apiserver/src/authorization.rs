@@ -83,7 +83,8 @@ impl Authorizer {
         {
             return Ok(());
         }
-        let (attrs, selectors) = (attributes(user, info), RawSelectors::of(info));
+        let attrs = attributes(user, info);
+        let selectors = RawSelectors::of(info);
         let outcome = self.decide(&attrs, selectors);
         let is_granted =
             outcome.is_err() && self.is_allowed_by_webhook(user, &attrs, selectors, &info.version).await;
@@ -111,7 +112,8 @@ impl Authorizer {
     pub(crate) async fn is_authorized_for_signer(&self, user: &UserInfo, verb: &str, signer: &str) -> bool {
         let all = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
         for name in [Some(signer), all.as_deref()].into_iter().flatten() {
-            let (group, name) = ("certificates.k8s.io", Some(name));
+            let group = "certificates.k8s.io";
+            let name = Some(name);
             let target =
                 Target::Resource { group, plural: "signers", subresource: None, namespace: None, name };
             if self.require(user, verb, target).await.is_ok() {
@@ -323,7 +325,8 @@ mod tests {
 
     fn rejection(method: Method, path: &str) -> String {
         let info = RequestInfo::parse(&method, path, None);
-        let (authorizer, user) = (Authorizer::default(), UserInfo::new("x", ["g"]));
+        let authorizer = Authorizer::default();
+        let user = UserInfo::new("x", ["g"]);
         authorizer.authorize(&user, &info).now_or_never().unwrap().unwrap_err().message
     }
 
@@ -349,7 +352,8 @@ mod tests {
     fn reading_health_endpoints_requires_no_permissions() {
         let authorizer = Authorizer::default();
         let may = |method, path| {
-            let (user, info) = (UserInfo::anonymous(), RequestInfo::parse(&method, path, None));
+            let user = UserInfo::anonymous();
+            let info = RequestInfo::parse(&method, path, None);
             authorizer.authorize(&user, &info).now_or_never().unwrap().is_ok()
         };
         assert!(may(Method::GET, "/healthz") && may(Method::GET, "/readyz"));

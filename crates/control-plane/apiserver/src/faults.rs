@@ -128,7 +128,8 @@ impl Faults {
         if watches.len() == watches.capacity() {
             watches.retain(|watch| !watch.expire.is_closed());
         }
-        let (plural, namespace) = (info.plural.clone(), info.namespace.clone());
+        let plural = info.plural.clone();
+        let namespace = info.namespace.clone();
         watches.push(OpenWatch { plural, namespace, user: user.to_owned(), expire });
         expired
     }

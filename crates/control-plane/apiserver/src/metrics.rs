@@ -175,7 +175,8 @@ impl RequestMetrics {
     }
 
     fn series(&self, labels: &RequestLabels<'_>, code: StatusCode) -> RequestSeries {
-        let (values, dry_run) = (labels.values(), labels.dry_run);
+        let values = labels.values();
+        let dry_run = labels.dry_run;
         let [component, group, resource, scope, subresource, verb, version] = values;
         if labels.is_deprecated {
             // No served API is scheduled for removal.

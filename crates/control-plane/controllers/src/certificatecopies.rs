@@ -33,8 +33,10 @@ pub(crate) fn driver(
     informers: &Informers,
     desired: DesiredCertificates,
 ) -> Driver<Copies> {
-    let (ingresses, classes) = (ingress::informer(informers), informers.get::<IngressClass>());
-    let (all_secrets, config_maps) = (informers.get::<Secret>(), informers.get::<ConfigMap>());
+    let ingresses = ingress::informer(informers);
+    let classes = informers.get::<IngressClass>();
+    let all_secrets = informers.get::<Secret>();
+    let config_maps = informers.get::<ConfigMap>();
     let namespaces = informers.get::<Namespace>();
     let controller = Copies {
         desired,
@@ -44,7 +46,8 @@ pub(crate) fn driver(
         config_maps: config_maps.clone(),
         namespaces: namespaces.clone(),
     };
-    let (for_classes, for_passwords) = (ingresses.clone(), ingresses.clone());
+    let for_classes = ingresses.clone();
+    let for_passwords = ingresses.clone();
     let queue_secrets = |ingress: &Ingress, queue: &Queue<Reference>| {
         tls_secrets(ingress).chain(password_secret(ingress)).for_each(|it| queue.add(it))
     };
@@ -130,7 +133,8 @@ impl Controller for Copies {
         if !is_referenced && copy.is_none() {
             return Ok(None);
         }
-        let (namespace, name) = (Some(reference.namespace.as_str()), &reference.name);
+        let namespace = Some(reference.namespace.as_str());
+        let name = &reference.name;
         let material = match reference.kind {
             ReferenceKind::Secret => {
                 self.secrets.get(namespace, name).map(|it| copies::tls_data_from_secret(&it))

@@ -112,7 +112,8 @@ impl Stages {
     }
 
     async fn run_statuses(&self) {
-        let (client, informers) = (&self.client, &self.informers);
+        let client = &self.client;
+        let informers = &self.informers;
         if !gateway_api::is_used(client, informers).await {
             self.desired.send_replace(Some(BTreeSet::new()));
             gateway_api::wait_until_used(client, informers).await;
@@ -138,7 +139,8 @@ pub(crate) async fn status_driver(
     informers: &Informers,
     desired: watch::Sender<Option<BTreeSet<Reference>>>,
 ) -> (Driver<Statuses>, BoxFuture<'static, ()>) {
-    let (copies, nodes) = (informers.get_in::<Secret>(NAMESPACE), informers.get::<Node>());
+    let copies = informers.get_in::<Secret>(NAMESPACE);
+    let nodes = informers.get::<Node>();
     copies.synced().await;
     let api = GatewayApi::start(client, informers).await;
     let moves = |change: &Delta<Node>| !matches!(change, Delta::Updated { old, new } if GatewayNode::of(old) == GatewayNode::of(new));

@@ -109,7 +109,8 @@ mod tests {
 
     /// What a workload with `pods` may create of 500 missing ones, and what it waits for.
     fn decide(template_bytes: usize, pods: &[&Pod], backlogged: usize) -> (usize, Option<Reason>) {
-        let (namespace, mut plan) = (NamespacePods { backlogged, finished: 0 }, Plan::default());
+        let namespace = NamespacePods { backlogged, finished: 0 };
+        let mut plan = Plan::default();
         let count = allowed(&replica_set("web", 1), template_bytes, pods, namespace, 500, &mut plan);
         (count, plan.wait.map(|wait| wait.reason))
     }
@@ -152,7 +153,8 @@ mod tests {
             (0, 20, 9000, 4),
             (1 << 20, 34, 34, 1),
         ] {
-            let (namespace, mut plan) = (NamespacePods { backlogged: 0, finished }, Plan::default());
+            let namespace = NamespacePods { backlogged: 0, finished };
+            let mut plan = Plan::default();
             prune_finished(&vec![&*pod; own], template_bytes, namespace, &mut plan);
             assert_eq!(plan.writes().map(Write::verb).collect::<Vec<_>>(), vec!["delete"; expected]);
         }

@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn ready_pod_on_a_device_waits_for_the_requested_images() {
-        let (devices, next) = (BTreeSet::from(["device".to_owned()]), template(&[], "v2").spec);
+        let devices = BTreeSet::from(["device".to_owned()]);
+        let next = template(&[], "v2").spec;
         for (node, reported, waits) in
             [("device", "v2", false), ("device", "v3", true), ("server", "v3", false)]
         {

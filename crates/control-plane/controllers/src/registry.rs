@@ -71,13 +71,15 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
 ];
 
 fn start_cron_jobs(manager: &mut Manager) {
-    let (metrics, now) = (CronJobMetrics::default(), manager.config.clock.now());
+    let metrics = CronJobMetrics::default();
+    let now = manager.config.clock.now();
     manager.register(metrics.clone());
     manager.start(cronjob::driver(&manager.client, &manager.informers, metrics, now));
 }
 
 fn start_garbage_collector(manager: &mut Manager) {
-    let (client, metrics) = (manager.client.clone(), manager.config.metrics.clone());
+    let client = manager.client.clone();
+    let metrics = manager.config.metrics.clone();
     manager.spawn_graceful(garbagecollector::run(
         client,
         manager.informers.get(),
@@ -88,20 +90,24 @@ fn start_garbage_collector(manager: &mut Manager) {
 
 /// Starts the controllers of the Gateway API, and then the certificate issuers, when a node runs a gateway.
 fn start_gateway_controllers(manager: &mut Manager) {
-    let (client, informers, config) =
-        (manager.client.clone(), manager.informers.clone(), manager.config.clone());
+    let client = manager.client.clone();
+    let informers = manager.informers.clone();
+    let config = manager.config.clone();
     let cluster_ca = (config.signer, config.root_ca_pem);
     let issuers = issuer::run(client.clone(), informers.clone(), cluster_ca, config.acme, config.clock);
-    let ((desired, receiver), installed) = (tokio::sync::watch::channel(None), CancellationToken::new());
+    let (desired, receiver) = tokio::sync::watch::channel(None);
+    let installed = CancellationToken::new();
     manager.spawn(installed.clone().cancelled_owned().then(|()| issuers));
-    let (metrics, stop) = (config.metrics, manager.stop.clone());
+    let metrics = config.metrics;
+    let stop = manager.stop.clone();
     manager.spawn(gatewayapi::Stages { client, informers, desired, installed, metrics, stop }.run());
     manager.spawn_graceful(run_route_controllers(manager.sibling(), receiver));
 }
 
 /// Runs the route controllers once a route exists, or certificate copies may remain from one.
 async fn run_route_controllers(mut manager: Manager, mut desired: DesiredCertificates) {
-    let (client, informers) = (manager.client.clone(), manager.informers.clone());
+    let client = manager.client.clone();
+    let informers = manager.informers.clone();
     let mut ingresses = informers.get::<Ingress>().subscribe();
     let is_gateways =
         |it: &Namespace| it.metadata.name.as_deref() == Some(coracle_routing::gateway::NAMESPACE);
@@ -155,7 +161,8 @@ fn start_service_account_tokens(manager: &mut Manager) {
 }
 
 fn start_spin_apps(manager: &mut Manager) {
-    let (metrics, clock) = (manager.config.metrics.clone(), manager.config.clock.clone());
+    let metrics = manager.config.metrics.clone();
+    let clock = manager.config.clock.clone();
     manager.spawn(spinapp::run(manager.client.clone(), manager.informers.clone(), metrics, clock));
 }
 

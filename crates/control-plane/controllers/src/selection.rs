@@ -42,7 +42,9 @@ impl FromStr for Selection {
     type Err = UnknownController;
 
     fn from_str(list: &str) -> Result<Self, UnknownController> {
-        let (all, mut added, mut removed) = (Self::all(), BTreeSet::new(), BTreeSet::new());
+        let all = Self::all();
+        let mut added = BTreeSet::new();
+        let mut removed = BTreeSet::new();
         for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
             if item == "*" {
                 added.extend(all.0.iter().cloned());
@@ -106,7 +108,8 @@ mod tests {
 
     #[tokio::test]
     async fn every_name_starts_its_controller() {
-        let (client, stop) = (FakeApi::default().client("controller"), CancellationToken::new());
+        let client = FakeApi::default().client("controller");
+        let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
         let config = Config {
             cluster_cidr: "10.128.0.0/9".parse().unwrap(),

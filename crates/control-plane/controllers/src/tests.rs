@@ -65,7 +65,8 @@ impl Fixture {
     pub(crate) fn new(objects: &[(&str, Value)]) -> Self {
         let api = FakeApi::default();
         objects.iter().for_each(|(plural, object)| api.put(plural, object.clone()));
-        let (client, stop) = (api.client("controller"), CancellationToken::new());
+        let client = api.client("controller");
+        let stop = CancellationToken::new();
         let informers = Informers::new(client.clone(), stop.clone());
         Self { api, client, informers, _stop: stop.drop_guard() }
     }

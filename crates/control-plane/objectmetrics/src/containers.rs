@@ -153,7 +153,8 @@ macro_rules! describe_containers {
                         ];
                         self.info.set(info, 1);
                     }
-                    let (state, last_run) = (&status["state"], &status["lastState"]["terminated"]);
+                    let state = &status["state"];
+                    let last_run = &status["lastState"]["terminated"];
                     self.ready.set(key, flag(&status["ready"]));
                     self.restarts.with(key).add(count(&status["restartCount"]));
                     self.running.set(key, state["running"].is_object());

@@ -114,7 +114,8 @@ pub(crate) fn owners(object: &Value) -> Vec<[&str; 3]> {
 /// The `resource` label, `unit` label, and amount of each entry of a resource list that has a known unit.
 pub(crate) fn resources(list: &Value) -> impl Iterator<Item = (String, &'static str, f64)> {
     entries(list).filter_map(|(name, amount)| {
-        let (unit, amount) = (unit_of(name)?, quantity(amount)?);
+        let unit = unit_of(name)?;
+        let amount = quantity(amount)?;
         let label = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
         Some((label, unit, if unit == "core" { amount } else { amount.ceil() }))
     })

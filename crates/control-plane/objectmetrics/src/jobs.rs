@@ -48,7 +48,8 @@ metrics! {
 impl Describe for JobMetrics {
     fn describe(&self, job: &Value) {
         let key @ [namespace, name] = key(job);
-        let (spec, status) = (&job["spec"], &job["status"]);
+        let spec = &job["spec"];
+        let status = &job["status"];
         self.info.set(key, 1);
         self.created.set_some(key, created(job));
         for [kind, owner, is_controller] in owners(job) {
@@ -105,7 +106,8 @@ metrics! {
 impl Describe for CronJobMetrics {
     fn describe(&self, cron_job: &Value) {
         let key @ [namespace, name] = key(cron_job);
-        let (spec, status) = (&cron_job["spec"], &cron_job["status"]);
+        let spec = &cron_job["spec"];
+        let status = &cron_job["status"];
         let zone = spec["timeZone"].as_str().unwrap_or("local");
         self.info.set([namespace, name, text(&spec["schedule"]), text(&spec["concurrencyPolicy"]), zone], 1);
         self.created.set_some(key, created(cron_job));

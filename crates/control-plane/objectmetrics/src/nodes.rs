@@ -40,7 +40,9 @@ metrics! {
 
 impl Describe for NodeMetrics {
     fn describe(&self, node: &Value) {
-        let (name, spec, status) = (meta::name(node), &node["spec"], &node["status"]);
+        let name = meta::name(node);
+        let spec = &node["spec"];
+        let status = &node["status"];
         self.info.set(info_labels(node), 1);
         self.created.set_some([name], created(node));
         for role in entries(&node["metadata"]["labels"]).filter_map(|(key, _)| key.strip_prefix(ROLE_PREFIX))
@@ -65,7 +67,8 @@ impl Describe for NodeMetrics {
 }
 
 fn info_labels(node: &Value) -> [&str; 9] {
-    let (spec, system) = (&node["spec"], &node["status"]["nodeInfo"]);
+    let spec = &node["spec"];
+    let system = &node["status"]["nodeInfo"];
     let internal =
         items(&node["status"]["addresses"]).iter().rfind(|address| address["type"] == "InternalIP");
     [

@@ -63,7 +63,8 @@ metrics! {
 impl Describe for PodMetrics {
     fn describe(&self, pod: &Value) {
         let key @ [namespace, name, uid] = pod_key(pod);
-        let (spec, status) = (&pod["spec"], &pod["status"]);
+        let spec = &pod["spec"];
+        let status = &pod["status"];
         let (controller_kind, controller_name) =
             meta::controller_of(pod).map(|owner| (owner.kind, owner.name)).unwrap_or_default();
         let info = [

@@ -48,7 +48,8 @@ metrics! {
 impl Describe for AutoscalerMetrics {
     fn describe(&self, autoscaler: &Value) {
         let key @ [namespace, name] = key(autoscaler);
-        let (spec, status) = (&autoscaler["spec"], &autoscaler["status"]);
+        let spec = &autoscaler["spec"];
+        let status = &autoscaler["status"];
         let [version, kind, target] =
             ["apiVersion", "kind", "name"].map(|it| text(&spec["scaleTargetRef"][it]));
         self.info.set([namespace, name, version, kind, target], 1);
@@ -92,7 +93,8 @@ metrics! {
 
 impl Describe for DisruptionBudgetMetrics {
     fn describe(&self, budget: &Value) {
-        let (key, status) = (key(budget), &budget["status"]);
+        let key = key(budget);
+        let status = &budget["status"];
         self.current_healthy.set(key, count(&status["currentHealthy"]));
         self.desired_healthy.set(key, count(&status["desiredHealthy"]));
         self.expected.set(key, count(&status["expectedPods"]));

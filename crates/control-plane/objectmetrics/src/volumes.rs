@@ -28,7 +28,8 @@ metrics! {
 
 impl Describe for VolumeMetrics {
     fn describe(&self, volume: &Value) {
-        let (name, spec) = (meta::name(volume), &volume["spec"]);
+        let name = meta::name(volume);
+        let spec = &volume["spec"];
         self.info
             .set([name, text(&spec["storageClassName"]), text(&spec["persistentVolumeReclaimPolicy"])], 1);
         if let Some(claim) = spec.get("claimRef") {

@@ -56,7 +56,8 @@ metrics! {
 impl Describe for DeploymentMetrics {
     fn describe(&self, deployment: &Value) {
         let key @ [namespace, name] = key(deployment);
-        let (spec, status) = (&deployment["spec"], &deployment["status"]);
+        let spec = &deployment["spec"];
+        let status = &deployment["status"];
         self.created.set_some(key, created(deployment));
         self.generation.set(key, meta::generation(deployment));
         self.observed_generation.set(key, count(&status["observedGeneration"]));
@@ -199,7 +200,8 @@ metrics! {
 
 impl Describe for DaemonSetMetrics {
     fn describe(&self, daemon_set: &Value) {
-        let (key, status) = (key(daemon_set), &daemon_set["status"]);
+        let key = key(daemon_set);
+        let status = &daemon_set["status"];
         self.created.set_some(key, created(daemon_set));
         self.generation.set(key, meta::generation(daemon_set));
         self.observed_generation.set(key, count(&status["observedGeneration"]));

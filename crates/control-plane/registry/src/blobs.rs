@@ -78,7 +78,8 @@ impl Blobs {
     /// Checks a blob against its digest. A corrupt one is removed, even if the caller is canceled, and then counts as
     /// lost.
     pub(crate) async fn verify(&self, digest: &Digest) -> Result<(), RegistryError> {
-        let (path, expected) = (self.path(digest), *digest);
+        let path = self.path(digest);
+        let expected = *digest;
         let is_intact = tokio::task::spawn_blocking(move || {
             if hash(&path)?.0 == expected {
                 return Ok(true);
@@ -185,8 +186,10 @@ impl Blobs {
         upload: PathBuf,
         expected: Digest,
     ) -> Result<u64, RegistryError> {
-        let (target, durable) = (self.path(&expected), self.durable);
-        let (path, locked) = (upload.clone(), lock_upload(&upload)?);
+        let target = self.path(&expected);
+        let durable = self.durable;
+        let path = upload.clone();
+        let locked = lock_upload(&upload)?;
         let commit = move || -> Result<(u64, u64), RegistryError> {
             // The lock is held until after the rename, even if the request is canceled.
             let (actual, size) = Digest::of_reader(&locked).map_err(disk_error)?;

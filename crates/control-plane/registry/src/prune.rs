@@ -18,7 +18,8 @@ use crate::service::Service;
 impl Service {
     /// 409 if the image has another tag or is part of an index, or if a push changes the repository meanwhile.
     pub(crate) async fn prune(&self, repository: &Repository, tag: &str) -> HandlerResult {
-        let (metadata, name) = (&self.0.metadata, repository.as_str());
+        let metadata = &self.0.metadata;
+        let name = repository.as_str();
         let conflict = |problem| {
             RegistryError::new(
                 StatusCode::CONFLICT,

@@ -142,7 +142,8 @@ impl Service {
 /// Paginates a sorted list by the `n` and `last` parameters. Also returns the next page's `Link` header.
 fn paginate(mut names: Vec<String>, parts: &Parts, path: &str) -> (Vec<String>, Option<String>) {
     let query = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
-    let (mut count, mut last) = (PAGE_MAX, String::new());
+    let mut count = PAGE_MAX;
+    let mut last = String::new();
     for (key, value) in query {
         match &*key {
             "n" => count = value.parse().unwrap_or(PAGE_MAX).min(PAGE_MAX),

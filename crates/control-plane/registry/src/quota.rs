@@ -55,7 +55,8 @@ impl MetadataStore {
         &self,
         range: KeyRange,
     ) -> Result<(RangeResponse, Option<SemaphorePermit<'static>>), RegistryError> {
-        let (permit, store) = (SCANS.acquire().await, self.clone());
+        let permit = SCANS.acquire().await;
+        let store = self.clone();
         // The store continues a scan if the request is canceled, so a task holds the permit.
         let scan = tokio::spawn(async move { (store.0.range(RangeRequest::new(range)).await, permit) }).await;
         let (found, permit) =

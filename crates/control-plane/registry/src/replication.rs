@@ -91,7 +91,8 @@ impl Service {
     }
 
     async fn catch_up(&self) -> Result<(), RegistryError> {
-        let (mut result, mut is_swept) = (Ok(()), false);
+        let mut result = Ok(());
+        let mut is_swept = false;
         for (repository, digest, link) in self.0.metadata.inventory_of(link_keys()).await?.links {
             if self.0.blobs.find(&digest, link.size).is_some() {
                 continue;

@@ -61,7 +61,8 @@ impl Registry {
     async fn new(quota_bytes: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-        let (dir_of_blobs, peers) = (dir.path().join("registry"), std::sync::Arc::new(NoPeers));
+        let dir_of_blobs = dir.path().join("registry");
+        let peers = std::sync::Arc::new(NoPeers);
         let config = Config { dir: dir_of_blobs, durable: false, quota_bytes, kv, peers };
         Self { service: Service::new(config), dir }
     }
@@ -215,7 +216,8 @@ async fn an_upload_with_a_wrong_digest_frees_its_quota() {
 #[tokio::test]
 async fn the_grace_period_starts_when_a_manifest_loses_its_tag() {
     let registry = Registry::new(100).await;
-    let (metadata, repository) = (&registry.service.0.metadata, Repository::parse("a").unwrap());
+    let metadata = &registry.service.0.metadata;
+    let repository = Repository::parse("a").unwrap();
     let old = StoredManifest { media_type: "x".into(), text: "{}".into(), at: 0 };
     for tag in ["moved", "deleted"] {
         metadata.put_manifest(&repository, &Digest::of(tag.as_bytes()), &old, Some(tag)).await.unwrap();
@@ -308,7 +310,8 @@ async fn oversized_uploads_cannot_repeat_garbage_collection() {
 async fn metadata_is_limited_per_namespace() {
     let registry = Registry::new(100).await;
     assert_eq!(registry.push("a/x", "v1", b"layer").await, 201);
-    let (metadata, repository) = (&registry.service.0.metadata, Repository::parse("a/x").unwrap());
+    let metadata = &registry.service.0.metadata;
+    let repository = Repository::parse("a/x").unwrap();
     for (tag, fits) in [("v1", true), ("v2", false)] {
         assert_eq!(metadata.ensure_count(&repository, tag_key("a/x", tag), 1, "tags").await.is_ok(), fits);
     }
@@ -348,7 +351,8 @@ impl RetainedImages for Releases {
 
 #[tokio::test]
 async fn a_retained_image_outlives_its_tag() {
-    let (registry, releases) = (Registry::new(100).await, Arc::new(Releases(Mutex::default())));
+    let registry = Registry::new(100).await;
+    let releases = Arc::new(Releases(Mutex::default()));
     registry.service.set_retained(&(Arc::clone(&releases) as Arc<dyn RetainedImages>));
     assert_eq!(registry.push("a/x", "v1", b"old").await, 201);
     let old = Digest::of(&registry.send("GET", "/v2/a/x/manifests/v1", "").await.2);
@@ -366,7 +370,8 @@ async fn a_retained_image_outlives_its_tag() {
 async fn deltas_use_only_bases_of_the_same_repository() {
     let registry = Registry::new(1 << 20).await;
     let foreign = registry.push_blob("b", b"password").await;
-    let (old, new) = (registry.push_blob("a", b"old").await, registry.push_blob("a", b"new").await);
+    let old = registry.push_blob("a", b"old").await;
+    let new = registry.push_blob("a", b"new").await;
     for (bases, chosen) in
         [(foreign.to_string(), String::new()), (format!("{foreign},{old}"), old.to_string())]
     {

@@ -45,7 +45,8 @@ impl Service {
         body: Body,
     ) -> HandlerResult {
         if let (Some(mount), Some(from)) = (parameter(parts, "mount"), parameter(parts, "from")) {
-            let (mount, from) = (digest(&mount)?, Repository::parse(&from)?);
+            let mount = digest(&mount)?;
+            let from = Repository::parse(&from)?;
             // Without read access to the source repository, respond as if the blob were not there.
             if check_access(access, "get", Some(&from)).await.is_ok()
                 && let Some(link) = self.0.metadata.get_link(&from, &mount).await?

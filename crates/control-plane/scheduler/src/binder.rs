@@ -97,7 +97,8 @@ impl Binder {
         let scheduler = scheduler.unwrap_or(crate::DEFAULT_NAME);
         let message = format!("{scheduler}: preempting to accommodate a higher priority pod");
         for victim in victims {
-            let (client, message) = (self.client.clone(), message.clone());
+            let client = self.client.clone();
+            let message = message.clone();
             tokio::spawn(async move {
                 if let Err(error) = with_timeout(delete_victim(client, &victim, message, now)).await {
                     // The preemptor is retried and selects its victims again.
@@ -184,7 +185,8 @@ impl BindingTask {
                 Action::SelectNode { namespace, claim, uid, node } => {
                     let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &namespace);
                     let patch = json!({ "metadata": { "uid": uid, "annotations": { SELECTED_NODE: node } } });
-                    let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
+                    let params = PatchParams::default();
+                    let patch = Patch::Merge(patch);
                     let patched = with_timeout(claims.patch(&claim, &params, &patch))
                         .await?
                         .map_err(|e| volume_error(&e))?;

@@ -298,7 +298,8 @@ impl Cluster {
 
     /// Replaces a node's object by one that may be in other topology domains.
     fn move_node(&mut self, at: usize, node: Option<Arc<Node>>) {
-        let (topology, info) = (self.topology.get_mut(), &mut self.nodes[at]);
+        let topology = self.topology.get_mut();
+        let info = &mut self.nodes[at];
         topology.invalidate();
         info.pods().for_each(|pod| topology.update(pod, info, -1, &self.namespaces));
         info.set_node(node);

@@ -80,7 +80,9 @@ impl PodInfo {
         let Some(spec) = self.spec() else { return false };
         let mut constraints = spec.topology_spread_constraints.iter().flatten();
         let prefers = |all: &Affinity| {
-            let (node, near, away) = (&all.node_affinity, &all.pod_affinity, &all.pod_anti_affinity);
+            let node = &all.node_affinity;
+            let near = &all.pod_affinity;
+            let away = &all.pod_anti_affinity;
             node.as_ref().is_some_and(|it| it.preferred_during_scheduling_ignored_during_execution.is_some())
                 || near
                     .as_ref()

@@ -424,7 +424,8 @@ mod tests {
         assert_eq!(feasible_nodes_to_find(1000), 420);
         assert_eq!(feasible_nodes_to_find(100_000), 5000);
         let nodes: Vec<MakeNode> = (0..300).map(|at| small(&format!("n{at}"))).collect();
-        let (framework, cluster) = (Framework::new(ALL), cluster(&nodes));
+        let framework = Framework::new(ALL);
+        let cluster = cluster(&nodes);
         let mut next_start = 0;
         let pod = MakePod::new("p").info();
         assert!(schedule(&framework, &cluster, &pod, &mut next_start, 0).is_ok());

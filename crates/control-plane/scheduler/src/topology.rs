@@ -131,7 +131,8 @@ impl Query {
     }
 
     fn count<'a>(&self, nodes: impl Iterator<Item = &'a NodeInfo>, namespaces: &Namespaces) -> DomainCounts {
-        let (mut counts, mut domains) = (DomainCounts::default(), HashSet::new());
+        let mut counts = DomainCounts::default();
+        let mut domains = HashSet::new();
         for node in nodes {
             let pods = node.pods().filter(|pod| self.matches(pod, namespaces)).count();
             let is_desired = pods > 0 || self.eligible.is_some();
@@ -248,7 +249,8 @@ impl Topology {
         }
         for term in pod.anti_affinity() {
             let Some(domain) = node.label(&term.topology_key) else { continue };
-            let (selector, all) = (PodSelector::from_term(term, pod), &mut self.anti_affinities);
+            let selector = PodSelector::from_term(term, pod);
+            let all = &mut self.anti_affinities;
             let known =
                 all.iter().position(|it| it.selector == selector && it.topology_key == term.topology_key);
             let at = known.unwrap_or_else(|| {
@@ -285,7 +287,8 @@ mod tests {
 
     /// Applies a random change, chosen by `rng`.
     fn change(cluster: &mut Cluster, mut rng: impl FnMut(u64) -> u64) {
-        let (node, pod) = (format!("n{}", rng(6)), format!("p{}", rng(20)));
+        let node = format!("n{}", rng(6));
+        let pod = format!("p{}", rng(20));
         match rng(12) {
             0 => cluster.remove_node(&node),
             1 | 2 => {
@@ -336,7 +339,9 @@ mod tests {
 
     #[test]
     fn cached_counts_match_recomputed_counts() {
-        let (mut cluster, mut seed, mut fullest) = (Cluster::default(), 7_u64, 0);
+        let mut cluster = Cluster::default();
+        let mut seed = 7_u64;
+        let mut fullest = 0;
         for step in 0..3000 {
             change(&mut cluster, |sides| {
                 seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

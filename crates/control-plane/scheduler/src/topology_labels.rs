@@ -17,7 +17,8 @@ pub(super) struct TopologyLabels([Option<(u8, [u8; VALUE_BYTES_MAX])>; KEYS.len(
 impl TopologyLabels {
     pub(super) fn new(labels: &Labels) -> Self {
         Self(KEYS.map(|key| {
-            let (value, mut bytes) = (labels.get(key)?, [0; VALUE_BYTES_MAX]);
+            let value = labels.get(key)?;
+            let mut bytes = [0; VALUE_BYTES_MAX];
             bytes.get_mut(..value.len())?.copy_from_slice(value.as_bytes());
             Some((u8::try_from(value.len()).ok()?, bytes))
         }))

@@ -75,7 +75,8 @@ pub(crate) async fn build_api_server(
     api.extensions.push(Arc::new(AddressRangesApi(ranges)));
     api.extensions.push(expired_certs.clone());
     if !config.ephemeral {
-        let (signer, verifier) = (&api.token_signer, &api.token_verifier);
+        let signer = &api.token_signer;
+        let verifier = &api.token_verifier;
         crate::token_key::check_retirement(&*store.kv(), &pki, &config.security, signer, verifier).await?;
         api.extensions.push(rotation_api);
     }
@@ -131,7 +132,8 @@ fn api_config(
     membership_api: Option<Arc<MembershipApi>>,
     membership: &mut MemberIdentity,
 ) -> Result<(coracle_apiserver::Config, coracle_registry::Service)> {
-    let (pki, renewals) = (&membership.pki, &mut membership.renewals);
+    let pki = &membership.pki;
+    let renewals = &mut membership.renewals;
     let retired_chain = membership.rotation.as_ref().map(Rotation::retired_chain).unwrap_or_default();
     let request = serving_cert_request(config, fabric_ip, service_ranges);
     let serving = renewals.issue_with("apiserver", pki, move |pki| {

@@ -136,7 +136,8 @@ impl CaRotationApi {
         };
         let stages = kv.range(RangeRequest::new(KeyRange::prefix(SERVERS_PREFIX))).await?.kvs;
         let is_current = |id: &str| {
-            let (key, stage) = (format!("{SERVERS_PREFIX}{id}"), rotation.stage().to_string());
+            let key = format!("{SERVERS_PREFIX}{id}");
+            let stage = rotation.stage().to_string();
             stages.iter().any(|stored| stored.key == key && stored.value == stage)
         };
         let pending = servers.into_iter().filter(|(id, _)| !is_current(id));

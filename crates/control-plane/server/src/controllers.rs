@@ -62,7 +62,8 @@ pub fn controllers_config(root_ca_pem: &str, ranges: AddressRanges) -> coracle_c
 pub fn legacy_token_signer(signer: tokens::Signer) -> TokenSigner {
     Arc::new(move |secret, account| {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
-        let (secret, account) = (&secret.metadata, &account.metadata);
+        let secret = &secret.metadata;
+        let account = &account.metadata;
         let claims = LegacyClaims::new(
             &text(&secret.namespace),
             &text(&secret.name),
@@ -121,7 +122,8 @@ mod tests {
 
     #[test]
     fn election_identity_is_stable_and_unique() {
-        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let one = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         let first = election_identity(Some(one.path())).unwrap();
         assert_eq!(election_identity(Some(one.path())).unwrap(), first);
         // Another machine with the same host name may use the same path.

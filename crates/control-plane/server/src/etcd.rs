@@ -111,7 +111,8 @@ impl StandaloneStore {
             }
         };
         let address = server.local_addr();
-        let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
+        let mut tasks = Tasks::default();
+        let stop = CancellationToken::new();
         tasks.spawn("etcd API", server.run(stop.clone()));
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));
         Ok(Self { _metrics: store.register_metrics(metrics), store, address, tasks, stop })

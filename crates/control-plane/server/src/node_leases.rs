@@ -38,7 +38,8 @@ impl NodeLeaseRenewer {
     /// Renews Leases until `stop`. Sleeps until the first node connects.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<()> {
         let renewing = async {
-            let (mut seconds, hasher) = (tokio::time::interval(Duration::from_secs(1)), RandomState::new());
+            let mut seconds = tokio::time::interval(Duration::from_secs(1));
+            let hasher = RandomState::new();
             seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
             let mut alive = HashSet::new();
             for slot in (0..PERIOD_S).cycle() {

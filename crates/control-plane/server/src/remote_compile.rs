@@ -194,7 +194,8 @@ impl Inner {
 
     /// Any cached code may be a base, because a node may download all of it.
     async fn segment(&self, compilation: &CompileRequest, offset: u64, bases: &[Digest]) -> HandlerResult {
-        let (cache, target) = (self.cache().map_err(internal)?, compilation.target.key());
+        let cache = self.cache().map_err(internal)?;
+        let target = compilation.target.key();
         let code = cache.content(&compilation.module, target).map_err(internal)?;
         let base = bases.iter().find_map(|base| cache.content(base, target).ok());
         let chosen = delta::header_value(base.as_slice());
@@ -238,7 +239,8 @@ impl Inner {
         self.jobs().entry(compilation.key()).or_insert_with(|| {
             // Spawn, so that compilation continues if the device disconnects.
             let task = tokio::spawn(async move {
-                let (key, _permit) = (compilation.key(), permit);
+                let key = compilation.key();
+                let _permit = permit;
                 let outcome = Arc::clone(&this).compile(compilation, wasm).await;
                 this.jobs().remove(&key);
                 outcome

@@ -123,10 +123,12 @@ impl Server {
         let release_images = crate::registry::retain_releases(&registry, api.router().into_fn());
         let url = format!("https://{}", reachable(api.local_addr()));
         let kubeconfig = config.dir.join("kubeconfig");
-        let (server_url, path) = (url.clone(), kubeconfig.clone());
+        let server_url = url.clone();
+        let path = kubeconfig.clone();
         renewals.issue_with("admin", &pki, move |pki| write_kubeconfig(pki, &server_url, &path))?;
 
-        let (api_stop, mut api_tasks) = (CancellationToken::new(), Tasks::default());
+        let api_stop = CancellationToken::new();
+        let mut api_tasks = Tasks::default();
         if let (Some(embedded), Some(record)) = (store.embedded(), membership.record.take()) {
             let dir = (!config.ephemeral).then(|| config.dir.clone());
             let address = SocketAddr::new(config.advertise(), api.local_addr().port());
@@ -151,7 +153,8 @@ impl Server {
         }
         progress.report_phase("API server is ready");
 
-        let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
+        let stop = CancellationToken::new();
+        let mut tasks = Tasks::default();
         let start_record = (config.controllers && !config.ephemeral).then(|| StartRecord::begin(&config.dir));
         if let Some(record) = start_record.clone() {
             tasks.spawn("crash loop detection", record.clear_when_stable(stop.clone()));
@@ -222,8 +225,8 @@ impl Server {
         let client = self.client(controller_manager_user(), self.client_options("uplink"));
         let client_options = self.client_options("kubelet");
         let Self { api, informers, tasks, stop, .. } = self;
-        let (duplicates, recorder) =
-            (api.uplink_hub().duplicates(), Recorder::new(client, "uplink", &config.name));
+        let duplicates = api.uplink_hub().duplicates();
+        let recorder = Recorder::new(client, "uplink", &config.name);
         tasks.spawn(
             "duplicate nodes",
             crate::duplicate_nodes::report(duplicates, recorder, informers.clone(), stop.clone()),
@@ -265,7 +268,8 @@ impl Server {
     /// to keep credentials out of logs.
     #[must_use]
     pub fn console_banner(&self) -> Option<String> {
-        let (console, url) = (self.console.as_ref()?, self.console_url()?);
+        let console = self.console.as_ref()?;
+        let url = self.console_url()?;
         Some(if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
             format!("console: {url}#code={}", console.issue_startup_code(admin()))
         } else {
@@ -325,9 +329,11 @@ impl Server {
     /// Returns the check that precedes an upgrade of this server, `name`. It always passes with an external etcd.
     #[must_use]
     pub fn quorum_check(&self, name: &str) -> coracle_upgrade::QuorumCheck {
-        let (store, name) = (self.store().cloned(), name.to_owned());
+        let store = self.store().cloned();
+        let name = name.to_owned();
         Box::new(move || {
-            let (store, name) = (store.clone(), name.clone());
+            let store = store.clone();
+            let name = name.clone();
             Box::pin(async move {
                 let Some(store) = store else { return Ok(()) };
                 crate::membership::quorum::check_restart(&store, &name).await
@@ -389,7 +395,8 @@ impl Server {
     }
 
     fn start_controllers(&mut self, identity: &str, token_signer: TokenSigner, config: &ServerConfig) {
-        let (informers, overrides) = (self.informers.clone(), &config.overrides);
+        let informers = self.informers.clone();
+        let overrides = &config.overrides;
         let metrics = &config.metrics;
         let store = self.store.embedded().map(Arc::downgrade).unwrap_or_default();
         let is_sole_server = move || store.upgrade().is_some_and(|store| store.members().len() == 1);
@@ -402,7 +409,8 @@ impl Server {
             ClientOptions::instrumented("controller-manager", &self.client_metrics.controller_manager);
         let client = self.client(controller_manager_user(), options);
         let election = elector(&client, CONTROLLER_MANAGER_LEASE, Component::ControllerManager);
-        let (pki, controls) = (self.pki.clone(), config.test_controls.as_ref());
+        let pki = self.pki.clone();
+        let controls = config.test_controls.as_ref();
         let clock = controls.map(|controls| controls.clock.clone()).unwrap_or_default();
         let config = coracle_controllers::Config {
             signer: Some(Arc::new(move |request, signing| sign_csr(&pki, request, signing))),
@@ -484,7 +492,8 @@ async fn open_with_current_cas(
 
 /// Applies any CA renewal or rotation to the files of the server `member`.
 async fn update_cas(config: &ServerConfig, store: &Store, pki: &Pki, member: &str) -> Result<CaState> {
-    let (kv, pki_dir) = (store.kv(), config.dir.join("pki"));
+    let kv = store.kv();
+    let pki_dir = config.dir.join("pki");
     let loads_files = !config.ephemeral && config.origin().is_none();
     if loads_files && crate::ca_renewal::apply(&*kv, pki, &pki_dir).await? {
         return Ok(CaState::Updated);

@@ -64,7 +64,8 @@ impl ServerStatus {
         membership: &MemberIdentity,
         api: &mut coracle_apiserver::Config,
     ) -> Arc<Self> {
-        let (pki, certificates) = (&membership.pki, membership.renewals.certificates().clone());
+        let pki = &membership.pki;
+        let certificates = membership.renewals.certificates().clone();
         for (name, pem) in [
             ("ca", pki.ca_pem()),
             ("peer-ca", pki.peer_ca_pem()),

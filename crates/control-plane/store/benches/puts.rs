@@ -70,10 +70,12 @@ where
     let request = Arc::new(request);
     let counter = Arc::new(AtomicU64::new(0));
     let end = Instant::now() + Duration::from_secs(seconds);
-    let (begin, begin_cpu) = (Instant::now(), cpu());
+    let begin = Instant::now();
+    let begin_cpu = cpu();
     let tasks: Vec<_> = (0..n)
         .map(|_| {
-            let (request, counter) = (request.clone(), counter.clone());
+            let request = request.clone();
+            let counter = counter.clone();
             tokio::spawn(async move {
                 let mut times = Vec::new();
                 while Instant::now() < end {
@@ -89,7 +91,8 @@ where
     for task in tasks {
         times.extend(task.await.unwrap());
     }
-    let (wall, used) = (begin.elapsed(), cpu() - begin_cpu);
+    let wall = begin.elapsed();
+    let used = cpu() - begin_cpu;
     times.sort();
     let done = times.len();
     println!(

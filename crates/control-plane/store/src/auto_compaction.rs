@@ -116,7 +116,8 @@ mod tests {
     fn leader_changes_do_not_skip_or_repeat_compactions() {
         let mut members =
             [0, 1].map(|_| AutoCompactor::new(AutoCompaction::Period(Duration::from_secs(300))));
-        let (mut compacted, mut times) = (0, Vec::new());
+        let mut compacted = 0;
+        let mut times = Vec::new();
         for now in (30..=1_500).step_by(30) {
             let targets = members
                 .each_mut()

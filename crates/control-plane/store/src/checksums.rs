@@ -69,7 +69,8 @@ mod tests {
     #[test]
     fn detects_blocks_that_changed() {
         let sums = BlockChecksums::default();
-        let (ones, twos) = ([1; 2 * BLOCK_BYTES], [2; BLOCK_BYTES]);
+        let ones = [1; 2 * BLOCK_BYTES];
+        let twos = [2; BLOCK_BYTES];
         assert_eq!(sums.verify(4_096, &ones), Ok(()));
         assert_eq!(sums.verify(8_192, &twos), Err(Mismatch { offset: 8_192 }));
         sums.record(8_192, &twos);

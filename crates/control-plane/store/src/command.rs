@@ -394,10 +394,12 @@ fn decode_op(reader: &mut Reader, depth: usize) -> Result<Op, DecodeError> {
     Ok(match reader.u8()? {
         0 => Op::Range(decode_range_request(reader)?),
         1 => {
-            let (key, value): (Bytes, Bytes) = (reader.bytes()?, reader.bytes()?);
+            let key: Bytes = reader.bytes()?;
+            let value: Bytes = reader.bytes()?;
             let lease = reader.i64()?;
             let flags = reader.u8()?;
-            let (ignore_value, ignore_lease) = (flags & IGNORE_VALUE != 0, flags & IGNORE_LEASE != 0);
+            let ignore_value = flags & IGNORE_VALUE != 0;
+            let ignore_lease = flags & IGNORE_LEASE != 0;
             let prev_kv = flags & PREV_KV != 0;
             Op::Put(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
         }

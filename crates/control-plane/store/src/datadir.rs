@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn rejects_older_format_without_modifying_the_directory() {
-        let (scratch, text) = (scratch(), "format 1\noldest-reader 1\n");
+        let scratch = scratch();
+        let text = "format 1\noldest-reader 1\n";
         fs::write(scratch.path().join(VERSION), text).unwrap();
         assert!(matches!(DataDir::open(scratch.path()), Err(OpenError::TooOld { found: 1, .. })));
         assert_eq!(fs::read_to_string(scratch.path().join(VERSION)).unwrap(), text);

@@ -230,7 +230,8 @@ impl SharedBackend {
         let length = self.storage.len()?;
         let mut buffer = vec![0; 64 * 1024];
         for range in ranges {
-            let (mut at, end) = (range.start, range.end.min(length));
+            let mut at = range.start;
+            let end = range.end.min(length);
             while at < end {
                 let part = usize::try_from(end - at).unwrap_or(usize::MAX).min(buffer.len());
                 let part = &mut buffer[..part];

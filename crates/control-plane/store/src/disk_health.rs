@@ -134,7 +134,8 @@ impl DiskHealth {
         mut write: impl FnMut() -> io::Result<T>,
     ) -> io::Result<T> {
         let (initial, max) = RETRY_BACKOFF;
-        let (mut backoff, mut logged) = (Backoff::new(initial, max), false);
+        let mut backoff = Backoff::new(initial, max);
+        let mut logged = false;
         loop {
             let e = match write() {
                 Ok(done) => {
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn hung_commit_is_a_problem_until_it_completes() {
-        let (health, later) = (DiskHealth::default(), || Instant::now() + COMMIT_TIME_MAX * 2);
+        let health = DiskHealth::default();
+        let later = || Instant::now() + COMMIT_TIME_MAX * 2;
         health.monitor_commit(|| {
             assert_eq!(health.problem(), None);
             assert!(health.problem_at(later()).unwrap().contains("pending"));

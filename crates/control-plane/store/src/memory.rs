@@ -33,7 +33,8 @@ impl Blocks {
         let end = start.checked_add(len).filter(|end| *end <= self.len).ok_or(io::ErrorKind::InvalidInput)?;
         Ok((start / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)).map(move |block| {
             let base = block * BLOCK_BYTES;
-            let (from, to) = (start.max(base), end.min(base + BLOCK_BYTES));
+            let from = start.max(base);
+            let to = end.min(base + BLOCK_BYTES);
             (block, from - base..to - base, from - start..to - start)
         }))
     }

@@ -48,7 +48,8 @@ fn parts(start: u64, len: usize) -> impl Iterator<Item = (u64, Range<usize>, Ran
     let end = start + len as u64;
     (start / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)).map(move |block| {
         let base = block * BLOCK_BYTES;
-        let (from, to) = (start.max(base), end.min(base + BLOCK_BYTES));
+        let from = start.max(base);
+        let to = end.min(base + BLOCK_BYTES);
         let relative = |origin: u64| (from - origin) as usize..(to - origin) as usize;
         (base, relative(base), relative(start))
     })
@@ -118,7 +119,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let original: Vec<u8> = (0..10_000).map(|n| n as u8 | 1).collect();
         std::fs::write(&file, &original).unwrap();
-        let (overlay, mut model) = (Overlay::open(file.path()).unwrap(), original.clone());
+        let overlay = Overlay::open(file.path()).unwrap();
+        let mut model = original.clone();
         for (len, offset) in [(10_000, 4_090), (4_100, 0), (20_000, 12_000)] {
             overlay.set_len(len as u64).unwrap();
             overlay.write(offset as u64, &[0xfe; 100]).unwrap();

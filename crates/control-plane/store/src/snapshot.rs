@@ -161,7 +161,8 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
     // Reserved so that an error can be sent without waiting for the consumer.
     let error_slot = sender.clone().try_reserve_owned().map_err(|_| Error::Closed)?;
     let (size, size_receiver) = oneshot::channel();
-    let (revision, shared_view) = (view.meta.revision, view.clone());
+    let revision = view.meta.revision;
+    let shared_view = view.clone();
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || {
         let _permit = permit;

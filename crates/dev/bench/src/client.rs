@@ -75,7 +75,8 @@ impl Api {
             .with_root_certificates(roots)
             .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let (tls, address) = (tokio_rustls::TlsConnector::from(Arc::new(config)), endpoint.address);
+        let tls = tokio_rustls::TlsConnector::from(Arc::new(config));
+        let address = endpoint.address;
         let mut connections = Vec::new();
         for _ in 0..count {
             let stream = timeout(TIMEOUT, tls.connect(address.ip().into(), dial(address).await?)).await??;
@@ -103,7 +104,8 @@ impl Api {
     /// Counts the objects of a collection without transferring them.
     pub async fn count(&self, path: &str) -> Result<u64> {
         let page = self.get(&format!("{path}?limit=1")).await?;
-        let (items, metadata) = (page["items"].as_array().context("missing items")?, &page["metadata"]);
+        let items = page["items"].as_array().context("missing items")?;
+        let metadata = &page["metadata"];
         let remaining = match metadata["continue"].as_str() {
             None | Some("") => 0,
             Some(_) => metadata["remainingItemCount"].as_u64().context("missing remainingItemCount")?,

@@ -37,8 +37,8 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let (mut interrupt, mut terminate) =
-            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
         // Dropping the measurement kills its processes and removes their directories.
         tokio::select! {
             result = Box::pin(measure(options)) => result,
@@ -49,7 +49,9 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 async fn measure(options: &Options) -> Result<()> {
-    let (programs, sizes, output) = (Programs::find(options)?, options.sizes(), options.output());
+    let programs = Programs::find(options)?;
+    let sizes = options.sizes();
+    let output = options.output();
     let commit = servers::commit(&programs.builds[0]).await.context("failed to read the binary's commit")?;
     if commit.is_none() {
         eprintln!("warning: the results name no commit, because the build did not set CORACLE_GIT_COMMIT");

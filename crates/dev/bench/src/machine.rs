@@ -65,7 +65,8 @@ pub fn field(text: &str, name: &str) -> Result<f64> {
 
 /// The median latency of a durable 4 KiB append in the temporary directory, where all servers store their data.
 fn fsync_ms() -> std::io::Result<f64> {
-    let (mut file, mut times) = (tempfile::tempfile()?, Vec::new());
+    let mut file = tempfile::tempfile()?;
+    let mut times = Vec::new();
     for _ in 0..15 {
         let started_at = Instant::now();
         file.write_all(&[1; 4096])?;

@@ -126,7 +126,8 @@ fn stat_field(stat: &str, number: usize) -> Result<i64> {
 /// Reads a process's CPU clock, in seconds.
 #[expect(unsafe_code, reason = "/proc has a resolution of 10 ms, and rustix cannot read this clock")]
 fn cpu_clock(pid: i32) -> Result<f64> {
-    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    let mut clock = 0;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: both pointers refer to local variables.
     let is_read = unsafe {
         libc::clock_getcpuclockid(pid, &raw mut clock) == 0 && libc::clock_gettime(clock, &raw mut time) == 0

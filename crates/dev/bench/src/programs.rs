@@ -55,7 +55,8 @@ impl Programs {
             Section::Growth => (&self.builds[..1], &["etcd"]),
             Section::Soak => (&self.builds[..1], &[]),
         };
-        let (mut versions, mut missing) = (BTreeMap::new(), Vec::new());
+        let mut versions = BTreeMap::new();
+        let mut missing = Vec::new();
         for build in builds {
             versions.insert(build.subject.to_string(), version(&build.path, "--version")?);
         }

@@ -186,7 +186,8 @@ pub struct Peer {
 impl Measure {
     /// How many times better Coracle's median is than the peer's. `None` unless both are positive.
     pub fn advantage(&self) -> Option<f64> {
-        let (ours, theirs) = (median(&self.coracle), median(&self.peer.as_ref()?.samples));
+        let ours = median(&self.coracle);
+        let theirs = median(&self.peer.as_ref()?.samples);
         let ratio = if self.unit == Unit::PerSecond { ours / theirs } else { theirs / ours };
         (ours > 0.0 && theirs > 0.0).then_some(ratio)
     }
@@ -232,7 +233,8 @@ pub enum End {
 
 impl Growth {
     pub fn outcome(&self) -> String {
-        let (store, pods) = (&self.store, integer(self.steps.last().map_or(0, |step| step.pods)));
+        let store = &self.store;
+        let pods = integer(self.steps.last().map_or(0, |step| step.pods));
         match &self.end {
             End::Target => format!("{store}: reached {pods} pods."),
             End::TimeLimit => format!("{store}: reached the time limit after {pods} pods."),

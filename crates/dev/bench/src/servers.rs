@@ -39,7 +39,8 @@ impl<'a> Contender<'a> {
     pub fn all(programs: &'a Programs, with_scheduler: bool) -> Vec<Self> {
         let kubernetes = || {
             let scheduler = if with_scheduler { Some(programs.peer("kube-scheduler")?) } else { None };
-            let (etcd, apiserver) = (programs.peer("etcd")?, programs.peer("kube-apiserver")?);
+            let etcd = programs.peer("etcd")?;
+            let apiserver = programs.peer("kube-apiserver")?;
             Some(Self::Kubernetes { etcd, apiserver, scheduler })
         };
         programs.builds.iter().map(Self::Coracle).chain(kubernetes()).collect()
@@ -154,7 +155,8 @@ impl Server {
 
     async fn kubernetes(etcd: &Path, apiserver: &Path) -> Result<Self> {
         let mut server = Self::new(Subject::KUBERNETES, System::new()?, "server.crt")?;
-        let (ip, port) = (server.endpoint.address.ip(), server.endpoint.address.port());
+        let ip = server.endpoint.address.ip();
+        let port = server.endpoint.address.port();
         let identity = rcgen::generate_simple_self_signed([ip.to_string()])?;
         server.system.write("server.crt", identity.cert.pem())?;
         server.system.write("server.key", identity.signing_key.serialize_pem())?;
@@ -238,7 +240,8 @@ pub fn node_flags() -> Result<(Vec<String>, SocketAddr)> {
 /// Starts a single etcd member and returns its URL.
 pub async fn start_etcd(system: &mut System, etcd: &Path) -> Result<String> {
     let address = free_address()?;
-    let (url, peer) = (format!("http://{address}"), format!("http://{}", free_address()?));
+    let url = format!("http://{address}");
+    let peer = format!("http://{}", free_address()?);
     let mut command = Command::new(etcd);
     command.args(["--data-dir=etcd", "--quota-backend-bytes=8589934592"]);
     command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
@@ -254,7 +257,8 @@ pub async fn start_wasmtime(system: &mut System, wasmtime: &Path) -> Result<Sock
     if !system.dir().join("hello.wasm").exists() {
         system.write("hello.wasm", HELLO_MODULE)?;
     }
-    let (address, mut command) = (free_address()?, Command::new(wasmtime));
+    let address = free_address()?;
+    let mut command = Command::new(wasmtime);
     command.args(["serve", "-Scli", &format!("--addr={address}"), "hello.wasm"]);
     command.env("XDG_CACHE_HOME", system.dir()).env("XDG_CONFIG_HOME", system.dir());
     system.spawn("wasmtime", &mut command)?;

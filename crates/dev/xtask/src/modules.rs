@@ -121,7 +121,8 @@ fn cycles(references: &References, is_strict: bool) -> impl Iterator<Item = Stri
 
 /// Returns the graph of `parent`'s children, and those of them that are directories.
 fn children(references: &References, parent: &[String]) -> (Uses, BTreeSet<String>) {
-    let (mut uses, mut directories) = (Uses::new(), BTreeSet::new());
+    let mut uses = Uses::new();
+    let mut directories = BTreeSet::new();
     for (module, paths) in references {
         let Some([child, below @ ..]) = module.strip_prefix(parent) else { continue };
         if !below.is_empty() {
@@ -151,7 +152,8 @@ fn find_cycles(uses: &Uses, directories: &BTreeSet<String>) -> Vec<String> {
 
 /// Returns all modules reachable from `from`.
 fn reachable<'a>(uses: &'a Uses, from: &'a String) -> BTreeSet<&'a String> {
-    let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut open = vec![from];
     while let Some(module) = open.pop() {
         for next in uses.get(module).into_iter().flatten() {
             if seen.insert(next) {

@@ -41,7 +41,8 @@ impl Release {
     /// If a tool is missing or fails, or none of the binaries runs on this machine.
     pub fn run(self, root: &Path) -> Result<()> {
         let Self { mut targets, agents_only, mut binaries, out, strict } = self;
-        let (host, version) = (compiler::host_target()?, env!("CARGO_PKG_VERSION"));
+        let host = compiler::host_target()?;
+        let version = env!("CARGO_PKG_VERSION");
         if targets.is_empty() && binaries.is_empty() {
             targets.push(host.clone());
         }

@@ -30,7 +30,8 @@ pub fn check(root: &Path) -> Result<()> {
     for directory in ["crates", "tests"] {
         collect(&root.join(directory), &mut files)?;
     }
-    let (mut violations, mut sources) = (Vec::new(), Vec::new());
+    let mut violations = Vec::new();
+    let mut sources = Vec::new();
     for file in &files {
         let text =
             std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
@@ -88,7 +89,8 @@ fn check_hints(name: &str, text: &str) -> Vec<String> {
         return Vec::new();
     }
     let code = without_tests(text);
-    let (mut violations, mut previous) = (Vec::new(), "");
+    let mut violations = Vec::new();
+    let mut previous = "";
     for (line, number) in code.lines().map(str::trim).zip(1..) {
         let has_label = line.match_indices("hint:").any(|(index, _)| match &line[..index] {
             "" => previous.ends_with("\\n\\"),

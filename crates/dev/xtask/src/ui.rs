@@ -43,8 +43,8 @@ pub fn check(root: &Path) -> Result<()> {
 
 /// Runs `npm ci` unless this lock file is already installed.
 fn install(root: &Path) -> Result<()> {
-    let (lock, installed) =
-        (fs::read(root.join("ui/package-lock.json"))?, root.join("ui/node_modules/.installed"));
+    let lock = fs::read(root.join("ui/package-lock.json"))?;
+    let installed = root.join("ui/node_modules/.installed");
     if fs::read(&installed).is_ok_and(|known| known == lock) {
         return Ok(());
     }

@@ -87,7 +87,8 @@ impl Order {
     }
 
     async fn challenges_inner(&mut self, preferred: &[ChallengeType]) -> Result<Vec<Challenge>, Error> {
-        let (mut challenges, mut authorizations) = (Vec::new(), self.0.authorizations());
+        let mut challenges = Vec::new();
+        let mut authorizations = self.0.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status == AuthorizationStatus::Valid {
                 continue;

@@ -90,7 +90,8 @@ impl Certificates {
 
     /// A root store of the referenced CA certificates. Missing ones are skipped.
     pub(crate) fn root_store(&self, references: &[Reference]) -> RootCertStore {
-        let (mut roots, copies) = (RootCertStore::empty(), self.copies.read());
+        let mut roots = RootCertStore::empty();
+        let copies = self.copies.read();
         for pem in references.iter().filter_map(|it| bytes(&copies.get(it)?.secret, AUTHORITIES)) {
             roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).filter_map(Result::ok));
         }

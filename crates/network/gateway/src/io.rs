@@ -63,7 +63,8 @@ pub(crate) async fn splice(client: BoxIo, mut endpoint: BoxIo, idle: Duration) {
 
 impl<O: Observer> AsyncRead for Observed<O> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buf.filled().len());
+        let this = self.get_mut();
+        let before = buf.filled().len();
         if this.unread.is_empty() {
             std::task::ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
         } else {

@@ -80,7 +80,8 @@ impl Network {
                 Ok(Box::new(stream))
             }
             Transport::Socket(channel) => {
-                let (address, client) = (host.to_owned(), client.to_string());
+                let address = host.to_owned();
+                let client = client.to_string();
                 let open = DialOpen {
                     address,
                     port: port.into(),

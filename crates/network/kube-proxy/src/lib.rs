@@ -210,7 +210,8 @@ impl Cluster {
 
     /// The current view. Without a kubelet in this process, local endpoints come from the API server too.
     fn view(&self, policies: &Policies, node: &str, has_kubelet: bool) -> View {
-        let (mut routing, is_autonomous) = (self.routing(), self.is_autonomous(node));
+        let mut routing = self.routing();
+        let is_autonomous = self.is_autonomous(node);
         let (rules, inputs) =
             policies.rules(node, routing.name_server(), is_autonomous && has_kubelet).unzip();
         let local = (is_autonomous && has_kubelet).then(|| {
@@ -377,7 +378,8 @@ impl Proxy {
             None => self.cluster.synced().await,
         }
         let mut changes = self.cluster.changes(observer);
-        let (mut failures, mut backoff) = (0_u32, Backoff::new(RETRY_MIN, RETRY_MAX));
+        let mut failures = 0_u32;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let started = Instant::now();
             self.update_view().await;

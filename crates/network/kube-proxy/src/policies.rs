@@ -182,7 +182,8 @@ impl Members {
             None => (informers.get::<PolicyPod>(), None),
         };
         let namespaces = informers.get::<Namespace>();
-        let (pod_changes, namespace_changes) = (pods.subscribe(), namespaces.subscribe());
+        let pod_changes = pods.subscribe();
+        let namespace_changes = namespaces.subscribe();
         Self { pods, selections, pod_changes, namespaces, namespace_changes }
     }
 
@@ -207,7 +208,8 @@ impl Members {
     /// Waits for the next change and returns whether it is relevant. Completing the initial sync is.
     async fn next(&mut self) -> Option<bool> {
         let is_synced = self.has_synced();
-        let (pods, namespaces) = (&self.pods, &self.namespaces);
+        let pods = &self.pods;
+        let namespaces = &self.namespaces;
         let read = async {
             pods.synced().await;
             namespaces.synced().await;
@@ -304,7 +306,9 @@ mod tests {
             );
             Arc::new(PolicyPod::from_json(&text).unwrap())
         };
-        let (one, same, other) = (read("1", "a"), read("2", "a"), read("3", "b"));
+        let one = read("1", "a");
+        let same = read("2", "a");
+        let other = read("3", "b");
         assert_eq!(same.metadata.resource_version.as_deref(), Some("2"));
         assert!(!is_relevant(&Delta::Updated { old: Arc::clone(&one), new: same }));
         assert!(is_relevant(&Delta::Updated { old: one, new: other }));

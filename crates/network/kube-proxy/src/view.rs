@@ -47,7 +47,8 @@ impl View {
     /// Combines the view with the kubelet's pods; `None` unless the node is autonomous.
     pub(crate) fn with_local_pods(&self, pods: &LocalPods, node: &str) -> Option<Self> {
         let local = self.local.as_ref()?;
-        let (mut routing, mut health_checks) = (self.routing.clone(), self.health_checks.clone());
+        let mut routing = self.routing.clone();
+        let mut health_checks = self.health_checks.clone();
         for (service, selector) in routing.services.iter_mut().zip(&local.selectors) {
             let Some(selector) = selector else { continue };
             let ready = selector.add_endpoints(service, pods, node);

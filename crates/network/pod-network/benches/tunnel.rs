@@ -29,7 +29,8 @@ const ROUND_TRIPS: usize = 2000;
 async fn main() {
     let pki = Pki::load_or_create(None).unwrap();
     let server = server(&pki).await;
-    let (direct, relayed) = (pods(&pki, None).await, pods(&pki, Some(server)).await);
+    let direct = pods(&pki, None).await;
+    let relayed = pods(&pki, Some(server)).await;
     let mut figures = [const { Vec::new() }; 3];
     for _ in 0..RUNS {
         let ways = [plain(&pki).await, between(&direct).await, between(&relayed).await];
@@ -42,7 +43,8 @@ async fn main() {
         (median(speeds), median(times))
     });
     for (name, (speed, time)) in [("plain TLS", plain), ("direct", direct), ("relayed", relayed)] {
-        let (share, more) = (100.0 * speed / plain.0, time - plain.1);
+        let share = 100.0 * speed / plain.0;
+        let more = time - plain.1;
         println!("{name:<10} {speed:>6.0} MB/s ({share:>3.0} %)   round trip {time:.3} ms ({more:+.3})");
     }
 }
@@ -59,7 +61,8 @@ async fn measure((mut near, mut far): (BoxIo, BoxIo)) -> (f64, f64) {
             let byte = far.read_u8().await.unwrap();
             far.write_u8(byte).await.unwrap();
         }
-        let (mut buffer, mut left) = (vec![0; WRITE_BYTES], TRANSFER_BYTES);
+        let mut buffer = vec![0; WRITE_BYTES];
+        let mut left = TRANSFER_BYTES;
         while left > 0 {
             left -= far.read(&mut buffer).await.unwrap();
         }
@@ -71,7 +74,8 @@ async fn measure((mut near, mut far): (BoxIo, BoxIo)) -> (f64, f64) {
         near.read_u8().await.unwrap();
         times.push(started_at.elapsed().as_secs_f64() * 1e3);
     }
-    let (started_at, block) = (Instant::now(), vec![7; WRITE_BYTES]);
+    let started_at = Instant::now();
+    let block = vec![7; WRITE_BYTES];
     for _ in 0..TRANSFER_BYTES / WRITE_BYTES {
         near.write_all(&block).await.unwrap();
     }
@@ -104,7 +108,8 @@ async fn plain(pki: &Pki) -> (BoxIo, BoxIo) {
 async fn server(pki: &Pki) -> SocketAddr {
     let (mut server, client) = settings(pki, "server");
     server.alpn_protocols = vec![coracle_uplink::ALPN.to_vec()];
-    let (acceptor, hub) = (TlsAcceptor::from(Arc::new(server)), Hub::new(client));
+    let acceptor = TlsAcceptor::from(Arc::new(server));
+    let hub = Hub::new(client);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -124,7 +129,8 @@ async fn server(pki: &Pki) -> SocketAddr {
 
 /// Creates two nodes with one pod each, connected through `server` or else directly.
 async fn pods(pki: &Pki, server: Option<SocketAddr>) -> Vec<PodNet> {
-    let (mut fabrics, mut nodes) = (Vec::new(), Vec::new());
+    let mut fabrics = Vec::new();
+    let mut nodes = Vec::new();
     for (name, cidr) in [("a", "10.128.0.0/18"), ("b", "10.128.64.0/18")] {
         let (server_tls, client) = settings(pki, name);
         let uplink = server.map(|server| {

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn entries_expire_when_idle_and_are_bounded() {
-        let (conntrack, start) = (ConntrackTable::default(), Instant::now());
+        let conntrack = ConntrackTable::default();
+        let start = Instant::now();
         let key = |number: u16| (53, SocketAddr::from(([10, 128, 0, 9], number)));
         let soon = start + UDP_FLOW_TIMEOUT / 2;
         conntrack.insert(key(1), start);

@@ -95,7 +95,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn accepts_until_quiet_and_waits_for_open_connections() {
-        let (inbound, began) = (Arc::new(Inbound::default()), Instant::now());
+        let inbound = Arc::new(Inbound::default());
+        let began = Instant::now();
         let open = inbound.accept();
         inbound.set_serving();
         let clients = async {

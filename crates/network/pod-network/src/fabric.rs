@@ -327,10 +327,8 @@ impl Fabric {
         port: u16,
     ) -> BoxFuture<'a, Result<Stream, Error>> {
         Box::pin(async move {
-            let (from, to) = (
-                self.node_source(peer),
-                SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port),
-            );
+            let from = self.node_source(peer);
+            let to = SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port);
             let (io, load) = self.open_connection(Originator::Remote(client), from, to).await?;
             let stream = Stream::new(io, from, to, None).with_load_guard(load);
             stream
@@ -388,7 +386,8 @@ impl Fabric {
         let v6 = IpAddr::V6(Ipv6Addr::LOCALHOST);
         let only_v6 = pod.ports.listener(v4, port).is_none() && pod.ports.listener(v6, port).is_some();
         let address = if only_v6 { v6 } else { v4 };
-        let (from, to) = (SocketAddr::new(address, self.source_port(Peer::Other)), (address, port).into());
+        let from = SocketAddr::new(address, self.source_port(Peer::Other));
+        let to = (address, port).into();
         let end = self.deliver_connection(&pod, to, from).await?;
         Ok(Stream::new(Io::Pipe(end), from, to, None))
     }

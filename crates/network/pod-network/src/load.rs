@@ -89,7 +89,8 @@ impl Loads {
         let mut services = Vec::new();
         self.active.lock().retain(|counter| {
             let Some(connections) = counter.sample(ends_window) else { return false };
-            let (namespace, name) = (counter.namespace.clone(), counter.name.clone());
+            let namespace = counter.namespace.clone();
+            let name = counter.name.clone();
             services.push(ServiceLoad { namespace, name, connections });
             true
         });

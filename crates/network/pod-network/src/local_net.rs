@@ -73,7 +73,8 @@ impl LocalNet {
         lease: Option<PortLease<Box<Stream>>>,
     ) -> Result<Stream, Error> {
         let budget = self.pod.budget();
-        let (buffers, descriptor) = (reserve_socket(&budget)?, budget.reserve(Resource::Descriptors, 1)?);
+        let buffers = reserve_socket(&budget)?;
+        let descriptor = budget.reserve(Resource::Descriptors, 1)?;
         let stream = self.fabric.connect_from(&self.pod, to, lease).await?;
         Ok(stream.with_charge(buffers, Some(descriptor)).with_traffic_counter(self.traffic.as_ref()))
     }

@@ -195,7 +195,8 @@ impl Names {
         let rewritten = self.custom.rewrite(name);
         let name = rewritten.as_deref().unwrap_or(name);
         let mut labels = name.strip_suffix(&self.domain)?.strip_suffix(".svc.")?.rsplit('.');
-        let (namespace, service) = (labels.next()?, labels.next()?);
+        let namespace = labels.next()?;
+        let service = labels.next()?;
         // They become part of an API request.
         let is_valid = |label: &str| {
             !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')

@@ -343,7 +343,8 @@ mod tests {
 
     #[test]
     fn closed_connection_is_charged_until_it_is_accepted() {
-        let (budget, (client, server)) = (Budget::default(), pair());
+        let budget = Budget::default();
+        let (client, server) = pair();
         client.charge_to(budget.reserve(Resource::NetworkBuffers, 1).unwrap());
         drop(client);
         assert_eq!(budget.used(Resource::NetworkBuffers), 1);

@@ -94,7 +94,8 @@ pub(crate) struct Pod {
 
 impl Pod {
     pub(crate) fn new(spec: AttachSpec, ip: IpAddr) -> Self {
-        let (ports, datagram_ports) = (Ports::new(), Ports::new());
+        let ports = Ports::new();
+        let datagram_ports = Ports::new();
         let conntrack = ConntrackTable::default();
         let dns_permits = Arc::new(Semaphore::new(DNS_CONCURRENCY_MAX));
         Self {

@@ -207,7 +207,8 @@ mod tests {
     }
 
     fn held(namespace: &str, name: &str, ingress: Option<wire::Isolation>) -> wire::PodPolicy {
-        let (namespace, uid) = (namespace.into(), format!("uid-{name}"));
+        let namespace = namespace.into();
+        let uid = format!("uid-{name}");
         wire::PodPolicy { namespace, name: name.into(), uid, ingress, egress: None }
     }
 
@@ -231,7 +232,8 @@ mod tests {
     #[test]
     fn rules_apply_only_to_isolated_pods() {
         let policies = Policies::build(&request()).unwrap();
-        let (web, new) = (pod("default", "web"), pod("default", "new"));
+        let web = pod("default", "web");
+        let new = pod("default", "new");
         let sharing = AttachSpec { host_network: true, ..new.clone() };
         let successor = AttachSpec { pod_uid: "other".into(), ..web.clone() };
         let rows = [
@@ -267,7 +269,8 @@ mod tests {
         let range = |port| wire::PortRange { protocol: Protocol::Udp.into(), first: port, last: port };
         let rule = |ports| wire::PolicyRule { peers: 0, ports };
         // The rules' peers are 10.128.0.9 and an external block.
-        let (there, elsewhere) = (Some([10, 128, 0, 9].into()), Some([10, 0, 0, 10].into()));
+        let there = Some([10, 128, 0, 9].into());
+        let elsewhere = Some([10, 0, 0, 10].into());
         for (rules, server, want) in [
             (vec![], there, Verdict::Denied),
             (vec![rule(vec![range(443)])], there, Verdict::Denied),

@@ -119,7 +119,8 @@ impl PortOwners {
         self.check(socket, namespace)?;
         let opened = open()?;
         self.state.lock().insert(socket, namespace);
-        let (state, namespace) = (Arc::clone(&self.state), namespace.to_owned());
+        let state = Arc::clone(&self.state);
+        let namespace = namespace.to_owned();
         Ok((opened, PortClaim { state, socket, namespace, _share: share }))
     }
 

@@ -303,7 +303,8 @@ impl Routes {
         let mut virtual_ips = ips(&balancer.virtual_addresses)?;
         virtual_ips.retain(|address| !self.is_service_ip(address) && self.node_by_pod_ip(address).is_none());
         for wire_port in service.ports.iter().filter(|port| port.load_balanced) {
-            let (protocol, number) = (wire_port.protocol(), port(wire_port.port)?);
+            let protocol = wire_port.protocol();
+            let number = port(wire_port.port)?;
             let table = match protocol {
                 Protocol::Tcp => &mut self.tcp_services,
                 Protocol::Udp => &mut self.udp_services,
@@ -341,7 +342,8 @@ impl Routes {
             }
             for wire_port in &service.ports {
                 let number = port(wire_port.port)?;
-                let (from, to) = (SocketAddr::new(cluster_ip, number), SocketAddr::new(external_ip, number));
+                let from = SocketAddr::new(cluster_ip, number);
+                let to = SocketAddr::new(external_ip, number);
                 if self.host_routes.contains_key(&to) {
                     continue;
                 }
@@ -599,7 +601,8 @@ mod tests {
         let first = build(&request()).unwrap();
         let second = rebuild(&request(), &first).unwrap();
         let at = "10.0.0.9:80".parse().unwrap();
-        let (old, new) = (first.service(&at).unwrap(), second.service(&at).unwrap());
+        let old = first.service(&at).unwrap();
+        let new = second.service(&at).unwrap();
         assert!(Arc::ptr_eq(&old.state, &new.state));
 
         let mut udp = request();

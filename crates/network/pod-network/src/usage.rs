@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn clients_wait_only_while_endpoints_can_arrive() {
-        let (usage, now) =
-            (ServiceUsage::new(BTreeSet::new(), IpNet::default(), Box::new(|| true)), Instant::now());
+        let usage = ServiceUsage::new(BTreeSet::new(), IpNet::default(), Box::new(|| true));
+        let now = Instant::now();
         assert!(usage.record("a", "web", now));
         assert!(!usage.record("a", "web", now + LOAD_TIMEOUT));
         usage.set_loaded(usage.retain(&|_, _| true));

@@ -53,7 +53,8 @@ impl Activity {
 
 impl<T: AsyncRead + Unpin> AsyncRead for Tracked<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buf.filled().len());
+        let this = self.get_mut();
+        let before = buf.filled().len();
         let polled = Pin::new(&mut this.socket).poll_read(cx, buf);
         if buf.filled().len() > before {
             *this.activity.0.lock() = Instant::now();

@@ -81,7 +81,8 @@ pub(crate) async fn serve(
     stream: BoxIo,
     mut published: watch::Receiver<PublishedDirectory>,
 ) -> io::Result<()> {
-    let (mut stream, mut digests) = (BufReader::with_capacity(256, stream), [0; 256]);
+    let mut stream = BufReader::with_capacity(256, stream);
+    let mut digests = [0; 256];
     for (index, digest) in read_line(&mut stream).await?.split(' ').filter_map(|pair| parse_bucket(pair, ':'))
     {
         digests[usize::from(index)] = digest;
@@ -125,7 +126,8 @@ impl Directory {
             self.0.iter().map(|(index, (digest, _))| format!("{index}:{digest:x}")).collect();
         stream.write_all((known.join(" ") + "\n").as_bytes()).await?;
         // Staged until `end`: a partial bucket must not be stored under the full bucket's digest.
-        let (mut staged, mut current) = (Self::default(), 0);
+        let mut staged = Self::default();
+        let mut current = 0;
         loop {
             let line = read_line(&mut stream).await?;
             if let Some((index, digest)) =
@@ -170,7 +172,8 @@ mod tests {
 
     /// Returns the entries of `directory` after its first update from a server.
     async fn synced(directory: &mut Directory, published: PublishedDirectory) -> Vec<String> {
-        let ((near, far), (_server, published)) = (tokio::io::duplex(1024), watch::channel(published));
+        let (near, far) = tokio::io::duplex(1024);
+        let (_server, published) = watch::channel(published);
         let (sender, mut updates) = tokio::sync::mpsc::unbounded_channel();
         let updated = |now: &Directory| sender.send(now.node_entries().map(str::to_owned).collect()).unwrap();
         tokio::select! {
@@ -190,7 +193,8 @@ mod tests {
 
     #[test]
     fn sends_only_changed_buckets() {
-        let (mut published, mut digests) = (fleet(5000), [0; 256]);
+        let mut published = fleet(5000);
+        let mut digests = [0; 256];
         published.encode_update(&mut digests);
         assert_eq!(fleet(5000).encode_update(&mut digests), "end\n");
         assert!(!published.set("device-7", Some("device-7 10.128.0.0/18".to_owned())));

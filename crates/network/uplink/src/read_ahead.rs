@@ -92,7 +92,8 @@ mod tests {
         for length in [1, 4096, 4097, READ_BYTES + 4096, 3 * READ_BYTES + 5, 2] {
             let sent: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             writer.write_all(&sent).await.unwrap();
-            let (mut received, mut block) = (Vec::new(), [0; 4096]);
+            let mut received = Vec::new();
+            let mut block = [0; 4096];
             while let Some(count) = tokio::task::unconstrained(reader.read(&mut block)).now_or_never() {
                 received.extend_from_slice(&block[..count.unwrap()]);
             }

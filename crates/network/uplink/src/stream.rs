@@ -114,7 +114,9 @@ impl Drop for Stream {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let guard = self.guard.take();
         runtime.spawn(tokio::time::timeout(LINGER, async move {
-            let (_send, _guard, mut late) = (send, guard, 0);
+            let _send = send;
+            let _guard = guard;
+            let mut late = 0;
             while let Some(Ok(data)) = receive.data().await {
                 late += data.len();
                 if late > LINGER_BYTES_MAX {

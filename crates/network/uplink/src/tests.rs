@@ -46,7 +46,8 @@ impl Cluster {
         server.alpn_protocols = vec![protocol.to_vec()];
         let acceptor = TlsAcceptor::from(Arc::new(server));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, hub) = (listener.local_addr().unwrap(), Hub::new(self.client("server")));
+        let address = listener.local_addr().unwrap();
+        let hub = Hub::new(self.client("server"));
         let server = TestServer { hub: hub.clone(), address, stop: CancellationToken::new() };
         let stop = server.stop.clone();
         tokio::spawn(server.stop.clone().run_until_cancelled_owned(async move {
@@ -115,16 +116,20 @@ async fn wait_for_server(uplink: &Uplink, server: &TestServer) {
 #[tokio::test]
 async fn nodes_on_different_servers_reach_each_other() {
     let cluster = Cluster::new();
-    let (first, second, third) = (cluster.server().await, cluster.server().await, cluster.server().await);
+    let first = cluster.server().await;
+    let second = cluster.server().await;
+    let third = cluster.server().await;
     first.hub.set_peers(&[second.address, third.address]);
     third.stop.cancel();
-    let (a, b) = (cluster.node("a", &[&first]).await, cluster.node("b", &[&second]).await);
+    let a = cluster.node("a", &[&first]).await;
+    let b = cluster.node("b", &[&second]).await;
     let mut incoming = b.listen(Port::Network);
 
     let mut near = a.open("b", Port::Network).await.unwrap();
     near.write_all(b"question").await.unwrap();
     near.shutdown().await.unwrap();
-    let (mut far, mut question) = (incoming.recv().await.unwrap(), Vec::new());
+    let mut far = incoming.recv().await.unwrap();
+    let mut question = Vec::new();
     far.read_to_end(&mut question).await.unwrap();
     far.write_all(b"answer").await.unwrap();
     drop(far);
@@ -147,7 +152,8 @@ async fn delivers_buffered_data_after_drop() {
 async fn slow_reader_blocks_only_its_own_stream() {
     let cluster = Cluster::new();
     let server = cluster.server().await;
-    let (a, b) = (cluster.node("a", &[&server]).await, cluster.node("b", &[&server]).await);
+    let a = cluster.node("a", &[&server]).await;
+    let b = cluster.node("b", &[&server]).await;
     let _unread = b.listen(Port::Network);
     let mut stream = a.open("b", Port::Network).await.unwrap();
     // Two flow-control windows, plus intermediate buffers.
@@ -165,7 +171,8 @@ async fn slow_reader_blocks_only_its_own_stream() {
 async fn nodes_can_open_only_a_limited_number_of_network_relays() {
     let cluster = Cluster::new();
     let server = cluster.server().await;
-    let (a, b) = (cluster.node("a", &[&server]).await, cluster.node("b", &[&server]).await);
+    let a = cluster.node("a", &[&server]).await;
+    let b = cluster.node("b", &[&server]).await;
     let _listeners = (b.listen(Port::Kubelet), b.listen(Port::Network));
     let refusal = |why: &str| Some(Error::Refused { reason: why.into() });
     assert_eq!(
@@ -189,7 +196,8 @@ async fn nodes_can_open_only_a_limited_number_of_network_relays() {
 async fn disconnecting_a_node_closes_its_relays() {
     let cluster = Cluster::new();
     let server = cluster.server().await;
-    let (a, local) = (cluster.node("a", &[&server]).await, server.hub.attach_local_node("local"));
+    let a = cluster.node("a", &[&server]).await;
+    let local = server.hub.attach_local_node("local");
     let mut incoming = local.listen(Port::Network);
     let _near = a.open("local", Port::Network).await.unwrap();
     server.hub.disconnect("a");
@@ -221,7 +229,8 @@ async fn falls_back_to_plain_connections_for_servers_without_uplinks() {
 #[tokio::test]
 async fn rejects_a_second_instance_of_a_node_at_any_server() {
     let cluster = Cluster::new();
-    let (first, second) = (cluster.server().await, cluster.server().await);
+    let first = cluster.server().await;
+    let second = cluster.server().await;
     second.hub.set_peers(&[first.address]);
     let original = cluster.node("a", &[&first]).await;
     for server in [&first, &second] {

@@ -131,9 +131,12 @@ impl Agent {
     ) -> Result<Self> {
         check_device_names(&config.settings)?;
         coracle_util::datadir::create_private_dir(&config.dir)?;
-        let (stop, runtime_stop) = (CancellationToken::new(), CancellationToken::new());
-        let (mut tasks, mut runtime_tasks) = (Tasks::default(), Tasks::default());
-        let (mut telemetry_tasks, telemetry_stop) = (Tasks::default(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let runtime_stop = CancellationToken::new();
+        let mut tasks = Tasks::default();
+        let mut runtime_tasks = Tasks::default();
+        let mut telemetry_tasks = Tasks::default();
+        let telemetry_stop = CancellationToken::new();
         let telemetry =
             coracle_telemetry::Service::new(config.telemetry.clone(), &config.node_name, &config.metrics);
 
@@ -318,7 +321,9 @@ fn gateway(
     telemetry: Telemetry,
     local_pods: watch::Receiver<LocalPods>,
 ) -> Result<coracle_gateway::Service> {
-    let (node_name, node_ip, settings) = (config.node_name.clone(), config.node_ip, config.gateway.clone());
+    let node_name = config.node_name.clone();
+    let node_ip = config.node_ip;
+    let settings = config.gateway.clone();
     let checkpoint = clients.kubelet_informers.is_none().then(|| config.dir.join("gateway.json"));
     let clients = coracle_gateway::Clients {
         client: clients.proxy.clone(),

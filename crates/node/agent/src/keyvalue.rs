@@ -71,7 +71,8 @@ impl NodeTransport {
 
     async fn send(&self, path: &str, body: Bytes) -> io::Result<(StatusCode, Bytes)> {
         let request = Request::post(path).body(body.into()).map_err(io::Error::other)?;
-        let (client, _permit) = (self.client.clone(), self.requests.acquire().await);
+        let client = self.client.clone();
+        let _permit = self.requests.acquire().await;
         let exchange = self.runtime.spawn(async move {
             let (head, body) = client.send(request).await?.into_parts();
             kube::Result::Ok((head.status, body.collect_bytes().await?))

@@ -152,8 +152,10 @@ mod tests {
 
     #[tokio::test]
     async fn accepts_only_code_signed_by_cluster() {
-        let (own, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
-        let (images, module) = (Store::open(None).unwrap(), Digest::of(b"module"));
+        let own = Pki::load_or_create(None).unwrap();
+        let other = Pki::load_or_create(None).unwrap();
+        let images = Store::open(None).unwrap();
+        let module = Digest::of(b"module");
         let target = CompilationTarget { processor: "t".to_owned(), engine: module };
         let name = target_name(&target);
         let compiled = CompiledCode { module: module.as_bytes(), target: &name, code: b"code" };

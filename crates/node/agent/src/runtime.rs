@@ -114,7 +114,8 @@ impl RuntimeConfig<'_> {
             }),
         };
         let runtime = coracle_cri_server::Service::new(runtime, images, fabric.clone())?;
-        let (services, capacity) = (runtime.services(), runtime.capacity());
+        let services = runtime.services();
+        let capacity = runtime.capacity();
         tasks.spawn("runtime", runtime.run(stop.clone()));
         Ok((fabric, services, capacity))
     }

@@ -129,7 +129,8 @@ impl Incoming {
     /// Serves `routes` until `shutdown` has resolved and all clients have disconnected.
     pub async fn serve(self, routes: Routes, shutdown: impl Future<Output = ()>) {
         let router = routes.prepare().into_axum_router();
-        let (connections, stop) = (TaskTracker::new(), CancellationToken::new());
+        let connections = TaskTracker::new();
+        let stop = CancellationToken::new();
         // Connections also drain if this future is dropped.
         let _stop = stop.clone().drop_guard();
         let accepting = async {

@@ -126,7 +126,8 @@ impl Puller {
         path: &Path,
         name: Option<&Reference>,
     ) -> Result<Vec<(Reference, ImageInfo)>, ArchiveError> {
-        let (ingest, file) = (self.store().ingest_dir()?, path.to_owned());
+        let ingest = self.store().ingest_dir()?;
+        let file = path.to_owned();
         let read = tokio::task::spawn_blocking(move || stage(&file, &ingest)).await;
         let index = read.map_err(|error| PullError::Aborted(error.to_string()))??;
         let entries = match Document::parse(&index).map_err(PullError::from)? {
@@ -165,7 +166,8 @@ impl Puller {
             earlier: None,
         };
         let top_digest = digest_of(entry)?;
-        let (mut id, mut body) = (top_digest, Self::read_document(&fetcher, &top_digest)?);
+        let mut id = top_digest;
+        let mut body = Self::read_document(&fetcher, &top_digest)?;
         if let Document::Index(index) = Document::parse(&body)? {
             id = digest_of(form::select_manifest(&index)?)?;
             body = Self::read_document(&fetcher, &id)?;
@@ -202,7 +204,9 @@ const OLD_DOCKER: &str =
 /// Extracts an archive's blobs into the ingest directory and returns its `index.json`.
 fn stage(path: &Path, ingest: &Path) -> Result<Vec<u8>, ArchiveError> {
     let source = unpack::decompress(unpack::open(path)?).map_err(DiskError::new("read", path))?;
-    let (mut index, mut is_old_docker, mut is_archive) = (None, false, false);
+    let mut index = None;
+    let mut is_old_docker = false;
+    let mut is_archive = false;
     let read = unpack::for_each_member::<UnpackError>(source.take(ARCHIVE_BYTES_MAX), |member, content| {
         is_archive = true;
         let name = String::from_utf8_lossy(&member.name).trim_start_matches("./").to_owned();

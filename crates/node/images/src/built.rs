@@ -71,7 +71,9 @@ impl BuiltImages {
     /// # Errors
     /// If the image is incomplete, or the store cannot be written.
     pub fn tag(&self, image: &ImageInfo, tag: Reference) -> Result<(), PullError> {
-        let (id, size, names) = (image.id, image.size, vec![tag]);
+        let id = image.id;
+        let size = image.size;
+        let names = vec![tag];
         let record = self.store.record(&id).ok_or(PullError::Removed)?;
         self.store.commit(NewImage {
             id,

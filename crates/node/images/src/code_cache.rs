@@ -228,7 +228,8 @@ mod tests {
     #[test]
     fn returns_only_code_signed_with_the_cache_key() {
         let dir = tempfile::tempdir().unwrap();
-        let (module, engine) = (Digest::of(b"m"), target(b"e"));
+        let module = Digest::of(b"m");
+        let engine = target(b"e");
         let cache = CodeCache::open(Some(dir.path())).unwrap();
         assert_eq!(cache.get(&module, &engine), None);
         cache.put(&module, &engine, b"code").unwrap();
@@ -255,7 +256,8 @@ mod tests {
     #[test]
     fn key_is_private_and_a_new_key_invalidates_cached_code() {
         let dir = tempfile::tempdir().unwrap();
-        let (module, engine) = (Digest::of(b"m"), target(b"e"));
+        let module = Digest::of(b"m");
+        let engine = target(b"e");
         let cache = CodeCache::open(Some(dir.path())).unwrap();
         cache.put(&module, &engine, b"code").unwrap();
         let key = dir.path().join("key");

@@ -24,7 +24,9 @@ impl Digest {
     /// # Errors
     /// The reader's error.
     pub fn of_reader(mut reader: impl std::io::Read) -> std::io::Result<(Self, u64)> {
-        let (mut hasher, mut chunk, mut size) = (Hasher::default(), vec![0; 128 << 10], 0);
+        let mut hasher = Hasher::default();
+        let mut chunk = vec![0; 128 << 10];
+        let mut size = 0;
         while let read @ 1.. = reader.read(&mut chunk)? {
             hasher.update(&chunk[..read]);
             size += read as u64;

@@ -42,7 +42,9 @@ pub fn split(wasm: Bytes) -> Result<(Bytes, Vec<Bytes>), LayerError> {
     if sections.len() > LAYERS_MAX {
         return Err(LayerError::TooMany);
     }
-    let (mut parts, mut layers, mut position) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut layers = Vec::new();
+    let mut position = 0;
     for (start, content) in sections {
         parts.push(wasm.slice(position..start));
         position = content.end;
@@ -69,10 +71,13 @@ pub fn check_absent(wasm: &[u8]) -> Result<(), LayerError> {
 
 /// Returns where each layer's section starts, and where its content is. Stops after one too many.
 fn find(wasm: &[u8]) -> wasmparser::Result<Vec<(usize, Range<usize>)>> {
-    let (mut reader, mut found) = (BinaryReader::new(wasm, 0), Vec::new());
+    let mut reader = BinaryReader::new(wasm, 0);
+    let mut found = Vec::new();
     reader.read_bytes(HEADER_BYTES)?;
     while !reader.eof() && found.len() <= LAYERS_MAX {
-        let (start, id, mut section) = (reader.current_position(), reader.read_u8()?, reader.read_reader()?);
+        let start = reader.current_position();
+        let id = reader.read_u8()?;
+        let mut section = reader.read_reader()?;
         if id == CUSTOM_SECTION_ID && section.read_string()? == LAYER_SECTION {
             let end = reader.current_position();
             found.push((start, end - section.bytes_remaining()..end));

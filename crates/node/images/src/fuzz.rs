@@ -26,8 +26,10 @@ fn mutate(data: &mut Vec<u8>, other: &[u8], random: &mut Random) {
             3 if !data.is_empty() => data[at] ^= 1 << random.next(8),
             // Replace a tar block with one from another input.
             4 => {
-                let (from, to) = (other.len() / 512, data.len() / 512);
-                let (from, to) = (random.next(from) * 512, random.next(to) * 512);
+                let from = other.len() / 512;
+                let to = data.len() / 512;
+                let from = random.next(from) * 512;
+                let to = random.next(to) * 512;
                 let block = other.get(from..).map_or(&[][..], |rest| &rest[..rest.len().min(512)]);
                 let end = (to + block.len()).min(data.len());
                 data.splice(to.min(end)..end, block.iter().copied());

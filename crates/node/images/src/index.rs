@@ -122,7 +122,8 @@ pub(crate) fn check_version(dir: &Path) -> Result<(), OpenError> {
 /// Restores a corrupt or missing index from its copy, and the copy from the index. If both are unusable, the
 /// store starts empty and images are pulled again. The caller holds the write lock.
 pub(crate) fn repair(path: &Path) -> Result<(), DiskError> {
-    let (index, copy) = (disk::read(path)?, disk::read(&copy_path(path))?);
+    let index = disk::read(path)?;
+    let copy = disk::read(&copy_path(path))?;
     let is_intact = |bytes: &&Vec<u8>| parse(bytes).is_some();
     if let Some(index) = index.as_ref().filter(is_intact) {
         return if Some(index) == copy.as_ref() { Ok(()) } else { disk::replace(&copy_path(path), &[index]) };

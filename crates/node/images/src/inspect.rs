@@ -85,7 +85,8 @@ impl ModuleReport {
     /// If `wasm` is malformed or nested too deeply.
     pub fn of(wasm: &[u8]) -> Result<Self, InspectError> {
         let mut facts = Self { kind: "module", ..Self::default() };
-        let (mut languages, mut tools) = (BTreeSet::new(), BTreeSet::new());
+        let mut languages = BTreeSet::new();
+        let mut tools = BTreeSet::new();
         // Nested modules and components have their own sections.
         let mut depth = 0_u32;
         for payload in Parser::new(0).parse_all(wasm) {

@@ -226,7 +226,8 @@ mod tests {
     fn rejects_flipped_bits() {
         let temp = tempfile::tempdir().unwrap();
         let config = Config { state_dir: temp.path().to_owned(), ..Config::default() };
-        let (path, given) = (config.pod_dir("a").join(environment_file("c")), [("A".into(), "b".into())]);
+        let path = config.pod_dir("a").join(environment_file("c"));
+        let given = [("A".into(), "b".into())];
         save_environment(&config, "a", "c", &given, &[]);
         assert_eq!(load_environment(&config, "a", "c").unwrap(), given);
         fs::write(&path, fs::read_to_string(&path).unwrap().replace(r#""b""#, r#""c""#)).unwrap();

@@ -325,7 +325,8 @@ fn pod_limits(spec: &PodSpec) -> HashMap<String, String> {
 /// The most memory that a pod's containers can use at a time; `None` unless each has a limit.
 fn memory_limit_sum(spec: &PodSpec) -> Option<i64> {
     let limit = |container| Some(resources(spec, container).memory_limit_in_bytes).filter(|bytes| *bytes > 0);
-    let (mut sidecars, mut largest) = (0_i64, 0_i64);
+    let mut sidecars = 0_i64;
+    let mut largest = 0_i64;
     for container in spec.init_containers.iter().flatten() {
         match container.restart_policy.as_deref() {
             Some("Always") => sidecars = sidecars.saturating_add(limit(container)?),

@@ -436,7 +436,8 @@ impl Runtime {
         auth: Option<cri::AuthConfig>,
         sandbox_config: cri::PodSandboxConfig,
     ) -> Result<(String, Duration)> {
-        let (namespace, name) = (namespace_of(&sandbox_config).to_owned(), image.image.clone());
+        let namespace = namespace_of(&sandbox_config).to_owned();
+        let name = image.image.clone();
         let request =
             cri::PullImageRequest { image: Some(image), auth, sandbox_config: Some(sandbox_config) };
         let pull =

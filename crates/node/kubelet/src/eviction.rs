@@ -98,8 +98,9 @@ impl EvictionManager {
     }
 
     async fn empty_dir_usage(&self, entry: &PodEntry) -> BTreeMap<String, u64> {
-        let (config, uid, pod) =
-            (Arc::clone(&self.config), entry.id.uid.clone(), Arc::clone(&entry.observed().pod));
+        let config = Arc::clone(&self.config);
+        let uid = entry.id.uid.clone();
+        let pod = Arc::clone(&entry.observed().pod);
         let measured =
             tokio::task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
         measured.unwrap_or_default()

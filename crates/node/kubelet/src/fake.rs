@@ -97,7 +97,8 @@ impl FakeNodes {
     /// Builds the kubelet of node `index` (below [`FAKE_NODES_MAX`]) over an empty runtime.
     #[must_use]
     pub fn kubelet(&self, index: u16) -> Service {
-        let (node_name, at) = (Self::name(index), usize::from(index));
+        let node_name = Self::name(index);
+        let at = usize::from(index);
         let group =
             at.checked_rem(self.groups.len()).map_or_else(Arc::default, |at| Arc::clone(&self.groups[at]));
         // The zone advances once per round of groups, so that every group is in every zone.

@@ -113,13 +113,17 @@ impl Kubelet {
     }
 
     pub(crate) fn node_reporter(&self, api_address: SocketAddr) -> Box<NodeReporter> {
-        let (config, node) = (Arc::clone(&self.config), Arc::clone(&self.node));
-        let (client, runtime, events) = (self.client.clone(), self.runtime.clone(), self.events.clone());
+        let config = Arc::clone(&self.config);
+        let node = Arc::clone(&self.node);
+        let client = self.client.clone();
+        let runtime = self.runtime.clone();
+        let events = self.events.clone();
         Box::new(NodeReporter::new(config, client, runtime, events, node, api_address))
     }
 
     pub(crate) fn sync_loop(&self) -> SyncLoop {
-        let (node, pods) = (Arc::clone(&self.node), Arc::clone(&self.pods));
+        let node = Arc::clone(&self.node);
+        let pods = Arc::clone(&self.pods);
         SyncLoop {
             config: Arc::clone(&self.config),
             mirrors: Arc::clone(&self.mirrors),
@@ -150,7 +154,8 @@ impl Kubelet {
 
     /// Adds the kubelet's metrics to the node's registry until the result is dropped.
     pub(crate) fn register_metrics(&self) -> Option<[Registration; 2]> {
-        let (registry, recorded) = (&self.config.metrics, self.node.metrics.as_deref()?);
+        let registry = &self.config.metrics;
+        let recorded = self.node.metrics.as_deref()?;
         let state = StateSource::new(Arc::clone(&self.config), Arc::clone(&self.pods));
         Some([
             registry.register(Component::Kubelet, recorded.clone()),

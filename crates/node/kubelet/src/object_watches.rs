@@ -34,7 +34,8 @@ impl<K: Object<DynamicType = ()>> ObjectWatches<K> {
 
     /// Watches an object for a pod, and returns whether `cached` is known to be its latest version.
     pub(crate) fn is_current(&self, pod: &PodId, name: &str, cached: Option<&Arc<K>>) -> bool {
-        let (key, mut watches) = (ObjectKey::new(pod.namespace.as_str(), name), self.watches.lock());
+        let key = ObjectKey::new(pod.namespace.as_str(), name);
+        let mut watches = self.watches.lock();
         if watches.len() >= WATCHES_MAX && !watches.contains_key(&key) {
             return false;
         }

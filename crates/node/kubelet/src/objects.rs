@@ -181,7 +181,8 @@ impl ObjectFetcher {
             return Ok(cached);
         }
         let api: Api<ClusterTrustBundle> = Api::all(self.client.clone());
-        let (what, requested_at) = (format!("clustertrustbundles with {}", key.1), Instant::now());
+        let what = format!("clustertrustbundles with {}", key.1);
+        let requested_at = Instant::now();
         let found = fetch_with_timeout(what.clone(), api.list(&ListParams::default().fields(&key.1))).await?;
         let parsed = found.items.into_iter().map(|bundle| {
             let certificates = certificate_blocks(&bundle.spec.trust_bundle);

@@ -137,7 +137,8 @@ impl PodCertificates {
         let account = fetch_with_timeout(format!("service account \"{name}\""), accounts.get(name)).await?;
         let PodKey { key_pem, stub_request } = self.generate(source.projection.key_type.clone()).await?;
         let request = new_request(source, &account, stub_request);
-        let (api, params) = (self.requests(source), PostParams::default());
+        let api = self.requests(source);
+        let params = PostParams::default();
         let what = format!("a certificate from signer \"{}\"", source.projection.signer_name);
         let created = fetch_with_timeout(what, api.create(&params, &request)).await?;
         Ok(OpenRequest { name: object::name(&created.metadata).to_owned(), key_pem })
@@ -201,7 +202,8 @@ fn new_request(
     account: &ServiceAccount,
     stub_request: Vec<u8>,
 ) -> PodCertificateRequest {
-    let (pod, projection) = (&source.pod.metadata, source.projection);
+    let pod = &source.pod.metadata;
+    let projection = source.projection;
     let owner = OwnerReference {
         controller: None,
         block_owner_deletion: None,

@@ -74,7 +74,8 @@ mod tests {
         let replicas = ["coracle.local/a"; 3];
         let distinct = ["coracle.local/a", "coracle.local/b", "coracle.local/c"];
         for (images, waited_s) in [(replicas, 0), (distinct, 900)] {
-            let (queue, started_at) = (PullQueue::default(), tokio::time::Instant::now());
+            let queue = PullQueue::default();
+            let started_at = tokio::time::Instant::now();
             let pull = || tokio::time::timeout(Duration::from_secs(900), pending::<()>());
             let slow = images.map(|image| Box::pin(queue.run("team", image, pull, |_| true)));
             tokio::select! {

@@ -55,7 +55,8 @@ impl MirrorPods {
         node: Arc<NodeState>,
         pods: Arc<PodManager>,
     ) -> Self {
-        let (cache, files_read) = (Mutex::default(), watch::Sender::new(!config.is_real_node()));
+        let cache = Mutex::default();
+        let files_read = watch::Sender::new(!config.is_real_node());
         Self { config, client, node, pods, cache, files_read }
     }
 
@@ -80,7 +81,8 @@ impl MirrorPods {
             Some(entry) => self.pods.wake(&entry.id.uid),
             None if matches!(change, Delta::Deleted(_)) || self.is_component_pod(pod) => {}
             None => {
-                let (mirrors, pod) = (Arc::clone(self), Arc::clone(pod));
+                let mirrors = Arc::clone(self);
+                let pod = Arc::clone(pod);
                 tokio::spawn(async move { mirrors.remove_orphan(&pod).await });
             }
         }
@@ -169,7 +171,8 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
     let mut logged: BTreeMap<String, String> = BTreeMap::new();
     let mut previous = PodsByPath::new();
     loop {
-        let (from, node) = (dir.clone(), config.node_name.clone());
+        let from = dir.clone();
+        let node = config.node_name.clone();
         let read = tokio::task::spawn_blocking(move || read(&from, &node, &previous)).await;
         let Ok(Manifests { pods: by_path, problems }) = read else { return };
         let desired: BTreeMap<String, Arc<Pod>> = by_path
@@ -303,7 +306,8 @@ mod tests {
     #[test]
     fn a_read_error_keeps_a_pod_and_removal_does_not() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, file) = (root.path().join("pods"), root.path().join("pods/web.yaml"));
+        let dir = root.path().join("pods");
+        let file = root.path().join("pods/web.yaml");
         let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: c}]}\n";
         fs::create_dir(&dir).unwrap();
         fs::write(&file, text).unwrap();

@@ -145,7 +145,8 @@ mod tests {
         let of_policy = |policy: &str| -> Container {
             serde_json::from_value(json!({"name": "c", "terminationMessagePolicy": policy})).unwrap()
         };
-        let (plain, falls_back) = (of_policy("File"), of_policy("FallbackToLogsOnError"));
+        let plain = of_policy("File");
+        let falls_back = of_policy("FallbackToLogsOnError");
         let mount = create_mount(&config, "u", &plain, 1).unwrap().unwrap();
         assert_eq!(mount.container_path, PATH_DEFAULT);
         for (container, code, expected) in

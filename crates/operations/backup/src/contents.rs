@@ -31,7 +31,8 @@ impl KeyFiles {
         if !data_dir.join("pki/ca.key").exists() {
             return Err(Error::no_server_data(data_dir));
         }
-        let (mut files, mut bytes_left) = (Vec::new(), SMALL_ENTRY_BYTES_MAX);
+        let mut files = Vec::new();
+        let mut bytes_left = SMALL_ENTRY_BYTES_MAX;
         for root in KEY_PATHS.map(|name| data_dir.join(name)).iter().filter(|root| root.exists()) {
             for entry in WalkDir::new(root).follow_links(true).sort_by_file_name() {
                 let entry = entry.map_err(Error::io("read", root.display()))?;

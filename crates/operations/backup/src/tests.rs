@@ -35,7 +35,8 @@ async fn archive() -> Vec<u8> {
     let success =
         [BLOB, b"corrupt", b"missing"].map(|blob| Op::Put(PutRequest::new(link(blob), "{}"))).to_vec();
     store.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
-    let (keys, snapshot) = (KeyFiles::read(dir.path()).unwrap(), store.snapshot().await.unwrap());
+    let keys = KeyFiles::read(dir.path()).unwrap();
+    let snapshot = store.snapshot().await.unwrap();
     let mut bytes = Vec::new();
     block_in_place(|| Contents::new(dir.path(), keys, Some(snapshot)).unwrap().write(&mut bytes)).unwrap();
     bytes
@@ -76,7 +77,8 @@ async fn restores_keys_store_and_intact_blobs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_any_flipped_bit_or_truncation() {
-    let (bytes, identities) = (archive().await, Identities::default());
+    let bytes = archive().await;
+    let identities = Identities::default();
     verify(&bytes, &identities).unwrap();
     for at in (0..bytes.len()).step_by(7).chain([bytes.len() - 1]) {
         let mut flipped = bytes.clone();
@@ -89,7 +91,8 @@ async fn rejects_any_flipped_bit_or_truncation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_existing_data_aside_only_for_a_valid_archive_with_force() {
-    let (bytes, dir) = (archive().await, tempfile::tempdir().unwrap());
+    let bytes = archive().await;
+    let dir = tempfile::tempdir().unwrap();
     for file in ["server-2/store/old", "server.json", "node-1/volume", "pki/ca.key", "store/old"] {
         write(&dir.path().join(file), b"old");
     }
@@ -118,9 +121,10 @@ async fn interrupted_restore_blocks_startup_until_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_a_bare_snapshot_and_retains_the_keys() {
-    let (dir, store) =
-        (tempfile::tempdir().unwrap(), Embedded::open(EmbeddedConfig::default()).await.unwrap());
-    let (snapshot, mut bytes) = (store.snapshot().await.unwrap(), Vec::new());
+    let dir = tempfile::tempdir().unwrap();
+    let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let snapshot = store.snapshot().await.unwrap();
+    let mut bytes = Vec::new();
     block_in_place(|| snapshot.into_reader().read_to_end(&mut bytes)).unwrap();
     write(&dir.path().join("pki/ca.key"), b"key");
     assert_eq!(restore(&bytes, dir.path(), false).unwrap().summary.header, None);
@@ -131,7 +135,8 @@ async fn restores_a_bare_snapshot_and_retains_the_keys() {
 fn rejects_other_formats() {
     for number in [format::FORMAT - 1, format::FORMAT + 1] {
         let header = Header { format: number, version: String::new(), created: jiff::Timestamp::UNIX_EPOCH };
-        let (mut bytes, dir) = (Vec::new(), tempfile::tempdir().unwrap());
+        let mut bytes = Vec::new();
+        let dir = tempfile::tempdir().unwrap();
         format::Writer::new(&mut bytes, &header).unwrap();
         let restored = restore(&bytes, dir.path(), false);
         assert!(matches!(restored, Err(Error::UnsupportedFormat(found, _)) if found == number));
@@ -160,7 +165,8 @@ fn rejects_entries_outside_the_server_data() {
 #[tokio::test(flavor = "multi_thread")]
 #[expect(deprecated, reason = "age-keygen generates X25519 keys by default")]
 async fn encrypted_archive_requires_a_matching_identity() {
-    let (dir, plain) = (tempfile::tempdir().unwrap(), archive().await);
+    let dir = tempfile::tempdir().unwrap();
+    let plain = archive().await;
     let [key, other] = [(); 2].map(|()| age::x25519::Identity::generate());
     let identities = |key: &age::x25519::Identity| {
         write(&dir.path().join("key"), key.to_string().expose_secret().as_bytes());
@@ -196,7 +202,8 @@ fn destination_protects_keys_and_disk_space() {
 #[test]
 fn includes_external_key_only_while_it_is_configured() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, key) = (dir.path().join("data"), dir.path().join("custom.yaml"));
+    let data = dir.path().join("data");
+    let key = dir.path().join("custom.yaml");
     write(&data.join("pki/ca.key"), b"key");
     write(&key, b"custom");
     let without = KeyFiles::read(&data).unwrap();

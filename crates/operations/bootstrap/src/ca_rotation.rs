@@ -176,7 +176,8 @@ async fn sync(credentials: &LiveCredentials, client: Option<&kube::Client>) -> R
 
 /// Keeps the certificate annotations of the agent's Node up to date.
 async fn report(credentials: &LiveCredentials, nodes: &Informer<Node>, client: &kube::Client) {
-    let (mut certificates, mut node_changes) = (credentials.subscribe(), nodes.revision());
+    let mut certificates = credentials.subscribe();
+    let mut node_changes = nodes.revision();
     loop {
         let current = certificates.borrow_and_update().clone();
         node_changes.mark_unchanged();
@@ -197,7 +198,8 @@ async fn report(credentials: &LiveCredentials, nodes: &Informer<Node>, client: &
 
 /// Records on `node` which CA issued its certificates, and the key with which it can prove its identity later.
 async fn update_annotations(client: &kube::Client, node: &Node, certificates: &Certificates) -> Result<()> {
-    let (client_pem, serving_pem) = (&certificates.client.cert_pem, &certificates.serving.cert_pem);
+    let client_pem = &certificates.client.cert_pem;
+    let serving_pem = &certificates.serving.cert_pem;
     let mut issuers = vec![tls::issuer_name(client_pem)?, tls::issuer_name(serving_pem)?];
     issuers.dedup();
     let annotations = BTreeMap::from([

@@ -246,7 +246,8 @@ impl NodeCredentials {
             true => finish_saving(dir, name).and_then(|()| read_pair(dir, name)),
             false => Ok(client.clone()),
         };
-        let (client, serving) = (current("client")?, current("serving")?);
+        let client = current("client")?;
+        let serving = current("serving")?;
         let urls = [urls, &[context.server]].concat();
         let servers = server_list::load(dir, &urls).with_context(|| path.display().to_string())?;
         Ok(Self {
@@ -508,7 +509,8 @@ mod tests {
 
     #[tokio::test]
     async fn failed_renewals_are_counted() {
-        let (dir, pki) = (tempfile::tempdir().unwrap(), Pki::load_or_create(None).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::load_or_create(None).unwrap();
         let credential = pki.issue(&client_request("a")).unwrap();
         let saved = NodeCredentials {
             node_name: "a".to_owned(),

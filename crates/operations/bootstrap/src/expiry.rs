@@ -94,8 +94,10 @@ mod tests {
             Credential { cert_pem: pki.sign(&request, Usage::Client, lifetime_s).unwrap(), key_pem }
         };
         let not_after = |pem: &str| tls::validity(pem).unwrap().1;
-        let (short, long) = (issue(3_600), issue(864_000));
-        let (identity, trust) = (Identity::new(&short).unwrap(), TrustBundle::new(pki.ca_pem()).unwrap());
+        let short = issue(3_600);
+        let long = issue(864_000);
+        let identity = Identity::new(&short).unwrap();
+        let trust = TrustBundle::new(pki.ca_pem()).unwrap();
         let certificates = CertificatesInUse::default();
         certificates.insert("ca", Certificate::TrustBundle(trust.clone()));
         certificates.insert("leaf", Certificate::Leaf(identity.clone()));

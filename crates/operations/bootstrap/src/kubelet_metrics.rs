@@ -47,7 +47,8 @@ impl RenewalMetrics {
 impl Source for CertificateLifetimes {
     fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let (metrics, now) = (LifetimeMetrics::for_scrape(), Timestamp::now().as_second());
+            let metrics = LifetimeMetrics::for_scrape();
+            let now = Timestamp::now().as_second();
             for (family, identity) in [(&metrics.client, &self.client), (&metrics.serving, &self.serving)] {
                 if let Some(not_after) = identity.not_after() {
                     family.with([]).set(not_after - now);

@@ -68,7 +68,8 @@ impl LiveCredentials {
     /// # Errors
     /// If a certificate is malformed.
     pub fn new(saved: &NodeCredentials, renewals: &mut CertRenewer) -> Result<Arc<Self>> {
-        let (client, serving) = (saved.client.clone(), saved.serving.clone());
+        let client = saved.client.clone();
+        let serving = saved.serving.clone();
         let identity = NodeIdentity {
             client: Identity::new(&client)?,
             serving: Identity::new(&serving)?,

@@ -82,7 +82,8 @@ impl CertRenewer {
         pki: &Arc<Pki>,
         issue: impl Fn(&Pki) -> Result<Credential> + Send + Sync + 'static,
     ) -> Result<Arc<Identity>> {
-        let (first, pki) = (issue(pki)?, pki.clone());
+        let first = issue(pki)?;
+        let pki = pki.clone();
         let identity = Identity::new(&first)?;
         let in_use = identity.clone();
         self.register(&first, move || {

@@ -73,7 +73,8 @@ pub(crate) fn reconcile(dir: &Path) -> Result<()> {
 /// # Errors
 /// If a file cannot be read, or the copy cannot be written.
 pub(crate) fn update_copy(dir: &Path) -> Result<()> {
-    let (current, path) = (Snapshot::read(dir)?, dir.join(COPY_FILE));
+    let current = Snapshot::read(dir)?;
+    let path = dir.join(COPY_FILE);
     if matches!(current.soundness(), Soundness::Unusable(_)) {
         return Ok(());
     }

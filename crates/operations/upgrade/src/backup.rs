@@ -28,7 +28,8 @@ pub(crate) fn save(releases: &Releases) -> io::Result<()> {
 
 /// Restores the backup. The top-level `VERSION` is written last, so that an interrupted restore is repeated.
 pub(crate) fn restore(releases: &Releases) -> io::Result<()> {
-    let (data, copy) = (releases.data_dir(), releases.path(BACKUP_DIR));
+    let data = releases.data_dir();
+    let copy = releases.path(BACKUP_DIR);
     let version = fs::read_to_string(copy.join(VERSION))?;
     for dir in versioned_dirs(&copy)? {
         remove(&data.join(&dir))?;

@@ -215,14 +215,16 @@ async fn run_child(
     timeout: Duration,
     is_on_trial: impl Fn() -> Result<bool>,
 ) -> Result<(ExitStatus, bool)> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let mut child = tokio::process::Command::from(command).env(SUPERVISED, "1").kill_on_drop(true).spawn()?;
     let pid = child
         .id()
         .and_then(|id| Pid::from_raw(id.try_into().ok()?))
         .context("failed to get the child process ID")?;
     let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
-    let (mut is_confirmed, mut was_stopped) = (false, false);
+    let mut is_confirmed = false;
+    let mut was_stopped = false;
     loop {
         tokio::select! {
             biased;

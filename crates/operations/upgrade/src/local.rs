@@ -57,7 +57,8 @@ async fn upgrade_inner(data_dir: &Path, target: Option<Target<'_>>, options: Opt
         "{} is not a server or agent data directory",
         data_dir.display()
     );
-    let (releases, order) = (Releases::new(data_dir), new_order_id());
+    let releases = Releases::new(data_dir);
+    let order = new_order_id();
     let request = TrialRequest { order: order.clone(), criteria: options.criteria, is_local: true };
     let is_staged = match target {
         Some(Target::Release(dir)) => {

@@ -70,9 +70,11 @@ async fn watch_node_upgrades_inner(
     health: NodeHealth,
 ) -> Result<()> {
     let informer = nodes.partition("name", |node| node.metadata.name.as_deref(), name);
-    let (api, name) = (Api::<Node>::all(client.clone()), name.to_owned());
+    let api = Api::<Node>::all(client.clone());
+    let name = name.to_owned();
     let write: ReportWriter = Box::new(move |report| {
-        let (api, name) = (api.clone(), name.clone());
+        let api = api.clone();
+        let name = name.clone();
         let patch = Patch::Merge(json!({"metadata": {"annotations": {wire::REPORT: report}}}));
         Box::pin(async move {
             api.patch_metadata(&name, &PatchParams::default(), &patch).await.map(|object| object.metadata)
@@ -104,7 +106,8 @@ async fn watch_server_upgrades_inner(
     let informer = Informers::quiet(client.clone(), stop).get_filtered::<ConfigMap>(None, Some(&fields));
     let api = Api::<ConfigMap>::namespaced(client.clone(), wire::SERVERS_NAMESPACE);
     let write: ReportWriter = Box::new(move |report| {
-        let (api, name) = (api.clone(), name.clone());
+        let api = api.clone();
+        let name = name.clone();
         let metadata = json!({"name": name, "labels": {wire::SERVER_LABEL: "true"}, "annotations": {wire::REPORT: report}});
         let patch = Patch::Apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
         Box::pin(async move {
@@ -231,7 +234,8 @@ impl Upgrader<'_> {
             tokio::time::sleep(min_ready).await;
             return Ok(());
         }
-        let (mut healthy_since, mut recorded) = (Instant::now(), None);
+        let mut healthy_since = Instant::now();
+        let mut recorded = None;
         loop {
             let is_ordered =
                 self.observed.borrow().order.as_ref().is_some_and(|it| it.installs(&trial.program.version));
@@ -370,7 +374,8 @@ impl Upgrader<'_> {
 
     /// Rewrites the report whenever the stored one differs. Runs forever.
     async fn sync_report(&self) -> Result<()> {
-        let (mut observed, mut desired) = (self.observed.subscribe(), self.report.subscribe());
+        let mut observed = self.observed.subscribe();
+        let mut desired = self.report.subscribe();
         let mut backoff = Backoff::new(REPORT_BACKOFF.0, REPORT_BACKOFF.1);
         loop {
             let stored = observed.borrow_and_update().report.clone();

@@ -71,7 +71,8 @@ impl Version {
 
 /// Rejects a downgrade, which may have known vulnerabilities, and skipping a minor version.
 pub(crate) fn check_upgrade_path(running: &str, requested: &str) -> Result<()> {
-    let (from, to): (Version, Version) = (running.parse()?, requested.parse()?);
+    let from: Version = running.parse()?;
+    let to: Version = requested.parse()?;
     ensure!(
         to >= from,
         "{requested} is older than the running version {running}; use `coracle upgrade --rollback` to downgrade"
@@ -90,7 +91,8 @@ pub(crate) fn parse_tarballs(checksums: &[u8]) -> Vec<Tarball> {
         let stem =
             name.strip_prefix("coracle-")?.strip_suffix(".tar.gz").filter(|stem| !stem.contains('/'))?;
         let at = ["-x86_64-", "-aarch64-"].into_iter().find_map(|arch| stem.find(arch))?;
-        let (version, target) = (stem[..at].to_owned(), stem[at + 1..].to_owned());
+        let version = stem[..at].to_owned();
+        let target = stem[at + 1..].to_owned();
         Some(Tarball {
             name: name.to_owned(),
             version,
@@ -113,7 +115,8 @@ pub(crate) fn verified_tarball(
     let is_signed =
         trusted_keys(data_dir)?.iter().any(|key| key.verify(checksums, &signature, false).is_ok());
     ensure!(is_signed, "{CHECKSUMS} is not signed by a key that this machine trusts");
-    let (all, targets) = (parse_tarballs(checksums), compatible_targets(variant));
+    let all = parse_tarballs(checksums);
+    let targets = compatible_targets(variant);
     let own = targets.iter().find_map(|target| all.iter().find(|one| one.target == *target));
     own.cloned().with_context(|| format!("the release has no binary for {}", targets.join(" or ")))
 }
@@ -150,8 +153,8 @@ fn trusted_keys(data_dir: &Path) -> Result<Vec<PublicKey>> {
 
 /// Checks that `file` has the tarball's digest.
 pub(crate) fn check_digest(tarball: &Tarball, file: &Path) -> Result<()> {
-    let (mut source, mut hasher) =
-        (File::open(file).with_context(|| format!("failed to read {}", file.display()))?, Sha256::new());
+    let mut source = File::open(file).with_context(|| format!("failed to read {}", file.display()))?;
+    let mut hasher = Sha256::new();
     let mut buffer = vec![0; 64 << 10];
     while let length @ 1.. = source.read(&mut buffer)? {
         hasher.update(&buffer[..length]);
@@ -221,8 +224,8 @@ mod tests {
 
     #[test]
     fn only_agent_builds_accept_agent_tarballs() {
-        let (full, small) =
-            (compatible_targets(BuildVariant::Full), compatible_targets(BuildVariant::AgentOnly));
+        let full = compatible_targets(BuildVariant::Full);
+        let small = compatible_targets(BuildVariant::AgentOnly);
         assert!(!full.iter().any(|target| target.ends_with("-agent")));
         assert_eq!(small[0], format!("{}-agent", full[0]));
         assert!(small.ends_with(&full));

@@ -71,7 +71,8 @@ mod tests {
     #[tokio::test]
     async fn abandoned_job_is_awaited_and_charged() {
         let account = Arc::new(Account::new(0, Arc::default()));
-        let ((start, started), (finish, finished)) = (oneshot::channel(), oneshot::channel());
+        let (start, started) = oneshot::channel();
+        let (finish, finished) = oneshot::channel();
         let job = spawn_blocking(move || {
             start.send(()).unwrap();
             finished.blocking_recv().unwrap()

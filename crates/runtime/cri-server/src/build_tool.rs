@@ -36,7 +36,8 @@ impl BuildTool {
     pub fn load(images: Store, wasm: Vec<u8>) -> BoxFuture<'static, Result<Self, BuildToolError>> {
         Box::pin(async move {
             let loader = Compilations::shared().map_err(failed)?.loader(&images, "");
-            let (host, module) = (Host::shared().map_err(failed)?, Digest::of(&wasm));
+            let host = Host::shared().map_err(failed)?;
+            let module = Digest::of(&wasm);
             let code: Arc<dyn CodeSource> = Arc::new(ToolCode { loader, images, wasm });
             let program =
                 host.get_or_load_program(&code, ProgramSource::new(module, "")).await.map_err(failed)?;

@@ -180,7 +180,8 @@ impl CodeLoader {
         &self,
         work: impl FnOnce(&Self) -> Result<T, ProgramError> + Send + 'static,
     ) -> Result<T, ProgramError> {
-        let (permit, loader) = (Arc::clone(&self.shared.read_permits).acquire_owned().await, self.clone());
+        let permit = Arc::clone(&self.shared.read_permits).acquire_owned().await;
+        let loader = self.clone();
         in_thread(move || {
             let _permit = permit;
             work(&loader)
@@ -216,7 +217,8 @@ impl CodeLoader {
         let compiled = self.shared.compile(wasm).await;
         let result = if compiled.is_ok() { "success" } else { "error" };
         self.shared.metrics.compilation.with([result]).observe(started_at.elapsed());
-        let ((code, backend), loader) = (compiled?, self.clone());
+        let (code, backend) = compiled?;
+        let loader = self.clone();
         in_thread(move || Ok(loader.cache(module, &backend, code))).await
     }
 
@@ -287,8 +289,10 @@ mod tests {
 
     #[tokio::test]
     async fn cached_code_that_fails_to_load_is_replaced() {
-        let (dir, wasm) = (tempfile::tempdir().unwrap(), wat::parse_str("(module)").unwrap());
-        let (store, module) = (Store::ephemeral(None, Some(dir.path())).unwrap(), Digest::of(&wasm));
+        let dir = tempfile::tempdir().unwrap();
+        let wasm = wat::parse_str("(module)").unwrap();
+        let store = Store::ephemeral(None, Some(dir.path())).unwrap();
+        let module = Digest::of(&wasm);
         store.load(&wasm, "coracle.local/app:latest").unwrap();
         let loader = Compilations::shared().unwrap().loader(&store, "a");
         loader.cache(module, &loader.shared.cranelift, b"authentic, but not code".to_vec());

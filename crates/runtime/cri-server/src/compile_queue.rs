@@ -37,7 +37,8 @@ mod tests {
     async fn namespaces_take_turns_and_sizes_are_independent() {
         let queue = CompileQueue::default();
         let first = queue.wait("busy", 1).await;
-        let (mut second, mut other) = (Box::pin(queue.wait("busy", 1)), Box::pin(queue.wait("other", 1)));
+        let mut second = Box::pin(queue.wait("busy", 1));
+        let mut other = Box::pin(queue.wait("other", 1));
         assert!(poll!(&mut second).is_pending() && poll!(&mut other).is_pending());
         drop(queue.wait("busy", 2 << 20).await);
         drop(first);

@@ -152,8 +152,10 @@ async fn run_child(wasm: &[u8], argument: Option<&str>) -> Result<Vec<u8>, Compi
         (MEMORY_BASE_BYTES + wasm.len() as u64 * MEMORY_PER_BYTE).min(machine_bytes.unwrap_or(u64::MAX));
     let code_bytes_max = memory_max / 2;
     let compilation = async {
-        let (mut code, mut message) = (Vec::new(), String::new());
-        let (mut output, mut stderr) = (output.take(code_bytes_max), stderr.take(STDERR_BYTES_MAX));
+        let mut code = Vec::new();
+        let mut message = String::new();
+        let mut output = output.take(code_bytes_max);
+        let mut stderr = stderr.take(STDERR_BYTES_MAX);
         let write = async {
             // A child that exits early reports the reason on stderr.
             let _ = input.write_all(&(wasm.len() as u64).to_le_bytes()).await;

@@ -39,7 +39,9 @@ pub(crate) enum CostError {
 pub(crate) fn check_compile_cost(wasm: &[u8]) -> Result<usize, CostError> {
     // Parameter plus result count of each type, and the type index of each defined function.
     let (mut types, mut functions): (Vec<u64>, Vec<u32>) = Default::default();
-    let (mut index, mut sum, mut code_bytes) = (0, 0_u64, 0);
+    let mut index = 0;
+    let mut sum = 0_u64;
+    let mut code_bytes = 0;
     for payload in Parser::new(0).parse_all(wasm) {
         match payload? {
             Payload::Version { encoding: Encoding::Module, .. } => {

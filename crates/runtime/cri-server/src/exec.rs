@@ -153,7 +153,8 @@ impl ExecProcess {
     /// [`ExecError::TimedOut`].
     pub(crate) async fn output(mut self, timeout: Option<Duration>) -> Result<Output, ExecError> {
         let budget = Semaphore::new(OUTPUT_BYTES_MAX);
-        let (stdout, stderr) = (self.stdout.clone(), self.stderr.clone());
+        let stdout = self.stdout.clone();
+        let stderr = self.stderr.clone();
         let all = async {
             let (stdout, stderr, exit) =
                 tokio::join!(collect(&stdout, &budget), collect(&stderr, &budget), self.wait());
@@ -214,7 +215,8 @@ impl Workload {
         let account = Arc::clone(&self.process().account);
         let registered =
             self.processes().register(parent, args, signals, account).ok_or(ExecError::TooMany)?;
-        let (id, workload) = (registered.process.id, Arc::clone(self));
+        let id = registered.process.id;
+        let workload = Arc::clone(self);
         let task = self.host().guest_runtime().spawn(async move {
             let _streams = streams;
             let Environment { variables, working_dir } = &environment;

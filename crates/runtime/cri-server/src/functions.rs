@@ -132,7 +132,8 @@ async fn run(
     input: Bytes,
     limits: Limits,
 ) -> Result<Bytes, FunctionError> {
-    let (output, stderr) = (MemoryOutputPipe::new(RESULT_BYTES_MAX), MemoryOutputPipe::new(STDERR_BYTES_MAX));
+    let output = MemoryOutputPipe::new(RESULT_BYTES_MAX);
+    let stderr = MemoryOutputPipe::new(STDERR_BYTES_MAX);
     let mut wasi = WasiCtxBuilder::new();
     wasi.stdin(MemoryInputPipe::new(input)).stdout(output.clone()).stderr(stderr.clone());
     let capabilities = capabilities(&host, net, limits.memory_bytes);

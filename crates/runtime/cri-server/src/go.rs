@@ -46,7 +46,8 @@ impl GoModule {
     fn read(wasm: &[u8]) -> Option<Self> {
         let mut module = Self { bodies: Vec::new(), memory: Vec::new() };
         // Imported functions come first, and have no body.
-        let (mut functions, mut elements) = (Vec::new(), None);
+        let mut functions = Vec::new();
+        let mut elements = None;
         for payload in Parser::new(0).parse_all(wasm) {
             match payload.ok()? {
                 Payload::ImportSection(imports) => {
@@ -127,7 +128,8 @@ mod tests {
     use super::*;
 
     fn guest() -> Vec<u8> {
-        let (packed, mut wasm) = (include_bytes!("../tests/guests/go.wasm.gz"), Vec::new());
+        let packed = include_bytes!("../tests/guests/go.wasm.gz");
+        let mut wasm = Vec::new();
         flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut wasm).unwrap();
         wasm
     }
@@ -135,7 +137,8 @@ mod tests {
     #[test]
     fn patches_exactly_two_functions() {
         let wasm = guest();
-        let (patched, bodies) = (without_signal_loop(&wasm), GoModule::read(&wasm).unwrap().bodies);
+        let patched = without_signal_loop(&wasm);
+        let bodies = GoModule::read(&wasm).unwrap().bodies;
         let changed: Vec<_> =
             bodies.into_iter().filter(|it| wasm[it.clone()] != patched[it.clone()]).collect();
         assert_eq!(changed.len(), 2);

@@ -130,7 +130,9 @@ impl Host {
         code_source: Arc<dyn CodeSource>,
         source: ProgramSource,
     ) -> Result<Program, ProgramError> {
-        let (started_at, module, host) = (Instant::now(), source.module, Arc::clone(&self));
+        let started_at = Instant::now();
+        let module = source.module;
+        let host = Arc::clone(&self);
         let (native, is_cached) = code_source.code(module).await?;
         let memory = self.account.budget().reserve(Resource::Memory, native.private_bytes())?;
         let code = in_thread(move || Code::load(&host.engines, &native)).await?;

@@ -53,7 +53,8 @@ pub(crate) fn resolve_config(
     }
     let path = config.envs.iter().rfind(|pair| pair.key == "PATH");
     let path = path.map_or_else(|| PATH_DEFAULT.to_owned(), |pair| pair.value.clone());
-    let (path, working_dir) = (path.as_str(), config.working_dir.clone());
+    let path = path.as_str();
+    let working_dir = config.working_dir.clone();
     if config.command.is_empty() {
         let program = match config.args.first() {
             Some(word) if is_program(image, word, path, &working_dir) => config.args.remove(0),
@@ -160,7 +161,8 @@ mod tests {
         };
         let source =
             |name: &str| ProgramSource::new(Digest::of(name.split('#').next().unwrap().as_bytes()), name);
-        let (a, b) = (source("/a.wasm"), source("/b.wasm"));
+        let a = source("/a.wasm");
+        let b = source("/b.wasm");
         assert_eq!(line(&[], &[]), Ok((a.clone(), "/a.wasm -e cmd".into())));
         assert_eq!(line(&[], &["x"]), Ok((a, "/a.wasm -e x".into())));
         assert_eq!(line(&["/b"], &[]), Ok((b.clone(), "/b".into())));

@@ -129,7 +129,9 @@ pub(crate) fn with_stubs<'a, T: WasiHttpView + 'static>(
     linker: &'a Linker<T>,
     component: &Component,
 ) -> wasmtime::Result<Cow<'a, Linker<T>>> {
-    let (engine, ty, mut linker) = (component.engine(), component.component_type(), Cow::Borrowed(linker));
+    let engine = component.engine();
+    let ty = component.component_type();
+    let mut linker = Cow::Borrowed(linker);
     for (import, item) in ty.imports(engine).filter(|(import, _)| is_unimplemented(import)) {
         let ComponentItem::ComponentInstance(interface) = item.ty else { continue };
         let mut instance = linker.to_mut().instance(import)?;

@@ -20,7 +20,9 @@ const ITEM_BYTES: u64 = 64;
 /// If `wasm` is malformed.
 pub(crate) fn estimate(wasm: &[u8]) -> wasmparser::Result<u64> {
     // Each scope lists the modules and components that it has instantiated.
-    let (mut items, mut scopes, mut may_repeat) = (0, Vec::<HashSet<(bool, u32)>>::new(), false);
+    let mut items = 0;
+    let mut scopes = Vec::<HashSet<(bool, u32)>>::new();
+    let mut may_repeat = false;
     for payload in Parser::new(0).parse_all(wasm) {
         let mut instantiated = Vec::new();
         match payload? {

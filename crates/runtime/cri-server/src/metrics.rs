@@ -37,7 +37,8 @@ metrics! {
 
 impl AccountMetrics {
     pub(crate) fn of(account: &NodeAccount, usage: &BudgetUsage) -> Self {
-        let (metrics, budget) = (Self::for_scrape(), account.budget());
+        let metrics = Self::for_scrape();
+        let budget = account.budget();
         for (index, (resource, name)) in RESOURCES.into_iter().enumerate() {
             metrics.used.with([name]).set(usage.used[index]);
             if let Some(limit) = budget.limit(resource) {
@@ -70,7 +71,8 @@ mod tests {
     fn reports_a_full_worker_on_a_node_with_spare_capacity() {
         let account =
             |instances| NodeAccount::new(Capacity { memory_bytes: 1000, descriptors: 100, instances });
-        let (mut usage, worker) = (BudgetUsage::default(), account(10));
+        let mut usage = BudgetUsage::default();
+        let worker = account(10);
         for (count, expected) in [(4, 0.5), (2, 0.5), (8, 1.0)] {
             let _held = worker.namespace("a").reserve(Resource::InstanceSlots, count).unwrap();
             usage.add(BudgetUsage::of_worker(&worker));

@@ -191,7 +191,8 @@ impl MountResolver<'_> {
 }
 
 fn device(device: &coracle_cri::runtime::v1::Device) -> Result<ResolvedMount, SpecError> {
-    let (is_readable, is_writable) = (device.permissions.contains('r'), device.permissions.contains('w'));
+    let is_readable = device.permissions.contains('r');
+    let is_writable = device.permissions.contains('w');
     let source = ResolvedSource::HostDevice(HostDevice {
         path: device.host_path.clone().into(),
         is_readable,
@@ -299,7 +300,8 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     fn mount(host: &Path, guest: &str) -> Mount {
-        let (host_path, container_path) = (host.display().to_string(), guest.to_owned());
+        let host_path = host.display().to_string();
+        let container_path = guest.to_owned();
         Mount { host_path, container_path, ..Default::default() }
     }
 
@@ -361,7 +363,8 @@ mod tests {
     fn does_not_recreate_the_source_of_an_existing_mount() {
         let dir = tempfile::tempdir().unwrap();
         let base = dir.path().canonicalize().unwrap();
-        let (volume, host_path) = (base.join("volume"), base.join("host-path"));
+        let volume = base.join("volume");
+        let host_path = base.join("host-path");
         let existing = (EXISTING_MOUNTS.to_owned(), r#"["/data"]"#.to_owned());
         let resolved = (RESOLVED_MOUNTS.to_owned(), r#"["/data"]"#.to_owned());
         for (source, annotations) in
@@ -385,7 +388,8 @@ mod tests {
     #[test]
     fn does_not_follow_symlinks_in_guest_writable_directories() {
         let dir = tempfile::tempdir().unwrap();
-        let (shared, own) = (dir.path().join("shared"), dir.path().join("own"));
+        let shared = dir.path().join("shared");
+        let own = dir.path().join("own");
         fs::create_dir_all(shared.join("deep")).unwrap();
         fs::create_dir(&own).unwrap();
         symlink("/", shared.join("out")).unwrap();

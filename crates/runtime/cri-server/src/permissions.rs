@@ -61,7 +61,8 @@ pub(crate) async fn with_path<T: Send + 'static>(
     operation: impl FnOnce(&BaseDirectory, &str, &Credentials) -> FileResult<T> + Send + 'static,
 ) -> FileResult<T> {
     let root = root.ok_or(FileError::NoEntry)?;
-    let (base, credentials) = (root.root_directory(), Arc::clone(root.credentials()));
+    let base = root.root_directory();
+    let credentials = Arc::clone(root.credentials());
     spawn_blocking(move || match path.trim_start_matches('/') {
         "" => operation(&base, ".", &credentials),
         path => operation(&base, path, &credentials),

@@ -185,7 +185,8 @@ impl LocalPod {
     }
 
     fn cluster_client(&self) -> Option<cluster::Client> {
-        let (transport, pod) = (self.node.cluster.clone()?, self.config.metadata.as_ref()?);
+        let transport = self.node.cluster.clone()?;
+        let pod = self.config.metadata.as_ref()?;
         Some(cluster::Client::new(transport, &pod.namespace, &pod.name, &pod.uid))
     }
 }

@@ -11,7 +11,8 @@ const PRERELEASE: &str = "-rc-2026-03-15";
 
 /// Returns a component whose own imports and exports name the release instead of the candidate.
 pub(crate) fn as_release(wasm: &[u8]) -> wasmparser::Result<Cow<'_, [u8]>> {
-    let (mut patched, mut depth) = (Cow::Borrowed(wasm), 0);
+    let mut patched = Cow::Borrowed(wasm);
+    let mut depth = 0;
     let mut patch = |name: &str| {
         if let Some(release) =
             name.strip_suffix(PRERELEASE).filter(|name| name.starts_with("wasi:") && name.ends_with("@0.3.0"))

@@ -92,7 +92,8 @@ impl Running {
     }
 
     fn attach_session(&self, stdin_once: bool, requested: RequestedStreams) -> CommandSession {
-        let (console, signals) = (Arc::downgrade(self.console()), self.signals().clone());
+        let console = Arc::downgrade(self.console());
+        let signals = self.signals().clone();
         session(requested, move || match console.upgrade() {
             Some(console) => {
                 SessionTarget::Attach { attachment: console.attach(), console, signals, stdin_once }
@@ -106,7 +107,8 @@ impl Running {
     fn prepare_exec(&self, args: Vec<String>, stdin: bool, tty: bool) -> Result<PendingExec, ExecError> {
         match self {
             Self::Guest(workload) => {
-                let (command, workload) = (workload.resolve_command(args)?, Arc::downgrade(workload));
+                let command = workload.resolve_command(args)?;
+                let workload = Arc::downgrade(workload);
                 command.check()?;
                 Ok(Box::pin(async move {
                     let command = command.load().await?;

@@ -92,7 +92,8 @@ impl Service {
     /// When guests cannot run here, or the state directory cannot be used.
     pub fn new(config: Config, images: impl Into<Puller>, fabric: Fabric) -> Result<Self, Error> {
         let confinement = config.isolation.condition()?;
-        let (backend, compilations) = (config.isolation.backend()?, Compilations::shared()?);
+        let backend = config.isolation.backend()?;
+        let compilations = Compilations::shared()?;
         let source = HostMetrics { backend: Arc::clone(&backend), compilations: Arc::clone(&compilations) };
         let _metrics = config.metrics.register(Component::Kubelet, source);
         let records = Records::open(&config.state_dir)?;
@@ -125,7 +126,8 @@ impl Service {
     /// Returns the services for in-process clients. They are usable while the runtime runs.
     #[must_use]
     pub fn services(&self) -> Services {
-        let (runtime, images) = (Arc::clone(&self.cri), Arc::clone(&self.cri));
+        let runtime = Arc::clone(&self.cri);
+        let images = Arc::clone(&self.cri);
         Services { runtime, images, network: Channel::Direct(self.routes.clone()) }
     }
 

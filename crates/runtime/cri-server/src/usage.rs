@@ -46,7 +46,8 @@ pub(crate) struct ProgramLoad {
 impl Usage {
     pub(crate) fn of(workload: &Workload) -> Self {
         let account = workload.account();
-        let (throttling, mut buckets) = (account.cpu().throttling(), account.requests().buckets());
+        let throttling = account.cpu().throttling();
+        let mut buckets = account.requests().buckets();
         let origin = workload.program().map(|program| &program.origin);
         Self {
             measured_at: None,

@@ -33,7 +33,8 @@ pub(crate) fn perform(
             return open_device(path, *how);
         }
         (Operation::Rename | Operation::HardLink, [from, to]) => {
-            let (from, to) = (path_of(*from)?, path_of(*to)?);
+            let from = path_of(*from)?;
+            let to = path_of(*to)?;
             require(
                 grants.writable_roots(&from).any(|root| root != from && root != to && to.starts_with(root)),
             )?;

@@ -73,7 +73,8 @@ impl<'a> Request<'a> {
         if let Operation::Symlink(target) = &operation {
             encode(OsStr::new(&**target))?;
         }
-        let (mut request, mut descriptors) = (Self { operation, locations: Vec::new() }, Vec::new());
+        let mut request = Self { operation, locations: Vec::new() };
+        let mut descriptors = Vec::new();
         for location in locations {
             let (encoded, descriptor) = match *location {
                 Location::Canonical(path) | Location::Trusted(path) => {

@@ -37,8 +37,9 @@ struct Worker {
 
 impl Worker {
     fn new() -> Self {
-        let ((near, far), grants, runtime) =
-            (Channel::pair().unwrap(), Grants::default(), Runtime::new().unwrap());
+        let (near, far) = Channel::pair().unwrap();
+        let grants = Grants::default();
+        let runtime = Runtime::new().unwrap();
         runtime.spawn(serve(far.into(), grants.clone()));
         let directory = tempfile::tempdir().unwrap();
         let mut worker = Self { client: Client::new(near), grants, runtime, directory, held: Vec::new() };
@@ -76,7 +77,8 @@ impl Worker {
     /// Tries each way to refer to an existing file.
     fn assert_denied(&self, operation: &Operation, name: &str) {
         let path = self.path(name);
-        let (file, parent) = (File::open(&path).unwrap(), File::open(path.parent().unwrap()).unwrap());
+        let file = File::open(&path).unwrap();
+        let parent = File::open(path.parent().unwrap()).unwrap();
         let entry = Location::entry(&parent, path.file_name().unwrap());
         for location in
             [Location::Trusted(&path), entry, Location::entry(&file, "."), Location::Descriptor(file.as_fd())]
@@ -194,7 +196,8 @@ fn only_granted_special_files_can_be_opened() {
     rustix::fs::mkfifoat(CWD, worker.path("rw/fifo"), Mode::RWXU).unwrap();
     symlink("/dev/null", worker.path("by-id")).unwrap();
     worker.grant("/", Access::Read);
-    let (device, process) = (Open(How::Device(Direction::Read)), format!("/proc/{}", std::process::id()));
+    let device = Open(How::Device(Direction::Read));
+    let process = format!("/proc/{}", std::process::id());
     for name in ["rw/fifo", "/dev/null", &format!("{process}/mem"), &format!("{process}/exe")] {
         assert_eq!((worker.run(&READ, &[name]), worker.run(&device, &[name])), (DENIED, DENIED), "{name}");
     }

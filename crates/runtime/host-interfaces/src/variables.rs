@@ -161,7 +161,8 @@ mod tests {
         let pairs: Arc<[_]> = [("SPIN_VARIABLE_API_KEY", "from env"), ("api_key", "declared")]
             .map(|(name, value)| (name.into(), value.into()))
             .into();
-        let (environment, declared) = (Variables::Environment(pairs.clone()), Variables::Declared(pairs));
+        let environment = Variables::Environment(pairs.clone());
+        let declared = Variables::Declared(pairs);
         assert_eq!(environment.get_for_spin("api_key").unwrap(), "from env");
         assert_eq!(declared.get_for_spin("api_key").unwrap(), "declared");
         assert!(matches!(declared.get_for_spin("4th"), Err(SpinError::InvalidName(_))));

@@ -224,7 +224,8 @@ impl AsyncRead for Channel {
 
 impl AsyncWrite for Channel {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        let (parts, mut control) = ([IoSlice::new(data)], SendAncillaryBuffer::default());
+        let parts = [IoSlice::new(data)];
+        let mut control = SendAncillaryBuffer::default();
         loop {
             let mut ready = ready!(self.registered()?.poll_write_ready(cx))?;
             let write = |_: &_| Ok(rustix::net::sendmsg(&*self, &parts, &mut control, SendFlags::DONTWAIT)?);

@@ -80,7 +80,8 @@ impl Incoming {
             if length > self.bytes_max {
                 return Err(violation(format!("message exceeds {} bytes", self.bytes_max)));
             }
-            let (filled, total) = (self.bytes.len(), HEADER_BYTES + length);
+            let filled = self.bytes.len();
+            let total = HEADER_BYTES + length;
             if filled == total {
                 return Ok(());
             }

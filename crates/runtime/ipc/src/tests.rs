@@ -13,8 +13,10 @@ fn pair() -> (Channel, Channel) {
 
 #[tokio::test]
 async fn large_message_arrives_with_its_descriptor_and_leaves_later_bytes() {
-    let ((mut sender, mut receiver), (near, far)) = (pair(), pair());
-    let (text, descriptors) = ("x".repeat(1 << 20), [far.as_fd()]);
+    let (mut sender, mut receiver) = pair();
+    let (near, far) = pair();
+    let text = "x".repeat(1 << 20);
+    let descriptors = [far.as_fd()];
     let send = async {
         sender.send(&text, &descriptors).await.unwrap();
         sender.write_u8(7).await.unwrap();

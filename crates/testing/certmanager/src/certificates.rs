@@ -46,7 +46,9 @@ struct Issued {
 }
 
 pub(crate) fn driver(client: &kube::Client, caches: &Caches) -> Driver<Certificates> {
-    let (for_issuers, for_certificates, for_secrets) = (caches.clone(), caches.clone(), caches.clone());
+    let for_issuers = caches.clone();
+    let for_certificates = caches.clone();
+    let for_secrets = caches.clone();
     let on_issuer = move |_: &Delta<DynamicObject>, queue: &Queue<ObjectKey>| {
         for_issuers.certificates.list().iter().for_each(|it| queue.add(ObjectKey::of(&**it)));
     };
@@ -86,7 +88,8 @@ impl Certificates {
         let request = Request::of(certificate)?;
         self.check_oldest(certificate)?;
         let secret = self.0.secrets.get(certificate.metadata.namespace.as_deref(), secret_name(certificate));
-        let (secret, now) = (secret.unwrap_or_default(), Timestamp::now());
+        let secret = secret.unwrap_or_default();
+        let now = Timestamp::now();
         let [chain, key, ca] = [TLS_CERT, TLS_KEY, CA_CERT].map(|name| secret_value(&secret, name).to_vec());
         let mut issued = Issued { request, bundle: Bundle { chain, key, ca }, pending_secret_type: None };
         if issued.is_up_to_date(&secret, now) {
@@ -138,14 +141,16 @@ impl Controller for Certificates {
     }
 
     fn plan(&self, Snapshot { certificate, outcome }: &Snapshot, now: Timestamp) -> Plan {
-        let (mut plan, mut status) = (Plan::default(), json!({}));
+        let mut plan = Plan::default();
+        let mut status = json!({});
         if let Ok(issued) = outcome {
             let mut revision = certificate.data["status"]["revision"].as_u64().unwrap_or_default();
             if let Some(secret_type) = &issued.pending_secret_type {
                 plan.write(issued.secret_write(certificate, secret_type));
                 revision = revision.saturating_add(1);
             }
-            let (period, renewal) = (issued.bundle.validity(), issued.renewal_time());
+            let period = issued.bundle.validity();
+            let renewal = issued.renewal_time();
             plan.requeue_at = renewal;
             status = json!({
                 "revision": revision.max(1),

@@ -93,7 +93,8 @@ pub(crate) fn driver(
     let watch = |kind: Kind| Informer::<Target>::for_resource(client, kind.api_resource(), stop.clone());
     let targets = KINDS.map(|kind| (kind, watch(kind).filtered(is_annotated)));
     let injector = Injector { caches: caches.clone(), targets: targets.clone(), cluster_ca_pem };
-    let (for_certificates, for_secrets) = (injector.clone(), injector.clone());
+    let for_certificates = injector.clone();
+    let for_secrets = injector.clone();
     let mut driver = Driver::new(client.clone(), injector)
         .workers(1)
         .watch(&caches.certificates, move |_, queue| for_certificates.enqueue_all(queue))
@@ -187,7 +188,8 @@ impl Target {
         }
         let version = &self.metadata.resource_version;
         operations.push(json!({ "op": "replace", "path": "/metadata/resourceVersion", "value": version }));
-        let (target, patch) = (kind.target(&ObjectKey::of(self)), Patch::Json(operations.into()));
+        let target = kind.target(&ObjectKey::of(self));
+        let patch = Patch::Json(operations.into());
         Some(Write::Patch { target, part: WrittenPart::Main, patch })
     }
 

@@ -44,7 +44,9 @@ impl Kind {
     }
 
     pub(crate) fn target(self, key: &ObjectKey) -> TargetObject {
-        let (group, kind, plural) = (self.group.into(), self.name.into(), self.plural.into());
+        let group = self.group.into();
+        let kind = self.name.into();
+        let plural = self.plural.into();
         TargetObject {
             resource: ResourceType { group, version: "v1".into(), kind, plural },
             namespace: key.namespace().map(str::to_owned),
@@ -136,7 +138,8 @@ pub(crate) fn status_write(
     now: Timestamp,
 ) -> Option<Write> {
     let (reason, message) = ready.unwrap_or_else(|problem| (problem.reason, problem.message.as_str()));
-    let (old, value) = (ready_condition(object), if ready.is_ok() { "True" } else { "False" });
+    let old = ready_condition(object);
+    let value = if ready.is_ok() { "True" } else { "False" };
     let since = old["lastTransitionTime"].as_str().filter(|_| old["status"] == value);
     status["conditions"] = json!([{
         "type": "Ready", "status": value, "reason": reason, "message": message,

@@ -114,7 +114,8 @@ impl Request {
         }
         let issuer = spec.issuer_ref.key(certificate.metadata.namespace.as_deref().unwrap_or_default())?;
         let (duration, renew_after) = spec.lifetime()?;
-        let (params, algorithm) = (spec.params()?, spec.private_key.algorithm()?);
+        let params = spec.params()?;
+        let algorithm = spec.private_key.algorithm()?;
         Ok(Self { spec, issuer, params, algorithm, duration, renew_after })
     }
 }
@@ -159,7 +160,8 @@ impl Spec {
     }
 
     fn distinguished_name(&self) -> Result<DistinguishedName, NotReady> {
-        let (subject, mut name) = (&self.subject, DistinguishedName::new());
+        let subject = &self.subject;
+        let mut name = DistinguishedName::new();
         for (attribute, values) in [
             (DnType::CountryName, &subject.countries),
             (DnType::StateOrProvinceName, &subject.provinces),
@@ -192,7 +194,8 @@ impl Spec {
 }
 
 fn add_usage(params: &mut CertificateParams, usage: &str) -> Result<(), NotReady> {
-    let (usages, extended) = (&mut params.key_usages, &mut params.extended_key_usages);
+    let usages = &mut params.key_usages;
+    let extended = &mut params.extended_key_usages;
     match usage {
         "signing" | "digital signature" => usages.push(Usage::DigitalSignature),
         "content commitment" => usages.push(Usage::ContentCommitment),

@@ -85,7 +85,8 @@ impl Signer {
         old_key: &[u8],
         now: Timestamp,
     ) -> Result<Bundle, KeyError> {
-        let (algorithm, settings) = (request.algorithm, &request.spec.private_key);
+        let algorithm = request.algorithm;
+        let settings = &request.spec.private_key;
         let reused = keys::decode(old_key)
             .filter(|key| settings.rotation_policy == RotationPolicy::Never && algorithm.matches(key));
         let key = reused.map_or_else(|| algorithm.generate(), Ok)?;

@@ -34,7 +34,8 @@ impl IgnoredFlags {
 
     /// Splits a command line into the other arguments and these flags.
     pub(super) fn remove(&self, arguments: &[OsString]) -> (Vec<OsString>, GivenFlags) {
-        let (mut rest, mut given) = (Vec::new(), GivenFlags::default());
+        let mut rest = Vec::new();
+        let mut given = GivenFlags::default();
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             let flag = argument.to_str().and_then(|text| text.strip_prefix("--")).unwrap_or_default();

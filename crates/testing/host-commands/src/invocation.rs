@@ -218,7 +218,8 @@ mod tests {
 
     #[test]
     fn the_rule_replaces_the_executable() {
-        let (command, args) = (strings(&["/manager", "run"]), strings(&["--dir=/run/app"]));
+        let command = strings(&["/manager", "run"]);
+        let args = strings(&["--dir=/run/app"]);
         let invocation = invocation(&ContainerConfig { command, args, ..Default::default() });
         assert_eq!(
             invocation.main_argv(),

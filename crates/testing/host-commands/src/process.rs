@@ -89,7 +89,8 @@ impl Process {
     /// Relays streams and signals until the command and its descendants have exited.
     pub(super) async fn run(self, io: &ProcessIo) -> Exit {
         let Self { mut child, supervisor, control } = self;
-        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+        let stdout = child.stdout.take();
+        let stderr = child.stderr.take();
         let exited = CancellationToken::new();
         let wait = async {
             let status = tokio::select! {

@@ -30,7 +30,9 @@ pub(super) fn listening_sockets() -> BTreeSet<ListeningSocket> {
 /// Returns the inodes of the sockets that the descendants of `ancestor` hold.
 pub(super) fn sockets_below(ancestor: Pid) -> HashSet<u64> {
     let parents = parents();
-    let (mut inodes, mut unvisited, mut visited) = (HashSet::new(), vec![ancestor], HashSet::new());
+    let mut inodes = HashSet::new();
+    let mut unvisited = vec![ancestor];
+    let mut visited = HashSet::new();
     while let Some(pid) = unvisited.pop() {
         unvisited.extend(parents.iter().filter(|it| it.1 == pid && visited.insert(it.0)).map(|it| it.0));
         let descriptors = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).into_iter().flatten();

@@ -34,7 +34,9 @@ const POLLS_PER_INSPECTION: usize = 10;
 pub(super) async fn forward_ports(supervisor: Pid, net: &PodNet, io: &ProcessIo) -> Infallible {
     // By port: the socket's inode, and the task that accepts connections unless the port is taken within the pod.
     let mut forwards: HashMap<u16, (u64, Option<AbortOnDropHandle<()>>)> = HashMap::new();
-    let (mut known, mut period, mut polls) = (BTreeSet::new(), POLL_PERIOD_MIN, 0);
+    let mut known = BTreeSet::new();
+    let mut period = POLL_PERIOD_MIN;
+    let mut polls = 0;
     loop {
         sleep(period).await;
         period = (period + period / 10).min(POLL_PERIOD_MAX);
@@ -125,7 +127,8 @@ impl ApiRelay {
         loop {
             let (socket, _) = coracle_util::fair::accept(&self.listener).await;
             while connections.try_join_next().is_some() {}
-            let (net, (host, port)) = (net.clone(), self.server.clone());
+            let net = net.clone();
+            let (host, port) = self.server.clone();
             connections.spawn(async move {
                 if let Some(ip) = net.lookup(&host).await.ok().and_then(|ips| ips.first().copied())
                     && let Ok(stream) = net.connect(SocketAddr::new(ip, port)).await

@@ -53,7 +53,8 @@ impl Root {
         server: SocketAddr,
         namespace: &str,
     ) -> Result<PathBuf, HostCommandError> {
-        let (mut cluster, mut user) = (json!({"server": format!("https://{server}")}), json!({}));
+        let mut cluster = json!({"server": format!("https://{server}")});
+        let mut user = json!({});
         if self.mounts.contains_key(Path::new(SERVICE_ACCOUNT_DIR)) {
             let file = |name| json!(self.below(SERVICE_ACCOUNT_DIR).join(name).to_string_lossy());
             cluster["certificate-authority"] = file("ca.crt");
@@ -101,7 +102,8 @@ impl Root {
     /// Creates a directory of the container, and returns where it really is. Follows no links other than mounts:
     /// a guest that shares a volume could have planted one.
     fn create_real_dir(&self, path: &Path) -> io::Result<PathBuf> {
-        let (mut inside, mut real) = (PathBuf::from("/"), self.path.clone());
+        let mut inside = PathBuf::from("/");
+        let mut real = self.path.clone();
         for component in path.components() {
             let name = match component {
                 Component::Normal(name) => name,
@@ -155,7 +157,8 @@ mod tests {
     #[test]
     fn nested_mounts_survive_restarts_and_volumes_outlive_the_root() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, certs) = (dir.path().join("root"), dir.path().join("certs"));
+        let path = dir.path().join("root");
+        let certs = dir.path().join("certs");
         let mounts = [mount("/tmp/server/certs", &certs), mount("/tmp", &dir.path().join("scratch"))];
         fs::write(certs.join("key"), "secret").unwrap();
         for _ in 0..2 {
@@ -190,7 +193,8 @@ mod tests {
     #[test]
     fn creates_nothing_outside_of_the_root_and_its_volumes() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, shared) = (dir.path().join("root"), dir.path().join("shared"));
+        let path = dir.path().join("root");
+        let shared = dir.path().join("shared");
         let mounts = [mount("/shared", &shared), mount("/shared/out/planted", &dir.path().join("other"))];
         symlink(dir.path(), shared.join("out")).unwrap();
         assert!(Root::create(&path, &mounts).is_err());

@@ -192,7 +192,8 @@ impl Lock {
     /// Coracle's processes first queue for a lock on the directory, which the kernel releases. Its holder can
     /// therefore remove a lock file that a killed one has left.
     fn acquire(file: &Path) -> Result<Self> {
-        let (dir, path) = (File::open(durable::parent(file))?, file.with_added_extension("lock"));
+        let dir = File::open(durable::parent(file))?;
+        let path = file.with_added_extension("lock");
         // Some network file systems cannot lock directories.
         if dir.lock().is_ok() && path.read_link().is_ok_and(|owner| owner == Path::new(LOCK_OWNER)) {
             fs::remove_file(&path)?;
@@ -231,7 +232,8 @@ mod tests {
     #[test]
     fn concurrent_updates_preserve_everything_else() {
         let dir = tempfile::tempdir().unwrap();
-        let (link, file) = (dir.path().join("link"), dir.path().join("config"));
+        let link = dir.path().join("link");
+        let file = dir.path().join("config");
         let text =
             "{apiVersion: v1, kind: Config, current-context: '', clusters: [], contexts: [], unknown: [1],
             users: [{name: 'no', user: {token: '0123', exec: {args: ['1e3', '', \"a\\n b\"], env: null}}}]}";

@@ -101,7 +101,8 @@ impl Named {
 
     /// All clusters, including stopped ones, sorted by name.
     pub fn all() -> Result<Vec<Self>> {
-        let (root, mut all) = (root()?, Vec::new());
+        let root = root()?;
+        let mut all = Vec::new();
         let entries =
             if_exists(fs::read_dir(&root)).with_context(|| format!("failed to read {}", root.display()))?;
         for entry in entries.into_iter().flatten() {
@@ -217,7 +218,8 @@ impl Named {
 
     /// Claims the name and starts the process. Returns it with its log.
     fn spawn(&self, new: &NewCluster<'_>) -> Result<(Child, File)> {
-        let (name, _guard) = (&self.name, self.lock_names()?);
+        let name = &self.name;
+        let _guard = self.lock_names()?;
         if self.held_lock()?.is_some() {
             bail!(anyhow!("{}", new.duplicate_error).hint("delete that cluster, or choose another name"));
         }
@@ -265,7 +267,8 @@ impl Named {
             .ok()
             .and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
         let pid = pid.context("its process ID is unknown")?;
-        let (locked, (sender, exited)) = (lock.metadata()?, mpsc::channel());
+        let locked = lock.metadata()?;
+        let (sender, exited) = mpsc::channel();
         std::thread::spawn(move || sender.send(lock.lock_shared()));
         for signal in [Signal::TERM, Signal::KILL] {
             if may_hold(pid, &locked) {

@@ -213,9 +213,11 @@ impl Process {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let (stdout, stderr) =
             child.stdout.take().zip(child.stderr.take()).context("failed to capture output")?;
-        let ((first, line), (alive, ended)) = (tokio::sync::oneshot::channel(), mpsc::channel());
+        let (first, line) = tokio::sync::oneshot::channel();
+        let (alive, ended) = mpsc::channel();
         let log = Log::default();
-        let (stdout_log, stderr_log) = (log.clone(), log.clone());
+        let stdout_log = log.clone();
+        let stderr_log = log.clone();
         std::thread::spawn(move || {
             let mut stdout = BufReader::new(stdout);
             let line = stdout.by_ref().lines().next().and_then(Result::ok);

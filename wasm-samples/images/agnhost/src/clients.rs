@@ -63,7 +63,8 @@ pub async fn inclusterclient(args: &[String]) -> CommandResult {
     let server = |name: &str| {
         std::env::var(name).map_err(|_| format!("{name} is not set: this command must run in a pod"))
     };
-    let (host, port) = (server("KUBERNETES_SERVICE_HOST")?, server("KUBERNETES_SERVICE_PORT")?);
+    let host = server("KUBERNETES_SERVICE_HOST")?;
+    let port = server("KUBERNETES_SERVICE_PORT")?;
     log!("started");
     loop {
         sleep(period.into()).await;

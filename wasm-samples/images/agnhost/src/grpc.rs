@@ -54,7 +54,8 @@ pub async fn main(args: &[String]) -> CommandResult {
         is_serving: Cell::new(true),
         until: u64::try_from(delay_s).ok().map(|delay_s| Instant::now() + Duration::from_secs(delay_s)),
     });
-    let (port, shared) = (flags.value("port", 5000)?, Rc::clone(&health));
+    let port = flags.value("port", 5000)?;
+    let shared = Rc::clone(&health);
     spawn(async move {
         if let Err(reason) = listen(port, shared).await {
             eprintln!("agnhost: {reason}");
@@ -83,7 +84,8 @@ async fn listen(port: u16, health: Rc<Health>) -> CommandResult {
     let listener = Listener::bind(ANY, port).await?;
     log!("gRPC server starting to listen on {port}");
     loop {
-        let (connection, health) = (listener.accept().await?, Rc::clone(&health));
+        let connection = listener.accept().await?;
+        let health = Rc::clone(&health);
         // Connection errors affect only that client, so they are ignored.
         spawn(async move { drop(serve_connection(&connection, &health).await) }).detach();
     }
@@ -99,7 +101,8 @@ async fn serve_connection(connection: &Connection, health: &Health) -> io::Resul
     while reader.has_more().await? {
         let head = reader.exactly(9).await?;
         let length = usize::from(head[0]) << 16 | usize::from(head[1]) << 8 | usize::from(head[2]);
-        let (kind, flags) = (head[3], head[4]);
+        let kind = head[3];
+        let flags = head[4];
         let stream = u32::from_be_bytes([head[5] & 0x7f, head[6], head[7], head[8]]);
         if length > FRAME_BYTES_MAX || bodies.len() > STREAMS_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "frame size or stream limit exceeded"));

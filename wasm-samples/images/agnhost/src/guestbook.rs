@@ -132,7 +132,8 @@ fn target(command: &str, key: &str, value: &str) -> String {
 
 /// Forwards writes to the primary and reads to a replica.
 async fn forward(book: &Guestbook, request: &Request) -> HandlerResult {
-    let (command, key) = (request.value("cmd").to_lowercase(), request.value("key"));
+    let command = request.value("cmd").to_lowercase();
+    let key = request.value("key");
     let host = match command.as_str() {
         "set" if key.is_empty() => return Err((400, "cannot set with empty key.".to_owned())),
         "set" => "agnhost-primary",

@@ -194,8 +194,10 @@ where
             Some((_, rest)) if !target.starts_with('/') => rest.find('/').map_or("/", |slash| &rest[slash..]),
             _ => target,
         };
-        let (method, target) = (parsed.method.unwrap_or("GET").to_owned(), target.to_owned());
-        let (is_http_1_0, headers) = (parsed.version == Some(0), owned(parsed.headers));
+        let method = parsed.method.unwrap_or("GET").to_owned();
+        let target = target.to_owned();
+        let is_http_1_0 = parsed.version == Some(0);
+        let headers = owned(parsed.headers);
         if header(&headers, "Expect").is_some_and(|value| value.eq_ignore_ascii_case("100-continue")) {
             connection.write(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
         }
@@ -359,7 +361,8 @@ async fn send_request(connection: Connection, request: &str) -> Result<(u16, Vec
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Response::new(&mut headers);
     parsed.parse(&head).map_err(|error| error.to_string())?;
-    let (status, headers) = (parsed.code.unwrap_or_default(), owned(parsed.headers));
+    let status = parsed.code.unwrap_or_default();
+    let headers = owned(parsed.headers);
     let has_body = ![204, 304].contains(&status);
     let body = if has_body { reader.body(&headers, true).await.map_err(failed)? } else { Vec::new() };
     Ok((status, body))

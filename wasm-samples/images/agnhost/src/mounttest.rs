@@ -33,8 +33,8 @@ pub async fn main(args: &[String]) -> CommandResult {
         "retry_time",
     ];
     let flags = Flags::parse(args, &valued, &["break_on_expected_content"])?;
-    let (retry_s, breaks) =
-        (flags.value("retry_time", 180)?, flags.value("break_on_expected_content", true)?);
+    let retry_s = flags.value("retry_time", 180)?;
+    let breaks = flags.value("break_on_expected_content", true)?;
     let mut results = vec![run_flag(&flags, "fs_type", |path| {
         Ok(format!("mount type of {path:?}: {}", file_system(path)?))
     })];
@@ -47,7 +47,8 @@ pub async fn main(args: &[String]) -> CommandResult {
         results.push(run_flag(&flags, flag, |path| create_file(path, mode)));
     }
     results.push(run_flag(&flags, "file_mode", |path| {
-        let (is_dir, mode) = (fs::metadata(path).is_ok_and(|data| data.is_dir()), stat(path)?.mode);
+        let is_dir = fs::metadata(path).is_ok_and(|data| data.is_dir());
+        let mode = stat(path)?.mode;
         Ok(format!("mode of file {path:?}: {}", format_mode(is_dir, mode)))
     }));
     results.push(run_flag(&flags, "file_perm", |path| {
@@ -142,7 +143,8 @@ fn content(path: &str) -> Result<String, String> {
 
 /// Prints a file's content repeatedly until `limit` elapses.
 async fn watch(path: &str, limit: Duration, breaks: bool) -> bool {
-    let (started, mut is_read) = (Instant::now(), true);
+    let started = Instant::now();
+    let mut is_read = true;
     while started.elapsed() < limit {
         let text = read(path);
         is_read = text.is_ok();

@@ -49,7 +49,8 @@ fn to_wasi(address: SocketAddr) -> IpSocketAddress {
         }
         SocketAddr::V6(address) => {
             let [a, b, c, d, e, f, g, h] = address.ip().segments();
-            let (flow_info, scope_id) = (address.flowinfo(), address.scope_id());
+            let flow_info = address.flowinfo();
+            let scope_id = address.scope_id();
             IpSocketAddress::Ipv6(Ipv6SocketAddress {
                 port,
                 flow_info,
@@ -121,7 +122,8 @@ impl Listener {
             self.readable.wait_for().await;
             match self.socket.accept() {
                 Ok((socket, input, output)) => {
-                    let (input, output) = (AsyncInputStream::new(input), AsyncOutputStream::new(output));
+                    let input = AsyncInputStream::new(input);
+                    let output = AsyncOutputStream::new(output);
                     return Ok(Connection { input, output, socket, tls: None });
                 }
                 Err(ErrorCode::WouldBlock | ErrorCode::ConnectionAborted | ErrorCode::ConnectionReset) => {}
@@ -258,8 +260,8 @@ impl DatagramSocket {
         AsyncPollable::new(socket.subscribe()).wait_for().await;
         socket.finish_bind()?;
         let (incoming, outgoing) = socket.stream(peer.map(to_wasi))?;
-        let (readable, writable) =
-            (AsyncPollable::new(incoming.subscribe()), AsyncPollable::new(outgoing.subscribe()));
+        let readable = AsyncPollable::new(incoming.subscribe());
+        let writable = AsyncPollable::new(outgoing.subscribe());
         Ok(Self { readable, writable, incoming, outgoing, _socket: socket })
     }
 

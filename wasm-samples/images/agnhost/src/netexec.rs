@@ -160,7 +160,8 @@ async fn route(server: &Rc<Server>, request: &Request) -> Response {
 }
 
 fn echo(request: &Request) -> Response {
-    let (text, code) = (request.value("msg"), request.value("code"));
+    let text = request.value("msg");
+    let code = request.value("code");
     match status(&code, 200) {
         Ok(status) => Response::new(status, text),
         Err(reason) => Response::ok(reason),
@@ -249,7 +250,9 @@ async fn handle_exit(server: &Rc<Server>, request: &Request) -> Response {
 /// responses.
 async fn dial(request: &Request) -> Response {
     let invalid = |reason: String| Response::new(400, reason + "\n");
-    let (host, port, message) = (request.value("host"), request.value("port"), request.value("request"));
+    let host = request.value("host");
+    let port = request.value("port");
+    let message = request.value("request");
     let tries = match request.value("tries") {
         text if text.is_empty() => Some(1),
         text => text.parse().ok().filter(|tries| *tries <= TRIES_MAX),
@@ -272,7 +275,8 @@ async fn dial(request: &Request) -> Response {
         }
         (_, Err(_)) => return invalid(format!("host and/or port param are invalid. port {port:?}")),
     };
-    let (mut responses, mut errors) = (Vec::new(), Vec::new());
+    let mut responses = Vec::new();
+    let mut errors = Vec::new();
     for _ in 0..tries {
         let result = match protocol.as_str() {
             "udp" => dial_udp(address, &message).await,

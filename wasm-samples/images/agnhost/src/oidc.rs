@@ -26,7 +26,8 @@ pub async fn main(args: &[String]) -> CommandResult {
     let [header, claims, signature] = token.split('.').collect::<Vec<_>>()[..] else {
         return Err(format!("invalid token in {path}: expected a signed JWT"));
     };
-    let (header, unverified_claims) = (json(header)?, json(claims)?);
+    let header = json(header)?;
+    let unverified_claims = json(claims)?;
     let issuer = unverified_claims["iss"].as_str().ok_or("invalid token: missing iss claim")?;
     log!("OK: got issuer {issuer}");
     let discovery = document(&format!("{issuer}/.well-known/openid-configuration")).await?;

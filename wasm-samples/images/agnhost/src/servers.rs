@@ -32,8 +32,10 @@ async fn or_exit(server: impl Future<Output = CommandResult>) {
 /// `serve-hostname [--port 9376] [--http=false] [--tcp] [--udp] [--close]`
 pub async fn serve_hostname(args: &[String]) -> CommandResult {
     let flags = Flags::parse(args, &["port"], &["http", "tcp", "udp", "close"])?;
-    let (tcp, udp) = (flags.value("tcp", false)?, flags.value("udp", false)?);
-    let (http, closes) = (flags.value("http", true)?, flags.value("close", false)?);
+    let tcp = flags.value("tcp", false)?;
+    let udp = flags.value("udp", false)?;
+    let http = flags.value("http", true)?;
+    let closes = flags.value("close", false)?;
     let port = flags.value("port", 9376)?;
     if http && (tcp || udp) {
         return Err("Can't serve TCP/UDP mode and HTTP mode at the same time".to_owned());
@@ -180,7 +182,9 @@ pub async fn port_forward_tester() -> CommandResult {
 }
 
 async fn send_chunks(connection: &Connection) -> CommandResult {
-    let (count, size, pause_ms) = (number("CHUNKS")?, number("CHUNK_SIZE")?, number("CHUNK_INTERVAL")?);
+    let count = number("CHUNKS")?;
+    let size = number("CHUNK_SIZE")?;
+    let pause_ms = number("CHUNK_INTERVAL")?;
     let chunk = vec![b'x'; size];
     for index in 0..count {
         if let Err(error) = connection.write(&chunk).await {

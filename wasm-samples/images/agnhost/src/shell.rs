@@ -59,7 +59,8 @@ async fn execute(command: &str) -> Result<(String, u8), String> {
     // The reader sees EOF only after every write handle is dropped.
     drop(command);
     drop(pipe);
-    let (mut written, mut chunk) = (Vec::new(), [0; CHUNK_BYTES]);
+    let mut written = Vec::new();
+    let mut chunk = [0; CHUNK_BYTES];
     while let Ok(count @ 1..) = output.read(&mut chunk).await {
         written.extend_from_slice(&chunk[..count]);
     }
@@ -98,7 +99,8 @@ fn store_upload(content: &[u8]) -> Result<String, String> {
 fn file_part(request: &Request) -> Option<&[u8]> {
     let kind = header(&request.headers, "Content-Type")?;
     let boundary = kind.split_once("boundary=")?.1.split(';').next()?.trim_matches('"');
-    let (mark, body) = (format!("--{boundary}"), &request.body);
+    let mark = format!("--{boundary}");
+    let body = &request.body;
     let mut begin = find(body, mark.as_bytes())? + mark.len();
     let end = format!("\r\n{mark}");
     loop {

@@ -155,7 +155,8 @@ async fn admit_pod(pod: &Value) -> Verdict {
 }
 
 fn admit_attachment(review_request: &Value) -> Verdict {
-    let (name, options) = ("to-be-attached-pod", &review_request["object"]);
+    let name = "to-be-attached-pod";
+    let options = &review_request["object"];
     if review_request["name"] == name && options["stdin"] == true && options["container"] == "container1" {
         return Verdict::denied(format!("attaching to pod '{name}' is not allowed"));
     }
@@ -256,7 +257,8 @@ fn convert(mut object: Value, version: &str) -> Result<Value, String> {
             }
         }
         ("stable.example.com/v2", "stable.example.com/v1") => {
-            let (host, port) = (take("host"), take("port"));
+            let host = take("host");
+            let port = take("port");
             if host.is_some() || port.is_some() {
                 let both = format!("{}:{}", host.unwrap_or_default(), port.unwrap_or_default());
                 fields.insert("hostPort".to_owned(), json!(both));

@@ -25,8 +25,8 @@ pub fn main(args: impl Iterator<Item = String>) -> i32 {
 }
 
 fn run(mut args: impl Iterator<Item = String>) -> Result<i32, String> {
-    let (mut options, mut paths) =
-        (Options { flags: String::new(), context: None, labels: Vec::new() }, Vec::new());
+    let mut options = Options { flags: String::new(), context: None, labels: Vec::new() };
+    let mut paths = Vec::new();
     while let Some(arg) = args.next() {
         let Some(flags) = arg.strip_prefix('-').filter(|flags| !flags.is_empty()) else {
             paths.push(arg);
@@ -86,7 +86,8 @@ impl Options {
 
     /// Compares two files or directories and returns whether they differ.
     fn compare(&self, old: &str, new: &str, is_first: bool) -> Result<bool, String> {
-        let (old_dir, new_dir) = (Path::new(old).is_dir(), Path::new(new).is_dir());
+        let old_dir = Path::new(old).is_dir();
+        let new_dir = Path::new(new).is_dir();
         if old_dir && new_dir {
             if !is_first && !self.has('r') {
                 print_line(&format!("Common subdirectories: {old} and {new}"))?;
@@ -106,7 +107,8 @@ impl Options {
         let read = |path: &str| {
             if self.has('N') && !Path::new(path).exists() { Ok(Vec::new()) } else { bytes(path) }
         };
-        let (old_bytes, new_bytes) = (read(old)?, read(new)?);
+        let old_bytes = read(old)?;
+        let new_bytes = read(new)?;
         let [old_lines, new_lines] = [&old_bytes, &new_bytes]
             .map(|all| all.split_inclusive(|byte| *byte == b'\n').collect::<Vec<_>>());
         let [old_keys, new_keys] =
@@ -152,7 +154,8 @@ impl Options {
             let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
             names.collect::<io::Result<Vec<String>>>().map_err(|error| format!("{path}: {error}"))
         };
-        let (old_names, new_names) = (names(old)?, names(new)?);
+        let old_names = names(old)?;
+        let new_names = names(new)?;
         let mut all: Vec<&String> = old_names.iter().chain(&new_names).collect();
         all.sort();
         all.dedup();

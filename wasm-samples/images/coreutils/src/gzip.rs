@@ -10,7 +10,8 @@ use flate2::write::GzEncoder;
 use crate::host::permissions;
 
 pub fn main(name: &str, args: impl Iterator<Item = String>) -> i32 {
-    let (mut flags, mut paths) = (if name == "gzip" { "" } else { "d" }.to_owned(), Vec::new());
+    let mut flags = if name == "gzip" { "" } else { "d" }.to_owned();
+    let mut paths = Vec::new();
     if name == "zcat" {
         flags.push('c');
     }

@@ -27,7 +27,9 @@ pub fn main(args: impl Iterator<Item = String>) -> i32 {
 }
 
 fn run(args: impl Iterator<Item = String>) -> Result<i32, String> {
-    let (mut archive, mut args, mut excludes) = (None, args, false);
+    let mut archive = None;
+    let mut args = args;
+    let mut excludes = false;
     let mut request = Options {
         flags: String::new(),
         directory: ".".to_owned(),
@@ -70,7 +72,9 @@ impl Options {
 
     fn walk(&self, name: &str, archive: &ZipSliceArchive<&Vec<u8>>) -> Result<i32, String> {
         let failed = |error: rawzip::Error| error.to_string();
-        let (mut entries, mut total, mut count) = (archive.entries(), 0, 0);
+        let mut entries = archive.entries();
+        let mut total = 0;
+        let mut count = 0;
         let is_quiet = self.has('q') || self.has('p');
         if !is_quiet {
             println!("Archive:  {name}");
@@ -88,14 +92,13 @@ impl Options {
             count += 1;
             if self.has('l') {
                 let time = entry.last_modified_dos();
-                let (date, clock) = (
-                    format!("{:02}-{:02}-{}", time.month(), time.day(), time.year()),
-                    format!("{:02}:{:02}", time.hour(), time.minute()),
-                );
+                let date = format!("{:02}-{:02}-{}", time.month(), time.day(), time.year());
+                let clock = format!("{:02}:{:02}", time.hour(), time.minute());
                 println!("{:9}  {date} {clock}   {path}", entry.uncompressed_size_hint());
                 continue;
             }
-            let (method, mode) = (entry.compression_method(), entry.mode().value());
+            let method = entry.compression_method();
+            let mode = entry.mode().value();
             self.take(archive, entry.wayfinder(), method, mode, &path)
                 .map_err(|reason| format!("{path}: {reason}"))?;
         }

@@ -51,7 +51,9 @@ fn run() -> Result<u8, Failure> {
 }
 
 fn with_retries(options: &Options, index: usize) -> Transfer {
-    let (started, mut left, mut backoff) = (Instant::now(), options.retries, Duration::from_secs(1));
+    let started = Instant::now();
+    let mut left = options.retries;
+    let mut backoff = Duration::from_secs(1);
     loop {
         let transfer = Transfer::run(options, index);
         if transfer.code != 0 && (!options.is_silent || options.show_errors) {

@@ -38,7 +38,8 @@ pub fn lookup(host: &str, deadline: Deadline) -> Result<Vec<IpAddr>, ErrorCode> 
     if let Ok(address) = host.parse() {
         return Ok(vec![address]);
     }
-    let (found, mut addresses) = (resolve_addresses(&instance_network(), host)?, Vec::new());
+    let found = resolve_addresses(&instance_network(), host)?;
+    let mut addresses = Vec::new();
     deadline.wait(&found.subscribe())?;
     while let Some(address) = found.resolve_next_address()? {
         addresses.push(match address {

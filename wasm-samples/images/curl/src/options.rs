@@ -191,7 +191,8 @@ pub fn read_file(path: &str, code: u8) -> Result<Vec<u8>, Failure> {
         "-" | "/dev/stdin" => Box::new(io::stdin()),
         _ => Box::new(File::open(absolute(path)).map_err(failed)?),
     };
-    let (mut input, mut bytes) = (input.take(FILE_BYTES_MAX + 1), Vec::new());
+    let mut input = input.take(FILE_BYTES_MAX + 1);
+    let mut bytes = Vec::new();
     input.read_to_end(&mut bytes).map_err(failed)?;
     if input.limit() == 0 { Err(failed(io::ErrorKind::FileTooLarge.into())) } else { Ok(bytes) }
 }

@@ -98,7 +98,8 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(trusted) = &self.trusted {
-            let (parsed, mut roots) = (ParsedCertificate::try_from(leaf)?, RootCertStore::empty());
+            let parsed = ParsedCertificate::try_from(leaf)?;
+            let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(trusted.iter().cloned());
             match verify_server_cert_signed_by_trust_anchor(&parsed, &roots, chain, now, self.algorithms.all)
             {

@@ -40,7 +40,8 @@ pub struct Transfer {
 impl Transfer {
     /// Fetches the URL at this position in the options.
     pub fn run(options: &Options, index: usize) -> Self {
-        let (mut transfer, started) = (Self::default(), Instant::now());
+        let mut transfer = Self::default();
+        let started = Instant::now();
         (transfer.code, transfer.error) = transfer.fetch(options, index).err().unwrap_or_default();
         transfer.duration = started.elapsed();
         transfer
@@ -49,7 +50,8 @@ impl Transfer {
     fn fetch(&mut self, options: &Options, index: usize) -> Result<(), Failure> {
         let deadline = Deadline::after(options.limit);
         let first = Url::parse(&options.urls[index])?;
-        let (mut url, mut body) = (first.clone(), options.body.as_deref());
+        let mut url = first.clone();
+        let mut body = options.body.as_deref();
         if let Some(query) = body.take_if(|_| options.body_as_query) {
             url.target.push(if url.target.contains('?') { '&' } else { '?' });
             url.target += &String::from_utf8_lossy(query);
@@ -109,7 +111,8 @@ impl Transfer {
         url: &Url,
         deadline: Deadline,
     ) -> Result<Box<dyn Stream>, Failure> {
-        let (host, port) = (url.host.as_str(), url.port);
+        let host = url.host.as_str();
+        let port = url.port;
         let setup = deadline.min(Deadline::after(options.connect_timeout.or(Some(CONNECT_TIMEOUT))));
         let mut failure = (6, format!("Could not resolve host: {host}"));
         let given = options.resolve.iter().find(|it| [host, "*"].contains(&it.0.as_str()) && it.1 == port);

@@ -56,14 +56,16 @@ impl Url {
 
     /// Resolves a `Location` header.
     pub fn join(&self, location: &str) -> String {
-        let (origin, location) = (self.origin(), location.replace(' ', "%20"));
+        let origin = self.origin();
+        let location = location.replace(' ', "%20");
         match location.as_bytes() {
             _ if split_scheme(&location).is_some() => location,
             [b'/', b'/', ..] => format!("{}:{location}", self.scheme()),
             [b'/', ..] => origin + &location,
             [b'?', ..] => origin + self.path() + &location,
             _ => {
-                let (mut directory, mut rest) = (parent(self.path()), location.trim_start_matches("./"));
+                let mut directory = parent(self.path());
+                let mut rest = location.trim_start_matches("./");
                 while let Some(below) = rest.strip_prefix("../") {
                     (directory, rest) = (parent(directory), below);
                 }

@@ -28,7 +28,8 @@ pub struct Cache {
 impl Cache {
     /// Hashes the content, because the modification time of an image's file does not identify its version.
     pub fn hash(&mut self, path: &str, mut file: &File) -> io::Result<u64> {
-        let (metadata, mut hasher) = (file.metadata()?, DefaultHasher::new());
+        let metadata = file.metadata()?;
+        let mut hasher = DefaultHasher::new();
         (path, metadata.len(), metadata.modified().ok()).hash(&mut hasher);
         let version = hasher.finish();
         if metadata.len() > HASHED_BYTES_MAX {
@@ -37,7 +38,8 @@ impl Cache {
         if let Some(hash) = self.hashes.get(&version) {
             return Ok(*hash);
         }
-        let (mut hasher, mut reader) = (DefaultHasher::new(), BufReader::with_capacity(64 << 10, file));
+        let mut hasher = DefaultHasher::new();
+        let mut reader = BufReader::with_capacity(64 << 10, file);
         while !reader.fill_buf()?.is_empty() {
             hasher.write(reader.buffer());
             reader.consume(reader.buffer().len());

@@ -96,9 +96,11 @@ impl Connection {
         let closes = headers.get("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"));
         self.keep_alive = request.version == Some(1) && body_bytes.is_some() && !closes;
         self.body_bytes = body_bytes.unwrap_or(0);
-        let (method, target) = (request.method.unwrap_or_default(), request.path.unwrap_or_default());
+        let method = request.method.unwrap_or_default();
+        let target = request.path.unwrap_or_default();
         let response = site.respond(method, target, &headers);
-        let (version, agent) = (request.version.unwrap_or(1), headers.get("user-agent").unwrap_or("-"));
+        let version = request.version.unwrap_or(1);
+        let agent = headers.get("user-agent").unwrap_or("-");
         println!("\"{method} {target} HTTP/1.{version}\" {} {} {agent:?}", response.status, response.length);
         self.sending = Some(response.into_reader(method != "HEAD", self.keep_alive));
         self.received.drain(..head_bytes);

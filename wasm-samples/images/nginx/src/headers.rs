@@ -44,7 +44,8 @@ impl Headers<'_> {
             ("", count) => Some(length.saturating_sub(count.parse().ok()?)..length),
             (first, "") => Some(first.parse().ok()?..length),
             (first, last) => {
-                let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+                let first: u64 = first.parse().ok()?;
+                let last: u64 = last.parse().ok()?;
                 (first <= last).then(|| first..last.saturating_add(1).min(length))
             }
         }

@@ -38,7 +38,9 @@ fn main() -> ExitCode {
 }
 
 fn run(mut args: impl Iterator<Item = String>) -> Result<(), String> {
-    let (mut file, mut serves, mut is_site) = (None, true, false);
+    let mut file = None;
+    let mut serves = true;
+    let mut is_site = false;
     while let Some(option) = args.next() {
         let mut value = || args.next().ok_or(format!("option {option:?} requires a value"));
         match option.as_str() {

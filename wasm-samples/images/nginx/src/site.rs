@@ -47,7 +47,8 @@ impl Site {
         if !path.starts_with('/') || path.contains('\0') || path.split('/').any(|part| part == "..") {
             return Ok(Response::error(400));
         }
-        let (file, has_slash) = (format!("{ROOT}{path}"), path.ends_with('/'));
+        let file = format!("{ROOT}{path}");
+        let has_slash = path.ends_with('/');
         let index = format!("{}/index.html", file.trim_end_matches('/'));
         let exact = if has_slash { &index } else { &file };
         if is_file(exact)? {
@@ -92,8 +93,10 @@ impl Site {
             .map(|(coding, extension)| (Some(coding), format!("{path}.{extension}")))
             .find(|(_, source)| Path::new(source).is_file())
             .unwrap_or((None, path.to_owned()));
-        let (mut file, media_type) = (File::open(&source)?, media_type(path));
-        let (length, hash) = (file.metadata()?.len(), self.cache.hash(&source, &file)?);
+        let mut file = File::open(&source)?;
+        let media_type = media_type(path);
+        let length = file.metadata()?.len();
+        let hash = self.cache.hash(&source, &file)?;
         let mut compressed = None;
         if coding.is_none()
             && accepts("gzip")

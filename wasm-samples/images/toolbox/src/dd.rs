@@ -130,7 +130,9 @@ pub fn dd(args: &[String], io: &mut Io) -> CommandResult {
         file = Some(opened);
     }
     let mut block = vec![0; operands.block_bytes as usize];
-    let (mut whole, mut partial, mut bytes) = (0_u64, 0_u64, 0_u64);
+    let mut whole = 0_u64;
+    let mut partial = 0_u64;
+    let mut bytes = 0_u64;
     while whole + partial < operands.count {
         let read = read_block(&mut input, &mut block)
             .map_err(path_error(operands.input.as_deref().unwrap_or("stdin")))?;

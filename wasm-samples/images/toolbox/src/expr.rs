@@ -80,12 +80,14 @@ impl Parser<'_> {
                 match_prefix(&text, &self.primary()?)?
             }
             "index" => {
-                let (text, wanted) = (self.primary()?, self.primary()?);
+                let text = self.primary()?;
+                let wanted = self.primary()?;
                 text.chars().position(|letter| wanted.contains(letter)).map_or(0, |at| at + 1).to_string()
             }
             "substr" => {
                 let text = self.primary()?;
-                let (start, length) = (number(&self.primary()?)?, number(&self.primary()?)?);
+                let start = number(&self.primary()?)?;
+                let length = number(&self.primary()?)?;
                 let start = usize::try_from(start).ok().and_then(|start| start.checked_sub(1));
                 let length = usize::try_from(length).unwrap_or(0);
                 start.map_or(String::new(), |start| text.chars().skip(start).take(length).collect())
@@ -113,7 +115,8 @@ fn apply_operator(operator: &str, left: String, right: String) -> Result<String,
         ">=" => order().is_ge(),
         ">" => order().is_gt(),
         operator => {
-            let (left, right) = (number(&left)?, number(&right)?);
+            let left = number(&left)?;
+            let right = number(&right)?;
             let value = match operator {
                 "+" => left.checked_add(right),
                 "-" => left.checked_sub(right),

@@ -15,7 +15,9 @@ const CHUNK_BYTES: usize = 32 << 10;
 
 /// Splits arguments into option letters and operands. Rejects letters that are not in `known`.
 pub fn options<'a>(args: &'a [String], known: &str) -> Result<(String, Vec<&'a str>), String> {
-    let (mut flags, mut rest, mut over) = (String::new(), Vec::new(), false);
+    let mut flags = String::new();
+    let mut rest = Vec::new();
+    let mut over = false;
     for arg in args {
         match arg.strip_prefix('-').filter(|flags| !over && !flags.is_empty()) {
             Some("-") => over = true,
@@ -71,7 +73,9 @@ pub fn read_all(mut input: Input) -> Result<Vec<u8>, String> {
 
 /// Extracts options that take a value (`-m 755` or `-m755`). Returns them and the remaining arguments.
 pub fn values(args: &[String], flags: &str) -> Result<(Vec<(char, String)>, Vec<String>), String> {
-    let (mut found, mut rest, mut args) = (Vec::new(), Vec::new(), args.iter());
+    let mut found = Vec::new();
+    let mut rest = Vec::new();
+    let mut args = args.iter();
     while let Some(arg) = args.next() {
         if arg == "--" {
             rest.push(arg.clone());

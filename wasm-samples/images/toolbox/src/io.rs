@@ -123,7 +123,8 @@ impl Input {
     /// Appends one line, including its newline, and returns its length (0 at EOF). Reads byte by byte to
     /// leave the remaining input for later commands.
     pub fn read_line(&mut self, text: &mut String) -> usize {
-        let (mut line, mut byte) = (Vec::new(), [0]);
+        let mut line = Vec::new();
+        let mut byte = [0];
         while line.last() != Some(&b'\n') && self.read(&mut byte).is_ok_and(|count| count > 0) {
             line.push(byte[0]);
         }

@@ -21,8 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `env [-i] [-0] [-u NAME]… [NAME=VALUE]… [COMMAND…]`
 pub fn env(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut all, mut end, mut args): (Vec<(String, String)>, _, _) =
-        (std::env::vars().collect(), "\n", args);
+    let mut all: Vec<(String, String)> = std::env::vars().collect();
+    let mut end = "\n";
+    let mut args = args;
     while let [option, rest @ ..] = args
         && option.starts_with('-')
     {
@@ -122,7 +123,9 @@ pub fn timeout(args: &[String], io: &mut Io) -> CommandResult {
 
 /// `watch [-n SECONDS] [-t] COMMAND…`
 pub fn watch(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut period, mut has_title, mut args) = (2000, true, args);
+    let mut period = 2000;
+    let mut has_title = true;
+    let mut args = args;
     while let [option, rest @ ..] = args
         && let Some(flags) = option.strip_prefix('-')
     {

@@ -85,7 +85,9 @@ pub fn ls(args: &[String], io: &mut Io) -> CommandResult {
     if paths.is_empty() {
         paths.push(".");
     }
-    let (mut code, mut files, mut directories) = (0, Vec::new(), Vec::new());
+    let mut code = 0;
+    let mut files = Vec::new();
+    let mut directories = Vec::new();
     for path in &paths {
         let full_path = absolute(path);
         match fs::symlink_metadata(&full_path) {
@@ -215,7 +217,8 @@ fn line(entry: &Entry, flags: &str) -> Result<String, String> {
     let format = if now_s().abs_diff(at) > YEAR_S / 2 { "%b %e  %Y" } else { "%b %e %H:%M" };
     let link = fs::read_link(path).ok().filter(|_| data.is_symlink());
     let link = link.map(|target| format!(" -> {}", target.display())).unwrap_or_default();
-    let (mode, time) = (mode_text(data, known.mode), format_time(at, 0, format)?);
+    let mode = mode_text(data, known.mode);
+    let time = format_time(at, 0, format)?;
     Ok(format!("{mode} {:>4} {user:<8} {group:<8} {size:>9} {time} {}{link}", 1, entry.shown(flags)))
 }
 
@@ -235,7 +238,10 @@ pub fn format_size(bytes: u64) -> String {
 
 /// `stat [-L] [-c FORMAT] FILE…`
 pub fn stat(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut format, mut follow, mut paths, mut args) = (None, false, Vec::new(), args.iter());
+    let mut format = None;
+    let mut follow = false;
+    let mut paths = Vec::new();
+    let mut args = args.iter();
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "-c" => format = Some(args.next().ok_or("-c requires a format")?.clone()),

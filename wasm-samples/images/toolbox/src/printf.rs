@@ -12,7 +12,9 @@ const WIDTH_MAX: usize = 64 << 10;
 
 /// `echo [-neE] WORD…`
 pub fn echo(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut newline, mut escapes, mut words) = (true, false, args);
+    let mut newline = true;
+    let mut escapes = false;
+    let mut words = args;
     while let [first, rest @ ..] = words
         && let Some(letters) = first.strip_prefix('-').filter(|letters| !letters.is_empty())
         && letters.chars().all(|letter| "neE".contains(letter))
@@ -251,7 +253,8 @@ fn split(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
 /// Expands escape sequences and reports whether `\c` was found. Octal escapes have up to three digits, after
 /// an optional leading zero in `echo -e` and `%b` arguments.
 pub fn unescape(text: &str, in_word: bool) -> (Vec<u8>, bool) {
-    let (mut bytes, mut rest) = (Vec::new(), text);
+    let mut bytes = Vec::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
         bytes.extend(before.as_bytes());
         rest = after;

@@ -49,8 +49,10 @@ pub fn uptime(args: &[String], io: &mut Io) -> CommandResult {
 
 /// `top [-b] [-d SECONDS] [-n TIMES]`
 pub fn top(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut period, mut times, mut is_batch, mut args) =
-        (Duration::from_secs(5), usize::MAX, false, args.iter());
+    let mut period = Duration::from_secs(5);
+    let mut times = usize::MAX;
+    let mut is_batch = false;
+    let mut args = args.iter();
     while let Some(arg) = args.next() {
         let mut number = || {
             args.next().and_then(|text| text.parse::<f64>().ok()).ok_or(format!("{arg} requires a number"))
@@ -69,7 +71,8 @@ pub fn top(args: &[String], io: &mut Io) -> CommandResult {
             io.flush();
             std::thread::sleep(period);
         }
-        let (now, all) = (Instant::now(), processes::processes());
+        let now = Instant::now();
+        let all = processes::processes();
         // CPU usage since the previous sample, or since process start for the first sample.
         let share = |process: &ProcessInfo| {
             let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

@@ -39,7 +39,8 @@ fn usage(full_path: &str, path: &str, flags: &str, io: &mut Io) -> Result<u64, S
     }
     let mut total = 0;
     for name in list(full_path)? {
-        let (inner, shown) = (resolve(full_path, &name), format!("{}/{name}", path.trim_end_matches('/')));
+        let inner = resolve(full_path, &name);
+        let shown = format!("{}/{name}", path.trim_end_matches('/'));
         let size = usage(&inner, &shown, flags, io)?;
         if flags.contains('a') && !flags.contains('s') && !is_dir(&inner) {
             print_usage(size, &shown, flags, io)?;

@@ -44,7 +44,8 @@ pub fn sysctl(args: &[String], io: &mut Io) -> CommandResult {
 
 /// Prints the parameter or subtree at `path`, relative to [`SYSCTLS`].
 fn show(path: &str, with_name: bool, io: &mut Io) -> Result<(), String> {
-    let (full_path, name) = (format!("{SYSCTLS}/{path}"), path.trim_start_matches('/').replace('/', "."));
+    let full_path = format!("{SYSCTLS}/{path}");
+    let name = path.trim_start_matches('/').replace('/', ".");
     if is_dir(&full_path) {
         return list(&full_path)?
             .iter()

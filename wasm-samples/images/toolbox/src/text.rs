@@ -12,7 +12,8 @@ use crate::paths::{absolute, error_message, is_dir, list, resolve};
 /// Translates a POSIX basic regular expression to `regex_lite` syntax, which inverts the escaping of
 /// `(){}|+?`.
 pub fn translate_basic_regex(pattern: &str) -> String {
-    let (mut text, mut rest) = (String::new(), pattern.chars().peekable());
+    let mut text = String::new();
+    let mut rest = pattern.chars().peekable();
     let mut is_first = true;
     while let Some(next) = rest.next() {
         match next {
@@ -72,8 +73,12 @@ struct Search {
 
 /// `grep [-EFGHLRacehilnoqrsvwx] [-A N] [-B N] [-C N] [-m N] [-e] PATTERN [FILE…]`
 pub fn grep(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut flags, mut patterns, mut rest) = (String::new(), Vec::new(), Vec::new());
-    let (mut max_count, mut before, mut after) = (usize::MAX, 0, 0);
+    let mut flags = String::new();
+    let mut patterns = Vec::new();
+    let mut rest = Vec::new();
+    let mut max_count = usize::MAX;
+    let mut before = 0;
+    let mut after = 0;
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let Some(options) = arg.strip_prefix('-').filter(|options| !options.is_empty()) else {
@@ -145,7 +150,8 @@ pub fn grep(args: &[String], io: &mut Io) -> CommandResult {
     }
     let has_names = (files.len() > 1 || recursive || has('H')) && !has('h');
     let search = Search { pattern, flags: flags.clone(), max_count, before, after, has_names };
-    let (mut found, mut code) = (false, 1);
+    let mut found = false;
+    let mut code = 1;
     let names: Vec<Option<&str>> =
         if files.is_empty() { vec![None] } else { files.iter().map(|name| Some(name.as_str())).collect() };
     for name in names {
@@ -189,7 +195,9 @@ impl Search {
     fn run(&self, name: &str, input: Input, io: &mut Io) -> Result<bool, String> {
         let has = |letter| self.flags.contains(letter);
         let prefix = if self.has_names { name } else { "" };
-        let (mut count, mut number, mut context_left) = (0, 0, 0);
+        let mut count = 0;
+        let mut number = 0;
+        let mut context_left = 0;
         let mut last = std::collections::VecDeque::new();
         let mut reader = BufReader::new(input);
         let mut line = Vec::new();
@@ -253,8 +261,11 @@ struct Key {
 
 /// `sort [-bfghnruV] [-t C] [-k N[,M][OPTIONS]] [-o FILE] [FILE…]`
 pub fn sort(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut flags, mut separator, mut keys, mut output, mut paths) =
-        (String::new(), None, Vec::new(), None, Vec::new());
+    let mut flags = String::new();
+    let mut separator = None;
+    let mut keys = Vec::new();
+    let mut output = None;
+    let mut paths = Vec::new();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let Some(options) = arg.strip_prefix('-').filter(|options| !options.is_empty()) else {
@@ -356,14 +367,16 @@ fn compare(one: &str, other: &str, flags: &str) -> std::cmp::Ordering {
 
 /// Compares strings in version order, treating runs of digits as numbers.
 fn by_version(one: &str, other: &str) -> std::cmp::Ordering {
-    let (mut one, mut other) = (one, other);
+    let mut one = one;
+    let mut other = other;
     loop {
         let is_digit = |c: char| c.is_ascii_digit();
         let part =
             |text: &'_ str, of_digits: bool| text.find(|c| is_digit(c) != of_digits).unwrap_or(text.len());
-        let (first, second) = (one.split_at(part(one, false)), other.split_at(part(other, false)));
-        let (number, second_number) =
-            (first.1.split_at(part(first.1, true)), second.1.split_at(part(second.1, true)));
+        let first = one.split_at(part(one, false));
+        let second = other.split_at(part(other, false));
+        let number = first.1.split_at(part(first.1, true));
+        let second_number = second.1.split_at(part(second.1, true));
         let value = |digits: &str| digits.parse::<u64>().unwrap_or(0);
         let order = first.0.cmp(second.0).then_with(|| value(number.0).cmp(&value(second_number.0)));
         (one, other) = (number.1, second_number.1);
@@ -385,8 +398,11 @@ fn amount(text: &str, human: bool) -> f64 {
 
 /// `hexdump [-C] [-n N] [-s N] [FILE…]`
 pub fn hexdump(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut canonical, mut max_count, mut skipped, mut paths, mut args) =
-        (false, u64::MAX, 0, Vec::new(), args.iter());
+    let mut canonical = false;
+    let mut max_count = u64::MAX;
+    let mut skipped = 0;
+    let mut paths = Vec::new();
+    let mut args = args.iter();
     while let Some(arg) = args.next() {
         let mut number =
             || args.next().and_then(|text| text.parse().ok()).ok_or(format!("{arg} requires a number"));
@@ -442,7 +458,8 @@ pub fn hexdump(args: &[String], io: &mut Io) -> CommandResult {
 /// Returns the hex digest of an input.
 fn sum(name: &str, mut input: Input) -> Result<String, String> {
     fn of<D: sha2::Digest>(input: &mut Input) -> std::io::Result<String> {
-        let (mut digest, mut chunk) = (D::new(), vec![0; 32 << 10]);
+        let mut digest = D::new();
+        let mut chunk = vec![0; 32 << 10];
         loop {
             match input.read(&mut chunk)? {
                 0 => return Ok(digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect()),
@@ -518,7 +535,9 @@ pub fn cmp(args: &[String], io: &mut Io) -> CommandResult {
         .into_iter()
         .map(|(_, input)| BufReader::new(input).take(max_count).bytes());
     let (Some(mut first), Some(mut second)) = (opened.next(), opened.next()) else { return Ok(2) };
-    let (mut at, mut line, mut code) = (0_u64, 1, 0);
+    let mut at = 0_u64;
+    let mut line = 1;
+    let mut code = 0;
     loop {
         let next = |bytes: &mut dyn Iterator<Item = std::io::Result<u8>>| bytes.next().transpose();
         let bytes = (next(&mut first), next(&mut second));

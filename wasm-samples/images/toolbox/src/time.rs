@@ -21,7 +21,8 @@ fn seconds_of(time: SystemTime) -> u64 {
 /// `date [-uR] [-d TIME] [-r FILE] [-I[UNIT]] [+FORMAT]`. See [`parse_time`] for the accepted time formats.
 pub fn date(args: &[String], io: &mut Io) -> CommandResult {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (mut seconds, mut format) = (now.as_secs(), "%a %b %e %H:%M:%S %Z %Y".to_owned());
+    let mut seconds = now.as_secs();
+    let mut format = "%a %b %e %H:%M:%S %Z %Y".to_owned();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         match arg.as_str() {
@@ -119,10 +120,14 @@ pub fn format_time(seconds: u64, nanos: u32, format: &str) -> Result<String, Str
         "November",
         "December",
     ];
-    let (days, second) = (seconds / 86400, seconds % 86400);
+    let days = seconds / 86400;
+    let second = seconds % 86400;
     let (year, month, day) = civil(days as i64);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    let (weekday, name) = (DAYS[(days % 7) as usize], MONTHS[(month - 1) as usize]);
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
+    let weekday = DAYS[(days % 7) as usize];
+    let name = MONTHS[(month - 1) as usize];
     let mut text = String::new();
     let mut rest = format.chars();
     while let Some(next) = rest.next() {

@@ -82,7 +82,10 @@ pub fn hostname(args: &[String], io: &mut Io) -> CommandResult {
 
 /// `seq [-w] [-s TEXT] [FIRST [STEP]] LAST`. Accepts decimal numbers.
 pub fn seq(args: &[String], io: &mut Io) -> CommandResult {
-    let (mut wide, mut between, mut numbers, mut args) = (false, "\n".to_owned(), Vec::new(), args.iter());
+    let mut wide = false;
+    let mut between = "\n".to_owned();
+    let mut numbers = Vec::new();
+    let mut args = args.iter();
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "-w" => wide = true,
@@ -111,7 +114,9 @@ pub fn seq(args: &[String], io: &mut Io) -> CommandResult {
         let text = if places == 0 { whole.to_owned() } else { format!("{whole}.{part}") };
         format!("{sign}{text:0>width$}", width = width.saturating_sub(sign.len()))
     };
-    let (first, step, last) = (scaled(first)?, scaled(step)?, scaled(last)?);
+    let first = scaled(first)?;
+    let step = scaled(step)?;
+    let last = scaled(last)?;
     if step == 0 {
         return Err("step must not be zero".to_owned());
     }
@@ -173,7 +178,9 @@ pub fn clear(_: &[String], io: &mut Io) -> CommandResult {
 /// `tee [-a] [FILE…]`. `-i` is accepted but has no effect.
 pub fn tee(args: &[String], io: &mut Io) -> CommandResult {
     let (flags, paths) = options(args, "ai")?;
-    let (mut files, mut code, mut chunk) = (Vec::new(), 0, vec![0; 32 << 10]);
+    let mut files = Vec::new();
+    let mut code = 0;
+    let mut chunk = vec![0; 32 << 10];
     for path in paths {
         let whole = absolute(path);
         let created =

@@ -38,7 +38,8 @@ fn each(
 
 /// Calls `act` with each line, including its newline, until it returns `false`.
 fn lines(input: Input, mut act: impl FnMut(&[u8]) -> Result<bool, String>) -> Result<(), String> {
-    let (mut reader, mut line) = (BufReader::new(input), Vec::new());
+    let mut reader = BufReader::new(input);
+    let mut line = Vec::new();
     loop {
         line.clear();
         let count = reader.read_until(b'\n', &mut line).map_err(error_message)?;
@@ -59,8 +60,9 @@ pub fn cat(args: &[String], io: &mut Io) -> CommandResult {
         return each("cat", &paths, io, |_, mut input, io| copy(&mut input, &mut io.output).map(drop));
     }
     let has = |letter| flags.contains(letter);
-    let (visible, tabs, ends) =
-        (has('v') || has('t') || has('e') || has('A'), has('t') || has('A'), has('e') || has('A'));
+    let visible = has('v') || has('t') || has('e') || has('A');
+    let tabs = has('t') || has('A');
+    let ends = has('e') || has('A');
     let mut number = 0;
     each("cat", &paths, io, |_, input, io| {
         lines(input, |line| {
@@ -171,7 +173,8 @@ pub fn head(args: &[String], io: &mut Io) -> CommandResult {
 
 /// Prints the first `count` lines and stops reading after the chunk that contains the last one.
 fn first_lines(input: &mut Input, count: usize, io: &mut Io) -> Result<(), String> {
-    let (mut left, mut chunk) = (count, vec![0; 32 << 10]);
+    let mut left = count;
+    let mut chunk = vec![0; 32 << 10];
     while left > 0 {
         let read = input.read(&mut chunk).map_err(error_message)?;
         if read == 0 {
@@ -210,7 +213,8 @@ pub fn tail(args: &[String], io: &mut Io) -> CommandResult {
         None => FOLLOW_PERIOD,
     };
     let paths: Vec<&str> = range.paths.iter().map(String::as_str).collect();
-    let (mut is_first, mut followed) = (true, Vec::new());
+    let mut is_first = true;
+    let mut followed = Vec::new();
     let code = each("tail", &paths, io, |path, mut input, io| {
         range.title(path, &mut is_first, io)?;
         last(&mut input, &range, io)?;
@@ -253,8 +257,9 @@ pub fn tail(args: &[String], io: &mut Io) -> CommandResult {
 fn reopen(path: &str, file: &mut Option<Rc<File>>) {
     let state = |data: Metadata| Some((data.len(), data.modified().ok()?));
     let named = || fs::metadata(absolute(path)).ok().and_then(state);
-    let (before, open, after) =
-        (named(), file.as_ref().and_then(|file| file.metadata().ok().and_then(state)), named());
+    let before = named();
+    let open = file.as_ref().and_then(|file| file.metadata().ok().and_then(state));
+    let after = named();
     // Check the path twice so that a concurrent write is not mistaken for a replacement.
     if before.is_some() && before == after && open != before {
         *file = File::open(absolute(path)).ok().map(Rc::new);
@@ -263,7 +268,8 @@ fn reopen(path: &str, file: &mut Option<Rc<File>>) {
 
 /// Prints the end of an input.
 fn last(input: &mut Input, range: &Range, io: &mut Io) -> Result<(), String> {
-    let (count, from_start) = (range.count, range.sign == Some('+'));
+    let count = range.count;
+    let from_start = range.sign == Some('+');
     if let Input::File { file, .. } = &input
         && range.count_bytes
         && !from_start
@@ -281,7 +287,8 @@ fn last(input: &mut Input, range: &Range, io: &mut Io) -> Result<(), String> {
         let all = read_all(input.clone())?;
         return write(io, &all[last_units(&all, true, count)..]);
     }
-    let (mut kept, mut number) = (VecDeque::new(), 0);
+    let mut kept = VecDeque::new();
+    let mut number = 0;
     lines(input.clone(), |line| {
         number += 1;
         if from_start {
@@ -303,7 +310,8 @@ fn last(input: &mut Input, range: &Range, io: &mut Io) -> Result<(), String> {
 pub fn wc(args: &[String], io: &mut Io) -> CommandResult {
     let (flags, paths) = options(args, "clmwL")?;
     let flags = if flags.is_empty() { "lwc" } else { &flags };
-    let (mut total, mut count) = ([0; 5], 0);
+    let mut total = [0; 5];
+    let mut count = 0;
     let print_row = |counts: [usize; 5], name: &str, io: &mut Io| {
         let wanted = "lwmcL".chars().zip(counts).filter(|(letter, _)| flags.contains(*letter));
         let numbers: Vec<usize> = wanted.map(|(_, number)| number).collect();
@@ -344,7 +352,9 @@ pub fn more(args: &[String], io: &mut Io) -> CommandResult {
         && std::io::stdin().is_terminal()
         && std::io::stdout().is_terminal()
         && !paths.is_empty();
-    let (mut number, mut shown, mut is_done) = (0, 0, false);
+    let mut number = 0;
+    let mut shown = 0;
+    let mut is_done = false;
     each("more", &paths, io, |_, input, io| {
         lines(input, |line| {
             if is_done {

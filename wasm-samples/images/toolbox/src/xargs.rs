@@ -26,7 +26,8 @@ pub struct Batches {
 
 impl Batches {
     pub fn new(parallel: usize) -> Self {
-        let (count_max, bytes_max) = (usize::MAX, ARGUMENT_BYTES_MAX);
+        let count_max = usize::MAX;
+        let bytes_max = ARGUMENT_BYTES_MAX;
         Self { count_max, bytes_max, shows: false, parallel, running: Vec::new(), code: 0 }
     }
 
@@ -34,7 +35,8 @@ impl Batches {
     pub fn run(mut self, command: &[String], args: Vec<String>, io: &mut Io) -> u8 {
         let mut args = args.into_iter().peekable();
         while args.peek().is_some() && self.code <= FAILED {
-            let (mut words, mut bytes) = (command.to_vec(), 0);
+            let mut words = command.to_vec();
+            let mut bytes = 0;
             while let Some(arg) = args.next_if(|arg| {
                 words.len() - command.len() < self.count_max
                     && (bytes == 0 || bytes + arg.len() < self.bytes_max)
@@ -144,7 +146,10 @@ pub fn xargs(args: &[String], io: &mut Io) -> CommandResult {
 
 /// Splits on whitespace, honoring quotes and backslashes.
 fn words(text: &str) -> Vec<String> {
-    let (mut all, mut word, mut quote, mut chars) = (Vec::new(), None::<String>, None, text.chars());
+    let mut all = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
+    let mut chars = text.chars();
     while let Some(next) = chars.next() {
         match (next, quote) {
             (end, Some(open)) if end == open => quote = None,

@@ -163,8 +163,10 @@ mod tests {
 
     #[test]
     fn parses_whole_lines_and_splits_long_ones() {
-        let (time, long) = ("2026-01-02T03:04:05Z", "x".repeat(LINE_BYTES_MAX));
-        let (mut parser, mut lines) = (Parser::new(None), Vec::new());
+        let time = "2026-01-02T03:04:05Z";
+        let long = "x".repeat(LINE_BYTES_MAX);
+        let mut parser = Parser::new(None);
+        let mut lines = Vec::new();
         for chunk in format!("p {time} a b\nnot a line\np {time} \nq {time} {long}y").as_bytes().chunks(7) {
             let mut chunk = Bytes::copy_from_slice(chunk);
             lines.extend(std::iter::from_fn(|| parser.next_line(&mut chunk)));

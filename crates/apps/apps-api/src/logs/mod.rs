@@ -74,7 +74,8 @@ impl LogRequest {
         };
         let pod =
             query.one("pod", "the name of a pod", |text| lines::is_name(text).then(|| text.to_owned()))?;
-        let (previous, timestamps) = (query.flag("previous")?, query.flag("timestamps")?);
+        let previous = query.flag("previous")?;
+        let timestamps = query.flag("timestamps")?;
         let follows = query.flag("follow")? && !previous;
         query.finish().map(|()| Self { follows, previous, timestamps, pod, range })
     }
@@ -91,7 +92,8 @@ pub(crate) async fn open(
     sources.authorize(request.pod.as_deref()).await?;
     let nodes = nodes::read(&sources.privileged, &id.namespace, &sources.group).await?;
     let (output, mut lines) = mpsc::channel(BUFFERED_LINES);
-    let (deployment, request) = (Arc::clone(&snapshot.deployment), request.clone());
+    let deployment = Arc::clone(&snapshot.deployment);
+    let request = request.clone();
     let mut session = Session { sources, deployment, request, cursors: Cursors::default(), output };
     session.check_pod(&snapshot.pods, &nodes).await?;
     let logs = session.open_history(&snapshot.pods, nodes);
@@ -192,12 +194,14 @@ impl Session {
 
     /// Continues each pod's log whenever the pod changes, until the application is deleted.
     async fn follow(&mut self) {
-        let (client, id) = (self.sources.privileged.client(), self.sources.id.clone());
+        let client = self.sources.privileged.client();
+        let id = self.sources.id.clone();
         let config = Config::default().labels(&id.selector()).page_size(PAGE_OBJECTS);
         let mut events = watch_objects::<Pod>(client.clone(), &id.namespace, config);
         let key = ObjectKey::new(id.namespace, id.name);
         let mut deleted = await_condition::<Deployment>(client, key, |found| found.is_none()).boxed();
-        let (mut waiting, mut active) = (BTreeMap::<String, String>::new(), HashSet::<String>::new());
+        let mut waiting = BTreeMap::<String, String>::new();
+        let mut active = HashSet::<String>::new();
         let mut logs = SelectAll::<BoxStream<'static, Followed>>::new();
         // Counts down, to differ from the sources of the history.
         let mut source = usize::MAX;
@@ -245,7 +249,8 @@ impl Session {
 
     /// The name and the node of a pod, if it is scheduled and the request covers it.
     fn locate(&self, pod: &Pod) -> Option<(String, String)> {
-        let (metadata, name) = (&pod.metadata, object::name(&pod.metadata));
+        let metadata = &pod.metadata;
+        let name = object::name(&pod.metadata);
         let is_earlier = object::annotation(metadata, RETAIN_LOGS_AS)
             .is_some_and(|it| it != self.sources.group)
             && metadata.creation_timestamp <= self.deployment.metadata.creation_timestamp;

@@ -36,8 +36,8 @@ const ATTEMPTS_MAX: usize = 5;
 pub(crate) async fn record_nodes(privileged: Client) {
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
-    let (informers, managed) =
-        (Informers::new(privileged.client(), stop), format!("{}={}", MANAGED_BY.0, MANAGED_BY.1));
+    let informers = Informers::new(privileged.client(), stop);
+    let managed = format!("{}={}", MANAGED_BY.0, MANAGED_BY.1);
     let pods = informers.get_filtered::<Pod>(Some(&managed), Some("spec.nodeName!="));
     let mut changes = pods.subscribe();
     while let Some(change) = changes.next().await {

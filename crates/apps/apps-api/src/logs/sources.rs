@@ -60,7 +60,8 @@ impl Sources {
 
     /// 403 unless the caller may read the log of this pod, or of all pods in the namespace.
     pub(super) async fn authorize(&self, pod: Option<&str>) -> Result<(), Status> {
-        let (namespace, name) = (&self.id.namespace, pod.unwrap_or_default());
+        let namespace = &self.id.namespace;
+        let name = pod.unwrap_or_default();
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1",
             "kind": "SelfSubjectAccessReview",
@@ -87,10 +88,12 @@ impl Sources {
         range: Range,
         flag: Option<&'static str>,
     ) -> Log {
-        let (AppId { namespace, name }, query) = (&self.id, range.query());
+        let AppId { namespace, name } = &self.id;
+        let query = range.query();
         let extra = flag.map(|flag| format!("&{flag}=true")).unwrap_or_default();
         let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?container={name}&{query}{extra}");
-        let (this, node) = (Arc::clone(self), node.to_owned());
+        let this = Arc::clone(self);
+        let node = node.to_owned();
         let opening = async move {
             this.online_node(&node).await?;
             match this.caller.open(Request::get(path), Body::empty()).await {
@@ -109,12 +112,17 @@ impl Sources {
 
     /// The recent lines of the current and deleted pods of a node, or of one of them.
     pub(super) fn retained(self: &Arc<Self>, node: &str, pod: Option<&str>, range: Range) -> Log {
-        let (AppId { namespace, name }, group, query) = (&self.id, &self.group, range.query());
+        let AppId { namespace, name } = &self.id;
+        let group = &self.group;
+        let query = range.query();
         let filter = pod.map(|pod| format!("&pod={pod}")).unwrap_or_default();
         let path =
             format!("/api/v1/nodes/{node}/proxy/retainedLogs/{namespace}/{group}/{name}?{query}{filter}");
-        let (subject, failure) = (name.clone(), format!("failed to read the retained logs of node {node}"));
-        let (this, node, pod) = (Arc::clone(self), node.to_owned(), pod.map(str::to_owned));
+        let subject = name.clone();
+        let failure = format!("failed to read the retained logs of node {node}");
+        let this = Arc::clone(self);
+        let node = node.to_owned();
+        let pod = pod.map(str::to_owned);
         let opening = async move {
             // A client that follows the logs may have lost its permission since.
             if pod.is_some() {

@@ -78,7 +78,8 @@ pub(crate) async fn handle(
     (headers, body): (&HeaderMap, &mut Body),
 ) -> Result<Restored, Status> {
     let mut name = |key: &str| query.one(key, "a name", |text| (!text.is_empty()).then(|| text.to_owned()));
-    let (node, backup) = (name("node")?, name("backup")?);
+    let node = name("node")?;
+    let backup = name("backup")?;
     let timeout = query.wait()?;
     query.finish()?;
     caller.may_access_data(id).await?;
@@ -88,7 +89,8 @@ pub(crate) async fn handle(
     }
     caller.may::<Pod>("delete", &id.namespace, None).await?;
     let mut source = Source::of(backup, headers, std::mem::take(body)).await?;
-    let (client, admin) = (Client::clone(caller), caller.privileged());
+    let client = Client::clone(caller);
+    let admin = caller.privileged();
     let restore = Restore { client, admin, backups: Arc::clone(backups), id: id.clone(), node };
     let turn = RESTORES.wait(&id.namespace).await;
     let work = async move {

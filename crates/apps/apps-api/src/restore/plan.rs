@@ -85,7 +85,8 @@ pub(super) fn upload_bytes_max(claim: &PersistentVolumeClaim) -> u64 {
 
 /// A resource that is above its limit, so that the quota rejects even the replacement of a claim of `class`.
 pub(super) fn exceeded_resource<'a>(quota: &'a ResourceQuota, class: &str) -> Option<&'a str> {
-    let (status, prefix) = (quota.status.as_ref()?, format!("{class}.storageclass.storage.k8s.io/"));
+    let status = quota.status.as_ref()?;
+    let prefix = format!("{class}.storageclass.storage.k8s.io/");
     status.hard.as_ref()?.iter().find_map(|(name, hard)| {
         let resource = name.trim_start_matches(prefix.as_str()).trim_start_matches("count/");
         let used: Quantity = status.used.as_ref()?.get(name)?.0.parse().ok()?;
@@ -153,7 +154,8 @@ pub(super) fn surplus<'a>(
         let mut live = all().filter(|it| is_bound(it) || matches!(state(it), None | Some(SWITCHING)));
         live.any(|it| owner(it) == owner(old) && capacity_bytes(it) >= capacity_bytes(old))
     };
-    let (mut surplus, mut replaced) = (Vec::new(), Vec::new());
+    let mut surplus = Vec::new();
+    let mut replaced = Vec::new();
     for volume in all() {
         let is_own = owner(volume) == key(claim);
         match state(volume) {

@@ -33,7 +33,8 @@ pub(crate) async fn resume_interrupted(admin: Client, journal: Journal) {
     let informers = Informers::new(admin.client(), stop);
     let selector = format!("{}={}", plan::STATE, plan::SWITCHING);
     let volumes = informers.get_filtered::<PersistentVolume>(Some(&selector), None);
-    let (mut changes, mut tasks) = (volumes.subscribe(), HashMap::new());
+    let mut changes = volumes.subscribe();
+    let mut tasks = HashMap::new();
     while let Some(change) = changes.next().await {
         let key = ObjectKey::of(&**change.object());
         if let Some(volume) = volumes.get_key(&key) {
@@ -58,7 +59,9 @@ async fn attempt(admin: Client, journal: &Journal, volume: &PersistentVolume) ->
     let request = object::annotation(&volume.metadata, plan::REQUEST).unwrap_or_default();
     let plan::RestoreRequest { app, user } = serde_json::from_str(request).map_err(Status::internal)?;
     let id = AppId::new(plan::owner(volume).0, &app)?;
-    let (client, app, name) = (admin.as_user(user), id.clone(), object::name(&volume.metadata).to_owned());
+    let client = admin.as_user(user);
+    let app = id.clone();
+    let name = object::name(&volume.metadata).to_owned();
     let work = async move {
         match read::<PersistentVolume>(&admin, None, &name).await? {
             Some(volume) => switch::resume_volume(&client, &admin, &app, &volume, ATTEMPT_TIMEOUT).await,

@@ -91,7 +91,8 @@ pub(super) async fn run(
     volume: &str,
     timeout: Duration,
 ) -> Result<(), Status> {
-    let (deadline, mut backoff) = (Instant::now() + timeout, backoff());
+    let deadline = Instant::now() + timeout;
+    let mut backoff = backoff();
     loop {
         let status = match step(client, admin, id, volume).await {
             Ok(true) => return Ok(()),

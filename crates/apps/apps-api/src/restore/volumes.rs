@@ -84,7 +84,8 @@ pub(super) async fn place(
     let mut nodes =
         admin.find::<Node>(|it| wanted.is_none_or(|name| name == object::name(&it.metadata))).await?;
     plan::rank(&mut nodes, current.as_deref().and_then(local_path::node_of), &volumes);
-    let (mut problems, mut unresponsive) = (Vec::new(), 0);
+    let mut problems = Vec::new();
+    let mut unresponsive = 0;
     for node in &nodes {
         match build(claim, &class, (node, pod), &volumes) {
             Ok(volume) if responds(admin, &volume).await => return Ok(volume),

@@ -117,7 +117,8 @@ impl History {
     }
 
     async fn run_sampler(self: Arc<Self>, api: Arc<dyn ApiServer>, ring: watch::Sender<Ring>) {
-        let (mut sampler, mut last_watched) = (Sampler::default(), Instant::now());
+        let mut sampler = Sampler::default();
+        let mut last_watched = Instant::now();
         loop {
             let started_at = Instant::now();
             match sampler.sample(&*api).await {

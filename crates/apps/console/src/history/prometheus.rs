@@ -72,7 +72,8 @@ impl Client {
             return Err(Status::bad_request(format!("range must be between 1 and {RANGE_S_MAX} seconds")));
         }
         let _permit = self.permits.acquire().await;
-        let (end, step_s) = (now_s(), (range_s / SAMPLES).max(1));
+        let end = now_s();
+        let step_s = (range_s / SAMPLES).max(1);
         let mut points = BTreeMap::<i64, HashMap<Arc<Series>, [f64; 5]>>::new();
         for kind in &view.kinds {
             for (column, query) in queries(*kind, view, step_s.max(WINDOW_S_MIN)).iter().enumerate() {

@@ -82,7 +82,8 @@ mod tests {
 
     /// Pushes two hours of samples with `churn` new pods each. Returns the seconds retained.
     fn span_s(ring: &mut Ring, pods: usize, churn: usize) -> i64 {
-        let (mut time, mut first) = (1, 0);
+        let mut time = 1;
+        let mut first = 0;
         while time < 2 * SPAN_S {
             let mut sample = Sample::at(time);
             for pod in first..first + pods {
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn retains_an_hour_by_sampling_large_clusters_less_often() {
-        let (mut small, mut large) = (Ring::default(), Ring::default());
+        let mut small = Ring::default();
+        let mut large = Ring::default();
         assert!((SPAN_S..SPAN_S + 10).contains(&span_s(&mut small, 10, 1)));
         assert_eq!((small.sampling_interval(), small.series.len()), (PERIOD_MIN, small.samples.len() + 9));
         assert!(span_s(&mut large, 5000, 0) > SPAN_S * 9 / 10);

@@ -66,7 +66,8 @@ impl Histogram {
     /// As Prometheus' `histogram_quantile`: linear within a bucket, and never beyond the last bound.
     fn quantile(&self, quantile: f64) -> f64 {
         let rank = quantile * self.total();
-        let (mut lower, mut below) = (0.0, 0.0);
+        let mut lower = 0.0;
+        let mut below = 0.0;
         for (upper, count) in self.buckets.iter().map(|(bound, count)| (f64::from_bits(*bound), *count)) {
             if count >= rank && count > 0.0 {
                 let share = (rank - below) / (count - below);

@@ -97,7 +97,8 @@ impl Sampler {
             let Some((node, summary, counters)) = result else { continue };
             sample.add(Series::new(SeriesKind::Node, "", &node), &summary.node.values());
             for pod in summary.pods.into_iter().take(SERIES_PER_NODE_MAX) {
-                let (values, Reference { namespace, name }) = (pod.values(), pod.pod_ref);
+                let values = pod.values();
+                let Reference { namespace, name } = pod.pod_ref;
                 if wire::valid_name(&namespace).and(wire::valid_name(&name)).is_ok() {
                     sample.add(Series::new(SeriesKind::Pod, &namespace, &name), &values);
                     let sum = namespaces.entry(namespace).or_default();

@@ -37,13 +37,15 @@ impl View {
                 .map(|text| wire::valid_name(&text).map(str::to_owned))
                 .transpose()
         };
-        let (namespace, name) = (named("namespace")?, named("name")?);
+        let namespace = named("namespace")?;
+        let name = named("name")?;
         let pods = match &namespace {
             Some(namespace) => format!("{METRICS}/namespaces/{namespace}/pods"),
             None => format!("{METRICS}/pods"),
         };
         let nodes = format!("{METRICS}/nodes");
-        let (mut kinds, mut denial) = (Vec::new(), None);
+        let mut kinds = Vec::new();
+        let mut denial = None;
         for word in
             wire::query_parameter(parts, "kinds").unwrap_or("node,namespace,pod,route".into()).split(',')
         {
@@ -74,7 +76,8 @@ impl View {
 
     /// Encodes a sample as one line. Formatted by hand, since an hour has a quarter of a million points.
     pub(super) fn encode_sample(&mut self, sample: &Sample) -> String {
-        let (mut introduced, mut points) = (Vec::new(), String::new());
+        let mut introduced = Vec::new();
+        let mut points = String::new();
         for (series, values) in sample.points() {
             if !self.matches(series) {
                 continue;
@@ -115,7 +118,8 @@ mod tests {
         sample.add(Series::new(SeriesKind::Node, "", "n"), &[1.0, 2.0]);
         sample.add(Series::new(SeriesKind::Pod, "other", "p"), &[1.0, 2.0]);
         sample.add(Series::new(SeriesKind::Pod, "own", "p"), &[0.25]);
-        let (kinds, namespace) = (vec![SeriesKind::Pod], Some("own".to_owned()));
+        let kinds = vec![SeriesKind::Pod];
+        let namespace = Some("own".to_owned());
         let mut view = View { kinds, namespace, name: None, ids: HashMap::new() };
         let mut line = || serde_json::from_str::<serde_json::Value>(&view.encode_sample(&sample)).unwrap();
         let series = json!([{"id": 0, "kind": "pod", "namespace": "own", "name": "p"}]);

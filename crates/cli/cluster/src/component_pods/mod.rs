@@ -70,13 +70,15 @@ impl ComponentPods {
                     .insert(ObjectKey::new(NAMESPACE, pod_name(component, node)), (component, node.clone()));
             }
         }
-        let (pods, nodes) = (informers.get(), informers.get());
+        let pods = informers.get();
+        let nodes = informers.get();
         Self { client, desired: Arc::new(desired), pods, nodes, problems: Arc::default() }
     }
 
     /// Maintains the pods until `shutdown`.
     pub(crate) async fn run(self, shutdown: CancellationToken) {
-        let (for_pods, for_nodes) = (Arc::clone(&self.desired), Arc::clone(&self.desired));
+        let for_pods = Arc::clone(&self.desired);
+        let for_nodes = Arc::clone(&self.desired);
         let driver = Driver::new(self.client.clone(), self.clone())
             .watch(&self.pods, move |change, queue| {
                 let key = ObjectKey::of(&**change.object());
@@ -149,7 +151,8 @@ impl Controller for ComponentPods {
         let snapshot = || {
             let (component, node) = self.desired.get(key)?;
             let problem = self.problems.lock().as_ref()?.get(component.name).cloned();
-            let (node, pod) = (self.nodes.get(None, node)?, self.pods.get_key(key));
+            let node = self.nodes.get(None, node)?;
+            let pod = self.pods.get_key(key);
             Some(Snapshot { component: *component, node, pod, problem })
         };
         Ok(snapshot())

@@ -86,7 +86,8 @@ fn create(component: Component, node: &Node) -> Write {
             "containers": [{ "name": component.name, "image": image(component), "imagePullPolicy": "Never" }],
         },
     });
-    let (resource, namespace) = (ResourceType::of::<Pod>(), Some(NAMESPACE.to_owned()));
+    let resource = ResourceType::of::<Pod>();
+    let namespace = Some(NAMESPACE.to_owned());
     Write::Create { resource, namespace, object, outcome_events: None }
 }
 

@@ -58,7 +58,8 @@ impl Service {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let accepting = async {
             while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-                let (socket, handle) = (accept(&self.listener).await.0, self.handle());
+                let socket = accept(&self.listener).await.0;
+                let handle = self.handle();
                 tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
                     if let Err(error) = serve(socket, &handle).await {
                         tracing::debug!(%error, "proxy connection failed");

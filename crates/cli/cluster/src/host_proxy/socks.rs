@@ -60,7 +60,8 @@ async fn authenticate(client: &mut TcpStream, proxy: &Handle) -> io::Result<()> 
     }
     client.write_all(&[VERSION, METHOD_PASSWORD]).await?;
     let version = client.read_u8().await?;
-    let (user, password) = (read_counted(client).await?, read_counted(client).await?);
+    let user = read_counted(client).await?;
+    let password = read_counted(client).await?;
     let is_accepted = version == AUTHENTICATION_VERSION && proxy.url.accepts(&user, &password);
     client.write_all(&[AUTHENTICATION_VERSION, u8::from(!is_accepted)]).await?;
     if is_accepted { Ok(()) } else { denied("invalid credentials") }

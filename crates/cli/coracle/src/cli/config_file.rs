@@ -46,7 +46,8 @@ pub(super) fn flags(root: &Command, arguments: &[OsString]) -> Result<Vec<String
     // Building propagates the global flags to the subcommands.
     let mut root = root.clone();
     root.build();
-    let (mut command, mut matches) = (&root, &matches);
+    let mut command = &root;
+    let mut matches = &matches;
     while let Some((name, inner)) = matches.subcommand()
         && let Some(subcommand) = command.find_subcommand(name)
     {

@@ -165,7 +165,8 @@ mod tests {
     #[test]
     fn short_help_shows_only_common_flags() {
         for (path, common) in COMMON_FLAGS {
-            let (short, long) = (help(path, "-h"), help(path, "--help"));
+            let short = help(path, "-h");
+            let long = help(path, "--help");
             for name in common.split(' ') {
                 assert!(short.contains(&format!(" --{name}")), "{path}: {name}");
             }

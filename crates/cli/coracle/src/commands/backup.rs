@@ -94,7 +94,8 @@ async fn copy_stopped(data_dir: &Path, destination: &Destination) -> Result<Summ
     datadir::check_format(data_dir)?;
     let _lock = datadir::lock(data_dir)?;
     let contents = stopped_server_contents(data_dir).await?;
-    let (bytes, (reader, writer)) = (contents.bytes(), io::pipe()?);
+    let bytes = contents.bytes();
+    let (reader, writer) = io::pipe()?;
     let writing = tokio::task::spawn_blocking(move || contents.write(writer));
     let saved = block_in_place(|| save(reader, bytes, destination));
     match (saved, writing.await?) {
@@ -135,7 +136,8 @@ fn list(location: &Location, volumes: bool) -> Result<()> {
     let mut archives = Vec::new();
     if volumes {
         for claim in ClaimId::all_in(location)? {
-            let (directory, backups) = (claim.directory_in(location), claim.backups_in(location)?);
+            let directory = claim.directory_in(location);
+            let backups = claim.backups_in(location)?;
             archives.extend(backups.iter().map(|it| (it.time, it.bytes, directory.join(&it.name))));
         }
         archives.sort_by_key(|(time, ..)| *time);
@@ -148,7 +150,8 @@ fn list(location: &Location, volumes: bool) -> Result<()> {
     }
     println!("{:<21} {:>11}  ARCHIVE", "CREATED", "SIZE");
     for (time, bytes, archive) in archives {
-        let (created, size) = (format!("{time:.0}"), HumanBytes(bytes).to_string());
+        let created = format!("{time:.0}");
+        let size = HumanBytes(bytes).to_string();
         println!("{created:<21} {size:>11}  {archive}");
     }
     Ok(())

@@ -40,7 +40,8 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
     }
     let run = move |client: kube::Client, informers, metrics, stop| async move {
         let ranges = address_ranges::fetch(&client).await.context("failed to fetch the address ranges")?;
-        let (cluster_cidr, node_mask) = (ranges.pods, ranges.node_mask());
+        let cluster_cidr = ranges.pods;
+        let node_mask = ranges.node_mask();
         let config = coracle_controllers::Config { cluster_cidr, node_mask, metrics, ..config };
         coracle_controllers::Service::new(config, client, informers)
             .run(stop)
@@ -73,11 +74,13 @@ where
     Fut: Future<Output = Result<(), E>> + Send + 'static,
     E: Into<anyhow::Error> + Send + 'static,
 {
-    let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
+    let mut tasks = Tasks::default();
+    let stop = CancellationToken::new();
     let metrics = ComponentMetrics::start(metrics, &mut tasks, &stop).await?;
     let client = metrics.client(remote, component.name(), component).await?;
     let informers = Informers::new(client.clone(), stop.clone());
-    let (identity, registry) = (format!("{}_{}", host_name(), std::process::id()), metrics.registry.clone());
+    let identity = format!("{}_{}", host_name(), std::process::id());
+    let registry = metrics.registry.clone();
     let elector = Elector::new(client.clone(), "kube-system", lease, &identity, Durations::default())
         .with_metrics(&registry, component);
     let run = move |stop| run(client, informers, registry, stop);

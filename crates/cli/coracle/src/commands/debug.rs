@@ -90,8 +90,8 @@ impl Dump {
             // Events are served by two API groups.
             let is_skipped = matches!((group, plural), ("core", "secrets") | ("events.k8s.io", _));
             if !is_skipped && items(&resource["verbs"]).any(|verb| verb == "list") {
-                let (path, file) =
-                    (format!("{root}/{plural}"), safe_path(&["objects", group, plural], "yaml"));
+                let path = format!("{root}/{plural}");
+                let file = safe_path(&["objects", group, plural], "yaml");
                 let outcome =
                     self.write_resource(&path, text(&discovery, "groupVersion"), resource, &file).await;
                 self.record_error(&path, outcome);
@@ -108,7 +108,8 @@ impl Dump {
         resource: &Value,
         file: &Path,
     ) -> Result<()> {
-        let (mut params, mut written) = (ListParams::default().limit(PAGE_SIZE), None);
+        let mut params = ListParams::default().limit(PAGE_SIZE);
+        let mut written = None;
         loop {
             let mut page = self.get_json(&Request::new(path).list(&params)?.uri().to_string()).await?;
             for object in page["items"].as_array_mut().into_iter().flatten().filter(|it| it.is_object()) {
@@ -174,7 +175,8 @@ impl Dump {
 
 /// Returns the API path and output file of the current and previous log of each container that has run.
 fn log_paths(pod: &Value) -> Vec<(String, PathBuf)> {
-    let (namespace, name) = (text(&pod["metadata"], "namespace"), meta::name(pod));
+    let namespace = text(&pod["metadata"], "namespace");
+    let name = meta::name(pod);
     let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
     let mut logs = Vec::new();
     for status in lists.iter().flat_map(|list| items(&pod["status"][list])) {

@@ -40,7 +40,8 @@ pub(super) async fn run(DeviceArgs { dir, namespace, command }: DeviceArgs) -> R
         DeviceCommand::Pods { output: format } => {
             let items: Vec<_> = all.iter().map(|&(_, it)| it).collect();
             let rows = items.iter().map(|it| {
-                let (ready, restarts) = (it.ready.to_string(), it.restarts.to_string());
+                let ready = it.ready.to_string();
+                let restarts = it.restarts.to_string();
                 Vec::from(
                     [
                         &it.namespace,

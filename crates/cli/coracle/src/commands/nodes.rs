@@ -112,7 +112,8 @@ async fn run(
     Foreground::until(shutdown)
         .run(start, |agent| {
             println!("node {name} is running");
-            let (node, kubelet) = ((agent.client(), agent.nodes()), agent.kubelet());
+            let node = (agent.client(), agent.nodes());
+            let kubelet = agent.kubelet();
             let health = NodeHealth {
                 ready: Box::pin(kubelet.clone().ready()),
                 pods: Box::new(move || kubelet.pods()),

@@ -39,7 +39,8 @@ pub(super) async fn run(arguments: ProfileArgs) -> Result<()> {
         ProfileFormat::Pprof => ("pprof", "pb.gz"),
         ProfileFormat::Folded => ("folded", "folded"),
     };
-    let (pod, duration) = (&arguments.pod, arguments.duration);
+    let pod = &arguments.pod;
+    let duration = arguments.duration;
     let path = arguments.output.clone().unwrap_or_else(|| PathBuf::from(format!("{pod}.{extension}")));
     check_writable(&path).with_context(|| format!("failed to write {}", path.display()))?;
     let spinner = terminal::spinner(format!("profiling pod {pod} for {duration:?}"));
@@ -67,7 +68,9 @@ async fn connect(arguments: &ProfileArgs, format: &str) -> Result<Connection> {
 /// Writes the session's output to `path`, and returns the node's summary. A session that fails before it has output
 /// leaves an existing file intact.
 async fn receive(connection: Connection, path: &Path, duration: Duration) -> Result<String> {
-    let (mut stream, mut output, mut text) = (connection.into_stream(), None, Vec::new());
+    let mut stream = connection.into_stream();
+    let mut output = None;
+    let mut text = Vec::new();
     let write_failed = || format!("failed to write {}", path.display());
     let status: Value = loop {
         let next = tokio::time::timeout(duration.saturating_add(STALL_TIMEOUT), stream.next()).await;

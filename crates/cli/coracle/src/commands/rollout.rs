@@ -31,7 +31,8 @@ pub(super) async fn status(arguments: RolloutStatusArgs) -> Result<()> {
     let must_wait =
         |status: &RolloutStatus| wait && status.failed == 0 && (!status.observed || status.pending > 0);
 
-    let (mut status, started_at) = (fetch().await?, Instant::now());
+    let mut status = fetch().await?;
+    let started_at = Instant::now();
     let spinner = terminal::spinner(String::new());
     let has_time = || timeout.is_none_or(|timeout| started_at.elapsed() < timeout);
     let mut fetched_at = started_at;

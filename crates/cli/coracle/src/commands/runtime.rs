@@ -12,7 +12,8 @@ use crate::cli::StandaloneRuntime;
 
 pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
     let dir = DataDir::open(&arguments.dir.data_dir)?;
-    let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
+    let mut tasks = Tasks::default();
+    let stop = CancellationToken::new();
     let metrics = ComponentMetrics::start(&arguments.metrics, &mut tasks, &stop).await?;
     let config = StandaloneRuntimeConfig {
         node_name: node_name(dir.path(), arguments.node_name)?,

@@ -15,7 +15,8 @@ use super::nodes::unix_path;
 use crate::cli::{StandaloneGateway, StandaloneProxy};
 
 pub(super) async fn run_proxy(arguments: StandaloneProxy) -> Result<()> {
-    let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
+    let mut tasks = Tasks::default();
+    let stop = CancellationToken::new();
     let metrics = ComponentMetrics::start(&arguments.metrics, &mut tasks, &stop).await?;
     let client = metrics.client(&arguments.remote, "proxy", Component::Proxy).await?;
     let config = coracle_kube_proxy::Config {
@@ -32,7 +33,8 @@ pub(super) async fn run_proxy(arguments: StandaloneProxy) -> Result<()> {
 }
 
 pub(super) async fn run_gateway(arguments: StandaloneGateway) -> Result<()> {
-    let (mut tasks, stop) = (Tasks::default(), CancellationToken::new());
+    let mut tasks = Tasks::default();
+    let stop = CancellationToken::new();
     let metrics = ComponentMetrics::start(&arguments.metrics, &mut tasks, &stop).await?;
     let client = metrics.client(&arguments.remote, "gateway", Component::Kubelet).await?;
     let node_name = arguments.node_name.unwrap_or_else(host_name);

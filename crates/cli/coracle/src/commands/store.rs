@@ -59,7 +59,8 @@ pub(super) async fn run_until(
     metrics_address: Option<SocketAddr>,
 ) -> Result<()> {
     // The listener is aborted when `tasks` is dropped.
-    let (registry, mut tasks) = (Registry::default(), Tasks::default());
+    let registry = Registry::default();
+    let mut tasks = Tasks::default();
     if let Some(address) = metrics_address {
         super::metrics::serve(address, registry.clone(), &mut tasks, &CancellationToken::new()).await?;
     }
@@ -108,8 +109,11 @@ async fn members(cluster: &ClusterArgs, command: MemberCommand) -> Result<()> {
             println!("{:<18} {:<8} {:<20} {:<22} {:<12} LAG", "ID", "ROLE", "NAME", "PEER ADDRESS", "HEALTH");
             for member in response["members"].as_array().into_iter().flatten() {
                 let text = |name: &str| member[name].as_str().unwrap_or_default();
-                let (id, role, name) = (text("memberId"), text("role"), text("name"));
-                let (address, health) = (text("peerAddress"), member["health"].as_str().unwrap_or("unknown"));
+                let id = text("memberId");
+                let role = text("role");
+                let name = text("name");
+                let address = text("peerAddress");
+                let health = member["health"].as_str().unwrap_or("unknown");
                 let lag = member["lag"].as_u64().map_or_else(|| "-".to_owned(), |lag| lag.to_string());
                 println!("{id:<18} {role:<8} {name:<20} {address:<22} {health:<12} {lag}");
                 if let Some(problem) = member["problem"].as_str() {

@@ -156,7 +156,8 @@ impl Upstream {
     async fn plain_address(&self) -> Option<SocketAddr> {
         let address = SocketAddr::new(loopback_ip(&self.host)?, self.port);
         let probe = async {
-            let (mut stream, mut status) = (TcpStream::connect(address).await?, [0; 12]);
+            let mut stream = TcpStream::connect(address).await?;
+            let mut status = [0; 12];
             stream.write_all(b"GET /ui/api/config HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
             stream.read_exact(&mut status).await?;
             ensure!(status.ends_with(b" 200"));

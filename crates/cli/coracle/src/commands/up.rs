@@ -115,7 +115,8 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     // Stop cleanly: running nodes would write to the temporary directory while it is being removed.
     let start_grace = if arguments.ephemeral { START_GRACE } else { Duration::ZERO };
     let on_ready = |cluster: &Cluster| {
-        let (client, node_ports) = (cluster.admin_client(), cluster.node_ports());
+        let client = cluster.admin_client();
+        let node_ports = cluster.node_ports();
         let ready = match arguments.output {
             ReadyOutput::Text => ready_text(cluster, progress, has_console),
             ReadyOutput::Json => ready_json(cluster, &nodes, has_console),
@@ -155,7 +156,8 @@ fn ready_json(cluster: &Cluster, nodes: &[String], has_console: bool) -> String 
 }
 
 fn ready_text(cluster: &Cluster, progress: Progress, has_console: bool) -> String {
-    let (kubeconfig, elapsed_ms) = (cluster.kubeconfig_path().display(), progress.elapsed_ms());
+    let kubeconfig = cluster.kubeconfig_path().display();
+    let elapsed_ms = progress.elapsed_ms();
     let text = format!("ready in {elapsed_ms} ms\nkubeconfig: {kubeconfig}\nexport KUBECONFIG={kubeconfig}");
     let first = cluster.servers().first();
     let images = first.and_then(Server::registry_address).map(|address| format!("images: {address}"));

@@ -16,7 +16,8 @@ use crate::harness::{
 #[test]
 fn agent_needs_token_only_for_first_join() {
     let dir = tempfile::tempdir().unwrap();
-    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let server_dir = dir.path().join("server");
+    let worker = dir.path().join("worker");
     let (_server, url) = start_server(&server_dir, &[]);
     let url = url.as_str();
 
@@ -49,7 +50,8 @@ fn agent_needs_token_only_for_first_join() {
 #[test]
 fn node_restarts_pods_without_server() {
     let dir = tempfile::tempdir().unwrap();
-    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let server_dir = dir.path().join("server");
+    let worker = dir.path().join("worker");
     let (process, url) = start_server(&server_dir, &[]);
     let token = agent_token(&server_dir);
     let started_at = k8s_openapi::jiff::Timestamp::now();
@@ -84,7 +86,8 @@ fn node_restarts_pods_without_server() {
 #[test]
 fn node_status_reports_hung_runtime() {
     let dir = tempfile::tempdir().unwrap();
-    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let server_dir = dir.path().join("server");
+    let worker = dir.path().join("worker");
     let (_server, url) = start_server(&server_dir, &[]);
     let token = agent_token(&server_dir);
     let (runtime, socket) = start_runtime(dir.path(), &server_dir, "127.0.0.11");

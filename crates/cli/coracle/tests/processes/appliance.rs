@@ -68,7 +68,8 @@ pub(crate) struct Appliance {
 impl Appliance {
     /// Returns the appliance with its running server and agent, once the workload works.
     pub(crate) async fn set_up() -> Result<(Self, Process, Process)> {
-        let (testbed, shop_ca) = (Testbed::with_cold_caches(), Pki::load_or_create(None)?);
+        let testbed = Testbed::with_cold_caches();
+        let shop_ca = Pki::load_or_create(None)?;
         let appliance = Self { testbed, shop_ca_pem: shop_ca.ca_pem().to_owned() };
         let testbed = &appliance.testbed;
         let server = Process::try_start(&mut testbed.server_command())?;
@@ -165,7 +166,8 @@ impl Appliance {
 
     /// What the containers of a pod have printed.
     pub(crate) fn log(&self, pod: &str) -> String {
-        let (logs, prefix) = (self.testbed.data("edge").join("edge/logs"), format!("default_{pod}_"));
+        let logs = self.testbed.data("edge").join("edge/logs");
+        let prefix = format!("default_{pod}_");
         let files = files_below(&logs).into_iter().filter(|file| file.to_string_lossy().starts_with(&prefix));
         let text: String = files.filter_map(|file| fs::read_to_string(logs.join(file)).ok()).collect();
         // Each line starts with the time, the stream and a flag.

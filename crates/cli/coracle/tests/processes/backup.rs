@@ -119,7 +119,9 @@ async fn every_server_serves_scheduled_and_manual_volume_backups() {
     machines.run("server-1", "coracle backup list --volumes | grep web-data");
 
     let mut steps = Steps::read("volume-backups.md", "Back up an application");
-    let (create, list, download) = (steps.next(), steps.next(), steps.next());
+    let create = steps.next();
+    let list = steps.next();
+    let download = steps.next();
     let corrupt = "cd .local/share/coracle/*/kubelet/local-path/* && mkdir -p .coracle-db && seq 999 > .coracle-db/a.sqlite";
     machines.run("agent-1", corrupt);
     let name = machines.run("server-2", &create);
@@ -147,7 +149,9 @@ impl Drop for SeaweedFs {
 
 /// Starts SeaweedFS with the bucket `backups` on `server-4`, and configures all machines to use it.
 async fn start_s3(machines: &mut Machines) -> Option<SeaweedFs> {
-    let (weed, ip, dir) = (tool("weed")?, machines.ip("server-4"), machines.home("server-4"));
+    let weed = tool("weed")?;
+    let ip = machines.ip("server-4");
+    let dir = machines.home("server-4");
     for (name, value) in [
         ("AWS_ACCESS_KEY_ID", "test-id"),
         ("AWS_SECRET_ACCESS_KEY", "test-secret"),

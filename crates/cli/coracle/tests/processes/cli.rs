@@ -227,7 +227,8 @@ fn progress_is_shown_only_on_a_terminal() {
 #[test]
 fn missing_console_is_explained_instead_of_printing_a_url() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, log) = (dir.path().join("data"), dir.path().join("stderr"));
+    let data = dir.path().join("data");
+    let log = dir.path().join("stderr");
     let mut up = coracle(&data, &["up", "--port", "0", "--agents", "0", "-o", "json"]);
     up.stderr(File::create(&log).unwrap());
     let (_cluster, ready) = spawn_until_line(up, "{");

@@ -72,7 +72,8 @@ fn is_compiling(pod: &Pod) -> bool {
 #[test]
 fn large_module_does_not_block_other_pods() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, file) = (dir.path().join("data"), dir.path().join("large.wasm"));
+    let data = dir.path().join("data");
+    let file = dir.path().join("large.wasm");
     std::fs::write(&file, large_module()).unwrap();
     output(&data, &["image", "load", file.to_str().unwrap(), "large:v1"]);
     let up = Process::start(&mut coracle(&data, &["up", "--port", "0", "--node-ip", "auto"]));
@@ -128,7 +129,8 @@ fn node_flags_disable_wasi_p3_and_limit_the_module_size() {
 #[tokio::test]
 async fn code_from_winch_is_throttled_and_is_not_used_by_default() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, file) = (dir.path().join("data"), dir.path().join("module.wasm"));
+    let data = dir.path().join("data");
+    let file = dir.path().join("module.wasm");
     // Winch does not support the tail call.
     let programs = [("loop", "(loop (br 0))"), ("tail-call", "(return_call 0)")];
     let up = ["up", "--port", "0", "--node-ip", "auto"];
@@ -171,7 +173,8 @@ async fn code_from_winch_is_throttled_and_is_not_used_by_default() {
 #[tokio::test]
 async fn tiny_component_cannot_exhaust_the_node_and_is_not_retried() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, file) = (dir.path().join("data"), dir.path().join("bomb.wasm"));
+    let data = dir.path().join("data");
+    let file = dir.path().join("bomb.wasm");
     std::fs::write(&file, exponential_component()).unwrap();
     output(&data, &["image", "load", file.to_str().unwrap(), "bomb:v1"]);
     let up = Process::start(&mut coracle(&data, &["up", "--port", "0", "--node-ip", "auto"]));
@@ -191,7 +194,8 @@ async fn tiny_component_cannot_exhaust_the_node_and_is_not_retried() {
 #[tokio::test]
 async fn a_persistent_cluster_uses_the_configured_code_cache() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, cache) = (dir.path().join("data"), dir.path().join("cache"));
+    let data = dir.path().join("data");
+    let cache = dir.path().join("cache");
     let mut up = coracle(&data, &["up", "--port", "0", "--node-ip", "auto"]);
     up.env(coracle_test_support::CODE_CACHE_VARIABLE, &cache);
     let _up = Process::start(&mut up);
@@ -207,7 +211,8 @@ async fn a_persistent_cluster_uses_the_configured_code_cache() {
 #[tokio::test]
 async fn a_server_compiles_for_a_device() {
     let dir = tempfile::tempdir().unwrap();
-    let (server_dir, log) = (dir.path().join("server"), dir.path().join("device.log"));
+    let server_dir = dir.path().join("server");
+    let log = dir.path().join("device.log");
     let _up = Process::start(&mut coracle(&server_dir, &["up", "--port", "0", "--node-ip", "auto"]));
     let setting = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     let mut agent = cold(Command::new("env"));

@@ -248,7 +248,8 @@ async fn server_recovers_or_names_the_corrupt_file() -> Result<()> {
 
 /// The identity and data of the workload's objects.
 async fn stored_objects(appliance: &Appliance) -> Result<Vec<Value>> {
-    let (admin, mut objects) = (appliance.testbed.admin().await, Vec::new());
+    let admin = appliance.testbed.admin().await;
+    let mut objects = Vec::new();
     for kind in ["configmaps", "secrets", "services", "pods"] {
         let (code, body) = send_json(&admin, "GET", &format!("{NAMESPACE}/{kind}"), &Value::Null).await?;
         ensure!(code == 200, "{body}");
@@ -266,7 +267,8 @@ async fn check_blobs(
     damaged: &Path,
     server: &Process,
 ) -> Result<&'static str> {
-    let (admin, mut outcome) = (appliance.testbed.admin().await, "recovered");
+    let admin = appliance.testbed.admin().await;
+    let mut outcome = "recovered";
     for hex in files_below(&image.copy.join("registry/blobs/sha256")) {
         let mut is_served = false;
         for repository in ["web", "reader"] {

@@ -28,7 +28,8 @@ fn backups_during_writes_are_consistent_and_complete() {
     assert_eq!(sql(SEED)["rowsAffected"], 500);
 
     let committed = AtomicI64::new(0);
-    let (shell, committed) = (&machine.shell, &committed);
+    let shell = &machine.shell;
+    let committed = &committed;
     let back_up = move || {
         let before = committed.load(Ordering::SeqCst);
         let files = shell.run("coracle volume save data data.tgz >&2; tar xzf data.tgz; ls .coracle-db");

@@ -22,7 +22,8 @@ fn pod(name: &str, script: &str) -> Value {
 }
 
 async fn create(cluster: &Cluster, pod: Value) -> Result<()> {
-    let (pods, pod) = (Api::<Pod>::default_namespaced(cluster.client()), serde_json::from_value(pod)?);
+    let pods = Api::<Pod>::default_namespaced(cluster.client());
+    let pod = serde_json::from_value(pod)?;
     eventually("the pod to be created", || async {
         Ok(pods.create(&Default::default(), &pod).await.map(drop)?)
     })
@@ -108,8 +109,10 @@ async fn device_is_exclusive_to_requesting_pod() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pods_reach_only_exposed_host_ports() -> Result<()> {
-    let (listed, other) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
-    let (port, other_port) = (listed.local_addr()?.port(), other.local_addr()?.port());
+    let listed = TcpListener::bind("127.0.0.1:0")?;
+    let other = TcpListener::bind("127.0.0.1:0")?;
+    let port = listed.local_addr()?.port();
+    let other_port = other.local_addr()?.port();
     std::thread::spawn(move || {
         listed.incoming().flatten().for_each(|mut client| drop(client.write_all(b"database\n")))
     });
@@ -137,7 +140,8 @@ async fn pods_reach_only_exposed_host_ports() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
     let cluster = testkit_cluster().arg(WITH_WORKERS).agents(2).await?;
-    let (data, dir) = (cluster.data_dir(), tempfile::tempdir()?);
+    let data = cluster.data_dir();
+    let dir = tempfile::tempdir()?;
     let file = dir.path().join("data.tar.gz");
     let file = file.to_str().context("no text")?;
     for name in ["old", "new"] {

@@ -35,7 +35,8 @@ fn doctor(data: &Path, arguments: &[&str]) -> (bool, String) {
 
 #[test]
 fn doctor_reports_port_in_use_and_invalid_directory() {
-    let (taken, file) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let (is_well, report) = doctor(&file.path().join("data"), &["--port", &port]);
     assert!(!is_well, "{report}");
@@ -46,7 +47,8 @@ fn doctor_reports_port_in_use_and_invalid_directory() {
 #[tokio::test]
 async fn a_broken_cluster_is_dumped_without_its_secrets() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, manifest) = (dir.path().join("data"), dir.path().join("objects.yaml"));
+    let data = dir.path().join("data");
+    let manifest = dir.path().join("objects.yaml");
     std::fs::write(&manifest, OBJECTS).unwrap();
     let mut up = coracle(&data, &["up", "--port", "0", "--node-ip", "auto", "-o", "json", "-f"]);
     let _cluster = Process::start(up.arg(manifest));

@@ -337,7 +337,8 @@ fn server_exits_when_parent_test_is_killed() {
 #[test]
 fn assets_replace_links_and_never_files() {
     let dir = tempfile::tempdir().unwrap();
-    let (bin, kubectl) = (dir.path().join("bin"), dir.path().join("my-kubectl"));
+    let bin = dir.path().join("bin");
+    let kubectl = dir.path().join("my-kubectl");
     fs::write(&kubectl, "mine").unwrap();
     let arguments = ["envtest", "assets", bin.to_str().unwrap(), "--kubectl", kubectl.to_str().unwrap()];
     output(dir.path(), &arguments[..3]);

@@ -78,7 +78,8 @@ fn replaces_dead_connections() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let server_dir = dir.path().join("server");
+    let worker = dir.path().join("worker");
     let mut command = coracle(&server_dir, &["apiserver", "--port", "0", "--peer-port", "0"]);
     let _server = Process::start(&mut command);
     let kubeconfig = server_dir.join("kubeconfig");

@@ -26,8 +26,10 @@ fn analyze(root: &Path, arguments: &[&str], unit: &str) {
 
 #[test]
 fn system_service_is_hardened_and_protects_token() {
-    let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (root, (_server, url)) = (root.path(), start_server(data.path(), &[]));
+    let data = tempfile::tempdir().unwrap();
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let (_server, url) = start_server(data.path(), &[]);
     let token = agent_token(data.path());
     let nowhere = ["agent", "install", "--system", "--root", root.to_str().unwrap()];
     assert!(failure(&root.join("empty"), &nowhere).contains("--token"));
@@ -62,8 +64,10 @@ fn system_service_is_hardened_and_protects_token() {
 
 #[test]
 fn user_service_joins_cluster() {
-    let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (root, (_server, url)) = (root.path(), start_server(data.path(), &[]));
+    let data = tempfile::tempdir().unwrap();
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let (_server, url) = start_server(data.path(), &[]);
     let token = agent_token(data.path());
     let flags = "--user --data-dir=state --node-name=edge --gateway-http-port=0 --gateway-https-port=0";
     let flags: Vec<&str> = flags.split(' ').chain(["--server", &url, "--token", &token]).collect();

@@ -35,7 +35,8 @@ fn config_map(namespace: &str, name: &str, value: &str) -> String {
 
 #[tokio::test]
 async fn supports_testcontainers_workflow() {
-    let (root, addresses) = (tempfile::tempdir().unwrap(), LoopbackBlock::reserve().unwrap());
+    let root = tempfile::tempdir().unwrap();
+    let addresses = LoopbackBlock::reserve().unwrap();
     let root = root.path();
     let manifests = root.join("var/lib/rancher/k3s/server/manifests");
     fs::create_dir_all(manifests.join("later")).unwrap();
@@ -66,7 +67,8 @@ async fn supports_testcontainers_workflow() {
         assert_eq!(maps.get_opt(name).await.unwrap().is_some(), is_applied, "{name}");
     }
 
-    let (elsewhere, archive) = (root.join("elsewhere"), root.join("images.tar"));
+    let elsewhere = root.join("elsewhere");
+    let archive = root.join("images.tar");
     output(&elsewhere, &["image", "load", HELLO, "example.test/app:v1"]);
     output(&elsewhere, &["image", "save", "-o", archive.to_str().unwrap(), "example.test/app:v1"]);
     let import = format!("-n=k8s.io images import --all-platforms {}", archive.display());

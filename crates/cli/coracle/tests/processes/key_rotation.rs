@@ -77,8 +77,8 @@ async fn retired_service_account_key_stays_retired_after_a_restore() {
     machines.run("server-1", &format!("kubectl create sa ci; echo '{LEGACY_SECRET}' | kubectl create -f -"));
     let create_token = "kubectl create token ci";
     let read_legacy = "kubectl get secret ci-token -o jsonpath={.data.token} | base64 -d | grep .";
-    let (old, old_legacy) =
-        (machines.retry("server-1", create_token).await, machines.retry("server-1", read_legacy).await);
+    let old = machines.retry("server-1", create_token).await;
+    let old_legacy = machines.retry("server-1", read_legacy).await;
 
     let mut steps = Steps::read("key-rotation.md", "Rotate the ServiceAccount signing key");
     machines.run("server-1", &steps.next());

@@ -29,7 +29,8 @@ async fn rust_clusters_run_concurrently_and_stop_on_drop() {
     assert_ne!(one.node_ips(), other.node_ips());
     let refused = one.load_image("missing.wasm", Some("a:v1")).await.unwrap_err();
     assert!(refused.to_string().contains("missing.wasm"), "{refused}");
-    let (dir, url) = (one.data_dir().to_owned(), one.config().cluster_url.to_string());
+    let dir = one.data_dir().to_owned();
+    let url = one.config().cluster_url.to_string();
     assert!(std::fs::read_to_string(one.kubeconfig()).unwrap().contains(url.trim_end_matches('/')));
     drop(one);
     assert!(!dir.exists() && other.data_dir().exists());

@@ -41,7 +41,8 @@ spec:
 async fn endpoints_follow_readiness_after_an_offline_restart() -> Result<()> {
     let testbed = Testbed::new();
     let server = testbed.start_server();
-    let (token, gateway) = (testbed.token(), format!("--gateway-http-port={GATEWAY_PORT}"));
+    let token = testbed.token();
+    let gateway = format!("--gateway-http-port={GATEWAY_PORT}");
     let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", &gateway]);
     let agent = start();
     let node = testbed.ready("/api/v1/nodes/edge").await?;

@@ -244,7 +244,8 @@ impl Prometheus {
         let flags = format!("--kubeconfig /dev/null --server {} --request-timeout 5s", self.url);
         let response = self.shell.try_run(&format!("kubectl {flags} get --raw /api/v1/targets"))?;
         let response: Value = serde_json::from_str(&response)?;
-        let (mut pods, mut unhealthy) = (BTreeMap::new(), BTreeMap::new());
+        let mut pods = BTreeMap::new();
+        let mut unhealthy = BTreeMap::new();
         for target in response["data"]["activeTargets"].as_array().context("no list of targets")? {
             let [instance, health, error] =
                 [&target["labels"]["instance"], &target["health"], &target["lastError"]]

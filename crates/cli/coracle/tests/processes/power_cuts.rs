@@ -238,7 +238,8 @@ impl Sweep {
     /// Updates the reader's volume, and every few times pushes and runs a new image.
     async fn apply_load(&mut self) -> Result<()> {
         self.sent_version += 1;
-        let (version, appliance) = (self.sent_version, &self.appliance);
+        let version = self.sent_version;
+        let appliance = &self.appliance;
         appliance
             .patch(
                 &format!("{NAMESPACE}/configmaps/settings"),
@@ -321,7 +322,8 @@ async fn pod_has_its_updated_config_map_after_a_power_cut() -> Result<()> {
 async fn acknowledged_keys_and_blobs_survive_power_cuts() -> Result<()> {
     let testbed = Testbed::with_cold_caches();
     let call = async |query: &str| -> Result<String> {
-        let (mut stream, mut response) = (TcpStream::connect((testbed.ip(1), 30080)).await?, String::new());
+        let mut stream = TcpStream::connect((testbed.ip(1), 30080)).await?;
+        let mut response = String::new();
         stream.write_all(format!("GET /?{query} HTTP/1.0\r\nhost: web\r\n\r\n").as_bytes()).await?;
         stream.read_to_string(&mut response).await?;
         Ok(response.split_once("\r\n\r\n").context("no response")?.1.to_owned())

@@ -126,7 +126,8 @@ impl Site {
             }
             _ => None,
         };
-        let (allowed, stop) = (Arc::new(Mutex::new(vec![current])), CancellationToken::new());
+        let allowed = Arc::new(Mutex::new(vec![current]));
+        let stop = CancellationToken::new();
         allowed.lock().unwrap().extend(expected);
         let traffic = tokio::spawn(traffic(self.gateway.clone(), allowed.clone(), stop.clone()));
 
@@ -154,7 +155,8 @@ impl Site {
         kill_after: Option<Duration>,
     ) -> Result<Release> {
         let settings = format!("?env=STEP={step}&unset=host&host={step}.test");
-        let (good, bad) = (format!("{settings}&host={HOST}"), format!("{settings}&healthTimeout=1s"));
+        let good = format!("{settings}&host={HOST}");
+        let bad = format!("{settings}&healthTimeout=1s");
         let (method, path, body) = match action {
             // A custom section makes it a new module.
             Action::Deploy => ("PATCH", good, [GUEST_P2, b"\0\x06\x01x", &step.to_le_bytes()].concat()),
@@ -225,7 +227,8 @@ fn is_from(response: &str, step: u32) -> bool {
 }
 
 async fn get(gateway: &str, host: &str) -> Result<String> {
-    let (mut stream, mut response) = (TcpStream::connect(gateway).await?, String::new());
+    let mut stream = TcpStream::connect(gateway).await?;
+    let mut response = String::new();
     let request = format!("GET /?env,STAMP HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     stream.read_to_string(&mut response).await?;

@@ -20,7 +20,8 @@ fn curl(curl: &Path, url: &str) -> String {
 fn serves_file_and_redeploys_on_change() {
     let Some(program) = tool("curl") else { return };
     let dir = tempfile::tempdir().unwrap();
-    let (data, file) = (dir.path().join("data"), dir.path().join("My_App.wasm"));
+    let data = dir.path().join("data");
+    let file = dir.path().join("My_App.wasm");
     std::fs::write(&file, HELLO).unwrap();
     let path = file.to_str().unwrap();
     assert!(failure(&data, &["run", path]).contains("hint: start a cluster"));
@@ -68,8 +69,10 @@ fn serves_file_and_redeploys_on_change() {
 #[test]
 fn reports_module_that_cannot_serve() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, file) = (dir.path().join("data"), dir.path().join("app.wasm"));
-    let (_cluster, path) = (Process::start(&mut local_cluster(&data, &[])), file.to_str().unwrap());
+    let data = dir.path().join("data");
+    let file = dir.path().join("app.wasm");
+    let _cluster = Process::start(&mut local_cluster(&data, &[]));
+    let path = file.to_str().unwrap();
     std::fs::write(&file, HELLO).unwrap();
     output(&data, &["run", path]);
     for (content, flags, expected) in [
@@ -142,7 +145,8 @@ fn deploys_with_curl_and_token() {
 fn hostile_uploads_are_rejected_by_a_limited_process() {
     let Some(curl) = tool("curl") else { return };
     let dir = tempfile::tempdir().unwrap();
-    let (data, file) = (dir.path().join("data"), dir.path().join("app.wasm"));
+    let data = dir.path().join("data");
+    let file = dir.path().join("app.wasm");
     let tokens = dir.path().join("tokens.csv");
     std::fs::write(&tokens, "secret,admin,1,system:masters\n").unwrap();
     let flags = ["--max-module-size", "1Mi", "--token-auth-file", tokens.to_str().unwrap()];
@@ -155,7 +159,8 @@ fn hostile_uploads_are_rejected_by_a_limited_process() {
         let output = command.stdin(std::fs::File::open(&file).unwrap()).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
-    let (sized, chunked) = (["-T", file.to_str().unwrap()], ["--http1.1", "-T", "-", "-H", "Expect:"]);
+    let sized = ["-T", file.to_str().unwrap()];
+    let chunked = ["--http1.1", "-T", "-", "-H", "Expect:"];
     for (bytes, flags) in [((1 << 20) + 1, &sized[..]), ((1 << 20) + 1, &chunked), (48 << 20, &sized)] {
         let response = upload(&vec![0; bytes], flags);
         assert!(response.contains("\"code\": 413"), "{response}");

@@ -51,7 +51,8 @@ async fn without_events(listener: UnixListener, socket: &Path) {
 #[test]
 fn polls_runtime_without_event_support() {
     let dir = tempfile::tempdir().unwrap();
-    let (server_dir, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let server_dir = dir.path().join("server");
+    let worker = dir.path().join("worker");
     let (_server, url) = start_server(&server_dir, &[]);
     let token = agent_token(&server_dir);
     let (_runtime, socket) = start_runtime(dir.path(), &server_dir, "127.0.0.12");

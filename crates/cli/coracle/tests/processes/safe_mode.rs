@@ -9,7 +9,8 @@ use crate::harness::{AGENTS, Machines, Process, SERVERS, Steps, coracle};
 #[tokio::test]
 async fn runbook_removes_a_hostile_namespace() {
     let Some(mut machines) = Machines::new() else { return };
-    let (server, agent) = (SERVERS[0], AGENTS[0]);
+    let server = SERVERS[0];
+    let agent = AGENTS[0];
     machines.start_server(server, "");
     let join = machines.agent_join_flags();
     machines.start_agent(agent, &join);
@@ -43,7 +44,8 @@ async fn runbook_removes_a_hostile_namespace() {
 #[test]
 fn up_points_to_safe_mode_after_repeated_crashes() {
     let temp = tempfile::tempdir().unwrap();
-    let (data, log) = (temp.path().join("data"), temp.path().join("log"));
+    let data = temp.path().join("data");
+    let log = temp.path().join("log");
     let logs_hint = |flags: &[&str], signal| {
         let mut command = coracle(&data, &["up", "--port=0", "--node-ip=auto"]);
         command.args(flags).stderr(File::create(&log).unwrap());

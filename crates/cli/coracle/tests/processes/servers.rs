@@ -118,7 +118,9 @@ fn three_servers_survive_member_loss_and_replacement() {
 #[test]
 fn rejected_join_reports_reason() {
     let dir = tempfile::tempdir().unwrap();
-    let (one, other, new) = (dir.path().join("a"), dir.path().join("b"), dir.path().join("c"));
+    let one = dir.path().join("a");
+    let other = dir.path().join("b");
+    let new = dir.path().join("c");
     let (server, server_url) = start_server(&one, &[]);
     let stranger = start_server(&other, &[]);
     let token = eventually(&one, &["token"]).trim().to_owned();
@@ -141,7 +143,9 @@ fn rejected_join_reports_reason() {
 #[test]
 fn backup_of_a_stopped_server_is_complete() {
     let dir = tempfile::tempdir().unwrap();
-    let (old, new, file) = (dir.path().join("old"), dir.path().join("new"), dir.path().join("backup.tar"));
+    let old = dir.path().join("old");
+    let new = dir.path().join("new");
+    let file = dir.path().join("backup.tar");
     let file = file.to_str().unwrap();
     let (mut server, _) = start_server(&old, &[]);
     eventually(&old, &["token"]);

@@ -96,7 +96,8 @@ async fn start(workload: &Value, pod: &Value) -> Result<(Cluster, Vec<[SocketAdd
         let status = Api::<Ingress>::default_namespaced(cluster.client.clone()).get("p3").await?.status;
         let mut nodes = Vec::new();
         for node in status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default() {
-            let (ip, ports) = (node.ip.unwrap_or_default(), node.ports.unwrap_or_default());
+            let ip = node.ip.unwrap_or_default();
+            let ports = node.ports.unwrap_or_default();
             nodes.push([
                 format!("{ip}:{}", ports[0].port).parse()?,
                 format!("{ip}:{}", ports[1].port).parse()?,
@@ -156,7 +157,8 @@ async fn mixed_traffic_survives_rollouts_and_scaling_to_zero() -> Result<()> {
     let (cluster, nodes, executions) = start(&scaling, &json!({})).await?;
     let mut requests = vec![("/", 10), ("/sleep/700", 10), ("/stream/700", 0), ("/", 300_000)];
     requests.extend([("/", 10)].repeat(if wanted > 0 { 16 } else { 0 }));
-    let (sent, mut versions) = (AtomicU64::new(0), 1..);
+    let sent = AtomicU64::new(0);
+    let mut versions = 1..;
     while sent.load(Ordering::Relaxed) <= wanted {
         eventually("the workloads to scale to zero", || async {
             let pods = pods(&cluster, "app").await?;
@@ -196,7 +198,8 @@ async fn mixed_traffic_survives_rollouts_and_scaling_to_zero() -> Result<()> {
         tokio::try_join!(load, rollouts)?;
     }
     let ids = std::fs::read_to_string(executions.path().join(EXECUTIONS))?;
-    let (executed, distinct) = (ids.lines().count(), ids.lines().collect::<HashSet<_>>().len());
+    let executed = ids.lines().count();
+    let distinct = ids.lines().collect::<HashSet<_>>().len();
     println!("{sent:?} requests were sent during {} rollouts", versions.start - 1);
     ensure!(
         executed == distinct && executed as u64 == sent.into_inner(),
@@ -274,7 +277,8 @@ async fn scale_down_removes_idle_pods() -> Result<()> {
     let [http, _] = nodes[0];
     // Succeeds if there are `count` pods, and one of them is handling the slow request.
     let is_busy = async |count: usize| {
-        let (api, mut logs) = (Api::<Pod>::default_namespaced(cluster.client.clone()), String::new());
+        let api = Api::<Pod>::default_namespaced(cluster.client.clone());
+        let mut logs = String::new();
         let pods = pods(&cluster, "app=p2").await?;
         ensure!(pods.len() == count, "{} pods", pods.len());
         for name in pods.into_iter().filter_map(|pod| pod.metadata.name) {

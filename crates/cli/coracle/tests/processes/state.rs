@@ -151,7 +151,8 @@ async fn acknowledged_increments_survive_the_loss_of_the_leader() {
         let output = Command::new("curl").args(["-s", "--noproxy", "*", "-m", "120", &url]).output().unwrap();
         String::from_utf8(output.stdout).unwrap().parse::<usize>().ok()
     };
-    let (results, is_done) = (Mutex::new(Vec::<Option<usize>>::new()), AtomicBool::new(false));
+    let results = Mutex::new(Vec::<Option<usize>>::new());
+    let is_done = AtomicBool::new(false);
     let wait_for_more = || {
         let acknowledged = || results.lock().unwrap().iter().flatten().count();
         let wanted = acknowledged() + 40;
@@ -166,7 +167,9 @@ async fn acknowledged_increments_survive_the_loss_of_the_leader() {
         members.lines().find(|row| row.contains(" leader ")).unwrap().split_whitespace().nth(2).unwrap();
     std::thread::scope(|scope| {
         for (client, action) in ["increment", "increment", "increment", "swap"].into_iter().enumerate() {
-            let (call, results, is_done) = (&call, &results, &is_done);
+            let call = &call;
+            let results = &results;
+            let is_done = &is_done;
             scope.spawn(move || {
                 while !is_done.load(Ordering::Relaxed) {
                     let result = call(client, action);
@@ -181,7 +184,8 @@ async fn acknowledged_increments_survive_the_loss_of_the_leader() {
         is_done.store(true, Ordering::Relaxed);
         progress.unwrap();
     });
-    let (results, total) = (results.into_inner().unwrap(), call(0, "get").unwrap());
+    let results = results.into_inner().unwrap();
+    let total = call(0, "get").unwrap();
     let acknowledged: Vec<_> = results.iter().flatten().copied().collect();
     assert_eq!(acknowledged.iter().collect::<HashSet<_>>().len(), acknowledged.len(), "{acknowledged:?}");
     assert!(

@@ -77,8 +77,10 @@ fn mirror_pod(node_uid: &Value) -> Value {
 async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
     let (testbed, _server, _, uid) = testbed_with_stolen_device().await?;
     testbed.apply(OBJECTS).await?;
-    let (admin, key) = (testbed.admin().await, testbed.credential("edge"));
-    let (node, proxy) = (testbed.client(Some(&key), None), testbed.client(Some(&key), PROXY));
+    let admin = testbed.admin().await;
+    let key = testbed.credential("edge");
+    let node = testbed.client(Some(&key), None);
+    let proxy = testbed.client(Some(&key), PROXY);
     let blob = |repository: &str| format!("/v2/default/{repository}/blobs/{}", Digest::of(b"1"));
     for repository in ["own", "other"] {
         let upload = format!("/v2/default/{repository}/blobs/uploads/?digest={}", Digest::of(b"1"));
@@ -199,7 +201,8 @@ async fn spare_key(testbed: &Testbed, node: &kube::Client) -> Result<Credential>
 async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> Result<()> {
     let (testbed, _server, token, uid) = testbed_with_stolen_device().await?;
     let key = testbed.credential("edge");
-    let (node, proxy) = (testbed.client(Some(&key), None), testbed.client(Some(&key), PROXY));
+    let node = testbed.client(Some(&key), None);
+    let proxy = testbed.client(Some(&key), PROXY);
     let spare = testbed.client(Some(&spare_key(&testbed, &node).await?), None);
     ensure!(code(&spare, NODE).await? == 200 && renew_by_key(&testbed, &key).await? == 201);
     let watch = Request::get("/api/v1/services?watch=true").body(Vec::new().into())?;

@@ -10,7 +10,8 @@ use crate::harness::{Process, TIMEOUT, coracle, output};
 
 #[tokio::test]
 async fn supervised_cluster_prints_json_loads_images_and_exits_on_eof() {
-    let (home, root) = (tempfile::tempdir().unwrap(), env!("CORACLE_ROOT"));
+    let home = tempfile::tempdir().unwrap();
+    let root = env!("CORACLE_ROOT");
     let line = "up --ephemeral --port 0 --node-ip auto --exit-with-stdin -o json -f";
     let mut up = coracle(home.path(), &line.split(' ').collect::<Vec<_>>());
     up.arg(format!("{root}wasm-samples/hello.yaml")).stdin(Stdio::piped());

@@ -30,7 +30,8 @@ spec: {nodeName: edge, containers: [{name: counter, image: coracle.local/samples
 #[tokio::test]
 async fn offline_device_is_operated_locally_and_exports_its_logs_later() -> Result<()> {
     let testbed = Testbed::new();
-    let (server, data) = (testbed.start_server(), testbed.data("edge"));
+    let server = testbed.start_server();
+    let data = testbed.data("edge");
     let collector = format!("{}:4318", testbed.ip(0));
     let mut command = testbed.agent_command("edge", 1);
     command.args(["--autonomous", "--server", &testbed.url(), "--token", &testbed.token()]);

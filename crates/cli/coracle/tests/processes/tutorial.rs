@@ -13,7 +13,8 @@ async fn site_survives_a_bad_release_and_a_lost_disk() -> Result<()> {
     let bed = Testbed::new();
     let shell = Shell::new(&bed.data(""), &bed.data("unselected"));
     // As in the tutorial, the second node takes over the address of the first.
-    let (server_ip, node_ip) = (bed.ip(0), bed.ip(1));
+    let server_ip = bed.ip(0);
+    let node_ip = bed.ip(1);
     shell.write(".curlrc", &format!("noproxy = \"*\"\nconnect-to = \"::{node_ip}:18080\"\n"));
     let mut steps = guide("getting-started/deploy-and-recover.md").into_iter();
     let mut next = || {

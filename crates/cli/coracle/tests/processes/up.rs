@@ -220,7 +220,8 @@ fn reports_unusable_external_etcd() {
     let empty = dir.path().join("empty.pem");
     std::fs::write(&empty, "").unwrap();
     let empty = empty.to_str().unwrap();
-    let (plain, secure) = ("http://127.0.0.1:1", "https://127.0.0.1:1");
+    let plain = "http://127.0.0.1:1";
+    let secure = "https://127.0.0.1:1";
     for (arguments, wanted) in [
         (&["server", "--datastore-endpoints", plain][..], plain),
         (&["apiserver", "--datastore-endpoints", plain], "refused"),

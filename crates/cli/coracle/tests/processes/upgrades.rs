@@ -98,11 +98,13 @@ async fn reports(testbed: &Testbed, path: &str, text: &str) -> Result<()> {
 async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
     let testbed = Testbed::new();
-    let (signer, data) = (Signer::new(testbed.data("signer"))?, testbed.data("server"));
+    let signer = Signer::new(testbed.data("signer"))?;
+    let data = testbed.data("server");
     ["server", "a", "b"].into_iter().try_for_each(|name| signer.install_public_key(&testbed.data(name)))?;
     let _server = testbed.start_server();
     let token = testbed.token();
-    let (_a, b) = (testbed.start_agent("a", 1, &token, &[]), testbed.start_agent("b", 2, &token, &[]));
+    let _a = testbed.start_agent("a", 1, &token, &[]);
+    let b = testbed.start_agent("b", 2, &token, &[]);
     for node in ["/api/v1/nodes/a", "/api/v1/nodes/b"] {
         testbed.ready(node).await?;
         reports(&testbed, node, "Idle").await?;
@@ -113,7 +115,8 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
             ports: [{containerPort: 8080, hostPort: 18080}], readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}";
     testbed.apply(pod).await?;
     let pod = testbed.ready(POD).await?;
-    let (old, new) = (version(0), version(1));
+    let old = version(0);
+    let new = version(1);
 
     let forged = Signer::new(testbed.data("forger"))?.release(&new, FORMAT, &exec_coracle())?;
     let printed = failure(&data, &upgrade(&["--from", &forged]));
@@ -175,10 +178,12 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
 async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
     let testbed = Testbed::new();
-    let (signer, data) = (Signer::new(testbed.data("signer"))?, testbed.data("server"));
+    let signer = Signer::new(testbed.data("signer"))?;
+    let data = testbed.data("server");
     let _server = testbed.start_server();
     testbed.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: kept}}").await?;
-    let (old, new) = (version(0), version(1));
+    let old = version(0);
+    let new = version(1);
     let rejection = |release: &str, more: &[&str]| {
         failure(&data, &upgrade(&[&["--local", "--from", release], more].concat()))
     };

@@ -53,7 +53,8 @@ async fn worker_faults_affect_only_their_namespace() -> Result<()> {
     let join = ["--server", &testbed.url(), "--token", &testbed.token()];
     let agent =
         Process::try_start(testbed.agent_command("node", 2).args(join).env("CORACLE_TEST_FAULTS", "1"))?;
-    let (application, admin) = (testbed.serve_hello("default").await?, testbed.admin().await);
+    let application = testbed.serve_hello("default").await?;
+    let admin = testbed.admin().await;
     let worker = worker_of(&agent, "default")?;
 
     let check = || async {
@@ -98,8 +99,9 @@ async fn workers_are_confined_start_on_demand_and_exit_with_the_node() -> Result
         cluster.until(&format!("kubectl run {pod} --image coracle.local/samples/hello"), "created").await;
     }
     cluster.run("kubectl wait --for condition=Ready pods --all -A --timeout 120s");
-    let (running, stopped, unused) =
-        (worker_of(node, "running")?, worker_of(node, "stopped")?, worker_of(node, "unused")?);
+    let running = worker_of(node, "running")?;
+    let stopped = worker_of(node, "stopped")?;
+    let unused = worker_of(node, "unused")?;
     assert_eq!(children_of(node, "coracle-worker").len(), 3);
 
     for thread in fs::read_dir(format!("/proc/{running}/task"))? {
@@ -156,7 +158,9 @@ async fn state_and_streams_work_after_a_worker_is_killed() -> Result<()> {
 #[tokio::test]
 async fn guide_checks_requires_and_turns_off_isolation() {
     let Some(mut machines) = Machines::new() else { return };
-    let (server, agent, level) = (SERVERS[0], AGENTS[0], Support::detect().level());
+    let server = SERVERS[0];
+    let agent = AGENTS[0];
+    let level = Support::detect().level();
     let section = |heading: &str| Steps::read("workload-isolation.md", heading);
     machines.start_server(server, "");
     let flags = format!("--node-ip {} {}", machines.ip(agent), machines.agent_join_flags());

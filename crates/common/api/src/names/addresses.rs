@@ -93,7 +93,8 @@ pub fn ip_warning(text: &str, path: impl fmt::Display) -> Option<String> {
 /// The warnings for a non-standard or ambiguous CIDR in the legacy field at `path`.
 pub fn cidr_warnings(text: &str, path: impl fmt::Display) -> Vec<String> {
     let Some(range) = Cidr::parse(text) else { return Vec::new() };
-    let (network, mut out) = (range.network(), Vec::new());
+    let network = range.network();
+    let mut out = Vec::new();
     if network != range {
         let one = range.host();
         out.push(format!(

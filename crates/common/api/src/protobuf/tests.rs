@@ -79,7 +79,8 @@ fn agrees(schema: &Schema, ty: Type) -> bool {
 
 #[test]
 fn every_field_of_every_kind_has_a_number_and_its_type() {
-    let (mut seen, mut mismatches) = (Vec::new(), Vec::new());
+    let mut seen = Vec::new();
+    let mut mismatches = Vec::new();
     for row in resource::builtin() {
         let parts = row.subresources.iter().filter(|part| !part.version.is_empty());
         let parts =

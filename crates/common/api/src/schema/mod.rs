@@ -297,7 +297,8 @@ impl Schema {
             }
             Type::Object if !self.definition.is_empty() => {
                 let mut parts = self.definition.rsplitn(3, '.');
-                let (kind, version) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+                let kind = parts.next().unwrap_or_default();
+                let version = parts.next().unwrap_or_default();
                 format!("{version}.{kind}")
             }
             Type::Object => "map[string]interface {}".to_owned(),

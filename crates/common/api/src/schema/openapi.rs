@@ -34,7 +34,9 @@ pub fn reachable_definitions(definitions: &Map<String, Value>, roots: &[&str]) -
 
 /// Builds the definition of a kind's list type, since `k8s-openapi` has only a generic list.
 pub fn list_definition(definition: &str, row: &Resource) -> Value {
-    let (group, version, kind) = (&row.group, &row.version, &row.list_kind);
+    let group = &row.group;
+    let version = &row.version;
+    let kind = &row.list_kind;
     let text = |about: &str| json!({"type": "string", "description": about});
     json!({
         "description": format!("{kind} is a list of {}", row.kind),

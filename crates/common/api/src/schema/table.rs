@@ -116,8 +116,13 @@ fn decode(text: &'static str) -> Table {
 fn field(line: &'static str) -> Field {
     let mut columns = line.split('\t');
     let mut next = || columns.next().unwrap_or_default();
-    let (name, code, flags, list, map, patch, default) =
-        (next(), next(), next(), next(), next(), next(), next());
+    let name = next();
+    let code = next();
+    let flags = next();
+    let list = next();
+    let map = next();
+    let patch = next();
+    let default = next();
     let mut node = Subschema { target: target(code, list, map), default: None };
     if !default.is_empty() {
         node.default = serde_json::from_str(default).ok().map(Box::new);

@@ -81,11 +81,13 @@ impl UtcTime {
     fn parse_with_digits(text: &str) -> Option<(Self, usize)> {
         let mut input = Input(text.as_bytes());
         let year = input.number(4)?;
-        let (month, day) = (input.field(b'-')?, input.field(b'-')?);
+        let month = input.field(b'-')?;
+        let day = input.field(b'-')?;
         input.expect(b"T")?;
         // Only the hour may have a single digit.
         let hour = i8::try_from(input.number(2).or_else(|| input.number(1))?).ok()?;
-        let (minute, second) = (input.field(b':')?, input.field(b':')?);
+        let minute = input.field(b':')?;
+        let second = input.field(b':')?;
         let (nanos, digits) = input.fraction()?;
         let offset = input.offset()?;
         let local = DateTime::new(year, month, day, hour, minute, second, nanos).ok()?;
@@ -149,7 +151,8 @@ impl Input<'_> {
             return Some(SignedDuration::ZERO);
         }
         let sign = if self.expect(b"+-")? == b'-' { -1 } else { 1 };
-        let (hours, minutes) = (i64::from(self.number(2)?), i64::from(self.field(b':')?));
+        let hours = i64::from(self.number(2)?);
+        let minutes = i64::from(self.field(b':')?);
         let is_valid = self.0.is_empty() && hours <= 24 && minutes <= 60;
         is_valid.then(|| SignedDuration::from_mins(sign * (hours * 60 + minutes)))
     }

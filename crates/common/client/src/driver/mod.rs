@@ -207,7 +207,8 @@ impl<C: Controller> Driver<C> {
     /// that key.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         let Driver { controller, executor, queue, workers, clock, synced, sources, registrations } = self;
-        let (name, backoff_max) = (controller.name(), controller.backoff_max());
+        let name = controller.name();
+        let backoff_max = controller.backoff_max();
         let waits = Arc::default();
         let worker = Worker { name, backoff_max, controller, executor, queue, waits, clock, shutdown };
         worker.run_pool(workers, synced, sources).map(move |()| drop(registrations)).boxed()
@@ -228,7 +229,8 @@ fn handle_changes<K: Object, Key: QueueKey>(
     queue: &Queue<Key>,
     handler: EventHandler<K, Key>,
 ) -> Source {
-    let (informer, queue) = (informer.clone(), queue.clone());
+    let informer = informer.clone();
+    let queue = queue.clone();
     Box::new(move || {
         let mut changes = informer.subscribe();
         Box::pin(async move {

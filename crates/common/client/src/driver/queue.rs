@@ -340,7 +340,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn controller_can_shorten_backoff() {
-        let (queue, backoff_max) = (Queue::new(), Duration::from_secs(1));
+        let queue = Queue::new();
+        let backoff_max = Duration::from_secs(1);
         let start = Instant::now();
         for _ in 0..30 {
             queue.add_rate_limited("a", backoff_max);
@@ -352,7 +353,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn metrics_follow_keys_through_the_queue() {
-        let (queue, registry) = (Queue::new(), Registry::default());
+        let queue = Queue::new();
+        let registry = Registry::default();
         queue.add("a");
         let _registration = queue.register_metrics("q", &registry);
         ["a", "b", "c", "d"].into_iter().for_each(|key| queue.add(key));

@@ -23,7 +23,8 @@ impl Waits {
     /// Notes what `plan` waits for, and adds an Event to it if one is due. Returns the time until the next.
     pub(super) fn observe(&self, key: &dyn Display, plan: &mut Plan) -> Option<Duration> {
         let previous = self.remove(key);
-        let (wait, now) = (plan.wait.take()?, Instant::now());
+        let wait = plan.wait.take()?;
+        let now = Instant::now();
         let same =
             previous.filter(|(old, _)| old.reason == wait.reason && old.regarding.uid == wait.regarding.uid);
         let mut due = same.map_or(now + REPORT_DELAY, |(_, due)| due);

@@ -73,7 +73,8 @@ mod tests {
     const START: Timestamp = Timestamp::UNIX_EPOCH;
 
     fn pod(namespace: &str, index: usize) -> ObjectReference {
-        let (namespace, name) = (Some(namespace.to_owned()), Some(format!("p{index}")));
+        let namespace = Some(namespace.to_owned());
+        let name = Some(format!("p{index}"));
         ObjectReference { namespace, name, ..ObjectReference::default() }
     }
 

@@ -171,7 +171,8 @@ impl Informers {
         K::DynamicType: Default,
     {
         let informer = Informer::<K>::empty(ApiResource::erase::<K>(&K::DynamicType::default()));
-        let (resource, store) = (Arc::clone(&informer.resource), Arc::clone(&informer.store));
+        let resource = Arc::clone(&informer.resource);
+        let store = Arc::clone(&informer.store);
         let selections = Selections::new(self.shared.source.clone(), resource, store);
         (Informer { coverage: Some(selections.coverage()), ..informer }, selections)
     }
@@ -241,7 +242,8 @@ impl<K: Object> Informer<K> {
     }
 
     fn empty(resource: ApiResource) -> Self {
-        let (store, resource) = (Arc::new(Store::new(decode::<K>)), Arc::new(resource));
+        let store = Arc::new(Store::new(decode::<K>));
+        let resource = Arc::new(resource);
         Informer { store, resource, filter: Arc::new(|_: &K| true), partition: None, coverage: None }
     }
 

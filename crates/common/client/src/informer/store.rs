@@ -510,7 +510,8 @@ mod tests {
         let store = store();
         take(&store, Event::Apply(object("a", 1)));
         // The first list is interrupted. Both deliver revision 9 before revision 5.
-        let (first, second) = (Event::InitApply(object("a", 9)), Event::InitApply(object("a", 9)));
+        let first = Event::InitApply(object("a", 9));
+        let second = Event::InitApply(object("a", 9));
         for event in [Event::Init, first, Event::Init, second, Event::InitApply(object("b", 5))] {
             take(&store, event);
             assert_eq!(*store.revision().borrow(), 1);
@@ -543,7 +544,8 @@ mod tests {
     #[test]
     fn stalled_subscriber_misses_only_the_oldest_short_lived_objects() {
         let store = store();
-        let (mut stalled, mut reading) = (follow(&store), follow(&store));
+        let mut stalled = follow(&store);
+        let mut reading = follow(&store);
         take(&store, Event::Apply(object("known", 1)));
         assert_eq!(reported(&mut stalled), ["+known"]);
         take(&store, Event::Delete(object("known", 2)));

@@ -50,7 +50,8 @@ struct Watch {
 
 impl Selections {
     pub(super) fn new(source: Source, resource: Arc<ApiResource>, store: Arc<Store>) -> Self {
-        let (shutdown, closing) = (source.shutdown.clone(), Arc::clone(&store));
+        let shutdown = source.shutdown.clone();
+        let closing = Arc::clone(&store);
         tokio::spawn(async move {
             shutdown.cancelled().await;
             closing.close();
@@ -99,7 +100,9 @@ impl Selections {
         let stop = self.source.shutdown.child_token();
         let source = Source { shutdown: stop.clone(), ..self.source.clone() };
         let watch = Watch { _stop: Some(stop.clone().drop_guard()), ..Watch::default() };
-        let (state, listed, own) = (Arc::clone(&self.state), Arc::clone(&self.listed), selection.clone());
+        let state = Arc::clone(&self.state);
+        let listed = Arc::clone(&self.listed);
+        let own = selection.clone();
         let handle_event = move |event: Event<RawObject>| {
             let mut state = state.lock();
             // A new watch may have the same selection.

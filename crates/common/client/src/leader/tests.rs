@@ -29,7 +29,8 @@ impl EventLog {
 /// Starts a candidate that campaigns until the returned token is canceled.
 fn spawn_candidate(api: &FakeApi, identity: &'static str, log: &EventLog) -> CancellationToken {
     let client = api.client(identity);
-    let (stop, log) = (CancellationToken::new(), log.clone());
+    let stop = CancellationToken::new();
+    let log = log.clone();
     let shutdown = stop.clone();
     tokio::spawn(async move {
         let mut elector = Elector::new(client, "default", "lease", identity, Durations::default());
@@ -49,7 +50,8 @@ fn spawn_candidate(api: &FakeApi, identity: &'static str, log: &EventLog) -> Can
 
 #[tokio::test(start_paused = true)]
 async fn elects_one_leader_and_hands_over_on_shutdown() {
-    let (api, log) = (FakeApi::default(), EventLog::default());
+    let api = FakeApi::default();
+    let log = EventLog::default();
     let first = spawn_candidate(&api, "a", &log);
     log.has(&["a leads"]).await;
     let _second = spawn_candidate(&api, "b", &log);
@@ -64,7 +66,8 @@ async fn elects_one_leader_and_hands_over_on_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn leader_steps_down_before_takeover_and_rejoins_election() {
-    let (api, log) = (FakeApi::default(), EventLog::default());
+    let api = FakeApi::default();
+    let log = EventLog::default();
     let _first = spawn_candidate(&api, "a", &log);
     log.has(&["a leads"]).await;
     let second = spawn_candidate(&api, "b", &log);
@@ -77,7 +80,8 @@ async fn leader_steps_down_before_takeover_and_rejoins_election() {
 
 #[tokio::test(start_paused = true)]
 async fn candidate_rejoins_election_after_api_outage() {
-    let (api, log) = (FakeApi::default(), EventLog::default());
+    let api = FakeApi::default();
+    let log = EventLog::default();
     let _only = spawn_candidate(&api, "a", &log);
     log.has(&["a leads"]).await;
     api.set_unavailable("a", true);
@@ -89,7 +93,8 @@ async fn candidate_rejoins_election_after_api_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn metric_is_one_only_while_leading() {
-    let (api, registry) = (FakeApi::default(), Registry::default());
+    let api = FakeApi::default();
+    let registry = Registry::default();
     let mut elector = Elector::new(api.client("a"), "default", "lease", "a", Durations::default())
         .with_metrics(&registry, Component::Scheduler);
     let assert_status = async |value: u8| {
@@ -115,7 +120,8 @@ async fn failed_work_stops_candidate_with_its_error() {
 
 #[tokio::test(start_paused = true)]
 async fn sole_server_renews_rarely_until_another_joins() {
-    let (api, is_sole) = (FakeApi::default(), Arc::new(Mutex::new(true)));
+    let api = FakeApi::default();
+    let is_sole = Arc::new(Mutex::new(true));
     let elector = |name| Elector::new(api.client(name), "default", "lease", name, Durations::default());
     let check = Arc::clone(&is_sole);
     let mut sole = elector("a").with_sole_server_check(move || *check.lock());
@@ -135,7 +141,8 @@ async fn sole_server_renews_rarely_until_another_joins() {
 
 #[tokio::test(start_paused = true)]
 async fn server_honors_the_long_lease_of_another_candidate() {
-    let (api, usual) = (FakeApi::default(), Durations::default());
+    let api = FakeApi::default();
+    let usual = Durations::default();
     let elector = |name, durations| Elector::new(api.client(name), "default", "lease", name, durations);
     let lease = usual.lease + SOLE_EXTENSION;
     elector("a", Durations { lease, ..usual }).try_acquire_or_renew().await;

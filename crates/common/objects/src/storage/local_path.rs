@@ -256,7 +256,8 @@ mod tests {
 
     #[test]
     fn volume_is_pinned_to_node_and_consumes_capacity() {
-        let (node, class) = (node("3Gi"), class(true));
+        let node = node("3Gi");
+        let class = class(true);
         let two = |name| claim(name, json!({"resources": {"requests": {"storage": "2Gi"}}}));
         let first = provision(&two("a"), &class, &node, []).unwrap();
         assert_eq!(name(&first.metadata), "pvc-uid-a");

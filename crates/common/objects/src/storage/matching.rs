@@ -34,7 +34,8 @@ pub enum Mismatch {
 /// # Errors
 /// The first mismatch.
 pub fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Mismatch> {
-    let (have, want) = (volume.spec.as_ref(), claim.spec.as_ref());
+    let have = volume.spec.as_ref();
+    let want = claim.spec.as_ref();
     if capacity_bytes(volume) < requested_bytes(claim) {
         return Err(Mismatch::Size);
     }

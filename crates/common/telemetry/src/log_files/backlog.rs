@@ -102,7 +102,8 @@ impl Backlog {
         let Checkpoint { source, offset } = serde_json::from_slice(&fs::read(link.with_extension("json"))?)?;
         let metadata = fs::metadata(&link)?;
         // Logs are not synced, so a power cut can shorten them.
-        let (saved_offset, offset) = (offset.into(), offset.min(metadata.len()).into());
+        let saved_offset = offset.into();
+        let offset = offset.min(metadata.len()).into();
         let file = LogFile { source, number, link, handle: None, offset, saved_offset };
         self.files.lock().insert(inode(&metadata), Arc::new(file));
         Ok(())
@@ -118,7 +119,8 @@ impl Backlog {
         }
         let number = self.next_number.fetch_add(1, Relaxed);
         let link = self.dir.join(format!("{number}.log"));
-        let (checkpoint, (offset, saved_offset)) = (link.with_extension("json"), Default::default());
+        let checkpoint = link.with_extension("json");
+        let (offset, saved_offset) = Default::default();
         let mut file = LogFile { source: source.clone(), number, link, handle: None, offset, saved_offset };
         let linked = fs::write(&checkpoint, file.checkpoint(0)?)
             .and_then(|()| fs::hard_link(&source.path, &file.link));
@@ -134,7 +136,8 @@ impl Backlog {
     /// Finds the successors of rotated files, and releases deleted files that are exported or exceed `bytes_max`.
     /// Returns the number of files that were released before their export.
     pub(super) fn scan(&self, bytes_max: u64) -> usize {
-        let (files, mut retained) = (self.oldest_first(), Vec::new());
+        let files = self.oldest_first();
+        let mut retained = Vec::new();
         for file in &files {
             let metadata = file.metadata();
             warn_on_error(&file.source.path, self.add(&file.source));
@@ -159,7 +162,8 @@ impl Backlog {
     /// Persists the offsets that have changed.
     pub(super) fn save(&self) {
         for file in self.oldest_first() {
-            let (path, offset) = (file.link.with_extension("json"), file.offset.load(Relaxed));
+            let path = file.link.with_extension("json");
+            let offset = file.offset.load(Relaxed);
             if file.handle.is_none() && file.saved_offset.load(Relaxed) != offset {
                 let saved = file.checkpoint(offset).and_then(|bytes| durable::write(&path, bytes));
                 warn_on_error(&path, saved.map(|()| file.saved_offset.store(offset, Relaxed)));
@@ -211,8 +215,9 @@ impl LogFile {
         let mut file = self.handle.as_ref().map_or_else(|| File::open(&self.link), File::try_clone)?;
         let is_deleted = self.is_deleted(&file.metadata()?);
         let start = file.seek(SeekFrom::Start(self.offset.load(Relaxed)))?;
-        let (mut reader, mut records, mut end) =
-            (BufReader::new(file).take(READ_BYTES_MAX), Vec::new(), start);
+        let mut reader = BufReader::new(file).take(READ_BYTES_MAX);
+        let mut records = Vec::new();
+        let mut end = start;
         while records.len() < records_max {
             let mut line = Vec::new();
             let bytes = reader.read_until(b'\n', &mut line)? as u64;
@@ -265,7 +270,8 @@ mod tests {
     #[test]
     fn export_resumes_after_rotation_deletion_and_restart() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, path) = (root.path().join("export"), root.path().join("0.log"));
+        let dir = root.path().join("export");
+        let path = root.path().join("0.log");
         let entry = |text: &str| format!("2026-01-02T03:04:05Z stdout F {text}\n");
         let export = |backlog: &Backlog, count| {
             let file = backlog.pending().remove(0).remove(0);

@@ -80,8 +80,8 @@ impl Exporter {
     }
 
     async fn export(&self, shutdown: &CancellationToken) {
-        let (mut backoff, mut records_max) =
-            (Backoff::new(SCAN_PERIOD, RETRY_MAX), self.config.batch_records);
+        let mut backoff = Backoff::new(SCAN_PERIOD, RETRY_MAX);
+        let mut records_max = self.config.batch_records;
         loop {
             let is_last = shutdown.is_cancelled();
             let progress = self.send_round(records_max).await;

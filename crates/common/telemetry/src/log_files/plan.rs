@@ -48,7 +48,9 @@ pub(super) fn is_rejection(error: &str, records: usize) -> bool {
 pub(super) fn parse_entry(entry: &[u8]) -> Option<LogRecord> {
     let mut parts = entry.splitn(4, |byte| *byte == b' ');
     let time: Timestamp = std::str::from_utf8(parts.next()?).ok()?.parse().ok()?;
-    let (stream, tag, text) = (parts.next()?, parts.next()?, parts.next()?);
+    let stream = parts.next()?;
+    let tag = parts.next()?;
+    let text = parts.next()?;
     let stream = ["stdout", "stderr"].into_iter().find(|name| name.as_bytes() == stream)?;
     Some(LogRecord::line(time.max(Timestamp::UNIX_EPOCH).into(), stream, text, tag == b"P"))
 }

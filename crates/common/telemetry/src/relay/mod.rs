@@ -56,7 +56,8 @@ impl ContainerTelemetry {
     /// # Errors
     /// If the process has too many open files.
     pub fn relay(self) -> io::Result<Option<Relay>> {
-        let (traces, has_logs) = (self.tracer.as_ref().map(|tracer| tracer.settings), self.logger.is_some());
+        let traces = self.tracer.as_ref().map(|tracer| tracer.settings);
+        let has_logs = self.logger.is_some();
         if traces.is_none() && !has_logs {
             return Ok(None);
         }
@@ -150,7 +151,8 @@ impl Backlog {
         if self.records.len() > BACKLOG_BYTES_MAX {
             return Err(violation(format!("telemetry records exceed {BACKLOG_BYTES_MAX} bytes")));
         }
-        let (mut remaining, mut dropped) = (self.records.as_slice(), self.dropped);
+        let mut remaining = self.records.as_slice();
+        let mut dropped = self.dropped;
         while !remaining.is_empty() {
             let (wire, rest) = postcard::take_from_bytes::<R::Wire>(remaining)
                 .map_err(|error| violation(format!("malformed telemetry record: {error}")))?;

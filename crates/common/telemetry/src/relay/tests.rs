@@ -24,7 +24,8 @@ async fn only_exported_signals_are_relayed() {
 async fn records_are_flushed_unchanged() {
     let node = node("");
     let (worker, served) = connect(&node);
-    let (tracer, log) = (node.tracer.unwrap(), record());
+    let tracer = node.tracer.unwrap();
+    let log = record();
     drop(serve(&tracer, &[("traceparent", parent(1, 1).as_str()), ("tracestate", "a=1,b=2")]));
     let mut span = take(&tracer.sink).0.remove(0);
     span.events.events.push(Event::new("event", log.time, log.attributes.clone(), 1));
@@ -66,7 +67,8 @@ async fn log_flood_is_counted_while_the_container_runs_and_spares_its_spans() {
     // The first flood fills the worker's backlog, and the second also the container's share of the node's queue.
     for (variables, accepted) in [("", 10), ("BLRP_MAX_QUEUE_SIZE=8", 4)] {
         let node = node(variables);
-        let ((worker, _served), logs) = (connect(&node), node.logger.unwrap().sink);
+        let (worker, _served) = connect(&node);
+        let logs = node.logger.unwrap().sink;
         (0..20).for_each(|_| {
             worker.logger.as_ref().unwrap().emit(LogRecord::line(
                 std::time::UNIX_EPOCH,

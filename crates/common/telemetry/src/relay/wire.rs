@@ -91,7 +91,8 @@ impl Relayed for SpanData {
     }
 
     fn from_wire(span: WireSpan) -> Self {
-        let (mut events, mut links) = (SpanEvents::default(), SpanLinks::default());
+        let mut events = SpanEvents::default();
+        let mut links = SpanLinks::default();
         events.events = Vec::<Event>::from_wire(span.events);
         events.dropped_count = span.dropped_events;
         links.links = Vec::<Link>::from_wire(span.links);
@@ -184,7 +185,8 @@ impl Relayed for SpanContext {
 }
 
 fn context((trace, span, flags, is_remote): Ids, state: TraceState) -> SpanContext {
-    let (trace, span) = (TraceId::from_bytes(trace), SpanId::from_bytes(span));
+    let trace = TraceId::from_bytes(trace);
+    let span = SpanId::from_bytes(span);
     SpanContext::new(trace, span, TraceFlags::new(flags), is_remote, state)
 }
 
@@ -192,7 +194,8 @@ impl Relayed for InstrumentationScope {
     type Wire = WireScope;
 
     fn into_wire(self) -> WireScope {
-        let (version, url) = (self.version().map(str::to_owned), self.schema_url().map(str::to_owned));
+        let version = self.version().map(str::to_owned);
+        let url = self.schema_url().map(str::to_owned);
         (self.name().to_owned(), version, url, self.attributes().cloned().map(KeyValue::into_wire).collect())
     }
 

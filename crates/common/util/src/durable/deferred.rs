@@ -140,7 +140,8 @@ mod tests {
     #[test]
     fn writes_the_latest_content_unless_canceled() {
         let dir = tempfile::tempdir().unwrap();
-        let (kept, removed) = (dir.path().join("pod-b"), dir.path().join("pod"));
+        let kept = dir.path().join("pod-b");
+        let removed = dir.path().join("pod");
         fs::create_dir(&removed).unwrap();
         write_later(kept.clone(), b"first".to_vec());
         write_later(kept.clone(), b"second".to_vec());

@@ -101,7 +101,8 @@ impl SimulatedDisk {
 
     /// Records a file or a directory, and returns the entries of the latter.
     fn record_one(&mut self, file: &File) -> io::Result<Entries> {
-        let (metadata, path) = (file.metadata()?, super::path_of(file)?);
+        let metadata = file.metadata()?;
+        let path = super::path_of(file)?;
         let read = match metadata.is_dir() {
             true => self.list(&path).map(|entries| (encode(&entries), entries)),
             false => self.read(&path, metadata.ino()).map(|content| (content, Entries::new())),
@@ -144,7 +145,8 @@ impl SimulatedDisk {
     fn hold_open(&mut self, path: &Path) -> io::Result<Entry> {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
-        let (inode, mode) = (metadata.ino(), metadata.mode() & 0o7777);
+        let inode = metadata.ino();
+        let mode = metadata.mode() & 0o7777;
         self.open_inodes.entry(inode).or_insert(file);
         Ok(if metadata.is_dir() { Entry::Directory { inode, mode } } else { Entry::File { inode, mode } })
     }

@@ -160,7 +160,8 @@ impl Gate {
 
     /// See [`Ticket::reserve`].
     pub(super) fn reserve(&self, id: u64, name: &str) -> bool {
-        let (pool, identity) = (&self.0.pool, (self.0.key.clone(), Arc::from(name)));
+        let pool = &self.0.pool;
+        let identity = (self.0.key.clone(), Arc::from(name));
         let mut state = pool.state.lock();
         // Handshakes need the last quarter, or no administrator could get far enough to be recognized.
         let is_available = state.reserved.len() < pool.connections_max() / 4 * 3

@@ -127,7 +127,8 @@ impl<T: Member> Ledger<T> {
 
     /// Extends `prefix` with the branch that has the most connections at each level.
     fn heaviest(&self, prefix: &[Key]) -> Option<Path> {
-        let (mut path, mut branch) = (prefix.to_vec(), self.root.find(prefix)?);
+        let mut path = prefix.to_vec();
+        let mut branch = self.root.find(prefix)?;
         while let Some((_, key)) = branch.by_count.last() {
             path.push(key.clone());
             branch = branch.children.get(key)?;

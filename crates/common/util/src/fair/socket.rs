@@ -131,7 +131,8 @@ impl Socket {
     }
 
     fn after_read(&mut self, bytes: usize) {
-        let (connection, before) = (&self.ticket.0, self.unanswered);
+        let connection = &self.ticket.0;
+        let before = self.unanswered;
         connection.mark_active();
         self.unanswered = before.saturating_add(bytes);
         if self.unanswered / BUFFERED_BYTES_MIN > before / BUFFERED_BYTES_MIN {
@@ -193,7 +194,8 @@ impl Ticket {
     /// Closes the connection with a reset, which also frees the kernel's buffers.
     pub(super) fn shed(&self) {
         let mut io = self.0.io.lock();
-        let (stream, wakers) = (io.stream.take(), std::mem::take(&mut io.wakers));
+        let stream = io.stream.take();
+        let wakers = std::mem::take(&mut io.wakers);
         drop(io);
         if let Some(stream) = stream {
             tracing::debug!(peer = ?stream.peer_addr().ok(), "closing connection to stay within limits");
@@ -256,7 +258,8 @@ impl Drop for Socket {
 
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buf.filled().len());
+        let this = self.get_mut();
+        let before = buf.filled().len();
         ready!(this.poll(Direction::Read, cx, |stream, cx| stream.poll_read(cx, buf)))?;
         if buf.filled().len() > before {
             this.after_read(buf.filled().len() - before);

@@ -93,7 +93,8 @@ impl<'s> Scope<'s> {
                 Ok(Type::List(Box::new(common_type(types))))
             }
             Expr::Map(map) => {
-                let (mut keys, mut values) = (Vec::new(), Vec::new());
+                let mut keys = Vec::new();
+                let mut values = Vec::new();
                 for entry in &map.entries {
                     if let EntryExpr::MapEntry(entry) = &entry.expr {
                         keys.push(self.type_of(&entry.key)?);

@@ -207,7 +207,8 @@ impl<'v> Scope<'v> {
 
     /// Returns the total cost of `parts` and the bound on each result.
     fn visit_all<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Vec<Bound<'v>>) {
-        let (mut cost, mut results) = (1_u64, Vec::new());
+        let mut cost = 1_u64;
+        let mut results = Vec::new();
         for part in parts {
             let (more, result) = self.visit(part);
             cost = cost.saturating_add(more);
@@ -229,7 +230,9 @@ impl<'v> Scope<'v> {
         if call.func_name == operators::CONDITIONAL
             && let [condition, one, other] = &call.args[..]
         {
-            let ((a, _), (b, one), (c, other)) = (self.visit(condition), self.visit(one), self.visit(other));
+            let (a, _) = self.visit(condition);
+            let (b, one) = self.visit(one);
+            let (c, other) = self.visit(other);
             return (a.saturating_add(b.max(c)), one.union(other));
         }
         let (cost, parts) = self.visit_all(call.target.as_deref().into_iter().chain(&call.args));

@@ -307,8 +307,8 @@ impl<'s> Scope<'s> {
 
     fn map<'e>(&mut self, entries: impl Iterator<Item = (&'e IdedExpr, &'e IdedExpr)>) -> (u64, Value<'s>) {
         let (keys, values): (Vec<_>, Vec<_>) = entries.unzip();
-        let ((key_cost, keys), (value_cost, values)) =
-            (self.visit_all(keys.into_iter()), self.visit_all(values.into_iter()));
+        let (key_cost, keys) = self.visit_all(keys.into_iter());
+        let (value_cost, values) = self.visit_all(values.into_iter());
         let size = Range::exactly(keys.len());
         let entry_sizes = Some((functions::union(&keys), functions::union(&values)));
         let of = |values: Vec<Value<'s>>| {
@@ -399,7 +399,9 @@ impl<'s> Scope<'s> {
     /// Estimates `condition ? yes : no`.
     fn conditional(&mut self, condition: &IdedExpr, yes: &IdedExpr, no: &IdedExpr) -> (u64, Value<'s>) {
         // Only one of the two is evaluated.
-        let ((first, _), (one, yes), (other, no)) = (self.visit(condition), self.visit(yes), self.visit(no));
+        let (first, _) = self.visit(condition);
+        let (one, yes) = self.visit(yes);
+        let (other, no) = self.visit(no);
         let entry_sizes = yes
             .entry_sizes
             .zip(no.entry_sizes)

@@ -58,7 +58,8 @@ pub(super) fn duration(text: &str) -> ResolveResult {
 
 /// The evaluator has no other constructor than its parser.
 pub(super) fn duration_from_nanos(nanos: i64) -> ResolveResult {
-    let (sign, nanos) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
+    let sign = if nanos < 0 { "-" } else { "" };
+    let nanos = nanos.unsigned_abs();
     let plain = format!("{sign}{}s{}ns", nanos / NANOS_PER_SECOND, nanos % NANOS_PER_SECOND);
     cel::functions::duration(Arc::new(plain))
 }

@@ -262,7 +262,8 @@ fn parse_table() -> HashMap<(String, bool), Vec<Overload>> {
         let Some((call, result)) = line.rsplit_once(' ') else { continue };
         // The arguments are in the last pair of parentheses.
         let open = opening_paren(call);
-        let (qualified, arguments) = (&call[..open], &call[open + 1..call.len() - 1]);
+        let qualified = &call[..open];
+        let arguments = &call[open + 1..call.len() - 1];
         let mut params = Vec::new();
         // The part before the last dot is a receiver type, or a namespace that belongs to the name.
         let name = match qualified.rsplit_once('.') {
@@ -332,7 +333,9 @@ fn opening_paren(call: &str) -> usize {
 
 /// Splits at commas outside parentheses.
 fn split(text: &str) -> Vec<&str> {
-    let (mut parts, mut depth, mut begin) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut depth = 0;
+    let mut begin = 0;
     for (at, c) in text.char_indices() {
         match c {
             '(' => depth += 1,

@@ -113,7 +113,8 @@ fn expand_macro(name: &str, target: IdedExpr, arguments: Vec<IdedExpr>) -> Resul
         _ => {}
     }
     let second = ident_name(next())?;
-    let (first, last) = (next(), arguments.next());
+    let first = next();
+    let last = arguments.next();
     // If two expressions follow the variables, the first is a filter.
     let (condition, body) = match last {
         Some(body) => (Some(first), body),

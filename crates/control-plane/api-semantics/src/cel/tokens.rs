@@ -40,7 +40,8 @@ static TOKEN: LazyLock<Option<Regex>> = LazyLock::new(|| {
 /// On an invalid token, with its byte offset, or if there are too many chain links.
 pub(super) fn without_double_negations(source: &str) -> Result<String, (Option<usize>, String)> {
     let mut out = String::with_capacity(source.len());
-    let (mut links, mut is_after_value) = (0, false);
+    let mut links = 0;
+    let mut is_after_value = false;
     // The offset of the unary operator that is still unpaired.
     let mut sign: Option<usize> = None;
     for token in TOKEN.iter().flat_map(|token| token.find_iter(source)) {

@@ -32,7 +32,8 @@ const SCALING: &str = "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerBehavior
 
 impl Conversion for Autoscaler {
     fn to_served(&self, mut stored: Value) -> Result<Value, Status> {
-        let (spec, status) = (take(&mut stored, "spec"), take(&mut stored, "status"));
+        let spec = take(&mut stored, "spec");
+        let status = take(&mut stored, "status");
         let mut entries: Vec<(&str, String)> = Vec::new();
         let (cpu_target, others) = split_cpu_target(list(&spec, "metrics"));
         if !others.is_empty() {
@@ -57,7 +58,8 @@ impl Conversion for Autoscaler {
     }
 
     fn to_stored(&self, mut served: Value) -> Result<Value, Status> {
-        let (spec, status) = (take(&mut served, "spec"), take(&mut served, "status"));
+        let spec = take(&mut served, "spec");
+        let status = take(&mut served, "status");
         let annotation =
             |name: &str| -> Option<Value> { serde_json::from_str(meta::annotation(&served, name)?).ok() };
         let read = |name: &str, convert: fn(&Value) -> Value, definition: &str| -> Vec<Value> {
@@ -126,7 +128,8 @@ fn convert_list(found: &Value, convert: fn(&Value) -> Value, schema: Option<&Sch
 
 /// Splits metrics into the target CPU utilization and all others.
 fn split_cpu_target(metrics: &[Value]) -> (Option<i64>, Vec<&Value>) {
-    let (mut cpu_target, mut others) = (None, Vec::new());
+    let mut cpu_target = None;
+    let mut others = Vec::new();
     for metric in metrics {
         let target = int(metric, "resource.target.averageUtilization")
             .filter(|_| text(metric, "type") == "Resource" && text(metric, "resource.name") == "cpu");

@@ -85,7 +85,8 @@ pub fn builtin(group: &str, version: &str, plural: &str) -> Option<&'static Alia
 #[must_use]
 pub fn to_version(object: &Value, api_version: &str) -> Option<(Value, &'static Schema)> {
     let kind = meta::kind(object);
-    let (from, to) = (find_resource(meta::api_version(object), kind)?, find_resource(api_version, kind)?);
+    let from = find_resource(meta::api_version(object), kind)?;
+    let to = find_resource(api_version, kind)?;
     if from.storage_group() != to.storage_group() || from.plural != to.plural {
         return None;
     }

@@ -53,7 +53,8 @@ fn validate_object(
     errors: &mut FieldErrors,
 ) {
     let rules = schema.rules.as_deref();
-    let (count, bound) = (members.len() as u64, |get: fn(&Rules) -> Option<u64>| rules.and_then(get));
+    let count = members.len() as u64;
+    let bound = |get: fn(&Rules) -> Option<u64>| rules.and_then(get);
     if let Some(min) = bound(|rules| rules.min_properties).filter(|min| count < *min) {
         let message = format!("should have at least {min} properties");
         errors.push(invalid_in_body(path, &Value::Object(members.clone()), message));

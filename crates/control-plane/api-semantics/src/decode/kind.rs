@@ -27,7 +27,8 @@ const SCHEME: &str = "pkg/api/legacyscheme/scheme.go:30";
 /// filled in.
 pub fn check_type(value: &mut Value, gvk: &Gvk) -> Result<(), Status> {
     let expected = gvk.api_version();
-    let (api_version, kind) = (meta::api_version(value), meta::kind(value));
+    let api_version = meta::api_version(value);
+    let kind = meta::kind(value);
     if (api_version == expected || api_version.is_empty()) && (kind == gvk.kind || kind.is_empty()) {
         meta::set_type(value, &expected, &gvk.kind);
         return Ok(());

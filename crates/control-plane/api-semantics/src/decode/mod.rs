@@ -293,7 +293,8 @@ fn unrecognized(expected: &str, error: &dyn std::fmt::Display, bytes: &[u8]) -> 
 
 pub(crate) fn cannot_handle(value: &Value, schema: &Schema, error: &str) -> Status {
     let mut parts = schema.definition.rsplit('.');
-    let (expected, version) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let expected = parts.next().unwrap_or_default();
+    let version = parts.next().unwrap_or_default();
     let kind = match meta::kind(value) {
         "" => expected,
         kind => kind,

@@ -70,7 +70,8 @@ pub(super) fn document(
     duplicates: DuplicateObject,
     depth_max: usize,
 ) -> serde_json::Result<Parsed> {
-    let (mut parser, mut has_duplicates) = (Deserializer::from_str(text), false);
+    let mut parser = Deserializer::from_str(text);
+    let mut has_duplicates = false;
     let seed = Seed { has_duplicates: &mut has_duplicates, duplicates, depth: 0, depth_max };
     let value = seed.deserialize(&mut parser)?;
     parser.end()?;

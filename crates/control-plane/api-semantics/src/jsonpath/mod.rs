@@ -149,7 +149,8 @@ impl Visits {
             let items = value.as_array()?;
             let length = i64::try_from(items.len()).ok()?;
             let resolve = |index: i64| if index < 0 { index + length } else { index };
-            let (start, end) = (resolve(slice.start), slice.end.map_or(length, resolve));
+            let start = resolve(slice.start);
+            let end = slice.end.map_or(length, resolve);
             // As in Go, an empty range also skips the remaining lists.
             if start == end {
                 break;

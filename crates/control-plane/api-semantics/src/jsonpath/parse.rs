@@ -19,7 +19,8 @@ fn actions_at(path: &str, depth: usize) -> Option<Vec<Vec<Step>>> {
         return None;
     }
     let template = format!("{{{path}}}");
-    let (mut parser, mut actions) = (Parser { rest: &template, depth }, Vec::new());
+    let mut parser = Parser { rest: &template, depth };
+    let mut actions = Vec::new();
     while let Some((_, rest)) = parser.rest.split_once('{') {
         parser.rest = rest;
         actions.push(parser.action()?);

@@ -29,8 +29,10 @@ impl Kind for ApiService {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        let (group, version) = (text(spec, "group"), text(spec, "version"));
-        let (name, expected) = (text(object, "metadata.name"), format!("{version}.{group}"));
+        let group = text(spec, "group");
+        let version = text(spec, "version");
+        let name = text(object, "metadata.name");
+        let expected = format!("{version}.{group}");
         if !name.is_empty() && names::path_segment(name).is_empty() && name != expected {
             let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");
             errors.push(FieldError::invalid("metadata.name", name, detail));
@@ -45,8 +47,10 @@ impl Kind for ApiService {
         check::report_invalid(version, names::dns1035_label(version), &path.child("version"), errors);
         priority(spec, "groupPriorityMinimum", GROUP_PRIORITY_MAX, &path, errors);
         priority(spec, "versionPriority", VERSION_PRIORITY_MAX, &path, errors);
-        let (bundle, is_insecure) = (text(spec, "caBundle"), flag(spec, "insecureSkipTLSVerify"));
-        let (at_bundle, at_insecure) = (path.child("caBundle"), path.child("insecureSkipTLSVerify"));
+        let bundle = text(spec, "caBundle");
+        let is_insecure = flag(spec, "insecureSkipTLSVerify");
+        let at_bundle = path.child("caBundle");
+        let at_insecure = path.child("insecureSkipTLSVerify");
         if !has(spec, "service") {
             if !bundle.is_empty() {
                 let size = format!("{} bytes", STANDARD.decode(bundle).map_or(0, |bytes| bytes.len()));

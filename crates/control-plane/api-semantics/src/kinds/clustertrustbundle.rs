@@ -19,7 +19,8 @@ pub(super) struct ClusterTrustBundle;
 impl Kind for ClusterTrustBundle {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let signer = text(object, SIGNER);
-        let (prefix, name) = (text(object, "metadata.generateName"), text(object, "metadata.name"));
+        let prefix = text(object, "metadata.generateName");
+        let name = text(object, "metadata.name");
         if !prefix.is_empty() {
             // Random characters will follow, so it may end in a dash.
             let completed =

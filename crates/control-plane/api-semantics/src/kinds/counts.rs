@@ -55,7 +55,8 @@ pub(super) fn within_replicas(
 
 /// The status count `name`, once set, must not decrease.
 pub(super) fn not_decremented(new: &Value, old: &Value, name: &str, errors: &mut FieldErrors) {
-    let (new, old) = (at(new, "status"), at(old, "status"));
+    let new = at(new, "status");
+    let old = at(old, "status");
     if let Some(before) = int(old, name) {
         let now = int(new, name);
         if now.is_none_or(|now| now < before) {

@@ -68,7 +68,8 @@ impl Kind for CsiDriver {
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        let (now, before) = (at(new, "spec.attachRequired"), at(old, "spec.attachRequired"));
+        let now = at(new, "spec.attachRequired");
+        let before = at(old, "spec.attachRequired");
         if now != before {
             errors.push(FieldError::invalid("spec.attachedRequired", now.clone(), check::IMMUTABLE));
         }
@@ -112,7 +113,8 @@ fn allocatable_update_period(spec: &Value, path: &FieldPath<'_>, errors: &mut Fi
 fn tokens(requests: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut audiences: HashSet<&str> = HashSet::new();
     for (i, request) in requests.iter().enumerate() {
-        let (item, audience) = (path.index(i), text(request, "audience"));
+        let item = path.index(i);
+        let audience = text(request, "audience");
         if !audiences.insert(audience) {
             errors.push(FieldError::duplicate(item.child("audience"), audience));
             continue;
@@ -133,7 +135,8 @@ impl Kind for CsiNode {
         let path = spec.child("drivers");
         let mut seen: HashSet<&str> = HashSet::new();
         for (i, driver) in list(object, "spec.drivers").iter().enumerate() {
-            let (item, name) = (path.index(i), text(driver, "name"));
+            let item = path.index(i);
+            let name = text(driver, "name");
             naming::validate_csi_driver(name, &item.child("name"), errors);
             let id = text(driver, "nodeID");
             if id.is_empty() {
@@ -233,7 +236,8 @@ impl Kind for VolumeAttachment {
         let (source, at_source) = (at(spec, "source"), path.child("source"));
         let at_volume = at_source.child("persistentVolumeName");
         let volume = text(source, "persistentVolumeName");
-        let (is_named, is_inline) = (has(source, "persistentVolumeName"), has(source, "inlineVolumeSpec"));
+        let is_named = has(source, "persistentVolumeName");
+        let is_inline = has(source, "inlineVolumeSpec");
         match (is_named, is_inline) {
             (false, false) => {
                 let detail = "must specify one of inlineVolumeSpec and persistentVolumeName";
@@ -266,7 +270,8 @@ impl Kind for VolumeAttachment {
             errors.push(FieldError::too_long(path.child("attachmentMetadata"), METADATA_BYTES_MAX));
         }
         for name in ["attachError", "detachError"] {
-            let (error, at_error) = (at(status, name), path.child(name));
+            let error = at(status, name);
+            let at_error = path.child(name);
             if text(error, "message").len() > MESSAGE_BYTES_MAX {
                 errors.push(FieldError::too_long(at_error.child("message"), MESSAGE_BYTES_MAX));
             }

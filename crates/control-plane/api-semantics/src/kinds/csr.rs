@@ -96,7 +96,8 @@ impl Kind for CertificateSigningRequest {
         conditions(new, errors);
         let path = FieldPath::new("status");
         let at_certificate = path.child("certificate");
-        let (certificate, before) = (text(new, "status.certificate"), text(old, "status.certificate"));
+        let certificate = text(new, "status.certificate");
+        let before = text(old, "status.certificate");
         if let Err(detail) = check_certificates(certificate) {
             errors.push(FieldError::invalid(at_certificate, "<certificate data>", detail));
         }
@@ -236,7 +237,8 @@ fn none_removed(new: &Value, old: &Value, errors: &mut FieldErrors) {
 /// A status update may neither add nor change `Approved` or `Denied`.
 fn decisions_unchanged(new: &Value, old: &Value, errors: &mut FieldErrors) {
     for kind in DECISIONS {
-        let (now, before) = (conditions_of_type(new, kind).count(), conditions_of_type(old, kind).count());
+        let now = conditions_of_type(new, kind).count();
+        let before = conditions_of_type(old, kind).count();
         let verb = if now > before {
             "add"
         } else if now == before && !conditions_of_type(new, kind).eq(conditions_of_type(old, kind)) {

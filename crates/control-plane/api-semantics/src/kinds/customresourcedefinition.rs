@@ -106,7 +106,8 @@ impl Kind for CustomResourceDefinition {
     }
 
     fn warnings_on_update(&self, new: &Value, old: &Value) -> Vec<String> {
-        let (mut found, known) = (formats::unknown(new), formats::unknown(old));
+        let mut found = formats::unknown(new);
+        let known = formats::unknown(old);
         let known: HashSet<&str> = known.into_iter().collect();
         found.retain(|format| !known.contains(format));
         found.into_iter().map(|format| format!("unrecognized format {format:?}")).collect()
@@ -168,7 +169,8 @@ fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     }
     all_names(names, &at_names, errors);
     versions.validate_common(&path, errors);
-    let (at_conversion, strategy) = (path.child("conversion"), text(spec, "conversion.strategy"));
+    let at_conversion = path.child("conversion");
+    let strategy = text(spec, "conversion.strategy");
     if flag(spec, "preserveUnknownFields") && !matches!(strategy, "" | "None") {
         let detail = "must be None if spec.preserveUnknownFields is true";
         errors.push(FieldError::invalid(at_conversion.child("strategy"), strategy, detail));
@@ -192,7 +194,8 @@ fn all_names(crd_names: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
         }
     }
     labels(crd_names, "shortNames", path, errors);
-    let (kind, list_kind) = (text(crd_names, "kind"), text(crd_names, "listKind"));
+    let kind = text(crd_names, "kind");
+    let list_kind = text(crd_names, "listKind");
     if !kind.is_empty() && kind == list_kind {
         let detail = "kind and listKind may not be the same";
         errors.push(FieldError::invalid(path.child("listKind"), list_kind, detail));

@@ -59,7 +59,8 @@ impl Kind for DaemonSet {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        let (label_selector, at_selector) = (at(spec, "selector"), path.child("selector"));
+        let label_selector = at(spec, "selector");
+        let at_selector = path.child("selector");
         selector::validate(label_selector, &at_selector, errors);
         selector::validate_matches_template(spec, &path, errors);
         if !label_selector.is_null() {
@@ -115,8 +116,10 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 fn rolling_update(rolling: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (surge, unavailable) = (at(rolling, "maxSurge"), at(rolling, "maxUnavailable"));
-    let (at_surge, at_unavailable) = (path.child("maxSurge"), path.child("maxUnavailable"));
+    let surge = at(rolling, "maxSurge");
+    let unavailable = at(rolling, "maxUnavailable");
+    let at_surge = path.child("maxSurge");
+    let at_unavailable = path.child("maxUnavailable");
     check::count_or_percent(unavailable, &at_unavailable, errors);
     check::count_or_percent(surge, &at_surge, errors);
     deployment::at_most_100_percent(unavailable, &at_unavailable, errors);

@@ -108,8 +108,10 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             }
         }
         "RollingUpdate" => {
-            let (rolling, path) = (at(strategy, "rollingUpdate"), path.child("rollingUpdate"));
-            let (surge, unavailable) = (at(rolling, "maxSurge"), at(rolling, "maxUnavailable"));
+            let rolling = at(strategy, "rollingUpdate");
+            let path = path.child("rollingUpdate");
+            let surge = at(rolling, "maxSurge");
+            let unavailable = at(rolling, "maxUnavailable");
             check::count_or_percent(unavailable, &path.child("maxUnavailable"), errors);
             check::count_or_percent(surge, &path.child("maxSurge"), errors);
             if check::int_or_percent(surge) == 0 && check::int_or_percent(unavailable) == 0 {

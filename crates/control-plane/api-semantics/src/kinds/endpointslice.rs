@@ -118,7 +118,8 @@ fn endpoint(endpoint: &Value, family: &str, path: &FieldPath<'_>, errors: &mut F
         check::report_invalid(host, names::dns1123_label(host), &path.child("hostname"), errors);
     }
     let at_hints = path.child("hints");
-    let (zones, nodes) = (list(endpoint, "hints.forZones"), list(endpoint, "hints.forNodes"));
+    let zones = list(endpoint, "hints.forZones");
+    let nodes = list(endpoint, "hints.forNodes");
     if hints(zones, names::label_value, &at_hints.child("forZones"), errors) {
         hints(nodes, names::dns1123_subdomain, &at_hints.child("forNodes"), errors);
     }
@@ -171,7 +172,8 @@ fn hints(
         return false;
     }
     for (i, hint) in hints.iter().enumerate() {
-        let (name, item) = (text(hint, "name"), path.index(i));
+        let name = text(hint, "name");
+        let item = path.index(i);
         if hints[..i].iter().any(|other| text(other, "name") == name) {
             errors.push(FieldError::duplicate(item.child("name"), name));
         }

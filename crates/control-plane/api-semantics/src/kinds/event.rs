@@ -160,7 +160,8 @@ impl Kind for EventsV1Event {
 
 /// Validation common to both groups. `reporter` is the group's name for the reporting controller field.
 fn common(object: &Value, reporter: &str, errors: &mut FieldErrors) {
-    let (namespace, involved) = (meta::namespace(object), text(object, "involvedObject.namespace"));
+    let namespace = meta::namespace(object);
+    let involved = text(object, "involvedObject.namespace");
     let is_old = text(object, "eventTime").is_empty();
     let fits = match (is_old, involved.is_empty()) {
         (true, true) => namespace == "default",

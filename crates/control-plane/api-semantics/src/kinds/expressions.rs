@@ -75,7 +75,8 @@ impl<'a> DeclaredVariables<'a> {
         let mut named = Vec::new();
         for (i, variable) in list(spec, "variables").iter().enumerate() {
             let item = at_variables.index(i);
-            let (name, source) = (text(variable, "name"), text(variable, "expression"));
+            let name = text(variable, "name");
+            let source = text(variable, "expression");
             name_errors(name, &item.child("name"), errors);
             if source.trim().is_empty() {
                 errors.push(FieldError::required(item.child("expression"), "expression is not specified"));

@@ -25,7 +25,8 @@ impl Kind for FlowSchema {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         precedence(meta::name(object), spec, &path.child("matchingPrecedence"), errors);
         if has(spec, "distinguisherMethod") {
-            let (method, known) = (text(spec, "distinguisherMethod.type"), ["ByNamespace", "ByUser"]);
+            let method = text(spec, "distinguisherMethod.type");
+            let known = ["ByNamespace", "ByUser"];
             if !known.contains(&method) {
                 let at_method = path.child("distinguisherMethod");
                 errors.push(FieldError::not_supported(at_method.child("type"), method, &known));
@@ -89,7 +90,8 @@ fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, one) in subjects.iter().enumerate() {
         subject(one, &at_subjects.index(i), errors);
     }
-    let (resources, others) = (list(rule, "resourceRules"), list(rule, "nonResourceRules"));
+    let resources = list(rule, "resourceRules");
+    let others = list(rule, "nonResourceRules");
     if resources.is_empty() && others.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(FieldError::required(path, detail));
@@ -113,7 +115,8 @@ fn subject(subject: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::not_supported(path.child("kind"), kind, &known));
         return;
     };
-    let (who, at_who) = (at(subject, own), path.child(own));
+    let who = at(subject, own);
+    let at_who = path.child(own);
     if who.is_null() {
         let detail = format!("{own} is required when subject kind is '{kind}'");
         errors.push(FieldError::required(at_who, detail));

@@ -76,7 +76,8 @@ impl Kind for Ingress {
         let path = balancer.child("ingress");
         for (i, point) in list(new, points).iter().enumerate() {
             let item = path.index(i);
-            let (ip, host) = (text(point, "ip"), text(point, "hostname"));
+            let ip = text(point, "ip");
+            let host = text(point, "hostname");
             if !ip.is_empty() {
                 check::ip(ip, &existing, &item.child("ip"), errors);
             }
@@ -170,7 +171,8 @@ fn path(one: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 fn backend(backend: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (service, resource) = (at(backend, "service"), at(backend, "resource"));
+    let service = at(backend, "service");
+    let resource = at(backend, "resource");
     match (service.is_null(), resource.is_null()) {
         (false, false) => {
             errors.push(FieldError::invalid(path, "", "cannot set both resource and service backends"));

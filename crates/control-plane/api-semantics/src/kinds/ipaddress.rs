@@ -80,7 +80,8 @@ impl Kind for ServiceCidr {
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        let (now, before) = (list(new, "spec.cidrs"), list(old, "spec.cidrs"));
+        let now = list(new, "spec.cidrs");
+        let before = list(old, "spec.cidrs");
         let spec = FieldPath::new("spec");
         let path = spec.child("cidrs");
         // A range of the other family may be added.
@@ -113,7 +114,9 @@ mod tests {
 
     #[test]
     fn service_cidr_can_add_second_ip_family() {
-        let (a, b, six) = ("10.1.0.0/16", "10.2.0.0/16", "2001:db8::/64");
+        let a = "10.1.0.0/16";
+        let b = "10.2.0.0/16";
+        let six = "2001:db8::/64";
         let rows = [
             (json!([a, six]), vec![]),
             (json!([b]), vec!["spec.cidrs[0]"]),

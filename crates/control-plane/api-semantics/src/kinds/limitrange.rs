@@ -50,7 +50,10 @@ fn default_limit(limit: &mut Value) {
         return;
     }
     let of = |name: &str| map(limit, name).cloned().unwrap_or_default();
-    let (max, min, mut default, mut request) = (of("max"), of("min"), of("default"), of("defaultRequest"));
+    let max = of("max");
+    let min = of("min");
+    let mut default = of("default");
+    let mut request = of("defaultRequest");
     let fill = |into: &mut Map<String, Value>, from: &Map<String, Value>| {
         for (name, amount) in from {
             into.entry(name.clone()).or_insert_with(|| amount.clone());
@@ -116,9 +119,11 @@ fn resource_names(limit: &Value, name: &str, ty: &str, path: &FieldPath<'_>, err
 /// Checks that the bounds and defaults of one resource are consistent.
 fn bounds(limit: &Value, ty: &str, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let of = |kind: &str| at(limit, kind).get(name).and_then(|v| Quantity::from_value(v).ok());
-    let (min, max) = (of("min"), of("max"));
+    let min = of("min");
+    let max = of("max");
     let apply = |kind: &str| if ty == "Pod" { None } else { of(kind) };
-    let (default, request) = (apply("default"), apply("defaultRequest"));
+    let default = apply("default");
+    let request = apply("defaultRequest");
     let mut order =
         |kind: &str, shown: Quantity, low: (&str, Option<Quantity>), high: (&str, Option<Quantity>)| {
             let ((low_name, Some(low)), (high_name, Some(high))) = (low, high) else { return };

@@ -31,7 +31,8 @@ pub(super) fn validate_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut Fie
         }
     }
     wildcard_list(list(rule, "apiGroups"), "API groups", &path.child("apiGroups"), errors);
-    let (versions, at_versions) = (list(rule, "apiVersions"), path.child("apiVersions"));
+    let versions = list(rule, "apiVersions");
+    let at_versions = path.child("apiVersions");
     wildcard_list(versions, "API versions", &at_versions, errors);
     for (i, _) in versions.iter().enumerate().filter(|(_, version)| version.as_str() == Some("")) {
         errors.push(FieldError::required(at_versions.index(i), ""));
@@ -75,7 +76,9 @@ fn resources(resources: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors
     }
     let mut any_subresource_of: HashSet<&str> = HashSet::new();
     let mut of_any_resource: HashSet<&str> = HashSet::new();
-    let (mut has_double_wildcard, mut has_wildcard, mut has_plain) = (false, false, false);
+    let mut has_double_wildcard = false;
+    let mut has_wildcard = false;
+    let mut has_plain = false;
     for (i, resource) in resources.iter().enumerate() {
         let resource = resource.as_str().unwrap_or_default();
         if resource.is_empty() {

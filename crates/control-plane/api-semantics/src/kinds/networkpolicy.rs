@@ -108,7 +108,9 @@ fn policy_types(types: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors)
 
 fn port(port: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     check::one_of(port, "protocol", &["TCP", "UDP", "SCTP"], path, errors);
-    let (start, end, at_field) = (at(port, "port"), int(port, "endPort"), path.child("endPort"));
+    let start = at(port, "port");
+    let end = int(port, "endPort");
+    let at_field = path.child("endPort");
     if let (Some(end), false) = (end, start.is_number()) {
         let what = if start.is_null() { "not specified" } else { "non-numeric" };
         errors.push(FieldError::invalid(

@@ -76,7 +76,8 @@ impl Kind for Node {
         resources(new, errors);
         features(new, errors);
         addresses(new, errors);
-        let (after, before) = (list(new, "spec.podCIDRs"), list(old, "spec.podCIDRs"));
+        let after = list(new, "spec.podCIDRs");
+        let before = list(old, "spec.podCIDRs");
         let rejected = "node updates may not change podCIDR except from \"\" to valid";
         if !before.is_empty() && before.len() != after.len() {
             errors.push(FieldError::forbidden("spec.podCIDRs", rejected));
@@ -207,7 +208,9 @@ fn taints(all: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut seen: HashSet<(&str, &str)> = HashSet::new();
     for (i, taint) in all.iter().enumerate() {
         let item = path.index(i);
-        let (key, effect, value) = (text(taint, "key"), text(taint, "effect"), text(taint, "value"));
+        let key = text(taint, "key");
+        let effect = text(taint, "effect");
+        let value = text(taint, "value");
         check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
         let messages = names::label_value(value);
         if !messages.is_empty() {

@@ -62,7 +62,8 @@ impl Kind for PersistentVolume {
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         mount_options(new, errors);
-        let (after, before) = (at(new, "spec"), at(old, "spec"));
+        let after = at(new, "spec");
+        let before = at(old, "spec");
         if !sources::are_unchanged(after, before) {
             let detail = "spec.persistentvolumesource is immutable after creation";
             errors.push(FieldError::forbidden("spec.persistentvolumesource", detail));
@@ -161,8 +162,8 @@ fn attributes_class(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
     if !has(spec, "volumeAttributesClassName") {
         return;
     }
-    let (class, at_field) =
-        (text(spec, "volumeAttributesClassName"), path.child("volumeAttributesClassName"));
+    let class = text(spec, "volumeAttributesClassName");
+    let at_field = path.child("volumeAttributesClassName");
     if class.is_empty() {
         errors.push(FieldError::required(at_field, "an empty string is disallowed"));
     } else {

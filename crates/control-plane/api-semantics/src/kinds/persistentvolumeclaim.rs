@@ -58,8 +58,8 @@ impl Kind for PersistentVolumeClaim {
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        let (before, after) =
-            (meta::annotation(old, BETA_CLASS_ANNOTATION), meta::annotation(new, BETA_CLASS_ANNOTATION));
+        let before = meta::annotation(old, BETA_CLASS_ANNOTATION);
+        let after = meta::annotation(new, BETA_CLASS_ANNOTATION);
         if before != after && !(after.is_none() && migrates_class_annotation(new, old)) {
             let at_field = format!("metadata.annotations.{BETA_CLASS_ANNOTATION}");
             errors.push(FieldError::invalid(at_field, after.unwrap_or_default(), check::IMMUTABLE));
@@ -199,7 +199,8 @@ fn validate_status(status: &Value, errors: &mut FieldErrors) {
 
 /// Validates a resource name: the only native one allowed is `storage`. Returns whether it is valid.
 fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
-    let (messages, before) = (names::qualified_name(name), errors.len());
+    let messages = names::qualified_name(name);
+    let before = errors.len();
     if messages.is_empty() && resource::is_native(name) && name != "storage" {
         errors.push(FieldError::not_supported(path, name, &["storage"]));
     }
@@ -307,7 +308,8 @@ fn size(object: &Value, path: &str) -> Option<Quantity> {
 /// Whether the storage request shrinks to `status.capacity` or below.
 fn is_too_small(new: &Value, old: &Value) -> bool {
     let of = |object: &Value, at_field: &str| size(object, at_field).unwrap_or(Quantity::ZERO);
-    let (after, before) = (of(new, "spec.resources.requests"), of(old, "spec.resources.requests"));
+    let after = of(new, "spec.resources.requests");
+    let before = of(old, "spec.resources.requests");
     after < before && after <= of(old, "status.capacity")
 }
 

@@ -101,7 +101,8 @@ fn common(spec: &Value, mutating: bool, path: &FieldPath<'_>, errors: &mut Field
     if has(spec, "paramKind") {
         parameter_kind(at(spec, "paramKind"), &path.child("paramKind"), errors);
     }
-    let (constraints, at_constraints) = (at(spec, "matchConstraints"), path.child("matchConstraints"));
+    let constraints = at(spec, "matchConstraints");
+    let at_constraints = path.child("matchConstraints");
     if constraints.is_null() {
         errors.push(FieldError::required(at_constraints, ""));
     } else {
@@ -137,7 +138,8 @@ fn is_identifier(name: &str) -> bool {
 }
 
 fn parameter_kind(kind: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (api_version, at_version) = (text(kind, "apiVersion"), path.child("apiVersion"));
+    let api_version = text(kind, "apiVersion");
+    let at_version = path.child("apiVersion");
     match split_api_version(api_version) {
         _ if api_version.is_empty() => errors.push(FieldError::required(at_version, "")),
         None => {
@@ -172,8 +174,10 @@ fn validations(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let (all, annotations) = (list(spec, "validations"), list(spec, "auditAnnotations"));
-    let (at_all, at_annotations) = (path.child("validations"), path.child("auditAnnotations"));
+    let all = list(spec, "validations");
+    let annotations = list(spec, "auditAnnotations");
+    let at_all = path.child("validations");
+    let at_annotations = path.child("auditAnnotations");
     if all.is_empty() && annotations.is_empty() {
         let detail = "validations or auditAnnotations must contain at least one item";
         errors.push(FieldError::required(at_all, detail));
@@ -257,7 +261,8 @@ fn annotation(name: &str, key: &str, expression: &str, path: &FieldPath<'_>, err
 }
 
 fn mutations(spec: &Value, known: &DeclaredVariables<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (all, at_all) = (list(spec, "mutations"), path.child("mutations"));
+    let all = list(spec, "mutations");
+    let at_all = path.child("mutations");
     if all.is_empty() {
         errors.push(FieldError::required(at_all, "mutations must contain at least one item"));
     }

@@ -38,7 +38,8 @@ impl Kind for Binding {
         }
         // The name that kube-apiserver gives the field in errors about validating bindings.
         let field = if self.mutating { "matchResources" } else { "matchResouces" };
-        let (selection, at_selection) = (at(spec, "matchResources"), path.child(field));
+        let selection = at(spec, "matchResources");
+        let at_selection = path.child(field);
         if !selection.is_null() {
             match_rules::validate_match_resources(selection, &at_selection, errors);
         }
@@ -64,7 +65,8 @@ impl Kind for Binding {
 
 fn param_ref(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     const BOTH: &str = "name and selector are mutually exclusive";
-    let (name, selection) = (text(reference, "name"), at(reference, "selector"));
+    let name = text(reference, "name");
+    let selection = at(reference, "selector");
     if !name.is_empty() {
         check::report_invalid(name, names::path_segment(name), &path.child("name"), errors);
         if !selection.is_null() {

@@ -22,7 +22,8 @@ pub(super) struct PriorityClass;
 
 impl Kind for PriorityClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (name, value) = (meta::name(object), int(object, "value").unwrap_or_default());
+        let name = meta::name(object);
+        let value = int(object, "value").unwrap_or_default();
         if name.starts_with("system-") {
             if !SYSTEM.contains(&(name, value)) {
                 let detail = format!(

@@ -30,7 +30,8 @@ impl Kind for PriorityLevel {
             let detail = "type must be 'Exempt' if and only if name is 'exempt'";
             errors.push(FieldError::invalid(path.child("type"), kind, detail));
         }
-        let (limited, exempt) = (at(spec, "limited"), at(spec, "exempt"));
+        let limited = at(spec, "limited");
+        let exempt = at(spec, "exempt");
         match kind {
             "Exempt" => {
                 if !limited.is_null() {
@@ -94,7 +95,8 @@ fn lendable(level: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn limited(level: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     shares(level, path, errors);
-    let (response, at_response) = (at(level, "limitResponse"), path.child("limitResponse"));
+    let response = at(level, "limitResponse");
+    let at_response = path.child("limitResponse");
     let (queuing, at_queuing) = (at(response, "queuing"), at_response.child("queuing"));
     match (text(response, "type"), queuing.is_null()) {
         ("Reject", true) => {}
@@ -121,7 +123,9 @@ fn limited(level: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn queues(queuing: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let number = |name: &str| int(queuing, name).unwrap_or_default();
-    let (length, queues, hand) = (number("queueLengthLimit"), number("queues"), number("handSize"));
+    let length = number("queueLengthLimit");
+    let queues = number("queues");
+    let hand = number("handSize");
     if length <= 0 {
         errors.push(FieldError::invalid(path.child("queueLengthLimit"), length, POSITIVE));
     }

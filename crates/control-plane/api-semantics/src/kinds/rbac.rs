@@ -104,7 +104,8 @@ impl Kind for Binding {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (reference, path) = (at(object, "roleRef"), FieldPath::new("roleRef"));
+        let reference = at(object, "roleRef");
+        let path = FieldPath::new("roleRef");
         let group = text(reference, "apiGroup");
         if group != GROUP {
             errors.push(FieldError::not_supported(path.child("apiGroup"), group, &[GROUP]));

@@ -66,7 +66,8 @@ impl Kind for ResourceQuota {
         let amount = |name: &str| Quantity::from_value(hard.get(name)?).ok();
         let mut out = Vec::new();
         for name in ["cpu", "memory", "storage", "ephemeral-storage"] {
-            let (requests, limits) = (format!("requests.{name}"), format!("limits.{name}"));
+            let requests = format!("requests.{name}");
+            let limits = format!("limits.{name}");
             let request_name = if hard.get(&requests).is_some() { &*requests } else { name };
             if let (Some(request), Some(limit)) = (amount(request_name), amount(&limits))
                 && request > limit
@@ -134,12 +135,14 @@ fn selector(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_selector = path.child("scopeSelector");
     let path = at_selector.child("matchExpressions");
     let whole = at(spec, "scopeSelector");
-    let (mut given, errors_before): (Vec<&str>, usize) = (Vec::new(), errors.len());
+    let mut given: Vec<&str> = Vec::new();
+    let errors_before: usize = errors.len();
     for expression in list(spec, "scopeSelector.matchExpressions") {
         if errors.len() - errors_before > check::LARGE_ERRORS_MAX {
             return;
         }
-        let (scope, operator) = (text(expression, "scopeName"), text(expression, "operator"));
+        let scope = text(expression, "scopeName");
+        let operator = text(expression, "operator");
         given.push(scope);
         if !SCOPES.contains(&scope) {
             errors.push(FieldError::invalid(path.child("scopeName"), scope, NO_SCOPE));

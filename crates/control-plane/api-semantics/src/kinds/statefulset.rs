@@ -225,7 +225,8 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn rolling_update(rolling: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     check::not_negative(rolling, "partition", path, errors);
-    let (unavailable, at_field) = (at(rolling, "maxUnavailable"), path.child("maxUnavailable"));
+    let unavailable = at(rolling, "maxUnavailable");
+    let at_field = path.child("maxUnavailable");
     if unavailable.is_null() {
         return;
     }
@@ -275,7 +276,8 @@ mod tests {
                 "template": {"metadata": {"labels": {"a": "b", "x": label}}, "spec": pod}}})
         };
         let paths = |errors: FieldErrors| errors.into_iter().map(|error| error.path).collect::<Vec<_>>();
-        let (good, bad) = (object(&pod, ""), object(&pod, "bad v!"));
+        let good = object(&pod, "");
+        let bad = object(&pod, "bad v!");
         let mut errors = FieldErrors::new();
         StatefulSet.validate(&bad, &mut errors);
         let claim = "spec.volumeClaimTemplates[0].spec";

@@ -121,7 +121,8 @@ fn topology(term: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut keys: HashSet<&str> = HashSet::new();
     for (i, expression) in list(term, "matchLabelExpressions").iter().enumerate() {
         let item = expressions.index(i);
-        let (key, values) = (text(expression, "key"), list(expression, "values"));
+        let key = text(expression, "key");
+        let values = list(expression, "values");
         let at_values = item.child("values");
         if values.is_empty() {
             errors.push(FieldError::required(at_values, ""));

@@ -21,7 +21,8 @@ impl Kind for StorageVersionMigration {
         if text(object, PLURAL).is_empty() {
             errors.push(FieldError::required(PLURAL, "resource is required to be set"));
         }
-        let (plural, group) = (text(object, PLURAL), text(object, GROUP));
+        let plural = text(object, PLURAL);
+        let group = text(object, GROUP);
         for (path, name, messages) in
             [(PLURAL, plural, names::dns1035_label(plural)), (GROUP, group, names::dns1123_subdomain(group))]
         {
@@ -36,7 +37,8 @@ impl Kind for StorageVersionMigration {
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        let (version, before) = (text(new, VERSION), text(old, VERSION));
+        let version = text(new, VERSION);
+        let before = text(old, VERSION);
         if version.starts_with('0') || !version.bytes().all(|byte| byte.is_ascii_digit()) {
             let detail = format!("resource version is not well formed: {version}");
             errors.push(FieldError::invalid(VERSION, version, detail));

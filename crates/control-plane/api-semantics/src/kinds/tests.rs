@@ -407,8 +407,8 @@ fn terminating_objects_cannot_gain_finalizers() {
 
 #[test]
 fn updates_cannot_change_identity_or_deletion_timestamp() {
-    let (config_map, schema) =
-        (rules("", "ConfigMap"), schema::builtin("io.k8s.api.core.v1.ConfigMap").unwrap());
+    let config_map = rules("", "ConfigMap");
+    let schema = schema::builtin("io.k8s.api.core.v1.ConfigMap").unwrap();
     let reported = |old: &Value, key: &str, value: Value| {
         let mut new = old.clone();
         meta::set(&mut new, key, value);
@@ -417,7 +417,8 @@ fn updates_cannot_change_identity_or_deletion_timestamp() {
         errors.into_iter().map(|error| error.path).collect::<Vec<String>>()
     };
     let mut object = created("", "ConfigMap", json!({}));
-    let (late, seconds) = ("deletionTimestamp", "deletionGracePeriodSeconds");
+    let late = "deletionTimestamp";
+    let seconds = "deletionGracePeriodSeconds";
     for (key, value) in [("uid", json!("x")), (late, json!("2001-01-01T00:00:00Z")), (seconds, json!(5))] {
         let path = format!("metadata.{key}");
         assert_eq!(reported(&object, key, value), [path.clone(), path]);

@@ -33,8 +33,8 @@ impl Kind for Configuration {
         for (i, one) in list(object, "webhooks").iter().enumerate() {
             let item = path.index(i);
             webhook(one, self.mutating, &item, errors);
-            let (versions, at_versions) =
-                (list(one, "admissionReviewVersions"), item.child("admissionReviewVersions"));
+            let versions = list(one, "admissionReviewVersions");
+            let at_versions = item.child("admissionReviewVersions");
             if versions.is_empty() {
                 let detail = format!("must specify one of {}", REVIEW_VERSIONS.join(", "));
                 errors.push(FieldError::required(at_versions, detail));

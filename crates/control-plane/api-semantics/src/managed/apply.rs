@@ -76,7 +76,8 @@ pub fn apply(
 /// # Errors
 /// 400 for the first two, 500 for the last.
 pub fn check_applied(applied: &Value, schema: &Schema, gvk: &Gvk) -> Result<(), Status> {
-    let (api_version, kind) = (meta::api_version(applied), meta::kind(applied));
+    let api_version = meta::api_version(applied);
+    let kind = meta::kind(applied);
     if api_version != gvk.api_version() || kind != gvk.kind {
         return Err(Status::bad_request(format!("invalid object type: {}", describe_type(applied))));
     }

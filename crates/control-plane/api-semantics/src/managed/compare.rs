@@ -126,11 +126,13 @@ fn walk(old: Option<&Value>, new: Option<&Value>, context: FieldContext<'_>) -> 
 }
 
 fn walk_fields(old: &Value, new: &Value, context: FieldContext<'_>) -> Diff {
-    let (mut diff, mut cursor) = (Diff::default(), context.cursor());
+    let mut diff = Diff::default();
+    let mut cursor = context.cursor();
     let [old, new] = [old, new].map(|object| fields(Some(object)).into_iter().flatten());
     for (old, new) in merge_join(old, new, |(a, _), (b, _)| a.cmp(b)) {
         let Some((name, _)) = old.or(new) else { continue };
-        let (mut before, mut after) = (old.map(|(_, value)| value), new.map(|(_, value)| value));
+        let mut before = old.map(|(_, value)| value);
+        let mut after = new.map(|(_, value)| value);
         if before == after {
             continue;
         }
@@ -160,7 +162,8 @@ fn walk_items(old: &Value, new: &Value, shape: &MergeShape<'_>) -> Diff {
     };
     let mut diff = Diff::default();
     for (element, (before, after)) in all {
-        let (first_before, first_after) = (before.first().copied(), after.first().copied());
+        let first_before = before.first().copied();
+        let first_after = after.first().copied();
         let child = match (before.len(), after.len()) {
             (0..=1, 0..=1) => one(first_before, first_after),
             (2.., 2..) => Diff::leaf(before != after),
@@ -235,7 +238,8 @@ mod tests {
         let schema = schema::from_crd(&json!({"type": "object", "properties": {
             "spec": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}))
         .unwrap();
-        let (object, scalar) = (json!({"spec": {"free": {"a": 1}}}), json!({"spec": {"free": 1}}));
+        let object = json!({"spec": {"free": {"a": 1}}});
+        let scalar = json!({"spec": {"free": 1}});
         let diff = compare(&object, &scalar, FieldContext::root(&schema));
         assert_eq!(diff.changed.encode(), json!({"f:spec": {"f:free": {}}}));
         assert_eq!(diff.removed.encode(), json!({"f:spec": {"f:free": {"f:a": {}}}}));

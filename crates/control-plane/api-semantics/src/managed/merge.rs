@@ -22,7 +22,8 @@ fn walk(live: Option<&Value>, applied: Option<&Value>, context: FieldContext<'_>
         MergeShape::Leaf => applied_or_live(),
         _ if is_null_or_empty(live) && is_null_or_empty(applied) => applied_or_live(),
         MergeShape::Fields(context) => {
-            let (live, applied) = (fields(live), fields(applied));
+            let live = fields(live);
+            let applied = fields(applied);
             let mut out = Map::new();
             for (name, value) in live.into_iter().flatten() {
                 let merged = match applied.and_then(|map| map.get(name)) {
@@ -72,7 +73,8 @@ fn walk_items(
         applied.iter().map(|(element, _)| element).filter(|element| known.contains_key(element)).collect();
     let mut done: BTreeSet<&PathElement> = BTreeSet::new();
     let mut out = Vec::with_capacity(live.len().max(applied.len()));
-    let (mut l, mut a) = (0, 0);
+    let mut l = 0;
+    let mut a = 0;
     while l < live.len() || a < applied.len() {
         if let Some((element, item)) = live.get(l) {
             if !named.contains(element) {

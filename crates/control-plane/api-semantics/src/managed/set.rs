@@ -299,7 +299,8 @@ impl<'de> Deserialize<'de> for Branch {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Branch, A::Error> {
-                let (mut children, mut has_dot) = (Vec::new(), false);
+                let mut children = Vec::new();
+                let mut has_dot = false;
                 while let Some(Step(element)) = map.next_key()? {
                     match element {
                         Some(element) => {
@@ -362,7 +363,8 @@ pub(super) fn merge_join<T>(
     b: impl IntoIterator<Item = T>,
     order: impl Fn(&T, &T) -> Ordering,
 ) -> impl Iterator<Item = (Option<T>, Option<T>)> {
-    let (mut a, mut b) = (a.into_iter().peekable(), b.into_iter().peekable());
+    let mut a = a.into_iter().peekable();
+    let mut b = b.into_iter().peekable();
     std::iter::from_fn(move || {
         let order = match (a.peek(), b.peek()) {
             (Some(x), Some(y)) => order(x, y),

@@ -105,7 +105,8 @@ fn is_reset(entries: &Value) -> bool {
 pub fn equal_ignoring_times(new: &Value, old: &Value) -> bool {
     let (Some(a), Some(b)) = (new.as_object(), old.as_object()) else { return new == old };
     let (Some(a_meta), Some(b_meta)) = (metadata(a), metadata(b)) else { return new == old };
-    let (a_entries, b_entries) = (entries(a_meta), entries(b_meta));
+    let a_entries = entries(a_meta);
+    let b_entries = entries(b_meta);
     equal_except(a, b, "metadata")
         && equal_except(a_meta, b_meta, "managedFields")
         && a_entries.len() == b_entries.len()

@@ -70,7 +70,9 @@ pub fn json_if_tests_pass(object: &Value, body: &[u8]) -> Result<Option<Value>, 
         )));
     }
     let mut out = object.clone();
-    let (mut cost, mut depth_checks, mut depth) = (Cost::default(), 0, depth_of(object));
+    let mut cost = Cost::default();
+    let mut depth_checks = 0;
+    let mut depth = depth_of(object);
     let depth_max = DEPTH_MAX.max(depth);
     for operation in operations {
         if apply(&mut out, operation, &mut cost).is_none() {

@@ -247,7 +247,8 @@ fn check_items(original: &[Value], patch: &[Value]) -> Result<(), Status> {
         return Err(unprocessable());
     }
     if all.any(|item| std::mem::discriminant(item) != std::mem::discriminant(first)) {
-        let (original, patch) = (go::list(original), go::list(patch));
+        let original = go::list(original);
+        let patch = go::list(patch);
         return Err(internal_error(format!("list element types are not identical: [{original} {patch}]")));
     }
     Ok(())
@@ -267,7 +268,8 @@ fn check_order(patch: &[Value], order: &[Value], key: &str) -> Result<(), Status
         let patched = key_of(item)?;
         loop {
             let Some(target) = indices.next() else {
-                let (patch, order) = (go::list(patch), go::list(order));
+                let patch = go::list(patch);
+                let order = go::list(order);
                 return Err(internal_error(format!(
                     "The order in patch list:\n{patch}\n doesn't match {SET_ORDER} list:\n{order}\n"
                 )));

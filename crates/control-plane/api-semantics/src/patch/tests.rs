@@ -140,7 +140,8 @@ fn limits_patched_object_depth() {
     let object = json!({"one": deep, "two": deep, "x": 1});
     let bottom = "/a".repeat(99);
     let patch = |to: &str| json!([{"op": "move", "from": "/one", "path": format!("/two{to}/b")}]);
-    let (high, low) = (patch("/a").to_string(), patch(&bottom).to_string());
+    let high = patch("/a").to_string();
+    let low = patch(&bottom).to_string();
     json(&object, high.as_bytes()).unwrap();
     assert_eq!(json(&object, low.as_bytes()).unwrap_err().code, 422);
     // Moves a value there and back again.

@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn pattern_cache_is_bounded() {
-        let (mut cache, large) = (Cache::default(), Pattern::new("[a-z]{1,1000}").map(Arc::new));
+        let mut cache = Cache::default();
+        let large = Pattern::new("[a-z]{1,1000}").map(Arc::new);
         let fitting = CACHE_BYTES_MAX / large.as_ref().unwrap().size_bytes();
         for key in 0..2 * fitting {
             cache.insert(&key.to_string(), large.clone());

@@ -207,7 +207,9 @@ impl Parser<'_> {
             return self.open_group();
         }
         self.scanner.eat("(?");
-        let (mut flags, mut enable, mut previous) = (self.flags, true, None);
+        let mut flags = self.flags;
+        let mut enable = true;
+        let mut previous = None;
         loop {
             let letter = self.scanner.next();
             match letter {

@@ -134,7 +134,8 @@ impl Decoder {
         depth: usize,
     ) -> Result<(), DecodeError> {
         let Wire::Bytes(bytes) = wire else { return Err(wrong_wire_type(field.name, wire)) };
-        let (mut key, mut value) = (String::new(), Wire::Bytes(&[]));
+        let mut key = String::new();
+        let mut value = Wire::Bytes(&[]);
         let mut reader = Reader::new(bytes, field.name);
         while let Some((number, wire)) = reader.next()? {
             match (number, wire) {
@@ -219,7 +220,9 @@ impl Decoder {
 
     /// The unions of schemas in CustomResourceDefinitions.
     fn union(&mut self, ty: Type, bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
-        let (mut schema, mut flag, mut list) = (None, false, Vec::new());
+        let mut schema = None;
+        let mut flag = false;
+        let mut list = Vec::new();
         let mut reader = Reader::new(bytes, "JSONSchemaPropsOr");
         while let Some((number, wire)) = reader.next()? {
             self.count()?;

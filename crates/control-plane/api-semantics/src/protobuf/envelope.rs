@@ -69,7 +69,8 @@ fn type_meta(bytes: &[u8], envelope: &mut Envelope<'_>) -> Result<(), DecodeErro
 /// # Errors
 /// If the kind has no protobuf form, or a value does not match its field's type.
 pub fn encode_object(object: &Value) -> Result<Vec<u8>, EncodeError> {
-    let (api_version, kind) = (meta::api_version(object), meta::kind(object));
+    let api_version = meta::api_version(object);
+    let kind = meta::kind(object);
     let message = protobuf::for_kind(api_version, kind);
     let (Some(message), Value::Object(map)) = (message, object) else {
         return Err(no_message(api_version, kind));

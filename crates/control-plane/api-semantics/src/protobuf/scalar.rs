@@ -23,7 +23,8 @@ pub(super) fn read_time(bytes: &[u8], micros: bool) -> Result<Value, DecodeError
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
-    let (mut seconds, mut nanos) = (0_i64, 0_i32);
+    let mut seconds = 0_i64;
+    let mut nanos = 0_i32;
     let mut reader = Reader::new(bytes, "Timestamp");
     while let Some((number, wire)) = reader.next()? {
         match (number, wire) {
@@ -89,7 +90,9 @@ pub(super) fn write_quantity(out: &mut Vec<u8>, value: &Value) -> bool {
 /// # Errors
 /// If the message is malformed.
 pub(super) fn read_int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
-    let (mut is_text, mut number, mut string) = (false, 0_i32, String::new());
+    let mut is_text = false;
+    let mut number = 0_i32;
+    let mut string = String::new();
     let mut reader = Reader::new(bytes, "IntOrString");
     while let Some((field, wire)) = reader.next()? {
         match (field, wire) {

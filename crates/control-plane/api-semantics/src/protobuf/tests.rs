@@ -423,7 +423,10 @@ fn enforces_limits() {
             wire::put_bytes(&mut outer, NOT, &schema);
             schema = outer;
         }
-        let (mut spec, mut version, mut validation, mut crd) = (vec![], vec![], vec![], vec![]);
+        let mut spec = vec![];
+        let mut version = vec![];
+        let mut validation = vec![];
+        let mut crd = vec![];
         wire::put_bytes(&mut validation, 1, &schema);
         wire::put_bytes(&mut version, 4, &validation);
         wire::put_bytes(&mut spec, 7, &version);
@@ -453,7 +456,8 @@ fn builtin_crd() -> &'static Schema {
 fn corrupt_bodies_never_panic() {
     let mut rng = Xorshift(7);
     for (text, definition, _) in bodies() {
-        let (bytes, schema) = (unhex(text), builtin(definition));
+        let bytes = unhex(text);
+        let schema = builtin(definition);
         for cut in 0..bytes.len() {
             let _ = read(&bytes[..cut], Format::Protobuf, schema);
         }

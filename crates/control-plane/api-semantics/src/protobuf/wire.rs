@@ -82,7 +82,8 @@ impl<'a> Reader<'a> {
 
     fn tag(&mut self) -> Result<(u32, u8), DecodeError> {
         let tag = self.varint()?;
-        let (number, wire_type) = ((tag >> 3) as i32, (tag & 7) as u8);
+        let number = (tag >> 3) as i32;
+        let wire_type = (tag & 7) as u8;
         match u32::try_from(number) {
             Ok(positive) if positive > 0 => Ok((positive, wire_type)),
             _ if wire_type == GROUP_END => Err(DecodeError::EndGroup(self.message)),

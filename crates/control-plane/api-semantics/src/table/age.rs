@@ -12,7 +12,8 @@ pub fn human_duration(seconds: i64) -> String {
     let two = |big: i64, unit: &str, small: i64, small_unit: &str| {
         if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{small_unit}") }
     };
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     let days = hours / 24;
     match seconds {
         s if s < -1 => "<invalid>".to_owned(),
@@ -48,7 +49,9 @@ mod tests {
 
     #[test]
     fn duration_format_matches_kubectl() {
-        let (minute, hour, day) = (60, 3600, 86_400);
+        let minute = 60;
+        let hour = 3600;
+        let day = 86_400;
         let rows = [
             (-5, "<invalid>"),
             (-1, "0s"),

@@ -31,7 +31,8 @@ pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// The current and target value of each metric, as in `cpu: 10%/80%`.
 fn targets(object: &Value) -> String {
-    let (desired, observed) = (list(object, "spec.metrics"), list(object, "status.currentMetrics"));
+    let desired = list(object, "spec.metrics");
+    let observed = list(object, "status.currentMetrics");
     if desired.is_empty() {
         return "<none>".to_owned();
     }
@@ -57,8 +58,10 @@ fn target(metric: &Value, observed: &Value) -> String {
         "ContainerResource" => "containerResource",
         _ => return "<unknown type>".to_owned(),
     };
-    let (source, state) = (at(metric, field), at(observed, field));
-    let (desired, current) = (at(source, "target"), at(state, "current"));
+    let source = at(metric, field);
+    let state = at(observed, field);
+    let desired = at(source, "target");
+    let current = at(state, "current");
     let now = |name| if state.is_null() { UNKNOWN } else { amount(current, name) };
     let per_pod = has(desired, "averageValue");
     match field {
@@ -72,7 +75,8 @@ fn target(metric: &Value, observed: &Value) -> String {
             format!("{}: {}/{}", text(source, "name"), now("averageValue"), amount(desired, "averageValue"))
         }
         _ => {
-            let (now, desired) = (utilization(current, UNKNOWN), utilization(desired, "<auto>"));
+            let now = utilization(current, UNKNOWN);
+            let desired = utilization(desired, "<auto>");
             format!("{}: {now}/{desired}", text(source, "name"))
         }
     }

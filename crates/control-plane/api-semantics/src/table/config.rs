@@ -36,7 +36,8 @@ pub(super) fn secret(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Name, Request, Limit, Age.
 pub(super) fn resource_quota(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (mut requests, mut limits) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut limits = Vec::new();
     for (name, hard) in entries(object, "status.hard") {
         let used = entries(object, "status.used").find(|(n, _)| *n == name).and_then(|(_, v)| v.as_str());
         let cell = format!("{name}: {}/{}", used.unwrap_or("0"), hard.as_str().unwrap_or_default());

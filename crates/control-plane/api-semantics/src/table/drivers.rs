@@ -56,7 +56,8 @@ pub(super) fn attributes_class(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Name, State, Age.
 pub(super) fn claim(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (deleted, allocated) = (meta::is_deleting(object), has(object, "status.allocation"));
+    let deleted = meta::is_deleting(object);
+    let allocated = has(object, "status.allocation");
     let reserved = allocated && !list(object, "status.reservedFor").is_empty();
     let states = [
         (deleted, "deleted"),

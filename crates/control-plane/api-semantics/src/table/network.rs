@@ -16,7 +16,8 @@ pub(super) fn service(object: &Value, now: Timestamp) -> Vec<Value> {
     let ports: Vec<String> = list(object, "spec.ports")
         .iter()
         .map(|port| {
-            let (number, protocol) = (int(port, "port").unwrap_or_default(), text(port, "protocol"));
+            let number = int(port, "port").unwrap_or_default();
+            let protocol = text(port, "protocol");
             match int(port, "nodePort").unwrap_or_default() {
                 0 => format!("{number}/{protocol}"),
                 node => format!("{number}:{node}/{protocol}"),
@@ -178,7 +179,8 @@ pub(super) fn network_policy(object: &Value, now: Timestamp) -> Vec<Value> {
 /// Name, ParentRef; and the age, though no column is there for it.
 pub(super) fn ip_address(object: &Value, now: Timestamp) -> Vec<Value> {
     let parent = at(object, "spec.parentRef");
-    let (resource, name) = (text(parent, "resource"), text(parent, "name"));
+    let resource = text(parent, "resource");
+    let name = text(parent, "name");
     let resource = match text(parent, "group") {
         "" => resource.to_lowercase(),
         group => format!("{resource}.{group}").to_lowercase(),

@@ -182,7 +182,8 @@ fn main_containers(object: &Value, summary: &mut Summary) {
     for status in list(object, "status.containerStatuses").iter().rev() {
         summary.restarts += int(status, "restartCount").unwrap_or_default();
         summary.last_restart = summary.last_restart.max(last_restart(status));
-        let (waiting, terminated) = (text(status, "state.waiting.reason"), at(status, "state.terminated"));
+        let waiting = text(status, "state.waiting.reason");
+        let terminated = at(status, "state.terminated");
         if !waiting.is_empty() {
             summary.reason = waiting.to_owned();
         } else if !terminated.is_null() {

@@ -57,7 +57,8 @@ fn go_selector(selector: &Value) -> String {
         .iter()
         .map(|one| {
             let values: Vec<&str> = list(one, "values").iter().filter_map(Value::as_str).collect();
-            let (key, operator) = (text(one, "key"), text(one, "operator"));
+            let key = text(one, "key");
+            let operator = text(one, "operator");
             format!(
                 "LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{}],}},",
                 values.join(" ")

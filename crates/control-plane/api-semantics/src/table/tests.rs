@@ -16,7 +16,8 @@ fn row(group: &str, version: &str, plural: &str, object: Value) -> Value {
         table,
         "a cell needs a field that is not read"
     );
-    let (columns, cells) = (&table["columnDefinitions"], table["rows"][0]["cells"].clone());
+    let columns = &table["columnDefinitions"];
+    let cells = table["rows"][0]["cells"].clone();
     // kube-apiserver returns an age cell for an IPAddress, without a column for it.
     let columns = columns.as_array().unwrap().len() + usize::from(plural == "ipaddresses");
     assert_eq!(columns, cells.as_array().unwrap().len(), "{plural}");

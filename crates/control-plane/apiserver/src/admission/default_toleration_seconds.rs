@@ -53,7 +53,8 @@ fn add_default_tolerations(spec: &mut Value) {
 }
 
 fn tolerates(toleration: &Value, taint: &str) -> bool {
-    let (key, effect) = (text(toleration, "key"), text(toleration, "effect"));
+    let key = text(toleration, "key");
+    let effect = text(toleration, "effect");
     (key == taint || key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
 }
 

@@ -99,7 +99,8 @@ fn resource_list(object: &Value, pointer: &str) -> ResourceList {
 
 /// Applies a LimitRange's default requests and limits to a pod's containers.
 fn apply_defaults(pod: &mut Value, range: &Value) {
-    let (mut requests, mut most) = (ResourceList::new(), ResourceList::new());
+    let mut requests = ResourceList::new();
+    let mut most = ResourceList::new();
     for limit in limits(range).iter().filter(|limit| text(limit, "type") == "Container") {
         requests.extend(resource_list(limit, "/defaultRequest"));
         most.extend(resource_list(limit, "/default"));
@@ -272,7 +273,8 @@ impl Violations {
         let request = request.nano();
         let found = limit.nano().saturating_mul(RATIO_SCALE).saturating_add(request / 2) / request;
         if limit.nano().saturating_mul(1000) > bound.milli().saturating_mul(request) {
-            let (whole, part) = (found / RATIO_SCALE, found % RATIO_SCALE);
+            let whole = found / RATIO_SCALE;
+            let part = found % RATIO_SCALE;
             self.add(format!("{constraint}, but provided ratio is {whole}.{part:06}"));
         }
     }
@@ -282,7 +284,9 @@ impl Violations {
 /// before them, one at a time. Pod-level resources take precedence.
 fn pod_total(spec: &Value, kind: &str) -> ResourceList {
     let pointer = format!("/resources/{kind}");
-    let (mut sum, mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new(), ResourceList::new());
+    let mut sum = ResourceList::new();
+    let mut sidecars = ResourceList::new();
+    let mut peak = ResourceList::new();
     for container in items(spec, "containers") {
         add(&mut sum, &resource_list(container, &pointer));
     }

@@ -128,7 +128,8 @@ impl AdmissionMetrics {
                 (500, None)
             }
         };
-        let (code, rejected) = (code.to_string(), bool_label(rejection.is_some()));
+        let code = code.to_string();
+        let rejected = bool_label(rejection.is_some());
         self.webhook_duration.with([name, operation, rejected, step]).observe(elapsed);
         self.webhook_calls.with([&code, name, operation, rejected, step]).inc();
         if let Some(error_type) = rejection {

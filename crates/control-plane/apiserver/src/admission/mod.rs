@@ -464,7 +464,8 @@ mod tests {
     #[test]
     fn newest_default_class_wins() {
         let class = |name: &str, time: &str, annotation: &str| json!({"metadata": {"name": name, "creationTimestamp": time, "annotations": {"default": annotation}}});
-        let (old, new) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
+        let old = "2026-01-01T00:00:00Z";
+        let new = "2026-02-01T00:00:00Z";
         assert_eq!(newest_default(&[class("a", new, "false")], "default"), None);
         let all = [class("a", old, "true"), class("c", new, "true"), class("b", new, "true")];
         assert_eq!(newest_default(&all, "default"), Some("b"));

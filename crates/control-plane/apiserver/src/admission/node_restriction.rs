@@ -146,7 +146,8 @@ async fn token_denial(
     handles: &Handles,
 ) -> Result<Option<String>, Status> {
     let reference = &request["spec"]["boundObjectRef"];
-    let (name, uid) = (text(reference, "name"), text(reference, "uid"));
+    let name = text(reference, "name");
+    let uid = text(reference, "uid");
     if (meta::api_version(reference), meta::kind(reference)) != ("v1", "Pod") || name.is_empty() {
         return Ok(Some("node requested token not bound to a pod".to_owned()));
     }
@@ -207,7 +208,8 @@ async fn audience_denial(
     if requests_audience(pod_json, audience) {
         return None;
     }
-    let (namespace, name) = (Some(attributes.namespace), Some(attributes.name));
+    let namespace = Some(attributes.namespace);
+    let name = Some(attributes.name);
     let target = Target::Resource { group: "", plural: audience, subresource: None, namespace, name };
     let granted = handles.authorizer.require(attributes.user, AUDIENCE_VERB, target).await;
     granted.is_err().then(|| {
@@ -322,7 +324,8 @@ fn node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Optio
     }
     let none = Map::new();
     let labels = |object: Option<&Value>| object.and_then(meta::labels).unwrap_or(&none).clone();
-    let (new, old) = (labels(Some(object)), labels(attributes.old));
+    let new = labels(Some(object));
+    let old = labels(attributes.old);
     let changed = new.iter().filter(|(key, value)| old.get(*key) != Some(*value));
     let removed = old.iter().filter(|(key, _)| !new.contains_key(*key));
     let mut forbidden: Vec<&str> =

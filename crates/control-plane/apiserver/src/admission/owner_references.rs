@@ -36,7 +36,8 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
         handles: &'a Handles,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            let (new, old) = (owners(object), attributes.old.map(owners).unwrap_or_default());
+            let new = owners(object);
+            let old = attributes.old.map(owners).unwrap_or_default();
             if new == old {
                 return Ok(());
             }
@@ -84,7 +85,8 @@ async fn require_finalize(
     handles: &Handles,
     owner: &Value,
 ) -> Result<(), Status> {
-    let (api_version, kind) = (meta::api_version(owner), meta::kind(owner));
+    let api_version = meta::api_version(owner);
+    let kind = meta::kind(owner);
     let index = handles.lister.resources();
     let row = split_api_version(api_version).and_then(|(group, version)| index.by_kind(group, version, kind));
     let Some(resource) = row.map(|row| &row.resource) else {

@@ -141,7 +141,8 @@ async fn validate_namespace(
     }
     let Some(old) = attributes.old else { return Ok(()) };
     let standard = |object: &Value| of(Some(object), "enforce").unwrap_or_else(|(standard, _)| standard);
-    let (before, now) = (standard(old), standard(new));
+    let before = standard(old);
+    let now = standard(new);
     if now == before
         || now.level == Level::Privileged
         || (now.minor == before.minor && now.level < before.level)

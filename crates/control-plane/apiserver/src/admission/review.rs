@@ -25,7 +25,9 @@ pub(super) fn request(attributes: &Attributes<'_>, matched: &ResourceRow) -> Val
     };
     let kind = |row: &ResourceRow| {
         let resource = &row.resource;
-        let (mut group, mut version, mut kind) = (&resource.group, &resource.version, &resource.kind);
+        let mut group = &resource.group;
+        let mut version = &resource.version;
+        let mut kind = &resource.kind;
         if let Some(subresource) = resource.subresource(attributes.subresource) {
             kind = &subresource.kind;
             if !subresource.version.is_empty() {

@@ -119,7 +119,8 @@ fn merge_selector(spec: &mut Value, desired: &Map<String, Value>) -> Result<(), 
         match selector.get(key) {
             Some(given) if given != value => {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                let (of_class, of_pod) = (text(value), text(given));
+                let of_class = text(value);
+                let of_pod = text(given);
                 return Err(ClassError::NodeSelector { key: key.clone(), of_class, of_pod });
             }
             _ => {

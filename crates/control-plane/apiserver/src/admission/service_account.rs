@@ -148,7 +148,8 @@ fn unlisted_secret_denial(account: &Value, spec: &Value) -> Option<String> {
         return None;
     }
     let names = |kind| items(account, kind).iter().map(|one| text(one, "name")).collect::<HashSet<_>>();
-    let (secrets, pull_secrets) = (names("secrets"), names("imagePullSecrets"));
+    let secrets = names("secrets");
+    let pull_secrets = names("imagePullSecrets");
     let reason = |what: &str| {
         format!(
             "is not allowed because service account {} does not reference that {what}",
@@ -166,7 +167,8 @@ fn unlisted_secret_denial(account: &Value, spec: &Value) -> Option<String> {
             for variable in items(container, "env") {
                 let name = variable.pointer("/valueFrom/secretKeyRef/name").and_then(Value::as_str);
                 if let Some(name) = name.filter(|name| !secrets.contains(name)) {
-                    let (container, variable) = (text(container, "name"), text(variable, "name"));
+                    let container = text(container, "name");
+                    let variable = text(variable, "name");
                     let who = format!("{noun} {container} with envVar {variable}");
                     return Some(format!(
                         "{who} referencing secret.secretName=\"{name}\" {}",

@@ -123,7 +123,8 @@ async fn execute(registry: &Registry, step: Step) -> Result<(), Status> {
 fn desired_services(index: &ResourceIndex) -> BTreeMap<String, Value> {
     let mut desired = BTreeMap::new();
     for row in index.rows() {
-        let (group, version) = (&*row.resource.group, &*row.resource.version);
+        let group = &*row.resource.group;
+        let version = &*row.resource.version;
         let name = format!("{version}.{group}");
         if desired.contains_key(&name) {
             continue;

@@ -177,7 +177,8 @@ fn metrics_object(kind: &str, source: &Value, stats: &Value) -> Value {
 
 fn usage(stats: &Value) -> Option<Value> {
     let number = |pointer: &str| stats.pointer(pointer).and_then(Value::as_u64);
-    let (cpu, memory) = (number("/cpu/usageNanoCores")?, number("/memory/workingSetBytes")?);
+    let cpu = number("/cpu/usageNanoCores")?;
+    let memory = number("/memory/workingSetBytes")?;
     Some(json!({ "cpu": format!("{cpu}n"), "memory": format!("{}Ki", memory / 1024) }))
 }
 

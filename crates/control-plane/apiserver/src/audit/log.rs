@@ -101,7 +101,8 @@ impl Log {
             }
         }
         old.sort_by(|a, b| b.cmp(a));
-        let (now, config) = (SystemTime::now(), &self.config);
+        let now = SystemTime::now();
+        let config = &self.config;
         for (rank, (written, path)) in old.into_iter().enumerate() {
             let age = now.duration_since(written).unwrap_or_default();
             let is_excess = config.max_backups > 0 && rank >= config.max_backups;

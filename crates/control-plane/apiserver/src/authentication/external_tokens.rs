@@ -65,7 +65,8 @@ impl StaticTokens {
 
 /// Splits a CSV line, honoring double quotes.
 fn split_csv(line: &str) -> Vec<String> {
-    let (mut all, mut quoted) = (vec![String::new()], false);
+    let mut all = vec![String::new()];
+    let mut quoted = false;
     for c in line.trim().chars() {
         match c {
             '"' => quoted = !quoted,

@@ -327,7 +327,8 @@ impl Issuer {
         let discovery = outbound.get(&self.server, &self.discovery, FETCH_TIMEOUT).await?;
         let config = |key: &str| discovery.get(key).and_then(Value::as_str).unwrap_or_default();
         if config("issuer") != self.url() {
-            let (config, url) = (config("issuer").to_owned(), self.url().to_owned());
+            let config = config("issuer").to_owned();
+            let url = self.url().to_owned();
             return Err(IssuerTokenError::IssuerMismatch { reported: config, url });
         }
         let (server, path) = Server::from_url(config("jwks_uri"), self.server.ca_pem.clone())?;

@@ -186,7 +186,8 @@ impl ServiceAccountTokens {
         freshness: Freshness,
     ) -> Result<(), AccountTokenError> {
         let object = self.get(plural, namespace, &bound.name, freshness).await?;
-        let (plural, name) = (plural.to_owned(), bound.name.clone());
+        let plural = plural.to_owned();
+        let name = bound.name.clone();
         validate_bound(&object, bound, now_s).map_err(|reason| AccountTokenError::Bound {
             plural,
             name,
@@ -227,7 +228,8 @@ fn validate_legacy(
     if meta::deletion_timestamp(account).is_some() {
         return Err(LegacyTokenError::AccountDeleted { namespace, name: claims.account.clone() });
     }
-    let (uid, claimed) = (meta::uid(account), &claims.account_uid);
+    let uid = meta::uid(account);
+    let claimed = &claims.account_uid;
     if uid != claimed {
         return Err(LegacyTokenError::UidMismatch { uid: uid.to_owned(), claimed: claimed.clone() });
     }

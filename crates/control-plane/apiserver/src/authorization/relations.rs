@@ -85,7 +85,8 @@ impl NodeRelations {
     /// Whether a pod on `node` refers to the claim that a volume is bound to.
     fn is_claimed(&self, node: &str, volume: &Value) -> bool {
         let Some(claim) = volume.pointer("/spec/claimRef") else { return false };
-        let (namespace, name) = (meta::text(claim, "namespace"), meta::text(claim, "name"));
+        let namespace = meta::text(claim, "namespace");
+        let name = meta::text(claim, "name");
         !name.is_empty() && self.is_referred_to(node, namespace, "persistentvolumeclaims", name)
     }
 

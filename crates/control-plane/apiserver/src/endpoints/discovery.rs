@@ -107,7 +107,8 @@ impl<'a> Catalog<'a> {
     /// not store the resource.
     fn storage_hash(self, resource: &Resource) -> Option<String> {
         let row = self.index.find(&resource.group, &resource.version, &resource.plural)?;
-        let (api_version, kind) = (&row.stored.api_version, &row.stored.kind);
+        let api_version = &row.stored.api_version;
+        let kind = &row.stored.kind;
         let slash = if api_version.contains('/') { "" } else { "/" };
         let digest = Sha256::digest(format!("{slash}{api_version}/{kind}"));
         resource.is_stored().then(|| STANDARD.encode(&digest[..STORAGE_HASH_BYTES]))

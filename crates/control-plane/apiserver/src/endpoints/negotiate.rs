@@ -42,7 +42,8 @@ impl<'a> Clause<'a> {
         let media_type = parts.next().unwrap_or_default();
         let mut clause = Self { media_type, parameters: Vec::new(), quality: 1.0 };
         for (key, value) in parts.filter_map(|p| p.split_once('=')) {
-            let (key, value) = (key.trim(), value.trim().trim_matches('"'));
+            let key = key.trim();
+            let value = value.trim().trim_matches('"');
             if key.eq_ignore_ascii_case("q") {
                 clause.quality = value.parse().unwrap_or(1.0);
             } else {

@@ -234,7 +234,8 @@ fn group_version(path: &str) -> Option<(&str, &str)> {
 }
 
 fn url(group: &str, version: &str, hash: &str) -> String {
-    let (root, gv) = (if group.is_empty() { "api" } else { "apis" }, api_version(group, version));
+    let root = if group.is_empty() { "api" } else { "apis" };
+    let gv = api_version(group, version);
     format!("/openapi/v3/{root}/{gv}?hash={hash}")
 }
 
@@ -357,7 +358,8 @@ mod tests {
 
     #[test]
     fn the_index_points_to_every_group_version() {
-        let (index, extensions) = (ResourceIndex::builtin(), Extensions::default());
+        let index = ResourceIndex::builtin();
+        let extensions = Extensions::default();
         let catalog = Catalog { index: &index, extensions: &extensions };
         let value = index_value(catalog);
         for (key, path) in

@@ -176,7 +176,8 @@ impl VirtualResources {
 /// Adds `managedFields` to a review's response as for any created object, unless the response does not echo
 /// the request.
 fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
-    let (api_version, kind) = (meta::api_version(response), meta::kind(response));
+    let api_version = meta::api_version(response);
+    let kind = meta::kind(response);
     let Some((group, version)) = api_version.split_once('/') else { return };
     if NON_ECHOING_KINDS.contains(&kind) {
         return;

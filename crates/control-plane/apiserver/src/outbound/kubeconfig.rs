@@ -116,7 +116,8 @@ impl ReviewWebhook {
 
 /// Reads a cluster's or user's PEM from `<key>-data` or from the file at `<key>`; empty if neither is set.
 fn read_pem(section: &Value, key: &'static str, directory: &Path) -> Result<String, KubeconfigError> {
-    let (data, file) = (text(section, &format!("{key}-data")), text(section, key));
+    let data = text(section, &format!("{key}-data"));
+    let file = text(section, key);
     if !data.is_empty() {
         let bytes = decode_base64(data).map_err(|source| KubeconfigError::Base64 { key, source })?;
         return String::from_utf8(bytes).map_err(|source| KubeconfigError::Text { key, source });

@@ -50,7 +50,8 @@ impl ApplyConfiguration {
                 )));
             }
         };
-        let (mut warnings, mut strict_error) = (Vec::new(), None);
+        let mut warnings = Vec::new();
+        let mut strict_error = None;
         match call.field_validation {
             FieldValidation::Strict if !errors.is_empty() => {
                 let message = format!("error strict decoding YAML: error converting YAML to JSON: {errors}");
@@ -132,7 +133,8 @@ impl Registry {
             namespace,
             name: key.name(),
         };
-        let (options, tracking) = (call.write_options(), FieldTracking::Done);
+        let options = call.write_options();
+        let tracking = FieldTracking::Done;
         let target = UpdateTarget { tracking, ..UpdateTarget::from_call(row, &key, part, call, &options) };
         for attempt in 1.. {
             let missing = match self.guaranteed_update(&target, &update).await {

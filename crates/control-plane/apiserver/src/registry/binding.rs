@@ -123,7 +123,8 @@ pub(super) async fn bind(
 /// Validates `target`. As in kube-apiserver, errors appear only in the message, not as causes.
 fn check_target(binding: &Value) -> Result<(), Status> {
     let target = binding.get("target").unwrap_or(&Value::Null);
-    let (kind, mut errors) = (text(target, "kind"), Vec::new());
+    let kind = text(target, "kind");
+    let mut errors = Vec::new();
     if !matches!(kind, "" | "Node") {
         errors.push(FieldError::not_supported("target.kind", kind, &["Node", "<empty>"]).to_string());
     }

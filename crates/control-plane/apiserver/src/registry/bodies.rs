@@ -34,7 +34,9 @@ pub(super) fn decode_object(row: &ResourceRow, call: &Call) -> Result<Decoded, S
 
 /// Checks a custom object's `apiVersion` and `kind`.
 fn check_custom_type(row: &ResourceRow, object: &Value) -> Result<(), Status> {
-    let (api_version, kind, expected) = (meta::api_version(object), meta::kind(object), &*row.resource.kind);
+    let api_version = meta::api_version(object);
+    let kind = meta::kind(object);
+    let expected = &*row.resource.kind;
     if kind.is_empty() {
         return Err(Status::bad_request(format!(
             "the object provided is unrecognized (must be of type {expected}): Object 'Kind' is missing"

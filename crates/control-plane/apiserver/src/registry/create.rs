@@ -113,7 +113,8 @@ impl Registry {
         let schema = row.internal_schema()?;
         let mut object = row.to_internal(object)?;
         let managers = managed_fields::default_and_track(row, managers, "", None, &mut object)?;
-        let (given, prefix) = (meta::name(&object).to_owned(), meta::generate_name(&object).to_owned());
+        let given = meta::name(&object).to_owned();
+        let prefix = meta::generate_name(&object).to_owned();
         let options = call.write_options();
         let mut attributes = Attributes {
             operation: Operation::Create,

@@ -176,7 +176,8 @@ async fn load_custom_resources(registry: &Registry, shutdown: CancellationToken)
     let snapshot =
         snapshot.map_err(|source| StartError::Store { what: "CustomResourceDefinitions", source })?;
     let revisions = &DefinitionStrategy::of(registry).revisions;
-    let (mut rows, mut pending) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut pending = Vec::new();
     for object in snapshot.objects {
         match object.value().filter(|definition| is_synced(definition, &index)) {
             Some(definition) => {
@@ -287,7 +288,8 @@ async fn sync_crd_group(registry: &Registry, name: &str) {
 /// The other CRDs of the same group that are not served.
 fn unserved_siblings(registry: &Registry, name: &str) -> BTreeSet<String> {
     let group = |name: &str| name.split_once('.').map(|(_, group)| group.to_owned());
-    let (index, own) = (registry.resources(), group(name));
+    let index = registry.resources();
+    let own = group(name);
     let definitions = DefinitionStrategy::of(registry).revisions.lock();
     let others = definitions.keys().filter(|other| *other != name && group(other) == own);
     others.filter(|other| index.crd_rows(other).next().is_none()).cloned().collect()
@@ -327,7 +329,8 @@ async fn try_sync_crd(registry: &Registry, name: &str) -> Result<bool, StorageEr
         return Ok(true);
     };
     // A corrupt definition keeps its rows, and is not recorded as synced.
-    let (kv, mut definition) = (stored.mod_revision, row.stored.decode(&stored)?.0.value()?);
+    let kv = stored.mod_revision;
+    let mut definition = row.stored.decode(&stored)?.0.value()?;
     revisions.lock().insert(name.to_owned(), kv);
     if meta::is_deleting(&definition) {
         let rows = rows_of(&definition, true, &registry.0.encryption, &registry.0.outbound);

@@ -44,7 +44,8 @@ impl Registry {
         if options.ignore_read_errors {
             return self.delete_corrupt(row, &key, call, options.dry_run).await;
         }
-        let (settings, strategy) = (self.settings(row), self.strategy(row));
+        let settings = self.settings(row);
+        let strategy = self.strategy(row);
         strategy.check_delete(key.name())?;
         let deleted = self.delete_object(row, &key, &call.user, &options).await?;
         let mut warnings = strategy.warnings_on_delete(&options);
@@ -180,7 +181,8 @@ impl Registry {
             options_value["gracePeriodSeconds"] = seconds.into();
         }
         meta::set(stored, "resourceVersion", revision.to_string());
-        let (old, mut object) = (&*stored, stored.clone());
+        let old = &*stored;
+        let mut object = stored.clone();
         let attributes = Attributes {
             operation: Operation::Delete,
             row,

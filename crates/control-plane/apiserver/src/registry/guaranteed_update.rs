@@ -187,7 +187,10 @@ impl Registry {
         current: &ExistingObject,
         action: UpdateAction,
     ) -> Result<Result<Bytes, Option<KeyValue>>, Status> {
-        let (row, key, expected, old) = (target.row, target.key, current.revision, &current.value.0);
+        let row = target.row;
+        let key = target.key;
+        let expected = current.revision;
+        let old = &current.value.0;
         let (UpdateAction::Write(object, _) | UpdateAction::Remove(object)) = &action else {
             return Ok(Ok(current.body.clone()));
         };

@@ -100,7 +100,8 @@ impl Registry {
 
 async fn reencrypt_kind(registry: &Registry, kind: &StoredKind) -> Result<usize, Status> {
     let KeyRange::Range(mut from, end) = KeyRange::prefix(kind.prefix().to_owned()) else { return Ok(0) };
-    let (mut count, mut unreadable) = (0, 0);
+    let mut count = 0;
+    let mut unreadable = 0;
     loop {
         let mut request = RangeRequest::new(KeyRange::Range(from.clone(), end.clone()));
         request.limit = PAGE_KEYS;

@@ -19,7 +19,8 @@ impl Registry {
     pub(crate) async fn collect_metrics(&self, exposition: &mut Exposition) {
         // A request that outlives its CustomResourceDefinition recreates series.
         self.remove_unserved_series();
-        let (index, storage) = (self.resources(), &self.0.storage);
+        let index = self.resources();
+        let storage = &self.0.storage;
         let kinds: Vec<_> = stored_kinds(&index).into_iter().collect();
         exposition.add(&UsageMetrics::measure(&*storage.kv, &storage.caches, &kinds).await);
         exposition.add(&storage.metrics);

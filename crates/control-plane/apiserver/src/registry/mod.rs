@@ -342,7 +342,8 @@ impl Registry {
     }
 
     async fn handle_object(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
-        let (verb, named) = (call.info.verb, call.info.name.is_some());
+        let verb = call.info.verb;
+        let named = call.info.name.is_some();
         let fits = match verb {
             Verb::Create => !named,
             Verb::Update | Verb::Patch if row.is_custom() && !named => {

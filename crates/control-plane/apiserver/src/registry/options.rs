@@ -82,7 +82,8 @@ pub(super) fn check_list(options: &ListOptions) -> Result<(), Status> {
 /// 422 naming the invalid options.
 pub(super) fn check_watch(options: &ListOptions) -> Result<(), Status> {
     let mut errors = Vec::new();
-    let (matching, initial) = (options.resource_version_match.as_deref(), options.send_initial_events);
+    let matching = options.resource_version_match.as_deref();
+    let initial = options.send_initial_events;
     if initial.is_some() && matching != Some(NOT_OLDER_THAN) {
         let detail = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
         errors.push(FieldError::forbidden(MATCH, detail));
@@ -367,8 +368,8 @@ mod tests {
 
     #[test]
     fn rejects_invalid_list_options() {
-        let (forbidden, unknown) =
-            ("FieldValueForbidden resourceVersionMatch", "FieldValueNotSupported resourceVersionMatch");
+        let forbidden = "FieldValueForbidden resourceVersionMatch";
+        let unknown = "FieldValueNotSupported resourceVersionMatch";
         let rows: [(&str, &[&str]); 5] = [
             ("resourceVersionMatch=Exact", &[forbidden]),
             ("resourceVersionMatch=Exact&resourceVersion=0", &[forbidden]),
@@ -386,8 +387,8 @@ mod tests {
 
     #[test]
     fn rejects_invalid_watch_options() {
-        let (forbidden, unknown) =
-            ("FieldValueForbidden resourceVersionMatch", "FieldValueNotSupported resourceVersionMatch");
+        let forbidden = "FieldValueForbidden resourceVersionMatch";
+        let unknown = "FieldValueNotSupported resourceVersionMatch";
         let rows: [(&str, &[&str]); 6] = [
             ("sendInitialEvents=true", &[forbidden]),
             ("sendInitialEvents=true&resourceVersionMatch=Exact", &[forbidden, unknown]),

@@ -106,7 +106,8 @@ pub(super) async fn charge_quotas<'a>(
     transaction: &mut Transaction,
 ) -> Result<NamespaceLock<'a>, Status> {
     let Some(object) = new.or(old) else { return Ok(None) };
-    let (namespace, kind) = (meta::namespace(object), (&*row.stored.group, &*row.stored.plural));
+    let namespace = meta::namespace(object);
+    let kind = (&*row.stored.group, &*row.stored.plural);
     let now = crate::clock::now();
     let is_too_high = old.is_some_and(|old| quota::is_usage_stale(kind.1, old, now));
     let mut affected = Vec::new();
@@ -195,9 +196,11 @@ fn quota_changed(registry: &Registry, quota: &Value) {
     if quota::is_status_current(quota) {
         return;
     }
-    let (registry, quota) = (registry.clone(), quota.clone());
+    let registry = registry.clone();
+    let quota = quota.clone();
     tokio::spawn(async move {
-        let (namespace, name) = (meta::namespace(&quota), meta::name(&quota));
+        let namespace = meta::namespace(&quota);
+        let name = meta::name(&quota);
         let log_error = |status: Status| {
             tracing::warn!(namespace, name, %status, "failed to calculate quota usage, retrying on next use");
         };

@@ -154,9 +154,11 @@ pub(super) async fn handle(
     };
     let schema = schema::builtin(Subresource::SCALE_SCHEMA)
         .ok_or_else(|| Status::internal(format!("schema {} not found", Subresource::SCALE_SCHEMA)))?;
-    let (validation, manager) = (call.field_validation, call.field_manager.as_str());
+    let validation = call.field_validation;
+    let manager = call.field_manager.as_str();
     let update = SetScale { row, request, schema, validation, manager, namespace, name: key.name() };
-    let (options, tracking) = (call.write_options(), FieldTracking::Done);
+    let options = call.write_options();
+    let tracking = FieldTracking::Done;
     let target =
         UpdateTarget { tracking, ..UpdateTarget::from_call(row, &key, ObjectPart::Scale, call, &options) };
     let updated = registry.guaranteed_update(&target, &update).await?;

@@ -134,7 +134,8 @@ async fn objects_are_created_read_changed_and_deleted() {
 async fn cached_write_matches_stored_object() {
     let (registry, _shutdown) = registry().await;
     let all = "/apis/apps/v1/namespaces/ns/deployments";
-    let (one, status) = (format!("{all}/a"), format!("{all}/a/status"));
+    let one = format!("{all}/a");
+    let status = format!("{all}/a/status");
     let labels = json!({"app": "a"});
     let spec = json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels},
         "spec": {"containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 80}]}]}}});

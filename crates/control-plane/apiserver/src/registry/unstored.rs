@@ -48,7 +48,8 @@ pub(crate) async fn admit_posted(
     call: &Call,
     object: &mut Value,
 ) -> Result<Vec<String>, Status> {
-    let (info, options) = (&call.info, call.write_options());
+    let info = &call.info;
+    let options = call.write_options();
     bodies::ensure_namespace(object, info.namespace.as_deref().unwrap_or_default())?;
     let index = registry.resources();
     let row = index.find(&info.group, &info.version, &info.plural);

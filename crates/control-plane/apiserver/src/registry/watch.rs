@@ -96,7 +96,8 @@ impl Registry {
                 match source {
                     ReadSource::Cache => watch.begin_with_cached()?,
                     ReadSource::Store => {
-                        let (cache, stored) = (&watch.cache, &watch.selection.stored);
+                        let cache = &watch.cache;
+                        let stored = &watch.selection.stored;
                         let page = self.0.storage.list_from_store(cache, stored, 0, None, None).await?;
                         watch.begin_with(page.objects)?;
                         watch.resume_after(page.revision);

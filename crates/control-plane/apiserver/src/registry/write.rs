@@ -49,7 +49,9 @@ fn is_deeper_than(json: &[u8], depth_max: usize) -> bool {
     if memchr::memchr2_iter(b'{', b'[', json).nth(depth_max).is_none() {
         return false;
     }
-    let (mut bytes, mut depth, mut is_in_string) = (json.iter(), 0_usize, false);
+    let mut bytes = json.iter();
+    let mut depth = 0_usize;
+    let mut is_in_string = false;
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => is_in_string = !is_in_string,
@@ -120,12 +122,15 @@ impl<'a> Write<'a> {
         registry: &'a Registry,
         reservation: Option<Box<dyn Reservation>>,
     ) -> Result<PreparedWrite<'a>, Status> {
-        let (mut transaction, mut quota_lock) = (Transaction::default(), None);
+        let mut transaction = Transaction::default();
+        let mut quota_lock = None;
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &self.key.bytes());
         }
         if !matches!(self.op, WriteOp::MarkTerminating(..)) {
-            let (row, old, new) = (self.row, self.old, self.op.object());
+            let row = self.row;
+            let old = self.old;
+            let new = self.op.object();
             quota_lock = quotas::charge_quotas(registry, row, old, new, &mut transaction).await?;
             registry.strategy(row).extend_transaction(registry, old, new, &mut transaction)?;
         }
@@ -134,7 +139,9 @@ impl<'a> Write<'a> {
 
     /// Sends `transaction` with the object's own operation. Kinds with a TTL get a lease.
     async fn send(&self, registry: &Registry, transaction: Transaction) -> Result<TxnOutcome, Status> {
-        let (kv, key, expected) = (&*registry.0.storage.kv, self.key.bytes(), self.expected);
+        let kv = &*registry.0.storage.kv;
+        let key = self.key.bytes();
+        let expected = self.expected;
         let (WriteOp::Put(_, stored) | WriteOp::MarkTerminating(_, stored)) = &self.op else {
             return Ok(transaction.commit_delete(kv, key, expected).await?);
         };

@@ -57,8 +57,8 @@ impl ClientConnection {
             return self.default_to_anonymous();
         }
         self.stage.store(IDENTIFIED, Ordering::Relaxed);
-        let (client, is_admin) =
-            (Client::new(tenant_of(user), self.address), user.in_group(UserInfo::MASTERS));
+        let client = Client::new(tenant_of(user), self.address);
+        let is_admin = user.in_group(UserInfo::MASTERS);
         self.account.assign((!is_admin).then(|| client.clone()));
         if is_admin || node_of(&user.name, &user.groups).is_some() {
             self.ticket.reserve_or_assign(&tenant_of(user), self.address);

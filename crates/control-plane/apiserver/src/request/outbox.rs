@@ -63,7 +63,8 @@ impl Outbox {
     /// Counts a chunk until it is dropped.
     fn add(self: &Arc<Self>, bytes: Bytes) -> Chunk {
         let mut unsent = self.0.lock();
-        let (id, is_free) = (unsent.next_id, unsent.free_bytes + bytes.len() <= FREE_BYTES_MAX);
+        let id = unsent.next_id;
+        let is_free = unsent.free_bytes + bytes.len() <= FREE_BYTES_MAX;
         unsent.next_id += 1;
         unsent.free_bytes += if is_free { bytes.len() } else { 0 };
         unsent.deadlines.insert(id, Instant::now() + SEND_TIMEOUT);
@@ -150,7 +151,8 @@ mod tests {
 
     #[tokio::test]
     async fn charges_unsent_chunks_beyond_the_free_amount() {
-        let (outbox, quota) = (Arc::default(), Quota::new(100));
+        let outbox = Arc::default();
+        let quota = Quota::new(100);
         let _free = take(&outbox, &quota, FREE_BYTES_MAX).await.unwrap();
         let charged = take(&outbox, &quota, 50).await.unwrap();
         assert!(take(&outbox, &quota, 1).await.is_none());
@@ -161,10 +163,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_unsent_chunk_is_overdue_even_if_others_are_sent() {
-        let (outbox, quota) = (Arc::default(), Quota::new(0));
+        let outbox = Arc::default();
+        let quota = Quota::new(0);
         drop(take(&outbox, &quota, 1).await);
         assert!(timeout(3 * SEND_TIMEOUT, outbox.overdue()).await.is_err());
-        let (_stalled, began) = (take(&outbox, &quota, 1).await, Instant::now());
+        let _stalled = take(&outbox, &quota, 1).await;
+        let began = Instant::now();
         assert!(timeout(SEND_TIMEOUT / 2, outbox.overdue()).await.is_err());
         drop(take(&outbox, &quota, 1).await);
         outbox.overdue().await;

@@ -245,7 +245,8 @@ impl ResourceRow {
         }
         let InternalObject(mut object) = object;
         let version = meta::api_version(&object);
-        let (is_served, is_stored) = (version == self.api_version, version == self.stored.api_version);
+        let is_served = version == self.api_version;
+        let is_stored = version == self.stored.api_version;
         if is_served {
             return Ok(ServedObject(object));
         }

@@ -92,8 +92,10 @@ impl VersionConverter {
             let stored: Result<_, _> = batch.iter().map(|object| decode::stored(object.json())).collect();
             let output = self.conversion.all_to_served(stored.map_err(Status::internal)?)?;
             for (object, output) in batch.iter().zip(&output) {
-                let (tail, change) = (object.key_suffix().clone(), object.frame_type());
-                let (json, attributes) = (Stored::from_value(output, 0), self.fields.attributes(output));
+                let tail = object.key_suffix().clone();
+                let change = object.frame_type();
+                let json = Stored::from_value(output, 0);
+                let attributes = self.fields.attributes(output);
                 let served = Arc::new(Object::new(tail, change, &json, object.revision, attributes));
                 self.cache.lock().insert(key_of(object), served.clone());
                 converted.push(served);

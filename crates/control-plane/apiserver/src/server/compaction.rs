@@ -92,7 +92,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn one_server_compacts_and_retains_the_last_interval() {
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-        let (mut one, mut two) = (Compactor::default(), Compactor::default());
+        let mut one = Compactor::default();
+        let mut two = Compactor::default();
         put(&*kv).await;
         assert_eq!(one.round(&*kv).await, Ok(None), "no earlier revision is recorded yet");
         assert_eq!(two.round(&*kv).await, Ok(None), "another server compacted this interval");

@@ -149,7 +149,8 @@ impl FlowControl {
         let (seat, waited) = match level.request_seat(flow) {
             Ok(queue::SeatOrWait::Seat(seat)) => (Some(seat), Duration::ZERO),
             Ok(queue::SeatOrWait::Wait(waiter)) => {
-                let (_queued, queued_at) = (series.queued.clone().track(), Instant::now());
+                let _queued = series.queued.clone().track();
+                let queued_at = Instant::now();
                 let seat = tokio::time::timeout(self.wait_max, waiter).await.ok().and_then(Result::ok);
                 let waited = queued_at.elapsed();
                 Observed::add_wait(waited);
@@ -175,7 +176,9 @@ impl FlowControl {
         if !KINDS.iter().all(|plural| ResourcePath::v1(GROUP, plural).is_served(registry)) {
             return;
         }
-        let (flow, registry, shutdown) = (self.clone(), registry.clone(), shutdown.clone());
+        let flow = self.clone();
+        let registry = registry.clone();
+        let shutdown = shutdown.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}

@@ -234,7 +234,8 @@ mod tests {
     #[tokio::test]
     async fn checks_can_be_queried_individually_or_excluded() {
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-        let (readiness, encryption) = (Readiness::new(), Encryption::default());
+        let readiness = Readiness::new();
+        let encryption = Encryption::default();
         let sources = Sources { readiness: &readiness, encryption: &encryption, kv: &*kv };
         for path in paths(&encryption) {
             let response = handle(&path, &Query::parse(""), &sources).await;

@@ -49,7 +49,8 @@ pub(crate) async fn serve(
     config: &Config,
     shutdown: &CancellationToken,
 ) {
-    let (limits, tasks) = (&config.limits, TaskTracker::new());
+    let limits = &config.limits;
+    let tasks = TaskTracker::new();
     let gate = Gate::new(fair::Limits {
         connections: limits.connections,
         per_client: limits.connections_per_client as usize,
@@ -154,10 +155,12 @@ async fn serve_uplink(
     if let Some(user) = peer.certificate.as_deref().filter(|_| !matches!(caller, Caller::Refused(_))) {
         client.identify(user);
     }
-    let (for_api, address) = (Arc::clone(&shared), peer.address);
+    let for_api = Arc::clone(&shared);
+    let address = peer.address;
     let node = peer.certificate.as_deref().map(|user| user.name.clone()).unwrap_or_default();
     let api = move |stream| {
-        let (shared, node) = (Arc::clone(&for_api), node.clone());
+        let shared = Arc::clone(&for_api);
+        let node = node.clone();
         for_api.tasks.spawn(async move {
             let handshake = accept_tls(&shared, stream, address);
             if let Some(accepted) =
@@ -192,7 +195,8 @@ async fn serve_http(
     account: Account,
     Accepted { stream, peer, protocol }: Accepted,
 ) {
-    let (address, outbox) = (peer.address, Arc::clone(&peer.outbox));
+    let address = peer.address;
+    let outbox = Arc::clone(&peer.outbox);
     let router = shared.router.clone();
     let got_request = Arc::new(AtomicBool::new(false));
     let has_request = got_request.clone();

@@ -125,8 +125,10 @@ impl Router {
         audit: Option<Audit>,
     ) -> Result<Self, SettingsError> {
         let authorizer = registry.authorizer().clone();
-        let (signer, verifier) = (config.token_signer.clone(), config.token_verifier.clone());
-        let (lister, outbound) = (registry.lister().clone(), registry.outbound().clone());
+        let signer = config.token_signer.clone();
+        let verifier = config.token_verifier.clone();
+        let lister = registry.lister().clone();
+        let outbound = registry.outbound().clone();
         let recorder = Box::new(LoopbackRecorder(registry.clone()));
         let tokens = ServiceAccountTokens::new(signer, verifier, lister.clone(), recorder);
         let authenticator = Arc::new(Authenticator::new(&config.authentication, tokens, lister, outbound)?);

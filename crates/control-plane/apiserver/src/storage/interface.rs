@@ -292,7 +292,8 @@ fn list_from_cache(
     let snapshot = cache.page(&predicate.scope, field_value, start, candidates_max, predicate.on_corrupt)?;
     let revision = snapshot.changed_at.max(at_least);
     if predicate.is_everything() {
-        let (objects, remaining) = (snapshot.objects, snapshot.remaining);
+        let objects = snapshot.objects;
+        let remaining = snapshot.remaining;
         return Ok(Page { objects, revision, more: remaining > 0, remaining: Some(remaining) });
     }
     let mut rest = snapshot.objects.into_iter();

@@ -61,8 +61,9 @@ impl StoreRequestMetrics {
             return request();
         };
         let labels = [if group == "core" { "" } else { group }, operation, plural];
-        let (duration, requests, errors) =
-            (self.duration.with(labels), self.requests.with(labels), self.errors.with(labels));
+        let duration = self.duration.with(labels);
+        let requests = self.requests.with(labels);
+        let errors = self.errors.with(labels);
         let request = request();
         Box::pin(async move {
             let started_at = Instant::now();

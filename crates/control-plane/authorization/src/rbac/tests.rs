@@ -150,7 +150,9 @@ fn allow_reasons_match_upstream() {
     let robot = Subject { kind: "ServiceAccount".into(), name: "robot".into(), namespace: None };
     index.set_binding(Some("a"), "b", &[user("ann"), robot], &role_ref("ClusterRole", "r"));
     index.set_binding(None, "c", &[user("eve"), group("ops")], &role_ref("ClusterRole", "r"));
-    let (none, ops, masters) = (Vec::new(), vec!["ops".to_owned()], vec![MASTERS.to_owned()]);
+    let none = Vec::new();
+    let ops = vec!["ops".to_owned()];
+    let masters = vec![MASTERS.to_owned()];
     let in_a = "RBAC: allowed by RoleBinding \"b/a\" of ClusterRole \"r\" to ";
     let rows = [
         ("ann", &none, format!("{in_a}User \"ann\"")),

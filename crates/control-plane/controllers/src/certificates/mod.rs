@@ -41,7 +41,8 @@ pub(crate) fn driver(
     informers: &Informers,
     signer: Option<Signer>,
 ) -> Driver<Certificates> {
-    let (requests, nodes) = (informers.get::<CertificateSigningRequest>(), informers.get::<Node>());
+    let requests = informers.get::<CertificateSigningRequest>();
+    let nodes = informers.get::<Node>();
     let controller =
         Certificates { client: client.clone(), requests: requests.clone(), nodes: nodes.clone(), signer };
     let known = requests.clone();

@@ -31,7 +31,8 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut others: Vec<&Arc<ClusterRole>> =
         roles.iter().filter(|other| other.metadata.name != role.metadata.name).collect();
     others.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
-    let (mut rules, mut seen) = (Vec::new(), HashSet::new());
+    let mut rules = Vec::new();
+    let mut seen = HashSet::new();
     for selector in aggregation.cluster_role_selectors.iter().flatten() {
         let selected =
             others.iter().filter(|other| object::selects(selector, other.metadata.labels.as_ref()));

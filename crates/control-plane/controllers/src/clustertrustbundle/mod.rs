@@ -24,7 +24,8 @@ pub(crate) struct Publisher {
 pub(crate) fn driver(client: &kube::Client, informers: &Informers, ca_pem: &str) -> Driver<Publisher> {
     let bundles = informers.get_filtered(None, Some(&format!("spec.signerName={SIGNER}")));
     // A bundle may not repeat a certificate. Without any, nothing is published.
-    let (blocks, mut seen) = (certificate_blocks(ca_pem).unwrap_or_default(), HashSet::new());
+    let blocks = certificate_blocks(ca_pem).unwrap_or_default();
+    let mut seen = HashSet::new();
     let ca_pem: String = blocks.iter().map(String::as_str).filter(|block| seen.insert(*block)).collect();
     let controller = Publisher { bundles: bundles.clone(), ca_pem: ca_pem.into() };
     let driver =

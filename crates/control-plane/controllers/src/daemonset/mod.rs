@@ -35,8 +35,10 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
         pods: pods.clone(),
         revisions: revisions.clone(),
     };
-    let (known, all) = (sets.clone(), sets.clone());
-    let (pods_of_set, siblings) = (pods.clone(), pods.clone());
+    let known = sets.clone();
+    let all = sets.clone();
+    let pods_of_set = pods.clone();
+    let siblings = pods.clone();
     Driver::new(client.clone(), controller)
         .watch(&sets, move |change, queue| {
             let count = owners::count_controlled_by(&pods_of_set, object::uid(&change.object().metadata));

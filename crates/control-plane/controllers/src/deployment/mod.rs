@@ -37,7 +37,9 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
         pods: pods.clone(),
         nodes: nodes.clone(),
     };
-    let (known, known_sets, recreated) = (deployments.clone(), sets.clone(), deployments.clone());
+    let known = deployments.clone();
+    let known_sets = sets.clone();
+    let recreated = deployments.clone();
     Driver::new(client.clone(), controller)
         .depends_on(&nodes)
         .watch(&deployments, |change, queue| queue.add(ObjectKey::of(&**change.object())))

@@ -137,8 +137,8 @@ fn slices(endpoints: &Endpoints, plan: &mut Plan) -> Vec<EndpointSlice> {
     }
     let mut slices = Vec::new();
     let mut skipped = 0;
-    let (mut limit, metadata_bytes) =
-        (WorkLimit::new(METADATA_BYTES_MAX), decoded_size(&slice_metadata(endpoints)));
+    let mut limit = WorkLimit::new(METADATA_BYTES_MAX);
+    let metadata_bytes = decoded_size(&slice_metadata(endpoints));
     for (ports, subsets) in by_ports.into_values() {
         if !limit.charge(metadata_bytes) {
             let message =

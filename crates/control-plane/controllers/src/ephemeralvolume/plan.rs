@@ -28,7 +28,8 @@ pub fn has_ephemeral_volumes(pod: &Pod) -> bool {
 /// Plans the creation of a pod's missing claims.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
-    let (pod, mut plan) = (&*snapshot.pod, Plan::default());
+    let pod = &*snapshot.pod;
+    let mut plan = Plan::default();
     if !object::is_active(pod) || pod.spec.as_ref().and_then(coracle_objects::pod_limits::exceeded).is_some()
     {
         return plan;

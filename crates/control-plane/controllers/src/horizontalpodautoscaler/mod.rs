@@ -95,17 +95,22 @@ impl Autoscaling {
         let path = if metric.resource.is_some() || metric.container_resource.is_some() {
             format!("{POD_METRICS}/namespaces/{namespace}/pods?{pods}")
         } else if let Some(source) = &metric.pods {
-            let (name, of) = (&source.metric.name, selector_param(&source.metric, "metricLabelSelector"));
+            let name = &source.metric.name;
+            let of = selector_param(&source.metric, "metricLabelSelector");
             format!("{CUSTOM_METRICS}/namespaces/{namespace}/pods/*/{name}?{pods}&{of}")
         } else if let Some(source) = &metric.object {
             let object = &source.described_object;
             let resource = self.resolve_kind(object.api_version.as_deref(), &object.kind).await?;
             let dot = if resource.group.is_empty() { "" } else { "." };
-            let (plural, group, object) = (&resource.plural, &resource.group, &object.name);
-            let (name, of) = (&source.metric.name, selector_param(&source.metric, "metricLabelSelector"));
+            let plural = &resource.plural;
+            let group = &resource.group;
+            let object = &object.name;
+            let name = &source.metric.name;
+            let of = selector_param(&source.metric, "metricLabelSelector");
             format!("{CUSTOM_METRICS}/namespaces/{namespace}/{plural}{dot}{group}/{object}/{name}?{of}")
         } else if let Some(source) = &metric.external {
-            let (name, of) = (&source.metric.name, selector_param(&source.metric, "labelSelector"));
+            let name = &source.metric.name;
+            let of = selector_param(&source.metric, "labelSelector");
             format!("{EXTERNAL_METRICS}/namespaces/{namespace}/{name}?{of}")
         } else {
             return Ok(Value::Null);

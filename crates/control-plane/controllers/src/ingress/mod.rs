@@ -63,17 +63,22 @@ pub(crate) fn informer(informers: &Informers) -> Informer<Ingress> {
 
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Ingresses> {
     let ingresses = informer(informers);
-    let (classes, nodes) = (informers.get::<IngressClass>(), informers.get::<Node>());
-    let (services, secrets) = (informers.get::<Service>(), informers.get::<Secret>());
+    let classes = informers.get::<IngressClass>();
+    let nodes = informers.get::<Node>();
+    let services = informers.get::<Service>();
+    let secrets = informers.get::<Secret>();
     let queue_those = |index: &'static str| {
         let ingresses = ingresses.clone();
         move |key: ObjectKey, queue: &Queue<ObjectKey>| {
             enqueue_all(ingresses.by_index(index, &key.to_string()), queue)
         }
     };
-    let (of_service, of_secret) = (queue_those(BY_SERVICE), queue_those(BY_SECRET));
+    let of_service = queue_those(BY_SERVICE);
+    let of_secret = queue_those(BY_SECRET);
     let of_passwords = queue_those(BY_PASSWORDS);
-    let (for_classes, for_nodes, for_canaries) = (ingresses.clone(), ingresses.clone(), ingresses.clone());
+    let for_classes = ingresses.clone();
+    let for_nodes = ingresses.clone();
+    let for_canaries = ingresses.clone();
     let controller = Ingresses {
         ingresses: ingresses.clone(),
         classes: classes.clone(),
@@ -105,7 +110,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Ing
 }
 
 pub(crate) fn class_driver(client: &kube::Client, informers: &Informers) -> Driver<DefaultClass> {
-    let (classes, nodes) = (informers.get::<IngressClass>(), informers.get::<Node>());
+    let classes = informers.get::<IngressClass>();
+    let nodes = informers.get::<Node>();
     Driver::new(client.clone(), DefaultClass { classes: classes.clone(), nodes: nodes.clone() })
         .workers(1)
         .watch(&classes, |_, queue| queue.add(CLASS))

@@ -54,7 +54,8 @@ pub fn route_keys(ingress: &Ingress) -> Vec<String> {
 /// Plans the status update and warning events of one Ingress.
 #[must_use]
 pub fn plan(snapshot: &Snapshot) -> Plan {
-    let (ingress, mut plan) = (&*snapshot.ingress, Plan::default());
+    let ingress = &*snapshot.ingress;
+    let mut plan = Plan::default();
     let ours = addresses(&snapshot.nodes);
     let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let published = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
@@ -189,7 +190,8 @@ fn conflicts<'a>(
     let mut problems = Vec::new();
     for other in others.filter(|other| ingress::conflict_rank(other) < ingress::conflict_rank(ingress)) {
         for key in route_keys(other).into_iter().filter(|key| own.remove(key)) {
-            let (namespace, name) = (other.metadata.namespace.as_deref(), object::name(&other.metadata));
+            let namespace = other.metadata.namespace.as_deref();
+            let name = object::name(&other.metadata);
             let message =
                 format!("{key} is served by the older Ingress {}/{name}", namespace.unwrap_or_default());
             problems.push(("Conflict", message));
@@ -291,7 +293,8 @@ mod tests {
             ingress.metadata.annotations = Some(pairs.collect());
             ingress
         };
-        let (canary, primary) = (annotated("b", &["canary", "limit-rps"]), annotated("c", &["limit-rps"]));
+        let canary = annotated("b", &["canary", "limit-rps"]);
+        let primary = annotated("c", &["limit-rps"]);
         for (own, others, expected) in [
             (&canary, vec![], Some("PrimaryNotFound")),
             (&canary, vec![primary.clone()], None),

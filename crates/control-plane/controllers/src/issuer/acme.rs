@@ -121,7 +121,8 @@ impl AcmeIssuer {
     /// reachable.
     async fn order(&self, key_pem: &str, request: &Request, failures: u32) -> Result<Issued, OrderError> {
         let AcmeConfig { directory, email, ca_pem, .. } = &self.config;
-        let (transport, hosts) = (Transport::new(ca_pem)?, request.hosts.iter().cloned().collect::<Vec<_>>());
+        let transport = Transport::new(ca_pem)?;
+        let hosts = request.hosts.iter().cloned().collect::<Vec<_>>();
         let signing_request = SigningRequest::new(&hosts)?;
         let account =
             Account::find_or_register(transport.clone(), directory, key_pem, email.as_deref()).await?;

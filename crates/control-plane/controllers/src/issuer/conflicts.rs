@@ -25,16 +25,19 @@ pub(super) async fn run(
     recorder: Recorder,
     changed: watch::Sender<()>,
 ) {
-    let (ingresses, classes) = (informers.get::<Ingress>(), informers.get::<IngressClass>());
+    let ingresses = informers.get::<Ingress>();
+    let classes = informers.get::<IngressClass>();
     let mut wakes = select_all([
         changes(&ingresses, changes_routes),
         changes(&classes, |_| true),
         watch_when_used(client.clone(), informers.clone()).map(drop).boxed(),
     ]);
-    let (mut previous, mut reported) = (HostOwners::default(), HashMap::new());
+    let mut previous = HostOwners::default();
+    let mut reported = HashMap::new();
     while wakes.next().await.is_some() {
         let owners = host_owners(&client, &informers).await;
-        let (classes, before) = (classes.list(), std::mem::take(&mut reported));
+        let classes = classes.list();
+        let before = std::mem::take(&mut reported);
         for ingress in ingresses.list().iter().filter(|ingress| is_served(ingress, &classes)) {
             let Some(message) = claims::conflict(ingress, &owners) else { continue };
             let key = (ObjectKey::of(&**ingress), ingress.metadata.uid.clone());

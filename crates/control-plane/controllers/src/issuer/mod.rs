@@ -61,7 +61,8 @@ pub(crate) async fn run(
     let (changed, owner_changes) = watch::channel(());
     let start = |backend, clock| {
         let executor = Executor::new(client.clone(), recorder.clone());
-        let (informers, recorder) = (informers.clone(), recorder.clone());
+        let informers = informers.clone();
+        let recorder = recorder.clone();
         IssuerLoop {
             backend,
             clock,
@@ -102,7 +103,8 @@ struct IssuerLoop {
 
 impl IssuerLoop {
     async fn run(mut self, client: kube::Client, mut owner_changes: watch::Receiver<()>) {
-        let (ingresses, classes) = (self.informers.get::<Ingress>(), self.informers.get::<IngressClass>());
+        let ingresses = self.informers.get::<Ingress>();
+        let classes = self.informers.get::<IngressClass>();
         tokio::join!(ingresses.synced(), classes.synced());
         let mut wakes = select_all([
             changes(&ingresses, affects_requests),
@@ -343,7 +345,8 @@ mod tests {
     #[test]
     fn only_tls_secrets_and_deletions_wake_the_issuer() {
         let secret = |kind: &str| Arc::new(Secret { type_: Some(kind.to_owned()), ..Secret::default() });
-        let (tls, opaque) = (secret("kubernetes.io/tls"), secret("Opaque"));
+        let tls = secret("kubernetes.io/tls");
+        let opaque = secret("Opaque");
         let rows = [
             ("TLS added", Delta::Added(tls.clone()), true),
             ("TLS updated", updated(&tls, &tls), true),

@@ -195,7 +195,8 @@ fn status(snapshot: &Snapshot, contents: &[Contents], now: Timestamp) -> Namespa
 
 /// The message for discovery failures, in client-go's wording.
 fn discovery_failure(failures: &[String]) -> Option<String> {
-    let (count, all) = (failures.len(), failures.join(", "));
+    let count = failures.len();
+    let all = failures.join(", ");
     let text = format!(
         "Discovery failed for some groups, {count} failing: unable to retrieve the complete list of server APIs: {all}"
     );

@@ -75,7 +75,8 @@ impl FreeRanges {
         let bounds = |range: Ipv4Net| {
             (u64::from(range.network().to_bits()), u64::from(range.broadcast().to_bits()) + 1)
         };
-        let ((mut next, end), mut gaps) = (bounds(cluster), BTreeMap::new());
+        let (mut next, end) = bounds(cluster);
+        let mut gaps = BTreeMap::new();
         let mut taken: Vec<(u64, u64)> = taken.map(bounds).chain([(end, end)]).collect();
         taken.sort_unstable();
         for (first, behind) in taken {

@@ -100,7 +100,9 @@ pub(crate) fn driver(
         last_heartbeat,
         queue: Arc::clone(&queue),
     };
-    let (by_lease, by_status, known) = (Arc::clone(&records), records, nodes.clone());
+    let by_lease = Arc::clone(&records);
+    let by_status = records;
+    let known = nodes.clone();
     let lease_clock = clock.clone();
     let driver = Driver::new(client.clone(), controller);
     queue.get_or_init(|| driver.queue());
@@ -249,7 +251,8 @@ impl Controller for NodeLifecycle {
         // If the clock was set back, a dead node would otherwise stay Ready until it catches up.
         (known.heartbeat_at, known.tainted_at) = (known.heartbeat_at.min(now), known.tainted_at.min(now));
         let is_new = !std::mem::replace(&mut known.is_reconciled, true);
-        let (heartbeat_at, tainted_at) = (known.heartbeat_at, known.tainted_at);
+        let heartbeat_at = known.heartbeat_at;
+        let tainted_at = known.tainted_at;
         drop(records);
         let heartbeat_at = self
             .last_heartbeat

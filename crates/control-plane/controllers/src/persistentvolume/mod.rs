@@ -45,7 +45,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Per
         nodes: nodes.clone(),
         pods: pods.clone(),
     };
-    let (of_volumes, of_classes) = (claims.clone(), claims.clone());
+    let of_volumes = claims.clone();
+    let of_classes = claims.clone();
     Driver::new(client.clone(), controller)
         .workers(1)
         .depends_on(&nodes)
@@ -114,8 +115,10 @@ impl PersistentVolumes {
     ) -> Result<Option<Arc<PersistentVolumeClaim>>, SnapshotError> {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         let Some(reference) = reference.filter(|reference| reference.uid.is_some()) else { return Ok(None) };
-        let (namespace, name) = (reference.namespace.as_deref(), reference.name.as_deref());
-        let (namespace, name) = (namespace.unwrap_or_default(), name.unwrap_or_default());
+        let namespace = reference.namespace.as_deref();
+        let name = reference.name.as_deref();
+        let namespace = namespace.unwrap_or_default();
+        let name = name.unwrap_or_default();
         let cached = self.claims.get(Some(namespace), name);
         if cached.as_ref().is_some_and(|claim| claim.metadata.uid == reference.uid) {
             return Ok(cached);

@@ -68,7 +68,8 @@ fn force_delete(pod: &Pod, disruption: Option<&str>, now: Timestamp, plan: &mut 
             "metadata": { "uid": pod.metadata.uid },
             "status": { "phase": "Failed", "conditions": conditions },
         });
-        let (target, patch) = (TargetObject::of(pod), Patch::Strategic(patch));
+        let target = TargetObject::of(pod);
+        let patch = Patch::Strategic(patch);
         plan.write(Write::Patch { target, part: WrittenPart::Status, patch });
     }
     plan.write(Write::Delete {

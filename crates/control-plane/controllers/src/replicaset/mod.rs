@@ -45,7 +45,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Rep
         reports: reports.clone(),
         failures: Failures::default(),
     };
-    let (pods_of_set, siblings) = (pods.clone(), pods.clone());
+    let pods_of_set = pods.clone();
+    let siblings = pods.clone();
     Driver::new(client.clone(), controller)
         .depends_on(&reports)
         .watch(&sets, move |change, queue| {

@@ -160,16 +160,19 @@ impl CustomKinds {
     }
 
     fn watch(&self, name: String, served: ApiResource, paths: ScalePaths, queue: Queue<Key>) -> WatchedKind {
-        let (resource, stop) = (resource_type_of(&served), CancellationToken::new());
+        let resource = resource_type_of(&served);
+        let stop = CancellationToken::new();
         let informer = Informer::<DynamicObject>::for_resource(&self.client, served, stop.clone());
         let read = {
-            let (resource, paths) = (resource.clone(), paths.clone());
+            let resource = resource.clone();
+            let paths = paths.clone();
             move |object: &DynamicObject| {
                 Workload::from_custom(&resource, &paths, &object.metadata, &object.data)
             }
         };
         let enqueue = self.workloads.add_kind(resource.clone(), &informer, read);
-        let (followed, state) = (informer.clone(), Arc::downgrade(&self.state));
+        let followed = informer.clone();
+        let state = Arc::downgrade(&self.state);
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             if tokio::time::timeout(LIST_TIMEOUT, followed.synced()).await.is_err() {
                 tracing::warn!(

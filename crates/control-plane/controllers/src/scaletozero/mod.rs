@@ -63,11 +63,14 @@ pub(crate) enum Snapshot {
 }
 
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<ScaleToZero> {
-    let (services, sets, pods) = (informers.get::<Service>(), informers.get(), informers.get());
+    let services = informers.get::<Service>();
+    let sets = informers.get();
+    let pods = informers.get();
     let autoscalers = informers.get::<HorizontalPodAutoscaler>();
     let reports = load_reports::informer(informers);
     let nodes = informers.get::<Node>();
-    let (claims, volumes) = (informers.get::<PersistentVolumeClaim>(), informers.get::<PersistentVolume>());
+    let claims = informers.get::<PersistentVolumeClaim>();
+    let volumes = informers.get::<PersistentVolume>();
     nodes.add_index(AUTONOMOUS, |node| Vec::from_iter(is_autonomous(node).then(|| AUTONOMOUS.to_owned())));
     services.add_index(ACTIVATED, |it| Vec::from_iter(has_activation(it).then(|| ACTIVATED.to_owned())));
     selectors::index_by_selector(&services);
@@ -75,8 +78,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
     owners::index_by_controller(&sets);
     owners::index_by_controller(&pods);
     autoscalers.add_index(BY_TARGET, |autoscaler| {
-        let (namespace, target) =
-            (autoscaler.metadata.namespace.as_deref(), &autoscaler.spec.scale_target_ref);
+        let namespace = autoscaler.metadata.namespace.as_deref();
+        let target = &autoscaler.spec.scale_target_ref;
         vec![target_bucket(namespace, &target.kind, &target.name)]
     });
     let workloads = Workloads::new(services.clone());
@@ -219,8 +222,8 @@ fn on_report(workloads: &Workloads, change: &Delta<Lease>, queue: &Queue<Key>) {
 
 fn on_autoscaler(workloads: &Workloads, change: &Delta<HorizontalPodAutoscaler>, queue: &Queue<Key>) {
     for autoscaler in change.old().into_iter().chain([change.object()]) {
-        let (namespace, target) =
-            (autoscaler.metadata.namespace.as_deref(), &autoscaler.spec.scale_target_ref);
+        let namespace = autoscaler.metadata.namespace.as_deref();
+        let target = &autoscaler.spec.scale_target_ref;
         for workload in workloads.named(&target.kind, namespace, &target.name) {
             queue.add(Key::Workload(workload.target));
         }

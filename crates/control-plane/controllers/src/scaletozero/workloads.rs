@@ -79,7 +79,8 @@ impl Workloads {
         informer: &Informer<K>,
         read: F,
     ) -> impl Fn(&Delta<K>, &Queue<Key>) + Send + use<K, F> {
-        let (indexed, workloads) = (read.clone(), self.clone());
+        let indexed = read.clone();
+        let workloads = self.clone();
         informer.add_index(BY_POD_LABEL, move |object| {
             indexed(object).map(|it| buckets(&it)).unwrap_or_default()
         });

@@ -129,7 +129,8 @@ impl Controller for ServiceAccountTokens {
             }
             _ => None,
         };
-        let (name, ca_pem) = (key.secret.clone(), Arc::clone(&self.ca_pem));
+        let name = key.secret.clone();
+        let ca_pem = Arc::clone(&self.ca_pem);
         Ok(Some(Snapshot { secret, name, account, ca_pem, token }))
     }
 

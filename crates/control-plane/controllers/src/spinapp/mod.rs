@@ -62,7 +62,8 @@ pub(crate) async fn run(client: kube::Client, informers: Informers, metrics: Reg
         has_operator: !webhooks.is_empty(),
     };
     loop {
-        let (current, stop) = (installation(), CancellationToken::new());
+        let current = installation();
+        let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
         let controller = async {
             if current.has_apps && !current.has_operator {
@@ -109,7 +110,8 @@ fn driver(
             stop.clone(),
         )
     });
-    let (deployments, services) = (informers.get::<Deployment>(), informers.get::<Service>());
+    let deployments = informers.get::<Deployment>();
+    let services = informers.get::<Service>();
     let controller = SpinApps {
         client: client.clone(),
         apps: apps.clone(),

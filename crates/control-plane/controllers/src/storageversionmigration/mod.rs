@@ -60,7 +60,8 @@ pub(crate) async fn run(client: kube::Client, informers: Informers, clock: Clock
     let migrations = informers.get::<StorageVersionMigration>();
     let mut changes = migrations.subscribe();
     migrations.synced().await;
-    let (mut running, mut busy) = (FuturesUnordered::new(), HashSet::new());
+    let mut running = FuturesUnordered::new();
+    let mut busy = HashSet::new();
     // The UIDs of migrations that have had their task, and that the informer may still show as pending.
     let mut started: HashSet<String> = HashSet::new();
     loop {

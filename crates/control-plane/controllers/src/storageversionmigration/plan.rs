@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn runs_one_migration_per_resource_and_resumes_the_started_one() {
-        let (mut started, mut finished) = (migration("b", "pods"), migration("c", "secrets"));
+        let mut started = migration("b", "pods");
+        let mut finished = migration("c", "secrets");
         mark_running(&mut started, "10".to_owned(), NOW);
         mark_finished(&mut finished, None, NOW);
         assert!(

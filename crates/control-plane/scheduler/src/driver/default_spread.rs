@@ -63,7 +63,8 @@ impl DefaultSpread {
 
     fn controller_selector(&self, pod: &PodInfo) -> Option<LabelSelector> {
         let owner = controller_of(&pod.pod.metadata)?;
-        let (namespace, name) = (Some(pod.namespace()), &owner.name);
+        let namespace = Some(pod.namespace());
+        let name = &owner.name;
         Some(match (owner.api_version.as_str(), owner.kind.as_str()) {
             ("v1", "ReplicationController") => LabelSelector {
                 match_labels: self

@@ -283,7 +283,8 @@ impl Scheduler {
             Delta::Updated { old, new } => {
                 // Most updates of a running pod change only its status.
                 let placed = node_name(new).is_some() && node_name(old) == node_name(new);
-                let (was, is) = (&old.metadata, &new.metadata);
+                let was = &old.metadata;
+                let is = &new.metadata;
                 let same = placed
                     && old.spec == new.spec
                     && was.labels == is.labels
@@ -411,7 +412,8 @@ impl Scheduler {
     /// Preempts lower-priority pods for this one. Returns the nominated node, if preemption helps.
     fn preempt(&mut self, pod: &Arc<PodInfo>, failure: &mut Failure) -> Option<Arc<str>> {
         let Failure::Unfit(unfit) = failure else { return None };
-        let (budgets, started) = (self.budgets.list(), Instant::now());
+        let budgets = self.budgets.list();
+        let started = Instant::now();
         let nomination = preemption::find(&self.framework, &mut self.cluster, pod, unfit, &budgets);
         self.observer.preemption(nomination.as_ref().map(|found| found.victims.len()), started);
         let Nomination { node, victims } = nomination?;
@@ -425,7 +427,8 @@ impl Scheduler {
     }
 
     fn assume_and_bind(&mut self, attempt: Attempt, placement: Placement) {
-        let (pod, started) = (&attempt.pod, Instant::now());
+        let pod = &attempt.pod;
+        let started = Instant::now();
         let Placement { node, state, .. } = placement;
         let actions = self.framework.binding_actions(&state, pod, &node);
         // The state shares the cluster's counts, which would otherwise be copied on write.

@@ -35,7 +35,8 @@ fn client(code: u16, written: &Written) -> kube::Client {
     let service = tower::service_fn(move |request: Request<Body>| {
         let written = written.clone();
         async move {
-            let (path, write) = (request.uri().path().to_owned(), request.method() != Method::GET);
+            let path = request.uri().path().to_owned();
+            let write = request.method() != Method::GET;
             let body = request.into_body().collect().await.unwrap().to_bytes();
             let body: Value = serde_json::from_slice(&body).unwrap_or_default();
             let binding = path.ends_with("/binding");
@@ -244,7 +245,8 @@ async fn status_update_releases_previous_pod_version() {
 
 #[tokio::test]
 async fn higher_priority_pod_preempts_another() {
-    let (written, metrics) = (Written::default(), SchedulerMetrics::default());
+    let written = Written::default();
+    let metrics = SchedulerMetrics::default();
     let mut scheduler = scheduler_with_metrics(201, &written, &metrics);
     scheduler.node_changed(&node("a", "1"));
     let mut less = pod("less", "1");
@@ -287,7 +289,8 @@ async fn idle_scheduler_does_not_accumulate_namespace_changes() {
     api.put("namespaces", json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "a"}}));
     let informers = Informers::new(api.client("scheduler"), tokio_util::sync::CancellationToken::new());
     let sources = Sources::new(&informers);
-    let (mut idle, mut changes) = (scheduler(201, &Written::default()), sources.subscribe());
+    let mut idle = scheduler(201, &Written::default());
+    let mut changes = sources.subscribe();
     assert!(tokio::time::timeout(Duration::from_secs(60), idle.sleep(&mut changes)).await.unwrap().is_ok());
     assert!(changes.namespaces.try_next().is_none());
 }

@@ -61,7 +61,8 @@ impl Filter for NodeResourcesFit {
 
 impl Score for NodeResourcesFit {
     fn score(&self, _state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
-        let (allocatable, used) = (node.allocatable(), node.non_zero_requested());
+        let allocatable = node.allocatable();
+        let used = node.non_zero_requested();
         let cpu = share_left(allocatable.milli_cpu, used.milli_cpu, pod.usage.milli_cpu);
         let memory = share_left(allocatable.memory, used.memory, pod.usage.memory);
         match (cpu, memory) {
@@ -96,7 +97,8 @@ fn shortages(pod: &PodInfo, node: &NodeInfo) -> Vec<Shortage> {
         all.push(Shortage { reason: TOO_MANY_PODS.into(), resolvable: node.allocatable_pods() > 0 });
     }
     let mut check = |name: &'static str, of: fn(&Resources) -> i64| {
-        let (requested, allocatable) = (of(&pod.requests), of(node.allocatable()));
+        let requested = of(&pod.requests);
+        let allocatable = of(node.allocatable());
         if requested > 0 && requested > allocatable.saturating_sub(of(node.requested())) {
             all.push(Shortage { reason: name.into(), resolvable: requested <= allocatable });
         }

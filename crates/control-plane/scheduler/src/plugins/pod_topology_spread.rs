@@ -342,7 +342,8 @@ mod tests {
     #[test]
     fn scores_default_and_explicit_constraints_like_kube_scheduler() {
         let scores = |pod: &PodInfo, nodes: &[(&str, &str, usize)]| {
-            let (cluster, mut state) = (cluster(nodes), CycleState::default());
+            let cluster = cluster(nodes);
+            let mut state = CycleState::default();
             let nodes: Vec<_> = cluster.nodes_from(0).collect();
             PodTopologySpread.pre_score(&mut state, pod, &nodes, &cluster);
             let mut scores: Vec<_> =

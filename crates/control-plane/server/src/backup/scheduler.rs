@@ -85,8 +85,9 @@ impl BackupScheduler {
         // Without a quorum, stale backups would displace good ones.
         let is_complete = self.source.catch_up().await?;
         self.source.check_encryption_keys().await?;
-        let (contents, schedule, log) =
-            (self.source.contents().await?, self.schedule.clone(), self.log.clone());
+        let contents = self.source.contents().await?;
+        let schedule = self.schedule.clone();
+        let log = self.log.clone();
         let (archive, missing) =
             spawn_blocking(move || store(contents, &schedule, &series, is_complete, &log)).await??;
         self.log.record_success();
@@ -104,8 +105,10 @@ impl BackupScheduler {
 
     /// Lists the destination and records this server's backups. Returns the time until the next one is due.
     async fn list_stored(&self) -> Result<(Series, Duration)> {
-        let (series, location) = (self.series().await?, self.schedule.destination.location().clone());
-        let (stored, now) = (spawn_blocking(move || location.list()).await??, Timestamp::now());
+        let series = self.series().await?;
+        let location = self.schedule.destination.location().clone();
+        let stored = spawn_blocking(move || location.list()).await??;
+        let now = Timestamp::now();
         self.log.set_stored(&series.backups(&stored, now));
         let until_due = series.until_due(&stored, self.schedule.interval, now);
         Ok((series, until_due))

@@ -130,7 +130,8 @@ impl BackupStatus {
 impl Source for BackupLog {
     fn collect<'a>(&'a self, exposition: &'a mut Exposition) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let (status, metrics) = (self.status(), BackupMetrics::for_scrape());
+            let status = self.status();
+            let metrics = BackupMetrics::for_scrape();
             metrics.attempts.with(["success"]).add(status.successes);
             metrics.attempts.with(["failure"]).add(status.failures);
             metrics.interval.with([]).set(status.interval_seconds);

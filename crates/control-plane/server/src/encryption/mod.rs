@@ -139,7 +139,8 @@ impl KeyManager {
                     .with_context(|| format!("failed to write {}", self.file.display()))?;
             }
         }
-        let (id, generation) = (self.store.member_id(), record.map_or(0, |record| record.generation));
+        let id = self.store.member_id();
+        let generation = record.map_or(0, |record| record.generation);
         if loaded_generation(&*self.store, id).await? != Some(generation) {
             let put = Op::Put(PutRequest::new(status_key(id), generation.to_string()));
             self.store.txn(TxnRequest { success: vec![put], ..TxnRequest::default() }).await?;

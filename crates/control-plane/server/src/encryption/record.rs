@@ -79,7 +79,8 @@ impl KeyRecord {
     }
 
     pub(super) fn seal(&self, key: &SealingKey) -> Result<Vec<u8>> {
-        let (nonce, mut body) = (rand::random::<[u8; NONCE_LEN]>(), serde_json::to_vec(self)?);
+        let nonce = rand::random::<[u8; NONCE_LEN]>();
+        let mut body = serde_json::to_vec(self)?;
         let sealed =
             key.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(KEY), &mut body);
         sealed.map_err(|_| anyhow!("failed to seal the encryption keys"))?;

@@ -78,7 +78,8 @@ impl KeyManager {
     async fn wait_for_servers(&self, generation: u64) -> Result<Vec<String>> {
         let deadline = Instant::now() + LOAD_TIMEOUT;
         loop {
-            let (mut offline, mut behind) = (Vec::new(), Vec::new());
+            let mut offline = Vec::new();
+            let mut behind = Vec::new();
             for health in self.store.member_health().await.into_iter().filter(|it| it.member.is_voter) {
                 if !health.is_reachable {
                     offline.push(health.member.name);

@@ -51,7 +51,8 @@ impl Batch {
         operation: &Operation,
         bytes_max: u64,
     ) -> Result<Response, Failure> {
-        let (current, mut response) = (self.values.get(key), Response::default());
+        let current = self.values.get(key);
+        let mut response = Response::default();
         let value = match operation {
             Operation::Set(value) => Some(value.clone()),
             Operation::Delete(()) if current.is_some() => None,

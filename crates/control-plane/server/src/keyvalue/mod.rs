@@ -81,7 +81,8 @@ impl Drop for Running<'_> {
 
 impl KeyValueApi {
     pub(crate) fn new(kv: Arc<dyn Kv>, quota_bytes: u64) -> Self {
-        let (storage, quotas) = (Storage::new(kv), Arc::new(Quotas::new(quota_bytes)));
+        let storage = Storage::new(kv);
+        let quotas = Arc::new(Quotas::new(quota_bytes));
         let writer = Writer::new(storage.clone(), Arc::clone(&quotas));
         Self { storage, quotas, writer, scans: Turns::new(4, 1), informers: RwLock::default() }
     }

@@ -83,7 +83,8 @@ impl Quotas {
     /// Counts work of the datastore as `bytes` of traffic, which delays the namespace's later requests. It does not
     /// count for the server, where one large scan would delay other namespaces too.
     pub(super) fn charge_work(&self, namespace: &str, bytes: u64) {
-        let (now, mut state) = (Instant::now(), self.state.lock());
+        let now = Instant::now();
+        let mut state = self.state.lock();
         let [_, (load, weight)] = state.loads(namespace, now);
         load.traffic.add(Duration::from_secs_f64(bytes as f64 / TRAFFIC_RATE as f64) * weight, now);
     }
@@ -130,7 +131,8 @@ impl InFlight {
     }
 
     fn grow(&mut self, bytes: u64, is_new: bool) -> Result<(), Failure> {
-        let (now, mut state) = (Instant::now(), self.quotas.state.lock());
+        let now = Instant::now();
+        let mut state = self.quotas.state.lock();
         let mut loads = state.loads(&self.namespace, now);
         if is_new && loads.iter().any(|(load, _)| load.traffic.ahead(now) > TRAFFIC_BURST) {
             return Err(exceeded("request rate"));
@@ -168,7 +170,8 @@ mod tests {
 
     #[test]
     fn namespace_gets_half_of_the_write_rate() {
-        let (quotas, start) = (Quotas::new(256 << 20), Instant::now());
+        let quotas = Quotas::new(256 << 20);
+        let start = Instant::now();
         let megabytes = |namespace, seconds| {
             let now = start + Duration::from_secs(seconds);
             (0..100).take_while(|_| quotas.charge_write(namespace, 1 << 20, now).is_ok()).count()

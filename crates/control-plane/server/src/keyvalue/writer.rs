@@ -124,7 +124,8 @@ impl Writer {
             let bytes = self.storage.usage().await.map_err(read_failure)?.into_iter().collect();
             *self.usage.lock() = Usage { bytes, read_at: Some(Instant::now()) };
         }
-        let (mut in_namespace, mut in_cluster) = (0, 0);
+        let mut in_namespace = 0;
+        let mut in_cluster = 0;
         for (other, bytes) in self.usage.lock().bytes.iter().filter(|(other, _)| *other != owner) {
             in_cluster += bytes;
             in_namespace += if other.namespace_uid == owner.namespace_uid { *bytes } else { 0 };

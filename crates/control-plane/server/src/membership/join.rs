@@ -71,7 +71,8 @@ async fn send_join_request(
     token: &JoinToken,
     request: &JoinRequest,
 ) -> Result<std::result::Result<JoinResponse, Status>> {
-    let (host, port) = (authority.host(), authority.port_u16().unwrap_or(PORT_DEFAULT));
+    let host = authority.host();
+    let port = authority.port_u16().unwrap_or(PORT_DEFAULT);
     let stream = connect(host, port, token).await?;
     let http_request = http::Request::post(PATH)
         .header(HOST, authority.as_str())

@@ -166,7 +166,8 @@ async fn send_as_admin(pki: &Pki, url: &str, request: &JoinRequest) -> Result<Jo
 }
 
 fn set_aside(dir: &Path) -> std::io::Result<()> {
-    let (store, aside) = (dir.join("store"), dir.join(CORRUPT_DIR));
+    let store = dir.join("store");
+    let aside = dir.join(CORRUPT_DIR);
     if !store.try_exists()? {
         return Ok(());
     }

@@ -83,7 +83,8 @@ impl TestControls {
 
     /// Returns the last-heartbeat hook for the node lifecycle controller.
     pub(crate) fn last_heartbeat(&self) -> coracle_controllers::LastHeartbeat {
-        let (power_states, clock) = (self.power_states.clone(), self.clock.clone());
+        let power_states = self.power_states.clone();
+        let clock = self.clock.clone();
         Arc::new(move |name, heard_at| power_states.last_heartbeat(name, heard_at, &clock))
     }
 

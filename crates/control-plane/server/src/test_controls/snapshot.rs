@@ -111,7 +111,8 @@ impl Snapshot {
 
     /// Writes its objects to an empty store.
     pub(crate) async fn restore_store(&self, kv: &dyn Kv) -> Result<()> {
-        let (mut requests, mut bytes) = (Vec::<TxnRequest>::new(), 0);
+        let mut requests = Vec::<TxnRequest>::new();
+        let mut bytes = 0;
         for (key, value) in &self.state.entries {
             let value = STANDARD.decode(value).with_context(|| format!("snapshot entry {key} is corrupt"))?;
             let size = key.len() + value.len();
@@ -146,8 +147,8 @@ pub(crate) async fn take(
     // Read the objects first, so that the images they reference exist when the files are copied.
     let stored = kv.range(RangeRequest::new(KeyRange::prefix("/coracle/"))).await?.kvs;
     let transient = TRANSIENT.map(|(group, plural)| key_prefix(group, plural));
-    let (volumes, provisioner) =
-        (key_prefix("", "persistentvolumes"), coracle_objects::storage::local_path::PROVISIONER);
+    let volumes = key_prefix("", "persistentvolumes");
+    let provisioner = coracle_objects::storage::local_path::PROVISIONER;
     let mut entries = Vec::new();
     for entry in stored.iter().filter(|entry| entry.lease == 0) {
         let key = String::from_utf8(entry.key.to_vec())?;

@@ -169,8 +169,10 @@ impl CallResponse {
             3 => Self::TimeToLive(reader.i64()?, reader.i64()?),
             4 => {
                 let id = reader.varint()?;
-                let (name, peer_address) = (text(reader.bytes()?), text(reader.bytes()?));
-                let (is_learner, is_voter) = (reader.bool()?, reader.bool()?);
+                let name = text(reader.bytes()?);
+                let peer_address = text(reader.bytes()?);
+                let is_learner = reader.bool()?;
+                let is_voter = reader.bool()?;
                 let count = reader.count()?;
                 let urls = (0..count).map(|_| Ok(text(reader.bytes()?)));
                 let client_urls = urls.collect::<Result<_, DecodeError>>()?;

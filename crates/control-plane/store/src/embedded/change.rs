@@ -81,7 +81,8 @@ impl MembershipChange {
     }
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (tag, id) = (reader.u8()?, reader.varint()?);
+        let tag = reader.u8()?;
+        let id = reader.varint()?;
         let text = |reader: &mut Reader| -> Result<String, DecodeError> {
             Ok(String::from_utf8_lossy(&reader.bytes()?).into_owned())
         };
@@ -92,7 +93,8 @@ impl MembershipChange {
             3 => Self::Update { id, peer_address: text(reader)? },
             4 => Self::MoveLeader(id),
             5 => {
-                let (name, peer_address) = (text(reader)?, text(reader)?);
+                let name = text(reader)?;
+                let peer_address = text(reader)?;
                 let count = reader.count()?;
                 let client_urls = (0..count).map(|_| text(reader)).collect::<Result<_, _>>()?;
                 Self::Publish { id, name, peer_address, client_urls }
@@ -327,7 +329,8 @@ mod tests {
 
     #[test]
     fn membership_changes_round_trip() {
-        let (name, peer_address) = ("n".to_owned(), "a:1".to_owned());
+        let name = "n".to_owned();
+        let peer_address = "a:1".to_owned();
         for change in [
             MembershipChange::Add { id: 0, name: name.clone(), peer_address: peer_address.clone() },
             MembershipChange::Promote(1),

@@ -32,7 +32,8 @@ impl Files {
         disk_health: DiskHealth,
     ) -> Result<(Log, Disk), OpenError> {
         let inline = self.inline;
-        let (log_path, state_path) = (self.dir.join(LOG_FILE), self.dir.join(STATE_FILE));
+        let log_path = self.dir.join(LOG_FILE);
+        let state_path = self.dir.join(STATE_FILE);
         let lacks_state = matches!(storage, Storage::Dir(_) | Storage::Unsynced(_))
             && log_path.exists()
             && state_path.try_exists().is_ok_and(|exists| !exists);

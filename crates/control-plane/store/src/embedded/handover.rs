@@ -48,7 +48,9 @@ impl Handover {
     }
 
     pub(super) async fn run(self) {
-        let (mut probed, mut failures, mut logged_term) = (None, 0_u32, None);
+        let mut probed = None;
+        let mut failures = 0_u32;
+        let mut logged_term = None;
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let leader = self.raft.metrics().borrow_watched().current_leader;

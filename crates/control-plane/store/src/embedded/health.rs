@@ -47,7 +47,8 @@ impl Embedded {
     }
 
     async fn member_health_inner(&self) -> Vec<MemberHealth> {
-        let (members, alarms) = (self.members(), self.alarms());
+        let members = self.members();
+        let alarms = self.alarms();
         let statuses = join_all(members.iter().map(|member| self.status_of(member.id))).await;
         let newest = statuses.iter().flatten().map(|status| status.applied).max().unwrap_or(0);
         let health = members.into_iter().zip(statuses).map(|(member, status)| {
@@ -102,7 +103,9 @@ impl MemberStatus {
     fn decode(response: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("member status", response);
         reader.expect_format(DONE)?;
-        let (applied, is_cut_off, error) = (reader.varint()?, reader.bool()?, reader.bytes()?);
+        let applied = reader.varint()?;
+        let is_cut_off = reader.bool()?;
+        let error = reader.bytes()?;
         let disk_error = (!error.is_empty()).then(|| String::from_utf8_lossy(&error).into_owned());
         let lacks_quorum = reader.bool()?;
         Ok(Self { applied, is_cut_off, disk_error, lacks_quorum })

@@ -142,7 +142,8 @@ impl Embedded {
         peer_address: &'a str,
     ) -> BoxFuture<'a, Result<MemberInfo, Error>> {
         Box::pin(async move {
-            let (name, peer_address) = (name.to_owned(), peer_address.to_owned());
+            let name = name.to_owned();
+            let peer_address = peer_address.to_owned();
             self.request_change(MembershipChange::Add { id: id.unwrap_or(0), name, peer_address }).await
         })
     }
@@ -274,10 +275,11 @@ pub(super) fn member_infos(membership: &Membership) -> Vec<MemberInfo> {
 /// leader changes.
 pub(super) async fn track_leadership(node: Weak<Embedded>) {
     let Some(first) = node.upgrade() else { return };
-    let (mut metrics, mut removed) =
-        (first.raft.metrics(), first.peers.as_ref().map(|peers| peers.watch_removed()));
+    let mut metrics = first.raft.metrics();
+    let mut removed = first.peers.as_ref().map(|peers| peers.watch_removed());
     drop(first);
-    let (mut leading, mut last_leader) = (None, None);
+    let mut leading = None;
+    let mut last_leader = None;
     loop {
         let Some(this) = node.upgrade() else { return };
         metrics.borrow_and_update();

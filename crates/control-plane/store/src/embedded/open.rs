@@ -136,7 +136,9 @@ impl Embedded {
             this.spawn(reclaim::run(Arc::downgrade(&this), dir, config.auto_compaction.is_some()));
         }
         if let Some(mode) = config.auto_compaction {
-            let (raft, store, clock) = (this.raft.clone(), this.store.clone(), this.clock.clone());
+            let raft = this.raft.clone();
+            let store = this.store.clone();
+            let clock = this.clock.clone();
             this.spawn(maintenance::auto_compact(mode, raft, store, clock));
         }
         Ok(this)
@@ -196,7 +198,8 @@ impl Embedded {
     }
 
     fn spawn_background_tasks(&self) {
-        let (raft, store) = (self.raft.clone(), self.store.clone());
+        let raft = self.raft.clone();
+        let store = self.store.clone();
         self.spawn(async move { store.hub().end_all(&raft_stopped(&raft).await, None) });
         self.spawn(self.proposal_waker.clone().run());
         self.spawn(leader_tasks::purge_log_loop(self.raft.clone(), self.store.clone(), self.log.clone()));
@@ -332,7 +335,8 @@ impl Drop for Embedded {
             peers.close();
         }
         let teardown = self.teardown();
-        let (raft, inline) = (self.raft.clone(), self.settings.inline);
+        let raft = self.raft.clone();
+        let inline = self.settings.inline;
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(async move {
                 if let Err(e) = raft.shutdown().await {

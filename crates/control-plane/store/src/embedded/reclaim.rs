@@ -141,7 +141,8 @@ mod tests {
     fn defragments_when_it_would_release_enough() {
         let mib = |file: u64, rows: u64| Usage { file: file << 20, rows: rows << 20 };
         let after = |usage| Some(Defragmented { at: Duration::ZERO, usage });
-        let (soon, later) = (CHECK_INTERVAL, DEFRAGMENT_INTERVAL);
+        let soon = CHECK_INTERVAL;
+        let later = DEFRAGMENT_INTERVAL;
         for (usage, last, now, is_over_quota, expected) in [
             (mib(267, 2), None, soon, false, true),
             (mib(10, 1), None, soon, false, false),

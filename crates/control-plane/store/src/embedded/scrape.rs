@@ -43,7 +43,8 @@ impl Embedded {
         let metrics = MemberMetrics::for_scrape();
         metrics.id.with([&member_label(self.member_id())]).set(1);
 
-        let (leads, follows) = (self.leads_quorum(), self.follows_leader());
+        let leads = self.leads_quorum();
+        let follows = self.follows_leader();
         metrics.is_leader.with([]).set(leads);
         metrics.has_leader.with([]).set(leads || follows);
         metrics.quorum_available.with([]).set(self.has_quorum());

@@ -283,7 +283,9 @@ mod tests {
 
     #[tokio::test]
     async fn rewrites_only_the_authority_header() {
-        let (method, scheme, path) = (vec![0x83], vec![0x86], field(0x44, "/etcdserverpb.KV/Range"));
+        let method = vec![0x83];
+        let scheme = vec![0x86];
+        let path = field(0x44, "/etcdserverpb.KV/Range");
         let block = |authority: Vec<u8>| {
             [method.clone(), scheme.clone(), path.clone(), authority, field(0x5f, "a")].concat()
         };

@@ -219,7 +219,8 @@ fn op_to_pb(op: &Op) -> pb::RequestOp {
 fn compare_from_pb(compare: pb::Compare) -> Result<Compare, Error> {
     use pb::compare::{CompareResult as Result_, CompareTarget as Target};
     require_key(&compare.key)?;
-    let (result, target) = (compare.result(), compare.target());
+    let result = compare.result();
+    let target = compare.target();
     let target = match (target, compare.target_union) {
         (Target::Version, Some(TargetUnion::Version(n))) => CompareTarget::Version(n),
         (Target::Version, _) => CompareTarget::Version(0),

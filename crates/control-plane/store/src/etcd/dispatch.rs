@@ -70,7 +70,8 @@ impl Dispatcher {
         &self,
         request: Request<RequestBody>,
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let (kv, bytes_max) = (self.kv.clone(), self.request_bytes_max);
+        let kv = self.kv.clone();
+        let bytes_max = self.request_bytes_max;
         if !request.headers().contains_key(&GRPC_ENCODING) {
             match request.uri().path() {
                 "/etcdserverpb.KV/Range" => {

@@ -13,7 +13,8 @@ use super::node::EtcdMember;
 /// Serves one request and closes the connection.
 pub(super) async fn serve(stream: Socket, member: EtcdMember) {
     let handler = coracle_http_server::handler(move |request: Request<RequestBody>| {
-        let (member, uri) = (member.clone(), request.uri().clone());
+        let member = member.clone();
+        let uri = request.uri().clone();
         async move {
             let response = match uri.path() {
                 "/metrics" => metrics_response(&member, uri.query()).await,

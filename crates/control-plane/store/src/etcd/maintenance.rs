@@ -85,7 +85,8 @@ fn signed(bytes: u64) -> i64 {
 impl Service for MaintenanceService {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let request = request.into_inner();
-        let (member, kind) = (request.member_id, request.alarm());
+        let member = request.member_id;
+        let kind = request.alarm();
         let alarms = match request.action() {
             AlarmAction::Get => Ok(self.active_alarms(member, kind)),
             AlarmAction::Activate => self.activate(member, kind).await,
@@ -155,7 +156,8 @@ impl Service for MaintenanceService {
         let header = self.node.header(revision);
         let node = self.node.clone();
         let sent = futures::stream::unfold((chunks, bytes), move |(mut chunks, remaining)| {
-            let (header, node) = (header, node.clone());
+            let header = header;
+            let node = node.clone();
             async move {
                 let chunk = tokio::select! {
                     () = node.stopping.cancelled() => Some(Err(Error::Closed)),

@@ -205,8 +205,10 @@ async fn accept(
         if let Err(error) = stream.with_stream(|stream| stream.set_nodelay(true)) {
             tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
-        let (tls, dispatcher, node, shutdown) =
-            (tls.clone(), dispatcher.clone(), node.clone(), shutdown.clone());
+        let tls = tls.clone();
+        let dispatcher = dispatcher.clone();
+        let node = node.clone();
+        let shutdown = shutdown.clone();
         connections.spawn(abort.clone().run_until_cancelled_owned(async move {
             let ticket = stream.ticket().clone();
             let io = shutdown.run_until_cancelled(handshake(stream, tls)).await.flatten();

@@ -202,7 +202,8 @@ impl Session {
         // A client may half-close the stream and keep receiving.
         let mut requests_open = true;
         loop {
-            let (is_behind, is_live) = (!self.unsynced.is_empty(), !self.live.is_empty());
+            let is_behind = !self.unsynced.is_empty();
+            let is_live = !self.live.is_empty();
             let ticks = self.needs_leader || self.pending_progress.is_some();
             let done = tokio::select! {
                 request = requests.message(), if requests_open => match request {
@@ -258,12 +259,15 @@ impl Session {
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), SessionEnd> {
-        let (requested_id, fragment) = (create.watch_id, create.fragment);
+        let requested_id = create.watch_id;
+        let fragment = create.fragment;
         let mut request = convert::watch_from_pb(create, self.group);
         let rejection = self.rejection_reason(requested_id, &request);
         let response = self.empty_response();
         if let Some(cancel_reason) = rejection {
-            let (watch_id, created, canceled) = (NO_WATCH, true, true);
+            let watch_id = NO_WATCH;
+            let created = true;
+            let canceled = true;
             return self.send(WatchResponse { watch_id, created, canceled, cancel_reason, ..response }).await;
         }
         let id = if requested_id == 0 { self.free_id() } else { requested_id };
@@ -346,7 +350,9 @@ impl Session {
     async fn deliver(&mut self, (id, first, mut stream): Received) -> Result<(), SessionEnd> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
         watch.live = None;
-        let (mut events, mut bytes, mut next) = (Vec::new(), 0, watch.next_revision);
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let mut next = watch.next_revision;
         let mut progress = None;
         let mut item = first;
         let ended = loop {
@@ -398,8 +404,10 @@ impl Session {
                 Ok(history) => history,
                 Err(error) => return self.end_watch(id, error).await,
             };
-        let (filters, next) = (request.filters, watch.next_revision.max(history.next));
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let filters = request.filters;
+        let next = watch.next_revision.max(history.next);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         for message in history.messages.into_iter().filter_map(|message| apply_filters(filters, message)) {
             bytes += message_bytes(&message);
             if let WatchMessage::Events { revision, events: more } = message {

@@ -236,7 +236,8 @@ fn compare_holds(state: &State, compare: &Compare) -> Result<bool, Fault> {
         let head = state.head(key)?.filter(Head::is_live);
         return Ok(head_holds(compare, head.as_ref()));
     }
-    let (mut any, mut all) = (false, true);
+    let mut any = false;
+    let mut all = true;
     let view = state.view.clone();
     state.scan(&compare.range, state.meta.revision).run(|found| {
         any = true;

@@ -93,7 +93,9 @@ impl Meta {
     pub(crate) fn decode(row: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("state record", Bytes::copy_from_slice(row));
         reader.expect_format(META_FORMAT)?;
-        let (revision, compact_revision, compacted) = (reader.i64()?, reader.i64()?, reader.i64()?);
+        let revision = reader.i64()?;
+        let compact_revision = reader.i64()?;
+        let compacted = reader.i64()?;
         let applied = raft_codec::decode_log_id(&reader.bytes()?)?;
         let membership = raft_codec::decode_stored_membership(&reader.bytes()?)?;
         reader.expect_end()?;
@@ -351,7 +353,8 @@ fn compact(
     done: i64,
     target: i64,
 ) -> Result<(i64, u64), Fault> {
-    let (mut reached, mut freed) = (done, 0);
+    let mut reached = done;
+    let mut freed = 0;
     let mut stale: Vec<ChangeId> = Vec::new();
     let mut tombstones: Vec<Record> = Vec::new();
     let mut rows = revs.range((done as u64, 0)..=(target as u64, u32::MAX))?.enumerate();

@@ -74,7 +74,8 @@ impl View {
                 let from = after.map_or(Bound::Unbounded, |key| Bound::Excluded(revs_key(key)));
                 for row in self.revs().range((from, Bound::Unbounded))? {
                     let (key, value) = row?;
-                    let ((revision, sub), mut bytes) = (key.value(), Vec::with_capacity(12));
+                    let (revision, sub) = key.value();
+                    let mut bytes = Vec::with_capacity(12);
                     bytes.extend(revision.to_be_bytes());
                     bytes.extend(sub.to_be_bytes());
                     if !push_row(out, &mut last, bytes, value.value()) {

@@ -67,7 +67,8 @@ impl Model {
 
     fn apply(&mut self, txn: &TxnRequest) {
         let (revision, keys) = self.newest();
-        let (mut keys, revision) = (keys.clone(), revision + 1);
+        let mut keys = keys.clone();
+        let revision = revision + 1;
         let mut events = Vec::new();
         for op in &txn.success {
             match op {
@@ -174,7 +175,8 @@ impl Harness<'_> {
                 if let Some(id) = self.model.leases.pop() {
                     self.apply(Command::LeaseRevoke { id });
                     let (revision, keys) = self.model.newest();
-                    let (mut keys, mut events) = (keys.clone(), Vec::new());
+                    let mut keys = keys.clone();
+                    let mut events = Vec::new();
                     Model::delete(&mut keys, &mut events, |kv| kv.lease == id);
                     self.model.push(revision + 1, keys, events);
                 }
@@ -232,7 +234,8 @@ impl Harness<'_> {
         let begin = self.model.compacted.max(2);
         let mut from = begin + random.next((newest - begin + 1).max(1) as u64) as i64;
         let range = random.range();
-        let (mut seen, start) = (Vec::new(), from);
+        let mut seen = Vec::new();
+        let start = from;
         while from <= newest {
             let history = self.store.history(&range, from, true).unwrap();
             for message in history.messages {

@@ -144,7 +144,8 @@ pub(crate) fn read(
     if head[16] != FORMAT {
         return Err(ReadError::Corrupt("written by a newer version"));
     }
-    let (mut key, mut value) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut value = Vec::new();
     loop {
         let byte = body.byte()?;
         if byte == 0 {

@@ -226,7 +226,8 @@ impl ScannedKey {
         }
         let Head { change_id, create_revision, version, lease } = self.head;
         if keys_only {
-            let (key, value) = (self.key.clone(), Bytes::new());
+            let key = self.key.clone();
+            let value = Bytes::new();
             return Ok(KeyValue {
                 key,
                 value,

@@ -401,7 +401,8 @@ impl Store {
         let _flushing = self.flushing.lock();
         incoming.install()?;
         let state = State::new(self.disk.view()?)?;
-        let (revision, applied) = (state.meta.revision, state.meta.applied);
+        let revision = state.meta.revision;
+        let applied = state.meta.applied;
         *self.state.write() = state;
         self.durable.send_replace(applied);
         self.hub.end_all(&Error::WatchLagging, Some(revision));

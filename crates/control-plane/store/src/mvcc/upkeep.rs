@@ -52,7 +52,8 @@ fn blocks(dir: &Path) -> u64 {
 #[test]
 fn hashes_are_independent_of_file_history() {
     let dir = tempfile::tempdir().unwrap();
-    let (plain, busy) = (open(None), open(Some(dir.path())));
+    let plain = open(None);
+    let busy = open(Some(dir.path()));
     for index in 1..=400u64 {
         let command = match index % 17 {
             3 => {
@@ -143,7 +144,8 @@ fn space_is_reused_after_compaction() {
         sizes.push(blocks(dir.path()));
     }
     // 2 MB of data are written twelve times.
-    let (early, late) = (sizes[3], sizes[11]);
+    let early = sizes[3];
+    let late = sizes[11];
     assert!(late <= early + early / 4, "the file keeps growing: {sizes:?}");
     let in_use = store.view().bytes_in_use.unwrap();
     assert!((2_000_000..2_200_000).contains(&in_use), "{in_use}");

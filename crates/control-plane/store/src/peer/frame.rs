@@ -105,10 +105,12 @@ impl FrameReader {
 
     fn add(&mut self, frame: BytesMut) -> io::Result<Option<Message>> {
         let mut reader = Reader::new("peer frame", frame.freeze());
-        let (kind, id) = (reader.u8(), reader.varint());
+        let kind = reader.u8();
+        let id = reader.varint();
         let (Ok(kind), Ok(id)) = (kind, id) else { return Err(invalid("missing frame header")) };
         let bytes = reader.rest();
-        let (more, kind) = (kind & MORE != 0, kind & !MORE);
+        let more = kind & MORE != 0;
+        let kind = kind & !MORE;
         let Some((first_kind, first_id, mut partial)) = self.partial.take() else {
             if more {
                 self.partial = Some((kind, id, BytesMut::from(bytes.as_ref())));

@@ -320,7 +320,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_remaining_responses_after_a_write_fails() {
-        let ((read, peer_write), (write, peer_read)) = (duplex(1024), duplex(1024));
+        let (read, peer_write) = duplex(1024);
+        let (write, peer_read) = duplex(1024);
         let (reader, writer) = framed(Box::new(join(read, write)));
         let link = Link::start(reader, writer, &CancellationToken::new());
         let request = || link.request(wire::CALL, Bytes::new(), 2 * SILENCE_MAX);

@@ -229,7 +229,8 @@ where
         count: Arc::new(Semaphore::new(APPENDS_IN_FLIGHT_MAX)),
         sent: Mutex::default(),
     });
-    let (sender, pump_in_flight) = (stream.sender(), in_flight.clone());
+    let sender = stream.sender();
+    let pump_in_flight = in_flight.clone();
     let pump: BoxFuture<'static, ()> = Box::pin(async move {
         while let Some(rpc) = input.next().await {
             let payload = wire::encode_append(&rpc);

@@ -180,13 +180,16 @@ fn put_txn(out: &mut Vec<u8>, txn: &TxnResponse) {
 
 fn decode_txn(reader: &mut Reader, depth: usize) -> Result<TxnResponse, DecodeError> {
     let depth = depth.checked_sub(1).ok_or_else(|| reader.error("nested too deeply"))?;
-    let (revision, succeeded) = (reader.i64()?, reader.bool()?);
+    let revision = reader.i64()?;
+    let succeeded = reader.bool()?;
     let count = reader.count()?;
     let mut responses = Vec::with_capacity(count.min(crate::kv::TXN_OPS_MAX));
     for _ in 0..count {
         responses.push(match reader.u8()? {
             0 => {
-                let (revision, count, more) = (reader.i64()?, reader.i64()?, reader.bool()?);
+                let revision = reader.i64()?;
+                let count = reader.i64()?;
+                let more = reader.bool()?;
                 OpResponse::Range(RangeResponse { revision, kvs: decode_kvs(reader)?, more, count })
             }
             1 => OpResponse::Put(decode_kvs(reader)?.pop()),
@@ -213,9 +216,12 @@ fn decode_kvs(reader: &mut Reader) -> Result<Vec<KeyValue>, DecodeError> {
     let count = reader.count()?;
     let mut kvs = Vec::new();
     for _ in 0..count {
-        let (key, value): (Bytes, Bytes) = (reader.bytes()?, reader.bytes()?);
-        let (create_revision, mod_revision) = (reader.i64()?, reader.i64()?);
-        let (version, lease) = (reader.i64()?, reader.i64()?);
+        let key: Bytes = reader.bytes()?;
+        let value: Bytes = reader.bytes()?;
+        let create_revision = reader.i64()?;
+        let mod_revision = reader.i64()?;
+        let version = reader.i64()?;
+        let lease = reader.i64()?;
         kvs.push(KeyValue { key, value, create_revision, mod_revision, version, lease });
     }
     Ok(kvs)

@@ -61,7 +61,9 @@ pub(crate) async fn serve(peers: Peers, node: Weak<impl RaftNode>) {
                     tracing::warn!("too many peer connections; rejecting new connection");
                     continue;
                 };
-                let (node, closing, pool) = (node.clone(), peers.closing().clone(), peers.clone());
+                let node = node.clone();
+                let closing = peers.closing().clone();
+                let pool = peers.clone();
                 peers.connections().spawn(async move {
                     let _permit = permit;
                     tokio::select! {
@@ -218,7 +220,9 @@ impl<N: RaftNode> Session<N> {
             wire::STREAM_END => drop(self.streams.remove(&message.id)),
             kind => {
                 let permit = self.permits.clone().acquire_owned().await.map_err(std::io::Error::other)?;
-                let (node, out, from) = (self.node.clone(), self.out.clone(), self.from);
+                let node = self.node.clone();
+                let out = self.out.clone();
+                let from = self.from;
                 self.handlers.spawn(async move {
                     let _permit = permit;
                     let Some(node) = node.upgrade() else { return };

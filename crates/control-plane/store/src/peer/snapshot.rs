@@ -51,7 +51,8 @@ impl Header {
 
     fn decode(payload: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("snapshot header", payload);
-        let (vote, last_log_id) = (vote(&mut reader)?, log_id(&mut reader)?);
+        let vote = vote(&mut reader)?;
+        let last_log_id = log_id(&mut reader)?;
         let last_membership = decode_stored_membership(&reader.bytes()?)?;
         let bytes = reader.varint()?;
         reader.expect_end()?;
@@ -130,7 +131,9 @@ async fn receive_and_install(
     let store = node.store().clone();
     let inline = store.is_inline();
     let mut incoming = blocking(inline, move || store.receive_snapshot()).await??;
-    let (mut collected, mut collected_bytes, mut bytes) = (Vec::new(), 0, 0);
+    let mut collected = Vec::new();
+    let mut collected_bytes = 0;
+    let mut bytes = 0;
     loop {
         let message = read_message(frame_reader).await?;
         let is_last = match message.kind {

@@ -92,7 +92,9 @@ impl Hello {
         if reader.varint()? != PROTOCOL {
             return Err(reader.error("unsupported protocol version"));
         }
-        let (cluster, from, to) = (reader.varint()?, reader.varint()?, reader.varint()?);
+        let cluster = reader.varint()?;
+        let from = reader.varint()?;
+        let to = reader.varint()?;
         let lane = match reader.varint()? {
             0 => Lane::Control,
             1 => Lane::Log,
@@ -139,7 +141,9 @@ pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Vec<u
 
 pub(crate) fn decode_vote_response(payload: Bytes) -> Result<VoteResponse<TypeConfig>, DecodeError> {
     let mut reader = Reader::new("vote response", payload);
-    let (vote, granted, last) = (vote(&mut reader)?, reader.bool()?, log_id(&mut reader)?);
+    let vote = vote(&mut reader)?;
+    let granted = reader.bool()?;
+    let last = log_id(&mut reader)?;
     reader.expect_end()?;
     Ok(VoteResponse::new(vote, last, granted))
 }
@@ -163,7 +167,8 @@ pub(crate) fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Vec<u
 pub(crate) fn decode_append(payload: Bytes) -> Result<AppendEntriesRequest<TypeConfig>, DecodeError> {
     let mut reader = Reader::new("append request", payload);
     let vote = vote(&mut reader)?;
-    let (prev_log_id, leader_commit) = (log_id(&mut reader)?, log_id(&mut reader)?);
+    let prev_log_id = log_id(&mut reader)?;
+    let leader_commit = log_id(&mut reader)?;
     let count = reader.count()?;
     let mut entries = Vec::with_capacity(count.min(1_024));
     for _ in 0..count {
@@ -219,7 +224,9 @@ pub(crate) fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Ve
 
 pub(crate) fn decode_transfer(payload: Bytes) -> Result<TransferLeaderRequest<TypeConfig>, DecodeError> {
     let mut reader = Reader::new("transfer request", payload);
-    let (from, to, last) = (vote(&mut reader)?, reader.varint()?, log_id(&mut reader)?);
+    let from = vote(&mut reader)?;
+    let to = reader.varint()?;
+    let last = log_id(&mut reader)?;
     reader.expect_end()?;
     Ok(TransferLeaderRequest::new(from, to, last))
 }

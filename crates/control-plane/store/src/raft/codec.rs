@@ -26,7 +26,8 @@ pub(crate) fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
 }
 
 pub(crate) fn vote(reader: &mut Reader) -> Result<Vote, DecodeError> {
-    let (term, node) = (reader.varint()?, reader.varint()?);
+    let term = reader.varint()?;
+    let node = reader.varint()?;
     let committed = reader.bool()?;
     Ok(if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
@@ -57,7 +58,8 @@ pub(crate) fn log_id(reader: &mut Reader) -> Result<Option<LogId>, DecodeError> 
     if !reader.bool()? {
         return Ok(None);
     }
-    let (term, index) = (reader.varint()?, reader.varint()?);
+    let term = reader.varint()?;
+    let index = reader.varint()?;
     Ok(Some(LogId::new_term_index(term, index)))
 }
 
@@ -113,7 +115,9 @@ fn membership(reader: &mut Reader) -> Result<Membership, DecodeError> {
     let mut nodes = BTreeMap::new();
     for _ in 0..reader.count()? {
         let id = reader.varint()?;
-        let (peer_address, name, cluster) = (text(reader)?, text(reader)?, reader.varint()?);
+        let peer_address = text(reader)?;
+        let name = text(reader)?;
+        let cluster = reader.varint()?;
         let client_urls = (0..reader.count()?).map(|_| text(reader)).collect::<Result<_, _>>()?;
         nodes.insert(id, Member { peer_address, name, client_urls, cluster });
     }

@@ -142,7 +142,8 @@ impl Log {
     /// Opens the log. It is written by a dedicated thread, unless `inline`.
     pub(crate) fn open(source: DatabaseSource, inline: bool, disk_health: DiskHealth) -> Result<Self, Fault> {
         let wal = Wal::open(source)?;
-        let (state, file) = (load(&wal)?, wal.shared.clone());
+        let state = load(&wal)?;
+        let file = wal.shared.clone();
         let durable = Arc::new(AtomicU64::new(next_index(state.last.as_ref())));
         let writer = Writer::new(wal, inline, durable.clone(), disk_health).map_err(wal::io_fault)?;
         Ok(Self { shared: Arc::new(LogInner { state: RwLock::new(state), durable, writer, file }) })
@@ -247,7 +248,8 @@ impl RaftLogReader<TypeConfig> for Log {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut found: Vec<Entry> = Vec::new();
-        let (mut from, mut bytes) = (start, 0);
+        let mut from = start;
+        let mut bytes = 0;
         while from < end && bytes < APPEND_BYTES_MAX {
             let step = self.read(from, end.min(from + APPEND_STEP))?;
             if step.first().is_none_or(|first| first.log_id.index != from) {

@@ -79,7 +79,9 @@ fn decode_header(body: &[u8]) -> Result<Header, Fault> {
     let mut reader = Reader::new("log header", Bytes::copy_from_slice(body));
     let sequence = reader.varint()?;
     let ring = Ring { start: reader.varint()?, bytes: reader.varint()? };
-    let (tail, chain, head) = (reader.varint()?, reader.u32()?, reader.varint()?);
+    let tail = reader.varint()?;
+    let chain = reader.u32()?;
+    let head = reader.varint()?;
     let vote = reader.bytes()?;
     let vote = if vote.is_empty() { None } else { Some(codec::decode_vote(&vote)?) };
     let committed = codec::decode_log_id(&reader.bytes()?)?;
@@ -152,7 +154,8 @@ impl RingReader<'_> {
     /// Whether a later commit follows the record at `at` if one bit of its length is wrong.
     fn has_commit_after_bad_length(&mut self, at: u64) -> Result<bool, Fault> {
         let Some(&[a, b, c, d, e, f, g, h]) = self.get(at, RECORD_HEAD)? else { return Ok(false) };
-        let (bytes, sum) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]));
+        let bytes = u32::from_le_bytes([a, b, c, d]);
+        let sum = u32::from_le_bytes([e, f, g, h]);
         if (bytes, sum) == (0, 0) {
             return Ok(false);
         }
@@ -177,7 +180,8 @@ fn replay(wal: &mut Wal, ring: Ring) -> Result<(), Fault> {
     loop {
         let at = wal.head;
         let Some((sum, payload)) = reader.record(at)? else { break };
-        let (found, bytes) = (checksum(wal.chain, at, payload), payload.len() as u32);
+        let found = checksum(wal.chain, at, payload);
+        let bytes = payload.len() as u32;
         let next = at + RECORD_HEAD as u64 + u64::from(bytes);
         if found != sum {
             // Only the last commit can be torn; a later one proves corruption.

@@ -302,7 +302,8 @@ impl Wal {
     pub(super) fn batch(&mut self) -> Batch<'_> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
-        let (hard_state, chain) = (self.hard_state.clone(), self.chain);
+        let hard_state = self.hard_state.clone();
+        let chain = self.chain;
         Batch { wal: self, buffer, changes: Vec::new(), hard_state, chain }
     }
 

@@ -92,7 +92,8 @@ impl FaultyStorage {
     fn crash(&self, rng: &mut SmallRng) {
         let inner = &mut *self.0.lock();
         for (at, data) in inner.pending.drain(..) {
-            let (mut from, whole) = (0, rng.random_bool(0.3));
+            let mut from = 0;
+            let whole = rng.random_bool(0.3);
             while from < data.len() {
                 let to = (from + 512 - (at as usize + from) % 512).min(data.len());
                 if whole || rng.random_bool(0.5) {

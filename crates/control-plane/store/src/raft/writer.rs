@@ -223,7 +223,8 @@ impl Inline {
             return;
         }
         let disk_health = self.committer.disk_health.clone();
-        let (committer, pending) = (&mut self.committer, &self.pending);
+        let committer = &mut self.committer;
+        let pending = &self.pending;
         let done = match &committer.failed {
             Some(_) => Ok(()),
             None => disk_health.try_once(DiskFile::Log, || committer.write(pending, None), || Ok(())),

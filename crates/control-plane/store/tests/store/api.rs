@@ -591,7 +591,8 @@ async fn tls_needs_a_client_certificate() {
             command.output().await.unwrap().status.success()
         }
     };
-    let (cert, key) = (pki.file("client.pem"), pki.file("client.key"));
+    let cert = pki.file("client.pem");
+    let key = pki.file("client.key");
     assert!(run(vec!["--cert".into(), cert, "--key".into(), key]).await);
     assert!(!run(vec![]).await, "clients without a certificate should be rejected");
     shutdown.cancel();

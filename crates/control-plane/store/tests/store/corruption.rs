@@ -47,7 +47,8 @@ fn offsets_of(path: &Path, text: &str) -> Vec<u64> {
 }
 
 fn flip(path: &Path, at: u64, mask: u8) {
-    let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
+    let file = File::options().read(true).write(true).open(path).unwrap();
+    let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
     file.write_all_at(&[byte[0] ^ mask], at).unwrap();
 }
@@ -104,7 +105,8 @@ async fn damaged_files_never_yield_wrong_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_record_length_does_not_shorten_the_log() {
-    let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let crashed = tempfile::tempdir().unwrap();
     let kv = fill(dir.path()).await;
     fs::copy(dir.path().join("log.wal"), crashed.path().join("log.wal")).unwrap();
     kv.shutdown().await;
@@ -145,7 +147,8 @@ async fn advance_until(clock: &ManualClock, condition: impl Fn() -> bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_data_releases_space_and_clears_the_alarm() {
     for quota_bytes in [0, 16 << 20] {
-        let (dir, clock) = (tempfile::tempdir().unwrap(), ManualClock::default());
+        let dir = tempfile::tempdir().unwrap();
+        let clock = ManualClock::default();
         let config = EmbeddedConfig {
             quota_bytes,
             clock: Arc::new(clock.clone()),

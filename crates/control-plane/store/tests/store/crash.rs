@@ -42,7 +42,8 @@ async fn child() {
 /// Writes until killed, printing each acknowledged write to stdout.
 async fn write(kv: Arc<Embedded>, writer: usize, run: String) {
     for i in 0.. {
-        let (key, value) = (format!("/crash/{writer}/{}", i % 50), format!("{run}.{i}"));
+        let key = format!("/crash/{writer}/{}", i % 50);
+        let value = format!("{run}.{i}");
         let put = Op::Put(PutRequest::new(key.clone(), value.clone()));
         let done = kv.txn(TxnRequest { success: vec![put], ..TxnRequest::default() }).await.unwrap();
         let line = format!("ack {} {key} {value}\n", done.revision);

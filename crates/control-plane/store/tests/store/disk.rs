@@ -91,12 +91,14 @@ async fn all(kv: &Embedded) -> Vec<(String, String)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovers_from_log_write_errors() {
-    let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
+    let log = FaultyStorage::default();
+    let state = FaultyStorage::default();
     let kv = open(&log, &state).await;
     let mut expected = Vec::new();
     for (round, fault) in [FULL, BROKEN, UNSYNCED, FULL].into_iter().enumerate() {
         for i in 0..50 {
-            let (key, value) = (format!("/{round}/{i:02}"), format!("{fault}"));
+            let key = format!("/{round}/{i:02}");
+            let value = format!("{fault}");
             put(&kv, &key, &value).await.unwrap();
             expected.push((key, value));
         }
@@ -147,7 +149,8 @@ async fn check(kv: &Embedded, expected: &[(String, String)]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn recovers_from_state_file_write_errors() {
     for fault in [FULL, BROKEN, UNSYNCED] {
-        let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
+        let log = FaultyStorage::default();
+        let state = FaultyStorage::default();
         let kv = open(&log, &state).await;
         let value = "x".repeat(100 * 1024);
         let mut written = 0;
@@ -189,7 +192,8 @@ async fn recovers_from_state_file_write_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_on_a_full_disk_can_be_closed() {
-    let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
+    let log = FaultyStorage::default();
+    let state = FaultyStorage::default();
     let kv = open(&log, &state).await;
     put(&kv, "/a", "1").await.unwrap();
     log.set(FULL);
@@ -207,7 +211,8 @@ async fn a_store_on_a_full_disk_can_be_closed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn state_read_error_stops_store_without_data_loss() {
-    let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
+    let log = FaultyStorage::default();
+    let state = FaultyStorage::default();
     let open = async || {
         let storage = Storage::Backends { log: Box::new(log.clone()), state: Box::new(state.clone()) };
         let config = EmbeddedConfig { cache_bytes: 64 * 1024, ..EmbeddedConfig::new(storage) };

@@ -331,7 +331,8 @@ async fn a_store_that_was_dropped_can_be_opened_again() {
 async fn in_memory_stores_are_isolated() {
     let (one, two) =
         tokio::join!(Embedded::open(EmbeddedConfig::default()), Embedded::open(EmbeddedConfig::default()));
-    let (one, two) = (one.unwrap(), two.unwrap());
+    let one = one.unwrap();
+    let two = two.unwrap();
     put(&one, "/a", "1").await;
     assert_eq!(get(&two, "/a").await, None);
 }

@@ -116,7 +116,8 @@ impl Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         self.shutdown.cancel();
-        let (served, store) = (self.served.take(), self.store.clone());
+        let served = self.served.take();
+        let store = self.store.clone();
         self.runtime.block_on(async move {
             if let Some(served) = served {
                 served.await.unwrap();

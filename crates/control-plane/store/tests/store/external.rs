@@ -197,7 +197,8 @@ impl Proxy {
         let relaying = Arc::clone(&proxy.relaying);
         tokio::spawn(async move {
             while let Ok((mut near, _)) = listener.accept().await {
-                let (target, mut state) = (target.clone(), state.clone());
+                let target = target.clone();
+                let mut state = state.clone();
                 let guard = Arc::clone(&relaying).read_owned().await;
                 tokio::spawn(async move {
                     let mut far = tokio::net::TcpStream::connect(target).await.unwrap();
@@ -228,10 +229,8 @@ impl Proxy {
 async fn network_partition_behavior() {
     let Some(etcd) = Etcd::start() else { return };
     let proxy = Proxy::to(&etcd).await;
-    let (near, far) = (
-        connect(&etcd).await,
-        External::connect(ExternalConfig::new(vec![proxy.endpoint.clone()])).await.unwrap(),
-    );
+    let near = connect(&etcd).await;
+    let far = External::connect(ExternalConfig::new(vec![proxy.endpoint.clone()])).await.unwrap();
     let mut stream = watch(&far, "/b/", 0).await.unwrap();
     let mut quiet = watch(&far, "/quiet/", 0).await.unwrap();
     let begin = put_with_retries(&near, "/b/a", "0").await;

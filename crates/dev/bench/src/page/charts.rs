@@ -38,7 +38,8 @@ pub fn ratios(measures: &[&Measure]) -> Result<Option<String>> {
         let title = "Coracle relative to each peer (logarithmic scale)";
         area.draw_text(title, &text(HPos::Center), (WIDTH / 2, ROW_HEIGHT / 2))?;
         for (row, Bar { label, length, color, verdict }) in (1..).zip(&bars) {
-            let (y, end) = (row * ROW_HEIGHT + ROW_HEIGHT / 2, parity + (length * scale) as i32);
+            let y = row * ROW_HEIGHT + ROW_HEIGHT / 2;
+            let end = parity + (length * scale) as i32;
             area.draw_text(label, &text(HPos::Right), (NAMES_WIDTH - 10, y))?;
             area.draw(&Rectangle::new([(parity.min(end), y - 8), (parity.max(end), y + 8)], color.filled()))?;
             area.draw_text(verdict, &text(HPos::Left), (parity.max(end) + 8, y))?;
@@ -108,7 +109,8 @@ fn lines(panels: &[Panel<'_>], x_label: &str) -> Result<String> {
             draw_panel(cell, panel, x_label, &colors)?;
         }
         for (row, (name, color)) in (2..).zip(&colors) {
-            let (legend, y) = (&cells[panels.len()], row * ROW_HEIGHT);
+            let legend = &cells[panels.len()];
+            let y = row * ROW_HEIGHT;
             legend.draw(&PathElement::new([(70, y), (100, y)], color.stroke_width(3)))?;
             legend.draw_text(name, &text(HPos::Left), (110, y))?;
         }

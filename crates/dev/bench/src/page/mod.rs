@@ -126,7 +126,9 @@ fn losses(records: &[(Section, Record)]) -> String {
         let caveat = if measure.ranges_overlap() { " The ranges overlap." } else { "" };
         let [ours, theirs] =
             [&measure.coracle, &peer.samples].map(|samples| quantity(median(samples), measure.unit));
-        let (name, factor, peer) = (&measure.name, number(factor), &peer.name);
+        let name = &measure.name;
+        let factor = number(factor);
+        let peer = &peer.name;
         losses.push(format!("{name}: {factor}× worse than {peer} ({ours} against {theirs}).{caveat}"));
     }
     for (_, record) in records {
@@ -147,7 +149,9 @@ fn growth_losses(run: &Growth) -> Vec<String> {
     for column in GROWTH_COLUMNS.iter().filter(|column| column.is_constant_cost) {
         let values: Vec<_> = run.steps.iter().map(column.value).collect();
         if let Some(factor) = slowdown(&values).filter(|factor| *factor > SLOWDOWN_MAX) {
-            let (store, label, factor) = (&run.store, column.label, number(factor));
+            let store = &run.store;
+            let label = column.label;
+            let factor = number(factor);
             losses.push(format!(
                 "{store}: {label} is {factor}× higher in the last third of the growth than in the first."
             ));

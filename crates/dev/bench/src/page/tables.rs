@@ -67,7 +67,8 @@ fn growth(run: &Growth) -> String {
     let Some(idle_percent) = run.idle_cpu_percent else { return run.outcome() + "\n" };
     let labels = GROWTH_COLUMNS.iter().map(|column| column.label);
     let header: Vec<_> = ["Pods"].into_iter().chain(labels).chain(["Idle CPU per pod (ms)"]).collect();
-    let (count, stride) = (run.steps.len(), run.steps.len().div_ceil(GROWTH_ROWS_MAX));
+    let count = run.steps.len();
+    let stride = run.steps.len().div_ceil(GROWTH_ROWS_MAX);
     let shown = (1..).zip(&run.steps).filter(|(nth, _)| *nth == 1 || *nth == count || nth % stride == 0);
     let rows = shown.map(|(_, step)| {
         let values = GROWTH_COLUMNS.iter().map(|column| number((column.value)(step)));

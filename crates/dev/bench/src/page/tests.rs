@@ -47,7 +47,8 @@ fn comparison_reports_wins_losses_and_baselines() {
         comparison.add(&Subject::Baseline("old".into()), name, unit, 22.0);
     }
     let read = generate(vec![(Section::Api, comparison.summarized_by(&["Cheap"]).unwrap())]);
-    let (page, summary) = (read(PATH), read("benchmarks/summary.svg"));
+    let page = read(PATH);
+    let summary = read("benchmarks/summary.svg");
     for expected in [
         "| Measure | Coracle | Kubernetes | Coracle is | Coracle (old) | Change |",
         "| Cheap | 11.0 µs (10.0–90.0) | 165 µs (150–1,700) | 15.0× better | 22.0 µs | -50.0% |",

@@ -35,7 +35,8 @@ const VERBS: [(&str, Method); 4] =
 const BURST: usize = 5;
 
 pub async fn round(round: &Round<'_>, results: &mut Comparison) -> Result<()> {
-    let (sizes, mut targets) = (round.sizes, Vec::new());
+    let sizes = round.sizes;
+    let mut targets = Vec::new();
     for contender in round.order(Contender::all(round.programs, false)) {
         targets.push(Target::prepare(contender.start().await?, sizes).await?);
     }
@@ -79,7 +80,8 @@ impl Target {
     async fn prepare(server: Server, sizes: &Sizes) -> Result<Self> {
         let target = Self { api: server.user().await?, server };
         create_namespace(&target.api, "bench").await?;
-        let (path, format) = (format!("{PODS}?dryRun=All"), Format::Json);
+        let path = format!("{PODS}?dryRun=All");
+        let format = Format::Json;
         let create =
             async |_| target.api.call(Method::POST, &path, format, encoded_pod(format, "warm-up")).await;
         concurrently(0..sizes.in_flight * 3, sizes.in_flight, create).await?;
@@ -114,7 +116,8 @@ async fn create_pods(
     sizes: &Sizes,
     results: &mut Comparison,
 ) -> Result<()> {
-    let (mut costs, count) = (begin::<Cost>(targets)?, sizes.api_pods / sizes.turns);
+    let mut costs = begin::<Cost>(targets)?;
+    let count = sizes.api_pods / sizes.turns;
     for turn in 0..sizes.turns {
         for (target, cost) in targets.iter().zip(&mut costs) {
             let create = async |index| {
@@ -142,7 +145,8 @@ async fn create_pods(
 
 /// Measures pod creation on `coracle apiserver`, which runs the same components as its peer.
 async fn without_controllers(round: &Round<'_>, results: &mut Comparison) -> Result<()> {
-    let (name, mut targets) = ("Pod creation CPU without controllers, JSON", Vec::new());
+    let name = "Pod creation CPU without controllers, JSON";
+    let mut targets = Vec::new();
     for build in round.order(&round.programs.builds) {
         let server = Server::coracle(System::new()?, build, &["apiserver"]).await?;
         targets.push(Target::prepare(server, round.sizes).await?);
@@ -161,7 +165,8 @@ fn pod_name(format: Format, index: usize) -> String {
 }
 
 async fn list(targets: &[Target], format: Format, sizes: &Sizes, results: &mut Comparison) -> Result<()> {
-    let (path, pods) = (format!("{PODS}?resourceVersion=0"), sizes.api_pods * Format::ALL.len());
+    let path = format!("{PODS}?resourceVersion=0");
+    let pods = sizes.api_pods * Format::ALL.len();
     // Coracle encodes an object as protobuf only once, so the first list is reported separately.
     for (target, mut cost) in targets.iter().zip(begin::<Cost>(targets)?) {
         target.measure(&mut cost, pods, target.api.call(Method::GET, &path, format, Vec::new())).await?;
@@ -178,7 +183,8 @@ async fn list(targets: &[Target], format: Format, sizes: &Sizes, results: &mut C
         }
     }
     for (Target { server, .. }, cost) in targets.iter().zip(costs) {
-        let (cpu_us, latency_ms) = (cost.cpu_us() / pods as f64, cost.seconds * 1e3 / cost.operations as f64);
+        let cpu_us = cost.cpu_us() / pods as f64;
+        let latency_ms = cost.seconds * 1e3 / cost.operations as f64;
         results.add(
             &server.subject,
             &format!("Repeated list CPU per pod, {format}"),
@@ -197,7 +203,8 @@ async fn list(targets: &[Target], format: Format, sizes: &Sizes, results: &mut C
 
 /// Measures what watchers add to the cost of updating pods.
 async fn watch(target: &Target, sizes: &Sizes, results: &mut Comparison) -> Result<()> {
-    let (subject, updates) = (&target.server.subject, sizes.update_bursts * BURST);
+    let subject = &target.server.subject;
+    let updates = sizes.update_bursts * BURST;
     let (unwatched_seconds, latency_ms) = update_pods(target, "unwatched", &mut [], sizes).await?;
     results.add(subject, "Pod patch latency, one client", Unit::Milliseconds, latency_ms);
     for format in Format::ALL {
@@ -221,11 +228,13 @@ async fn update_pods(
     watches: &mut [Watch],
     sizes: &Sizes,
 ) -> Result<(f64, f64)> {
-    let (patch, mut latencies) = (json!({"metadata": {"annotations": {"phase": value}}}), Vec::new());
+    let patch = json!({"metadata": {"annotations": {"phase": value}}});
+    let mut latencies = Vec::new();
     target.server.system.lap()?;
     for _ in 0..sizes.update_bursts {
         for _ in 0..BURST {
-            let (name, started_at) = (pod_name(Format::Json, latencies.len()), Instant::now());
+            let name = pod_name(Format::Json, latencies.len());
+            let started_at = Instant::now();
             target.api.patch(&format!("{PODS}/{name}"), &patch).await?;
             latencies.push(elapsed_ms(started_at));
         }

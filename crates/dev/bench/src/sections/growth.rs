@@ -21,8 +21,10 @@ use crate::system::{RELAXED, System};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn measure(programs: &Programs, sizes: &Sizes) -> Result<Vec<Growth>> {
-    let (build, etcd) = (&programs.builds[0], programs.peer("etcd"));
-    let (started_at, limit) = (Instant::now(), Duration::from_secs(sizes.growth_minutes as u64 * 60));
+    let build = &programs.builds[0];
+    let etcd = programs.peer("etcd");
+    let started_at = Instant::now();
+    let limit = Duration::from_secs(sizes.growth_minutes as u64 * 60);
     let share = if etcd.is_some() { limit / 2 } else { limit };
     let mut runs = vec![grow(build, None, started_at + share, sizes).await?];
     if etcd.is_some() {
@@ -39,7 +41,8 @@ async fn grow(build: &Build, etcd: Option<&Path>, deadline: Instant, sizes: &Siz
         arguments.push(format!("--datastore-endpoints={}", start_etcd(&mut system, etcd).await?));
     }
     let server = Server::coracle(system, build, &arguments).await?;
-    let (mut idle_cpu_percent, mut steps) = (None, Vec::new());
+    let mut idle_cpu_percent = None;
+    let mut steps = Vec::new();
     let add_steps = async {
         idle_cpu_percent = Some(measure_idle(&server, sizes).await?);
         for index in 0..sizes.growth_pods / sizes.growth_step {
@@ -90,7 +93,8 @@ async fn reach_limit(system: &System, deadline: Instant) -> Result<End> {
 
 /// Fills a new namespace with Deployments and Services, and waits until their pods are Ready.
 async fn step(server: &Server, index: usize, sizes: &Sizes) -> Result<Step> {
-    let (api, namespace) = (server.admin().await?, format!("step-{index}"));
+    let api = server.admin().await?;
+    let namespace = format!("step-{index}");
     server.system.lap()?;
     let started_at = Instant::now();
     create_namespace(&api, &namespace).await?;
@@ -105,7 +109,8 @@ async fn step(server: &Server, index: usize, sizes: &Sizes) -> Result<Step> {
     while ready_pods(&api, &namespace).await? < sizes.growth_step as u64 {
         sleep(POLL_INTERVAL).await;
     }
-    let (seconds, pods) = (started_at.elapsed().as_secs_f64(), sizes.growth_step as f64);
+    let seconds = started_at.elapsed().as_secs_f64();
+    let pods = sizes.growth_step as f64;
     Ok(Step {
         pods: (index + 1) * sizes.growth_step,
         pods_per_second: rounded(pods / seconds),

@@ -46,7 +46,8 @@ async fn coracle(build: &Build, sizes: &Sizes, results: &mut Comparison) -> Resu
     let single = start_pods(&api, "single", sizes.single_pods, 1).await?;
     wait_for_events(&server, &api, sizes).await?;
 
-    let (before, pods) = (server.system.memory()?.proportional, sizes.burst_pods as f64);
+    let before = server.system.memory()?.proportional;
+    let pods = sizes.burst_pods as f64;
     server.system.lap()?;
     let started_at = Instant::now();
     let burst = start_pods(&api, "burst", sizes.burst_pods, sizes.in_flight).await?;
@@ -76,10 +77,12 @@ async fn wait_for_events(server: &Server, api: &Api, sizes: &Sizes) -> Result<()
 }
 
 async fn wasmtime(program: &Path, sizes: &Sizes, results: &mut Comparison) -> Result<()> {
-    let (mut system, mut latencies) = (System::new()?, Vec::new());
+    let mut system = System::new()?;
+    let mut latencies = Vec::new();
     start_wasmtime(&mut system, program).await?;
     sleep(sizes.ticks(1.0)).await;
-    let (before, count) = (system.memory()?.proportional, sizes.wasmtime_processes as f64);
+    let before = system.memory()?.proportional;
+    let count = sizes.wasmtime_processes as f64;
     system.lap()?;
     for _ in 0..sizes.wasmtime_processes {
         let started_at = Instant::now();
@@ -98,7 +101,9 @@ async fn wasmtime(program: &Path, sizes: &Sizes, results: &mut Comparison) -> Re
 async fn start_pods(api: &Api, app: &str, count: usize, in_flight: usize) -> Result<Vec<f64>> {
     let path = format!("/api/v1/namespaces/bench/pods?labelSelector=app%3D{app}&resourceVersion=0");
     let mut watch = api.watch(&path, Format::Json).await?;
-    let (mut starting, mut latencies, mut creates) = (HashMap::new(), Vec::new(), FuturesUnordered::new());
+    let mut starting = HashMap::new();
+    let mut latencies = Vec::new();
+    let mut creates = FuturesUnordered::new();
     while latencies.len() < count {
         while starting.len() < in_flight && starting.len() + latencies.len() < count {
             let name = format!("{app}-{}", starting.len() + latencies.len());

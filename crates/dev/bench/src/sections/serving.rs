@@ -28,8 +28,10 @@ const PROXIED: &str = "proxied";
 const NATIVE: &str = "against a native server";
 
 pub async fn round(round: &Round<'_>, results: &mut Comparison) -> Result<()> {
-    let (programs, sizes) = (round.programs, round.sizes);
-    let (mut systems, mut routes) = (Vec::new(), Vec::new());
+    let programs = round.programs;
+    let sizes = round.sizes;
+    let mut systems = Vec::new();
+    let mut routes = Vec::new();
     let mut add = |system, subject: &Subject, paths: &[(&[&'static str], SocketAddr)]| {
         for &(names, address) in paths {
             routes.push(Route::new(systems.len(), subject.clone(), names, address));
@@ -73,7 +75,8 @@ async fn deploy(
     results: &mut Comparison,
 ) -> Result<(System, SocketAddr, SocketAddr)> {
     let (server, gateway) = Server::coracle_up(build).await?;
-    let (api, system) = (server.admin().await?, &server.system);
+    let api = server.admin().await?;
+    let system = &server.system;
     create_namespace(&api, "bench").await?;
     let idle: Vec<_> = (0..sizes.cold_starts).map(|index| format!("idle-{index}")).collect();
     for name in &idle {
@@ -144,7 +147,9 @@ impl Route {
     }
 
     async fn load(&mut self, system: &System, sizes: &Sizes) -> Result<()> {
-        let (address, connections, duration) = (self.address, sizes.in_flight, sizes.ticks(0.7));
+        let address = self.address;
+        let connections = sizes.in_flight;
+        let duration = sizes.ticks(0.7);
         Load { address, host: APP, path: "/", connections, duration, rate: None }
             .run(system, &mut self.samples)
             .await

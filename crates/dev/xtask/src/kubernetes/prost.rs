@@ -24,8 +24,8 @@ pub(super) fn messages(source: &Path) -> Result<Messages> {
     let mut messages = Messages::new();
     for file in rust_files(source)? {
         let mut directories = file.iter().rev().skip(1).map(|name| name.to_string_lossy());
-        let (version, group) =
-            (directories.next().unwrap_or_default(), directories.next().unwrap_or_default());
+        let version = directories.next().unwrap_or_default();
+        let group = directories.next().unwrap_or_default();
         let parsed = parse(&read(&file)?, &format!("{group}.{version}"));
         messages.extend(parsed.with_context(|| format!("failed to parse {}", file.display()))?);
     }

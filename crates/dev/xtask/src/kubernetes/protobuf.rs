@@ -141,7 +141,8 @@ impl<'a> Generator<'a> {
                 (None, Some(item), "items") => Some(format!("[]{item}")),
                 (None, ..) => None,
             };
-            let (number, ty) = (number.parse().with_context(context)?, ty.with_context(context)?);
+            let number = number.parse().with_context(context)?;
+            let ty = ty.with_context(context)?;
             let is_new = !fields.contains_key(&number) && fields.values().all(|field| field.0 != *json_name);
             ensure!(
                 is_new,

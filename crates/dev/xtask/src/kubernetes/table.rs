@@ -20,7 +20,8 @@ pub(super) struct Section {
 impl Table {
     /// Parses a table. Sections of the same name are combined.
     pub(super) fn parse(text: &str) -> Self {
-        let (mut table, mut name) = (Self::default(), "");
+        let mut table = Self::default();
+        let mut name = "";
         for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
             let (key, value) = line.trim().split_once(' ').unwrap_or((line.trim(), ""));
             if line.starts_with(' ') {

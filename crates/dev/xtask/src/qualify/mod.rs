@@ -140,7 +140,8 @@ impl Run<'_> {
         let record = record.finish(is_success, counts, started_at.elapsed().as_secs());
         self.check_checkout()?;
         self.state.save(step, &record)?;
-        let (Counts { passed, failed, skipped }, status) = (counts, record.status.label());
+        let Counts { passed, failed, skipped } = counts;
+        let status = record.status.label();
         println!(
             "{}: {status} in {} s ({passed} passed, {failed} failed, {skipped} skipped)",
             step.name, record.seconds
@@ -152,7 +153,8 @@ impl Run<'_> {
     fn run_suite(&self, step: &Step, dir: &Path) -> Result<(bool, Counts)> {
         match &step.suite {
             Suite::Cargo { target, filter, variables } => {
-                let (skip_log, soak_dir) = (dir.join("skipped.log"), dir.join("results"));
+                let skip_log = dir.join("skipped.log");
+                let soak_dir = dir.join("results");
                 File::create(&skip_log)?;
                 fs::create_dir(&soak_dir)?;
                 let mut command = self.cargo_test(target);

@@ -87,7 +87,8 @@ impl PasswordChecker {
         }
         let namespace = self.namespaces.take(login.namespace.to_owned()).await?;
         let thread = Arc::clone(&self.threads).acquire_owned().await.ok()?;
-        let (password, hash) = (login.password.to_vec(), login.hash.to_owned());
+        let password = login.password.to_vec();
+        let hash = login.hash.to_owned();
         // The job holds the permits, since it continues if the client disconnects.
         let job = move || (hashes::verify(&password, &hash), [client, namespace, thread]);
         let (matches, _permits) = tokio::task::spawn_blocking(job).await.ok()?;

@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn finished_requests_leave_no_state() {
-        let (limiter, limits) =
-            (RateLimiter::default(), RateLimits { concurrent: 2, ..RateLimits::default() });
+        let limiter = RateLimiter::default();
+        let limits = RateLimits { concurrent: 2, ..RateLimits::default() };
         let admit = || limiter.admit(&RuleSource::default(), &limits, [192, 0, 2, 1].into(), limiter.epoch);
         let slots = [admit().unwrap(), admit().unwrap()];
         assert!(admit().is_err());

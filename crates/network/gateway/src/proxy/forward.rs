@@ -94,7 +94,8 @@ impl<'a> Forwarder<'a> {
         request: Request<RequestBody>,
         deadline: Option<Instant>,
     ) -> Result<UpstreamResponse, Refusal> {
-        let (mut next, mut attempts) = (Some(request), Attempts::default());
+        let mut next = Some(request);
+        let mut attempts = Attempts::default();
         for _ in 0..SENDS_MAX {
             if next.is_none() {
                 break;
@@ -144,8 +145,8 @@ impl<'a> Forwarder<'a> {
     ) -> Result<T, Refusal> {
         let uploaded = || self.upload.as_ref().map(|upload| upload.bytes());
         loop {
-            let (before, idle_deadline) =
-                (uploaded(), Instant::now() + self.timeouts.idle.unwrap_or(IDLE_TIMEOUT));
+            let before = uploaded();
+            let idle_deadline = Instant::now() + self.timeouts.idle.unwrap_or(IDLE_TIMEOUT);
             let end = deadline.map_or(idle_deadline, |deadline| deadline.min(idle_deadline));
             match timeout_at(end, &mut pending).await {
                 Ok(pending) => return Ok(pending),
@@ -224,7 +225,8 @@ impl<'a> Forwarder<'a> {
     ) -> Option<(Arc<Endpoint>, Arc<Endpoints>)> {
         let deadline = *attempts.first_wait.get_or_insert_with(Instant::now) + REPLACEMENT_TIMEOUT;
         loop {
-            let (changed, endpoints) = (self.upstream.changed(), self.upstream.endpoints());
+            let changed = self.upstream.changed();
+            let endpoints = self.upstream.endpoints();
             if let Some(endpoint) = self.upstream.pick(&endpoints, affinity, &attempts.failures) {
                 return Some((endpoint, endpoints));
             }
@@ -288,7 +290,8 @@ impl<'a> Forwarder<'a> {
                 self.connection.activity.extend_idle_timeout(wait_max);
             }
             // Check again after a change, the end of a request, or the timeout.
-            let (changed, released) = (pin!(changed), pin!(self.upstream.released.notified()));
+            let changed = pin!(changed);
+            let released = pin!(self.upstream.released.notified());
             let changed = futures::future::select(changed, released);
             let _ = timeout(ejected.map_or(remaining, |ejected| ejected.min(remaining)), changed).await;
         }
@@ -314,7 +317,8 @@ impl<'a> Forwarder<'a> {
         endpoints: &Endpoints,
         is_http: bool,
     ) -> Result<Option<BoxIo>, Refusal> {
-        let (gateway, started_at) = (&self.connection.gateway, Instant::now());
+        let gateway = &self.connection.gateway;
+        let started_at = Instant::now();
         let connect = self.upstream.connect(
             endpoint,
             self.connection.client,

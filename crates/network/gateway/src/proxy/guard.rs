@@ -63,7 +63,8 @@ impl Guard<'_> {
         if let Some(users) = users.filter(|_| !decision.is_final) {
             decision.record(self.check_password(&users, &head.headers, client).await?);
         }
-        let (client, mut reply) = (client.to_string(), HeaderMap::new());
+        let client = client.to_string();
+        let mut reply = HeaderMap::new();
         if let Some(config) = access.external.as_ref().filter(|_| !decision.is_final) {
             let variables = self.variables(head, &client);
             let request = AuthRequest { connection, router, listener, rule, config, variables };

@@ -37,9 +37,10 @@ pub(crate) async fn handle(
 ) -> Result<Response<ResponseBody>, Infallible> {
     let (mut head, body) = request.into_parts();
     let mut exchange = Exchange::begin(connection, &mut head);
-    let (is_grpc, is_head) = (headers::is_grpc(&head.headers), head.method == http::Method::HEAD);
-    let (mut body, awaits_continue) =
-        (Some(IncomingBody::new(body, head.version)), head.headers.contains_key(header::EXPECT));
+    let is_grpc = headers::is_grpc(&head.headers);
+    let is_head = head.method == http::Method::HEAD;
+    let mut body = Some(IncomingBody::new(body, head.version));
+    let awaits_continue = head.headers.contains_key(header::EXPECT);
     let reply = serve(&mut exchange, head, &mut body).await.unwrap_or_else(|refusal| {
         let response = refusal
             .to_response(is_grpc)
@@ -84,7 +85,10 @@ async fn serve(
         return Ok(reply);
     }
     if let Some(access) = &rule.access {
-        let (connection, router, target, uri) = (&*connection, &*router, &target, &original_uri);
+        let connection = &*connection;
+        let router = &*router;
+        let target = &target;
+        let uri = &original_uri;
         let guard = Guard { connection, router, listener, rule: &rule, access, target, uri };
         // Boxed, so that it does not enlarge the future of other requests.
         Box::pin(guard.admit(&mut head, exchange.admission.insert(Box::default()))).await?;
@@ -97,7 +101,8 @@ async fn serve(
     if let Some(reply) = filters.apply(&backend.filters, &mut head)? {
         return Ok(reply);
     }
-    let (upstream, mirrors) = (backend.upstream()?, filters.mirrors);
+    let upstream = backend.upstream()?;
+    let mirrors = filters.mirrors;
     // A long exchange must not keep a replaced routing table alive.
     drop(router);
     if head.method == http::Method::OPTIONS && head.headers.get(MAX_FORWARDS).is_some_and(|hops| hops == "0")

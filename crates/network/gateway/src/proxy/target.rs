@@ -97,7 +97,8 @@ fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if !path.contains('%') && !path.contains("/.") && !path.contains('\\') {
         return Some(Cow::Borrowed(path));
     }
-    let (decoded, mut segments) = (decode_unreserved(rest), Vec::new());
+    let decoded = decode_unreserved(rest);
+    let mut segments = Vec::new();
     for segment in decoded.split('/') {
         match segment {
             "." => {}

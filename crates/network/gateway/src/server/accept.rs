@@ -52,7 +52,8 @@ impl Acceptor {
             });
             match moved.map(|stream| self.gate.admit(stream, self.client(peer))) {
                 Ok(Some(socket)) => {
-                    let (pool, open) = (Arc::clone(&worker.pool), self.connections.token());
+                    let pool = Arc::clone(&worker.pool);
+                    let open = self.connections.token();
                     worker.runtime.spawn(Arc::clone(&self).serve(socket, peer, pool, open));
                 }
                 Ok(None) => {}

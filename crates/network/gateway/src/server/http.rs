@@ -64,7 +64,8 @@ async fn first_bytes(
     wait_max: Duration,
     stop: &CancellationToken,
 ) -> Option<Bytes> {
-    let (mut buffer, mut filled) = ([0; 256], 0);
+    let mut buffer = [0; 256];
+    let mut filled = 0;
     let read = async {
         while filled < count {
             filled += io.read(&mut buffer[filled..]).await.ok().filter(|read| *read > 0)?;
@@ -94,8 +95,9 @@ async fn serve_http1(
         .max_header_size(HEAD_BYTES_MAX as usize)
         .max_buf_size(BUFFER_BYTES as usize);
     let mut serving = builder.serve_connection(io, Proxy(Arc::clone(connection))).with_upgrades();
-    let (mut watchdog, mut tick, mut stopped) =
-        (Watchdog::new(connection), pin!(sleep(TICK)), pin!(stop.cancelled().fuse()));
+    let mut watchdog = Watchdog::new(connection);
+    let mut tick = pin!(sleep(TICK));
+    let mut stopped = pin!(stop.cancelled().fuse());
     let is_late = loop {
         tokio::select! {
             biased;

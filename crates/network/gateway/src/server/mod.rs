@@ -168,7 +168,8 @@ impl Server {
         // Another node on this machine serves the Gateway's address. Do not take the fallback port: one of
         // its listeners may need it.
         let is_served = |error: &io::Error| address.is_some() && error.kind() == io::ErrorKind::AddrInUse;
-        let (address, settings) = (address.unwrap_or(self.address), &self.gateway.settings);
+        let address = address.unwrap_or(self.address);
+        let settings = &self.gateway.settings;
         let bind = |port| self.bind_checked(SocketAddr::new(address, port), &workers);
         let configured =
             [(80, settings.http_port), (443, settings.https_port)].into_iter().find(|it| it.0 == number);
@@ -226,8 +227,10 @@ impl Server {
         });
         let stop = CancellationToken::new();
         self.open.insert(bind, (Arc::clone(&port), stop.clone().drop_guard()));
-        let (gateway, tls) = (Arc::clone(&self.gateway), Arc::clone(&self.tls));
-        let (gate, connections) = (self.gate.clone(), self.connections.clone());
+        let gateway = Arc::clone(&self.gateway);
+        let tls = Arc::clone(&self.tls);
+        let gate = self.gate.clone();
+        let connections = self.connections.clone();
         let acceptor = Arc::new(Acceptor {
             gateway,
             port,

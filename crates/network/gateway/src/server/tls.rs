@@ -144,7 +144,8 @@ impl Terminator {
 
 /// The ClientHello, and all bytes that were read.
 async fn read_hello(io: &mut BoxIo) -> io::Result<(Accepted, BytesMut)> {
-    let (mut acceptor, mut raw) = (Acceptor::default(), BytesMut::new());
+    let mut acceptor = Acceptor::default();
+    let mut raw = BytesMut::new();
     loop {
         let start = raw.len();
         raw.reserve(2048);

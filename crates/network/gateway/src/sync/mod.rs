@@ -156,7 +156,8 @@ impl Sync {
         checkpoint: Option<Arc<Checkpoint>>,
     ) -> Self {
         let informers = clients.informers.clone();
-        let (ingresses, classes) = (informers.get::<Ingress>(), informers.get::<IngressClass>());
+        let ingresses = informers.get::<Ingress>();
+        let classes = informers.get::<IngressClass>();
         let services = Services::new(&informers, &config.node_name, config.local_pods.clone());
         Self {
             node_name: config.node_name.clone(),
@@ -194,17 +195,22 @@ impl Sync {
         let secret_watch = SecretWatch::new(&self.informers, &self.node_name, self.checkpoint.is_some());
         let mut revocations = secret_watch.revocations();
         let initial = initial::load(&clients.client, &clients.informers, &secret_watch, has_certificates);
-        let (mut initial, mut has_synced, mut has_namespace) = (Box::pin(initial), false, false);
-        let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
+        let mut initial = Box::pin(initial);
+        let mut has_synced = false;
+        let mut has_namespace = false;
+        let mut ingresses = self.ingresses.subscribe();
+        let mut classes = self.classes.subscribe();
         let mut namespace =
             self.informers.get::<Namespace>().filtered(copies::is_readable_by_gateways).subscribe();
         let name = Some(self.node_name.clone());
         let is_own_and_autonomous = move |node: &Node| node.metadata.name == name && is_autonomous(node);
         let mut autonomy = self.informers.get::<Node>().filtered(is_own_and_autonomous).subscribe();
-        let (mut is_unsaved, mut next_save) = (false, Instant::now());
-        let (mut is_stale, mut next_build) = (true, Instant::now());
-        let (mut next_open, mut open_backoff) =
-            (Instant::now(), Backoff::new(PORT_RETRY_MIN, PORT_RETRY_MAX));
+        let mut is_unsaved = false;
+        let mut next_save = Instant::now();
+        let mut is_stale = true;
+        let mut next_build = Instant::now();
+        let mut next_open = Instant::now();
+        let mut open_backoff = Backoff::new(PORT_RETRY_MIN, PORT_RETRY_MAX);
         loop {
             if has_synced && has_namespace && self.secrets.is_none() && !secret_watch.is_denied() {
                 self.secrets = Some(secret_watch.start().subscribe());
@@ -291,7 +297,8 @@ impl Sync {
         let node = self.informers.get::<Node>().get(None, &self.node_name);
         let autonomous = node.is_some_and(|it| is_autonomous(&it));
         self.services.use_informers(autonomous);
-        let (ingresses, classes) = (self.ingresses.list(), self.classes.list());
+        let ingresses = self.ingresses.list();
+        let classes = self.classes.list();
         let (listeners, owners) = match &self.gateway_api {
             Some(api) => {
                 let objects = api.objects();

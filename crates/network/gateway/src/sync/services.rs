@@ -118,7 +118,8 @@ impl Services {
                 services.iter().flat_map(|service| self.upstreams.for_service(service)).for_each(refresh);
             }
             change = self.policies.next() => {
-                let (change, mut added_or_deleted) = (change?, false);
+                let change = change?;
+                let mut added_or_deleted = false;
                 for change in [change].into_iter().chain(std::iter::from_fn(|| self.policies.try_next())) {
                     added_or_deleted |= !matches!(change, Delta::Updated { .. });
                 }

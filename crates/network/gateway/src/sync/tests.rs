@@ -40,7 +40,8 @@ async fn does_not_retain_deleted_namespaces() {
         metrics: coracle_metrics::Registry::default(),
         settings: Settings { http_port: Some(0), https_port: Some(0), ..Settings::default() },
     };
-    let (client, stop) = (api.client("gateway"), CancellationToken::new());
+    let client = api.client("gateway");
+    let stop = CancellationToken::new();
     let informers = Informers::new(client.clone(), stop.clone());
     let namespaces = informers.get::<Namespace>();
     let clients = Clients { node: client.clone(), client, informers };

@@ -204,7 +204,8 @@ impl Endpoint {
 
     /// Ejects the endpoint after a connection attempt that failed after `elapsed`.
     pub(crate) fn record_failure(&self, elapsed: Duration) {
-        let (now, mut ejection) = (Instant::now(), self.ejection.lock());
+        let now = Instant::now();
+        let mut ejection = self.ejection.lock();
         let backoff = match *ejection {
             // Requests that fail together count once.
             Some((until, _)) if until > now => return,

@@ -153,7 +153,8 @@ mod tests {
     fn node_without_endpoints_reports_unhealthy() {
         let check =
             |local_endpoints| HealthCheck { namespace: "ns".into(), service: "web".into(), local_endpoints };
-        let (none, two) = (health_response(&check(0)), health_response(&check(2)));
+        let none = health_response(&check(0));
+        let two = health_response(&check(2));
         assert_eq!((none.status().as_u16(), two.status().as_u16()), (503, 200));
         assert_eq!(two.headers()[WEIGHT], "2");
         let actual: serde_json::Value = serde_json::from_str(two.body()).unwrap();

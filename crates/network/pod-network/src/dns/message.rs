@@ -77,8 +77,9 @@ impl Query {
         }
         let mut parsed = Message::from_vec(message).map_err(|_| malformed())?;
         let question = parsed.queries.pop().ok_or_else(malformed)?;
-        let (name, record_type, class) =
-            (question.name().clone(), question.query_type(), question.query_class());
+        let name = question.name().clone();
+        let record_type = question.query_type();
+        let class = question.query_class();
         let response = Response::new(&metadata, question, parsed.edns.as_ref(), transport);
         if class != DNSClass::IN {
             return Err(Rejection::Answered(response.encode_error(ResponseCode::Refused)));

@@ -71,7 +71,8 @@ impl Response {
         let rewritten = rewritten.as_deref().and_then(fqdn);
         let service = rewritten.as_ref().unwrap_or(name).trim_to(SERVICE_LABELS + domain_label_count(names));
         let weight = u16::try_from(100 / hosts.len().max(1)).unwrap_or_default().max(1);
-        let (mut seen, mut located) = (HashSet::new(), HashSet::new());
+        let mut seen = HashSet::new();
+        let mut located = HashSet::new();
         for host in hosts.iter().filter(|host| host.port != 0).take(self.records_max()) {
             let label = host.label();
             let target =
@@ -109,7 +110,8 @@ impl Response {
     /// Adds a CNAME chain starting at `name` and returns its final target. Adds nothing and returns `None` if
     /// an alias is not a valid name.
     pub(super) fn add_cname_chain(&mut self, name: &Name, aliases: &[String]) -> Option<Name> {
-        let (mut chain, mut end) = (Vec::new(), name.clone());
+        let mut chain = Vec::new();
+        let mut end = name.clone();
         for alias in aliases {
             let target = fqdn(alias)?;
             chain.push(record(&end, RData::CNAME(CNAME(target.clone()))));

@@ -209,7 +209,8 @@ impl Fabric {
     /// Holds a datagram until a sync allows it.
     fn hold_datagram(&self, pod: &Arc<Pod>, flow: Flow, datagram: Datagram, to: SocketAddr) {
         let Ok(permit) = Arc::clone(&self.inner.held_datagrams).try_acquire_owned() else { return };
-        let (fabric, pod) = (self.clone(), Arc::clone(pod));
+        let fabric = self.clone();
+        let pod = Arc::clone(pod);
         self.inner.runtime.spawn(async move {
             if fabric.authorize_flow(&pod, flow, to).await.is_ok() {
                 pod.conntrack.insert((to.port(), datagram.from), Instant::now());

@@ -117,7 +117,8 @@ impl LocalDatagramSocket {
         let target = match node_port.or_else(|| routes.datagram_service(&to)) {
             Some(route) if route.is_name_server => return self.query_dns(&bytes, to),
             Some(route) => {
-                let (now, client) = (Instant::now(), self.source_ip());
+                let now = Instant::now();
+                let client = self.source_ip();
                 let is_loading = self.fabric.record_use(&route.id.namespace, &route.id.service);
                 let known = self.services.peek(&to).filter(|(endpoint, last_used)| {
                     now.duration_since(*last_used) < UDP_FLOW_TIMEOUT
@@ -148,7 +149,8 @@ impl LocalDatagramSocket {
 
     /// Passes a DNS query to the node's built-in name server.
     fn query_dns(&self, message: &[u8], server: SocketAddr) -> Result<(), Error> {
-        let (address, port) = (self.lease.address(), self.lease.port());
+        let address = self.lease.address();
+        let port = self.lease.port();
         if self.fabric.authorize_datagram_egress(&self.pod, port, server)?
             && let Some(queue) = self.pod.datagram_ports.listener(address, port)
         {

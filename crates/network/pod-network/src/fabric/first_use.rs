@@ -51,7 +51,8 @@ impl Fabric {
     pub(super) fn record_lookup(&self, name: &str) -> bool {
         let Some(usage) = self.inner.usage.get() else { return false };
         let routes = self.routes();
-        let (names, mut is_loading) = (&routes.names, false);
+        let names = &routes.names;
+        let mut is_loading = false;
         let aliases = names.resolve(name).aliases;
         for name in std::iter::once(name).chain(aliases.iter().map(String::as_str)) {
             is_loading = match names.service_of(name) {

@@ -79,7 +79,8 @@ impl Fabric {
         if let Ok(address) = name.parse() {
             return Ok(address);
         }
-        let (routes, bare) = (self.routes(), name.trim_end_matches('.').to_ascii_lowercase());
+        let routes = self.routes();
+        let bare = name.trim_end_matches('.').to_ascii_lowercase();
         let full = if bare.ends_with(".svc") { format!("{bare}.{}", routes.names.domain()) } else { bare };
         let found = self.resolve(None, full).await?.unwrap_or_default();
         let chosen = found.into_iter().min_by_key(|address| (address.is_ipv6(), rand::random::<u32>()));

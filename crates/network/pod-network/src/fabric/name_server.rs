@@ -44,8 +44,10 @@ impl Fabric {
         if self.record_query(message) {
             // Beyond the limit, the query is dropped and the client repeats it.
             let Ok(permit) = Arc::clone(&pod.dns_permits).try_acquire_owned() else { return };
-            let (fabric, message) = (self.clone(), message.to_vec());
-            let (namespace, permits) = (pod.spec.namespace.clone(), Arc::clone(&pod.dns_permits));
+            let fabric = self.clone();
+            let message = message.to_vec();
+            let namespace = pod.spec.namespace.clone();
+            let permits = Arc::clone(&pod.dns_permits);
             self.inner.runtime.spawn(async move {
                 fabric.hold_while(|| fabric.record_query(&message)).await;
                 drop(permit);
@@ -63,7 +65,8 @@ impl Fabric {
             Reply::Message(response) => send(response),
             Reply::Ignore => {}
             Reply::Forward(query) => {
-                let (fabric, permits) = (self.clone(), Arc::clone(&pod.dns_permits));
+                let fabric = self.clone();
+                let permits = Arc::clone(&pod.dns_permits);
                 let namespace = pod.spec.namespace.clone();
                 self.inner
                     .runtime
@@ -92,7 +95,8 @@ impl Fabric {
             permits,
             _permit: permit,
         };
-        let (stop, fabric) = (self.inner.stop.clone(), Arc::downgrade(&self.inner));
+        let stop = self.inner.stop.clone();
+        let fabric = Arc::downgrade(&self.inner);
         self.runtime().spawn(async move {
             stop.run_until_cancelled_owned(client.serve(fabric)).await;
         });

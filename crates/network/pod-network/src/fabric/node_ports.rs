@@ -118,7 +118,8 @@ impl NodePorts {
         };
         let mut open = self.open.lock();
         open.retain(|socket, _| desired.contains_key(socket));
-        let (mut problems, mut states) = (Vec::new(), NodePortStates::new());
+        let mut problems = Vec::new();
+        let mut states = NodePortStates::new();
         for (&socket, route) in &desired {
             let (protocol, at) = socket;
             let is_load_balancer = is_balanced(&socket);
@@ -229,7 +230,8 @@ impl NodePorts {
         let _runtime = fabric.runtime().enter();
         let socket = TcpListener::from_std(socket)?;
         let stop = fabric.inner.stop.child_token();
-        let (fabric, gate) = (Arc::downgrade(&fabric.inner), self.gate.clone());
+        let fabric = Arc::downgrade(&fabric.inner);
+        let gate = self.gate.clone();
         let acceptor = Acceptor { target, namespace: namespace.into(), fabric, gate };
         tokio::spawn(stop.clone().run_until_cancelled_owned(acceptor.serve(socket)));
         Ok(stop.drop_guard())

@@ -121,8 +121,8 @@ impl RemoteNet {
 
     fn open_stream(&self, response: Response<Connection>, port: Option<RemotePort>) -> Result<Stream, Error> {
         let (Connection { local, remote, peer }, socket) = response?;
-        let (buffers, descriptor) =
-            (reserve_socket(&self.budget)?, self.budget.reserve(Resource::Descriptors, 1)?);
+        let buffers = reserve_socket(&self.budget)?;
+        let descriptor = self.budget.reserve(Resource::Descriptors, 1)?;
         let socket = FramedSocket::new(socket.ok_or(NO_DESCRIPTOR)?, &self.budget).or(Err(NO_DESCRIPTOR))?;
         let end = WorkerEnd::new(socket, port.map(|port| Box::new(port) as _));
         Ok(Stream::new(Io::Relayed(end, peer), local, remote, None).with_charge(buffers, Some(descriptor)))

@@ -75,7 +75,8 @@ impl Request {
     }
 
     pub(super) async fn receive(call: &mut Channel) -> io::Result<Self> {
-        let (length, mut buffer) = (call.read_u32_le().await? as usize, [0; REQUEST_BYTES_MAX]);
+        let length = call.read_u32_le().await? as usize;
+        let mut buffer = [0; REQUEST_BYTES_MAX];
         let bytes = buffer.get_mut(..length).ok_or_else(|| violation("network request is too large"))?;
         call.read_exact(bytes).await?;
         postcard::from_bytes(bytes).map_err(|error| violation(format!("malformed network request: {error}")))

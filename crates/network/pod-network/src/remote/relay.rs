@@ -184,7 +184,8 @@ impl Relay {
             return Poll::Pending;
         }
         // A pipe never yields to other tasks.
-        let (turn, mut buffer) = (ready!(tokio::task::coop::poll_proceed(cx)), ReadBuf::new(scratch));
+        let turn = ready!(tokio::task::coop::poll_proceed(cx));
+        let mut buffer = ReadBuf::new(scratch);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
         turn.made_progress();
         Poll::Ready(Ok(buffer.filled().len()))

@@ -72,7 +72,8 @@ impl Server {
     }
 
     async fn dispatch(&self, call: &mut Channel) -> Outcome {
-        let (net, charge) = (&self.net, self.reserve_channel());
+        let net = &self.net;
+        let charge = self.reserve_channel();
         let (charge, _spare) = match charge.is_err().then(|| self.spare_calls.try_acquire()) {
             Some(Err(_)) => return Ok(charge.map(drop)?),
             spare => (charge, spare),
@@ -133,7 +134,8 @@ impl Server {
     ) -> Outcome {
         let _buffer = SendBuffer::enlarge(&*call, &self.net.pod.budget());
         respond(call, (), None).await?;
-        let (mut offered, mut accepted) = (0_usize, [0; OFFERED_MAX]);
+        let mut offered = 0_usize;
+        let mut accepted = [0; OFFERED_MAX];
         loop {
             tokio::select! {
                 biased;
@@ -152,7 +154,8 @@ impl Server {
 
     /// Starts relaying a connection, and sends it to the worker.
     async fn pass(&self, call: &Channel, stream: Stream) -> Outcome {
-        let (local, remote) = (stream.local_addr(), stream.peer_addr());
+        let local = stream.local_addr();
+        let remote = stream.peer_addr();
         let _far_end = self.reserve(Resource::Descriptors, 1)?;
         let peer = self.net.fabric.identify(remote);
         let socket = relay::start(stream, peer, self.stopped.child_token())?;
@@ -160,7 +163,8 @@ impl Server {
     }
 
     async fn serve_datagrams(&self, call: &mut Channel, socket: LocalDatagramSocket) -> Outcome {
-        let (_charge, far_end) = (self.reserve_channel()?, self.reserve(Resource::Descriptors, 1)?);
+        let _charge = self.reserve_channel()?;
+        let far_end = self.reserve(Resource::Descriptors, 1)?;
         let (mut incoming, far) = Channel::pair().or(Err(NO_DESCRIPTOR))?;
         SendBuffer::SMALL.apply(&incoming)?;
         rustix::net::shutdown(&far, rustix::net::Shutdown::Write).map_err(io::Error::from)?;

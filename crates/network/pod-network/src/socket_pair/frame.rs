@@ -32,7 +32,8 @@ pub(super) struct Decoder {
 impl Decoder {
     /// Moves the data in `bytes` to the front, and returns its length.
     pub(super) fn decode(&mut self, bytes: &mut [u8]) -> usize {
-        let (mut read, mut length) = (0, 0);
+        let mut read = 0;
+        let mut length = 0;
         while read < bytes.len() {
             if self.remaining == 0 {
                 self.push_header(bytes[read]);
@@ -73,7 +74,8 @@ mod tests {
         ];
         for (tail, end) in cases {
             for size in 1..24 {
-                let (mut decoder, mut data) = (Decoder::default(), Vec::new());
+                let mut decoder = Decoder::default();
+                let mut data = Vec::new();
                 for chunk in [b"\x02\0\0\0ab\x01\0\0\0c", tail].concat().chunks_mut(size) {
                     let count = decoder.decode(chunk);
                     data.extend_from_slice(&chunk[..count]);

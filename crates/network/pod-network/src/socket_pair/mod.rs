@@ -93,7 +93,9 @@ impl FramedSocket {
 
     /// Writes up to `bytes_max` bytes. What the kernel does not accept is left for [`Self::poll_flush`].
     pub(crate) fn write(&mut self, parts: &[IoSlice<'_>], bytes_max: usize) -> io::Result<usize> {
-        let (mut frame, mut used, mut length) = ([IoSlice::new(&[]); 1 + PARTS_MAX], 1, 0);
+        let mut frame = [IoSlice::new(&[]); 1 + PARTS_MAX];
+        let mut used = 1;
+        let mut length = 0;
         for part in parts.iter().filter(|part| !part.is_empty()).take(PARTS_MAX) {
             let part = &part[..part.len().min(bytes_max - length)];
             frame[used] = IoSlice::new(part);

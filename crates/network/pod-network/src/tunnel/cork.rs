@@ -80,7 +80,8 @@ mod tests {
         for room in [1, 12, 13, BUFFER_BYTES_MAX, sent.len()] {
             let (near, mut far) = tokio::io::duplex(room);
             let write = async {
-                let (mut near, mut left) = (Cork::new(near), &sent[..]);
+                let mut near = Cork::new(near);
+                let mut left = &sent[..];
                 for length in lengths {
                     near.write_all(left.split_off(..length).unwrap()).await?;
                 }

@@ -39,7 +39,8 @@ impl Tunnels {
         let open = senders.get(&node.name).filter(|sender| !sender.is_closed()).cloned();
         let sender = open.unwrap_or_else(|| {
             let (sender, queue) = mpsc::channel(QUEUE_MAX);
-            let (tunnels, to) = (Arc::clone(self), Arc::clone(node));
+            let tunnels = Arc::clone(self);
+            let to = Arc::clone(node);
             runtime.spawn(async move {
                 tunnels.stop.run_until_cancelled(tunnels.run_datagram_sender(&to, queue)).await;
             });

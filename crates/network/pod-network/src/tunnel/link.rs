@@ -241,13 +241,15 @@ mod tests {
 
     #[tokio::test]
     async fn stream_window_grows_with_high_latency() {
-        let ((near, far), stop) = (tokio::io::duplex(64 << 10), CancellationToken::new());
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let stop = CancellationToken::new();
         let (streams, mut accepted) = mpsc::channel(1);
         let _far = Link::start(far, Mode::Server, move |it| streams.try_send(it).unwrap(), &stop);
         // The first ping waits for the other side and sets the round-trip estimate.
         tokio::time::sleep(Duration::from_millis(300)).await;
         let near = Link::start(near, Mode::Client, drop, &stop);
-        let (mut stream, bulk) = (near.open().await.unwrap(), vec![0; 16 << 20]);
+        let mut stream = near.open().await.unwrap();
+        let bulk = vec![0; 16 << 20];
         let read = async {
             let mut stream = accepted.recv().await.unwrap();
             stream.read_exact(&mut bulk.clone()).await.map(|_| stream)

@@ -151,7 +151,9 @@ impl Tunnels {
         if !is_due {
             return;
         }
-        let (tunnels, peer, node) = (Arc::clone(self), peer.clone(), node.clone());
+        let tunnels = Arc::clone(self);
+        let peer = peer.clone();
+        let node = node.clone();
         tokio::spawn(async move {
             let dialled = tunnels.stop.run_until_cancelled(tunnels.dial(&peer, &node)).await;
             peer.send_modify(|state| {
@@ -165,7 +167,8 @@ impl Tunnels {
     }
 
     async fn dial(&self, peer: &Peer, node: &NodeRoute) -> Result<(), String> {
-        let (name, address) = (&node.name, &node.tunnel_address);
+        let name = &node.name;
+        let address = &node.tunnel_address;
         let direct_ended = CancellationToken::new();
         let direct = async {
             let _ended = direct_ended.clone().drop_guard();
@@ -218,7 +221,8 @@ impl Tunnels {
     fn register_link(&self, identity: Identity, socket: BoxIo, mode: Mode, path: Path) {
         debug!(peer = identity.name, ?path, "opened tunnel");
         let identity = Arc::new(identity);
-        let (receive, from) = (Arc::clone(&self.receive), Arc::clone(&identity));
+        let receive = Arc::clone(&self.receive);
+        let from = Arc::clone(&identity);
         let link = Link::start(socket, mode, move |stream| receive(Arc::clone(&from), stream), &self.stop);
         {
             // Route updates take the same lock, so either they see this link or we see their routes.

@@ -168,7 +168,8 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let (mut batch, mut decoder) = (Batch::default(), Decoder::default());
+    let mut batch = Batch::default();
+    let mut decoder = Decoder::default();
     loop {
         let bytes = batch.read(tunnel).await?;
         if bytes.is_empty() {
@@ -312,7 +313,8 @@ mod tests {
     fn reads_fragmented_frames() {
         let wire = b"\0\x02ab\0\x03cde\0\0after";
         for size in 1..=wire.len() {
-            let (mut decoder, mut content) = (Decoder::default(), Vec::new());
+            let mut decoder = Decoder::default();
+            let mut content = Vec::new();
             let has_ended = wire.chunks(size).any(|piece| {
                 let (contents, has_ended) = decoder.decode(piece).unwrap();
                 contents.iter().for_each(|part| content.extend_from_slice(part));
@@ -334,7 +336,8 @@ mod tests {
     async fn payloads_of_any_length_round_trip() {
         for length in [0, 1, BATCH_BYTES_MIN - 3, BATCH_BYTES_MIN - 2, FRAME_BYTES_MAX, 5 * BATCH_BYTES_MAX] {
             let sent: Vec<u8> = (0..length).map(|index| (index % 251) as u8).collect();
-            let (mut wire, mut received) = (Vec::new(), Vec::new());
+            let mut wire = Vec::new();
+            let mut received = Vec::new();
             copy_to_tunnel(&mut &sent[..], &mut wire).await.unwrap();
             copy_from_tunnel(&mut &wire[..], &mut received).await.unwrap();
             assert!(received == sent, "{length}");

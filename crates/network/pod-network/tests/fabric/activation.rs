@@ -30,11 +30,13 @@ async fn connections(watch: &mut LoadWatch) -> u32 {
 #[tokio::test(start_paused = true)]
 async fn a_connection_waits_for_an_endpoint_and_counts_until_it_is_closed() {
     let fabric = fabric();
-    let (client, server) = (attach(&fabric, "client"), attach(&fabric, "server"));
+    let client = attach(&fabric, "client");
+    let server = attach(&fabric, "server");
     let _listener = server.listen(None, 8080).unwrap();
     assert!(!fabric.sync_endpoints(&web(&[])).unwrap());
     sync(&fabric, vec![web(&[])]);
-    let (mut watch, started_at) = (fabric.watch_load(), Instant::now());
+    let mut watch = fabric.watch_load();
+    let started_at = Instant::now();
     let (stream, ()) = tokio::join!(client.connect(WEB.parse().unwrap()), async {
         assert_eq!(connections(&mut watch).await, 1);
         assert!(fabric.sync_endpoints(&web(&[&server])).unwrap());
@@ -54,7 +56,8 @@ async fn a_connection_waits_for_an_endpoint_and_counts_until_it_is_closed() {
 #[tokio::test(start_paused = true)]
 async fn retries_pod_that_is_not_listening_yet() {
     let fabric = fabric();
-    let (client, server) = (attach(&fabric, "client"), attach(&fabric, "server"));
+    let client = attach(&fabric, "client");
+    let server = attach(&fabric, "server");
     sync(&fabric, vec![web(&[&server])]);
     let mut connecting = Box::pin(client.connect(WEB.parse().unwrap()));
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut connecting).await.is_err());
@@ -86,7 +89,8 @@ async fn service_deletion_fails_pending_connections() {
     let fabric = fabric();
     let client = attach(&fabric, "client");
     sync(&fabric, vec![web(&[])]);
-    let (mut watch, started_at) = (fabric.watch_load(), Instant::now());
+    let mut watch = fabric.watch_load();
+    let started_at = Instant::now();
     let (refused, ()) = tokio::join!(client.connect(WEB.parse().unwrap()), async {
         connections(&mut watch).await;
         sync(&fabric, Vec::new());
@@ -96,7 +100,8 @@ async fn service_deletion_fails_pending_connections() {
 
 #[tokio::test]
 async fn a_node_port_holds_connections_too() {
-    let (fabric, port) = (fabric(), free_port());
+    let fabric = fabric();
+    let port = free_port();
     let server = attach(&fabric, "server");
     let mut listener = server.listen(None, 8080).unwrap();
     let with_port = |mut service: Service| {

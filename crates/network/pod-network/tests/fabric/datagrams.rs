@@ -10,7 +10,8 @@ use crate::fixtures::{attach, endpoint, fabric, fabric_with, ip, pod, web};
 #[tokio::test]
 async fn pods_exchange_datagrams() {
     let fabric = fabric();
-    let (one, other) = (attach(&fabric, "one"), attach(&fabric, "other"));
+    let one = attach(&fabric, "one");
+    let other = attach(&fabric, "other");
     let mut server = other.bind_datagrams(ip("0.0.0.0"), 53).unwrap();
     assert!(matches!(other.bind_datagrams(other.ip(), 53), Err(Error::AddressInUse(_))));
     assert!(other.bind(other.ip(), 53).is_ok(), "TCP and UDP ports should be independent");

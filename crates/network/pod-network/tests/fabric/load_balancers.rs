@@ -44,8 +44,10 @@ async fn is_answered(from: &str, to: &str, port: u16) -> bool {
 
 #[tokio::test]
 async fn node_address_enforces_source_ranges() {
-    let (fabric, port) = (fabric(), free_port());
-    let (node_addresses, source_ranges) = (texts("127.0.0.1 127.0.0.2"), texts("127.0.7.0/24"));
+    let fabric = fabric();
+    let port = free_port();
+    let node_addresses = texts("127.0.0.1 127.0.0.2");
+    let source_ranges = texts("127.0.7.0/24");
     let balancer = LoadBalancer { node_addresses, source_ranges, ..Default::default() };
     let server = server(&fabric);
     assert_eq!(sync(&fabric, &server, port, balancer), []);
@@ -64,8 +66,11 @@ async fn node_address_enforces_source_ranges() {
 
 #[tokio::test]
 async fn pods_reach_virtual_address_not_assigned_to_host() {
-    let (fabric, port) = (fabric(), free_port());
-    let (server, admitted, other) = (server(&fabric), attach(&fabric, "admitted"), attach(&fabric, "other"));
+    let fabric = fabric();
+    let port = free_port();
+    let server = server(&fabric);
+    let admitted = attach(&fabric, "admitted");
+    let other = attach(&fabric, "other");
     let balancer = LoadBalancer {
         virtual_addresses: texts("127.0.9.1 192.0.2.1"),
         source_ranges: texts(&format!("{}/32 127.0.0.0/8", admitted.ip())),
@@ -85,7 +90,8 @@ async fn pods_reach_virtual_address_not_assigned_to_host() {
 async fn port_in_use_is_reported_and_retried() {
     let fabric = fabric();
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (server, port) = (server(&fabric), taken.local_addr().unwrap().port());
+    let server = server(&fabric);
+    let port = taken.local_addr().unwrap().port();
     let balancer = LoadBalancer { node_addresses: texts("127.0.0.1"), ..Default::default() };
     let problems = sync(&fabric, &server, port, balancer.clone());
     assert!(matches!(&problems[..], [it] if it.is_load_balancer && it.fallback_port == 0), "{problems:?}");
@@ -96,7 +102,8 @@ async fn port_in_use_is_reported_and_retried() {
 
 #[tokio::test]
 async fn port_80_is_served_at_8080_without_the_privilege() {
-    let (fabric, at) = (fabric(), "127.0.9.80");
+    let fabric = fabric();
+    let at = "127.0.9.80";
     let is_privileged = std::net::TcpListener::bind((at, 80)).is_ok();
     let server = server(&fabric);
     let problems =

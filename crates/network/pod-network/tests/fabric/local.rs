@@ -10,7 +10,8 @@ use crate::fixtures::{attach, fabric, fabric_with, ip, pod};
 #[tokio::test]
 async fn pods_talk_and_half_close() {
     let fabric = fabric();
-    let (server, client) = (attach(&fabric, "server"), attach(&fabric, "client"));
+    let server = attach(&fabric, "server");
+    let client = attach(&fabric, "client");
     let mut listener = server.listen(None, 80).unwrap();
     let mut out = client.connect((server.ip(), 80).into()).await.unwrap();
     let mut accepted = listener.accept().await.unwrap();
@@ -33,7 +34,8 @@ async fn pods_talk_and_half_close() {
 #[tokio::test]
 async fn connection_errors_are_distinguishable() {
     let fabric = fabric();
-    let (server, client) = (attach(&fabric, "server"), attach(&fabric, "client"));
+    let server = attach(&fabric, "server");
+    let client = attach(&fabric, "client");
     let connect = |to: &str| {
         let to: SocketAddr = to.parse().unwrap();
         let client = client.clone();
@@ -52,7 +54,8 @@ async fn connection_errors_are_distinguishable() {
 #[tokio::test]
 async fn each_pod_has_its_own_loopback() {
     let fabric = fabric();
-    let (one, two) = (attach(&fabric, "one"), attach(&fabric, "two"));
+    let one = attach(&fabric, "one");
+    let two = attach(&fabric, "two");
     let mut listener = one.listen(Some(ip("127.0.0.1")), 80).unwrap();
     assert!(two.connect("127.0.0.1:80".parse().unwrap()).await.is_err());
     assert!(two.connect((one.ip(), 80).into()).await.is_err(), "loopback only");
@@ -83,7 +86,8 @@ async fn ports_are_bound_and_released() {
 #[tokio::test]
 async fn a_full_backlog_waits_and_a_closed_listener_resets() {
     let fabric = fabric();
-    let (server, client) = (attach(&fabric, "server"), attach(&fabric, "client"));
+    let server = attach(&fabric, "server");
+    let client = attach(&fabric, "client");
     let to = SocketAddr::new(server.ip(), 80);
     let mut listener = server.bind(ip("0.0.0.0"), 80).unwrap().listen(1).unwrap();
     let mut first = client.connect(to).await.unwrap();
@@ -103,7 +107,8 @@ async fn a_full_backlog_waits_and_a_closed_listener_resets() {
 #[tokio::test]
 async fn detach_releases_address_and_closes_listeners() {
     let fabric = fabric();
-    let (server, client) = (attach(&fabric, "server"), attach(&fabric, "client"));
+    let server = attach(&fabric, "server");
+    let client = attach(&fabric, "client");
     let mut listener = server.listen(None, 80).unwrap();
     server.detach();
     assert!(matches!(listener.accept().await, Err(Error::Detached)));
@@ -134,7 +139,8 @@ async fn supports_host_network_pods() {
     let spec = AttachSpec { host_network: true, ..pod("host") };
     assert!(matches!(fabric().attach(spec.clone()), Err(Error::HostNetwork)));
     let sharing = fabric_with(Config { allow_host_network: true, ..Config::new("node-a", ip("127.0.0.1")) });
-    let (pod, other) = (sharing.attach(spec).unwrap(), attach(&sharing, "other"));
+    let pod = sharing.attach(spec).unwrap();
+    let other = attach(&sharing, "other");
 
     let mut listener = pod.listen(None, 0).unwrap();
     let port = listener.local_addr().port();
@@ -186,7 +192,8 @@ async fn pods_are_identified_to_an_api_server_in_the_same_process() {
     use coracle_cri::network::v1::{HostRoute, SyncRequest};
     use coracle_util::fair::PodOrigin;
 
-    let (fabric, server) = (fabric(), tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let fabric = fabric();
+    let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host_address = server.local_addr().unwrap().to_string();
     let host_routes = vec![HostRoute { address: "10.127.255.1".to_owned(), port: 443, host_address }];
     fabric.sync(&SyncRequest { generation: 1, host_routes, ..SyncRequest::default() }).unwrap();

@@ -100,11 +100,13 @@ async fn every_node_serves_dns() {
 
 #[tokio::test]
 async fn unread_responses_are_charged_to_the_pod() {
-    let (fabric, budget) = (fabric(), Budget::default());
+    let fabric = fabric();
+    let budget = Budget::default();
     let pod = attach(&fabric, "pod");
     pod.set_budget(budget.clone());
     fabric.sync(&request(1, &[])).unwrap();
-    let (mut socket, used) = (socket(&pod), || budget.used(Resource::NetworkBuffers));
+    let mut socket = socket(&pod);
+    let used = || budget.used(Resource::NetworkBuffers);
     let before = used();
     socket.send(question(1, "web.default.svc.cluster.local").into(), SERVER.parse().unwrap()).unwrap();
     assert!(used() > before);

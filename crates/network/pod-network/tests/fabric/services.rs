@@ -41,7 +41,8 @@ async fn send_request(pod: &PodNet, to: &str) -> Result<String, Error> {
 #[tokio::test]
 async fn cluster_ip_routes_to_every_ready_endpoint() {
     let fabric = fabric();
-    let (one, two) = (attach(&fabric, "one"), attach(&fabric, "two"));
+    let one = attach(&fabric, "one");
+    let two = attach(&fabric, "two");
     let client = attach(&fabric, "client");
     serve(one.listen(None, 8080).unwrap(), "one");
     serve(two.listen(None, 8080).unwrap(), "two");
@@ -107,7 +108,8 @@ async fn a_node_port_serves_the_host_and_closes_again() {
 #[tokio::test]
 async fn pods_reach_the_ports_of_their_node() {
     let fabric = fabric_with(Config::new("node-a", ip("127.0.0.9")));
-    let (port, host_port) = (free_port(), free_port());
+    let port = free_port();
+    let host_port = free_port();
     let host_ports = vec![HostPort { address: None, port: host_port, pod_port: 8080, is_udp: false }];
     let web = fabric.attach(AttachSpec { host_ports, ..pod("web") }).unwrap();
     let client = attach(&fabric, "client");
@@ -125,7 +127,8 @@ async fn pods_reach_the_ports_of_their_node() {
 #[tokio::test]
 async fn external_ips_route_to_their_service() {
     let fabric = fabric_with(Config::new("node-a", ip("127.0.0.9")));
-    let (web, client) = (attach(&fabric, "web"), attach(&fabric, "client"));
+    let web = attach(&fabric, "web");
+    let client = attach(&fabric, "client");
     serve(web.listen(None, 8080).unwrap(), "web");
     let port = free_port();
     let mut request = request(1, 0, &[&web]);

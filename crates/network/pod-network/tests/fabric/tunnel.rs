@@ -336,14 +336,16 @@ async fn rejects_deleted_node_key_after_name_reuse() {
     let ca = authority();
     let a = node(&ca, "node-a", "10.128.0.0/18");
     let device = |uid| node_as(tunnel(&ca, &format!("system:node:b/{uid}"), "b"), "b", "10.128.64.0/18");
-    let (stolen, successor) = (device("01d-1"), device("2e3-1"));
+    let stolen = device("01d-1");
+    let successor = device("2e3-1");
     let tell = |generation, at: &TestNode, uid_prefix: &str| {
         let mut request = request(generation, &[&a, at]);
         request.nodes[1].uid_prefix = uid_prefix.to_owned();
         a.fabric.sync(&request).unwrap();
         at.fabric.sync(&request).unwrap();
     };
-    let (to_a, to_b) = (SocketAddr::new(a.pod.ip(), 80), SocketAddr::new(successor.pod.ip(), 80));
+    let to_a = SocketAddr::new(a.pod.ip(), 80);
+    let to_b = SocketAddr::new(successor.pod.ip(), 80);
     let mut listener = a.pod.listen(None, 80).unwrap();
     let _listeners = [&stolen, &successor].map(|device| device.pod.listen(None, 80).unwrap());
     tell(1, &stolen, "01d");
@@ -366,7 +368,8 @@ async fn rejects_deleted_node_key_after_name_reuse() {
 
 #[tokio::test]
 async fn rejects_non_node_clients() {
-    let (ca, stranger) = (authority(), authority());
+    let ca = authority();
+    let stranger = authority();
     let b = node(&ca, "node-b", "10.128.64.0/18");
     for (issuer, common_name) in [(&ca, "someone"), (&stranger, "system:node:node-a")] {
         let client = client_config(&ca, issue(issuer, common_name, "x"));

@@ -47,7 +47,8 @@ fn parse_block(
 
 /// Splits a line into words and quoted strings, up to a comment.
 fn split(line: &str) -> Vec<String> {
-    let (mut chars, mut words) = (line.chars().peekable(), Vec::new());
+    let mut chars = line.chars().peekable();
+    let mut words = Vec::new();
     while let Some(&next) = chars.peek() {
         match next {
             '#' => break,

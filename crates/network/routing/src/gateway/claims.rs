@@ -25,7 +25,8 @@ pub fn host_owners(
 ) -> HostOwners {
     let mut claims: Vec<Claim<'_>> = others;
     for ingress in ingresses.iter().filter(|ingress| ingress::is_served(ingress, classes)) {
-        let (times, claimant) = (ClaimTimes::of(&ingress.metadata), claimant(ingress));
+        let times = ClaimTimes::of(&ingress.metadata);
+        let claimant = claimant(ingress);
         let served = times.since(&class_item(ingress::class_name(ingress).unwrap_or_default()));
         let claim = |name: String| Claim { since: times.since(&name).max(served), claimant, name };
         claims.extend(names(ingress).into_iter().map(claim));
@@ -167,7 +168,8 @@ mod tests {
         ] {
             let old = write("a", before, None, 1);
             let victim = write("b", json!({"rules": rules(host, "/app")}), None, 2);
-            let (edited, late) = (write("a", after.clone(), Some(&old), 3), write("a", after, None, 3));
+            let edited = write("a", after.clone(), Some(&old), 3);
+            let late = write("a", after, None, 3);
             let victim = write("b", json!({"rules": rules(host, "/app"), "tls": []}), Some(&victim), 4);
             for attacker in [edited, late] {
                 assert_eq!(served([&attacker, &victim]), ["b".to_owned()].into(), "{attacker}");

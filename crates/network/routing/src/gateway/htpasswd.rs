@@ -111,7 +111,8 @@ impl Passwords {
 
     /// As in nginx, a user's first entry counts, and a colon after the hash starts a comment.
     fn from_entries<'a>(entries: impl Iterator<Item = Option<(&'a str, &'a str)>>) -> Self {
-        let (mut first, mut ignored) = (BTreeMap::new(), 0);
+        let mut first = BTreeMap::new();
+        let mut ignored = 0;
         for entry in entries {
             let (user, rest) = entry.unwrap_or_default();
             let hash = rest.split([':', '\r', '\n']).next().filter(|hash| Hash::parse(hash).is_some());

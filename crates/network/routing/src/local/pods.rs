@@ -33,7 +33,8 @@ impl LocalPod {
     /// Whether two observations of one pod result in the same routes. Ports and hostnames are immutable.
     #[must_use]
     pub fn has_same_routes(&self, other: &Self) -> bool {
-        let (ours, theirs) = (&self.object.metadata, &other.object.metadata);
+        let ours = &self.object.metadata;
+        let theirs = &other.object.metadata;
         (self.address, self.is_ready) == (other.address, other.is_ready)
             && ours.labels == theirs.labels
             && ours.deletion_timestamp == theirs.deletion_timestamp

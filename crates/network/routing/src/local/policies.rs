@@ -70,6 +70,8 @@ impl PolicyInputs {
 }
 
 fn reduced(meta: &ObjectMeta) -> ObjectMeta {
-    let (name, namespace, labels) = (meta.name.clone(), meta.namespace.clone(), meta.labels.clone());
+    let name = meta.name.clone();
+    let namespace = meta.namespace.clone();
+    let labels = meta.labels.clone();
     ObjectMeta { name, namespace, labels, ..ObjectMeta::default() }
 }

@@ -55,7 +55,8 @@ impl Selector {
             }
             // Pods that have none of the ports of a headless Service still get DNS records.
             if !has_port && service.cluster_ips.is_empty() {
-                let (name, endpoints) = (String::new(), vec![endpoint.clone()]);
+                let name = String::new();
+                let endpoints = vec![endpoint.clone()];
                 service.ports.push(Port { name, protocol: Protocol::Tcp, port: 0, node_port: 0, endpoints });
             }
         }

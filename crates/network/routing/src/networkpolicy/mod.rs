@@ -157,7 +157,8 @@ where
     let mut own: Vec<(&Pod, PodRules)> = own.map(|pod| (pod, unisolated(pod))).collect();
     own.sort_by(|(a, _), (b, _)| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
 
-    let (mut resolver, mut truncated) = (PeerResolver::new(namespaces, pods), Vec::new());
+    let mut resolver = PeerResolver::new(namespaces, pods);
+    let mut truncated = Vec::new();
     for neighbours in own.chunk_by_mut(|(a, _), (b, _)| a.namespace == b.namespace) {
         let Some(namespace) = neighbours.first().map(|(pod, _)| pod.namespace.clone()) else { continue };
         resolver.entries = WorkLimit::new(NAMESPACE_ENTRIES_MAX);
@@ -408,7 +409,9 @@ impl Pod {
 
 impl From<&core::Pod> for Pod {
     fn from(pod: &core::Pod) -> Self {
-        let (meta, spec, status) = (&pod.metadata, pod.spec.as_ref(), pod.status.as_ref());
+        let meta = &pod.metadata;
+        let spec = pod.spec.as_ref();
+        let status = pod.status.as_ref();
         let phase = status.and_then(|status| status.phase.as_deref());
         let has_ended = matches!(phase, Some("Succeeded" | "Failed"));
         Self {

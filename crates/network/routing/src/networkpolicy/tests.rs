@@ -209,7 +209,8 @@ fn oversized_policy_allows_less_and_does_not_affect_others() {
     let huge = policy("shop", &json!({"ingress": vec![json!({}); 5000], "egress": [{}]}));
     let rules = decide(&[huge, policy("ops", &json!({"ingress": [{}]}))], &extra, "a");
     assert_eq!(rules.truncated, [("shop".to_owned(), "p".to_owned())]);
-    let (other, limited) = (&rules.pods[0], &rules.pods[1]);
+    let other = &rules.pods[0];
+    let limited = &rules.pods[1];
     assert!(passes(&rules, other.ingress.as_ref(), "10.128.0.2", Protocol::Tcp, 80));
     assert!(limited.ingress.as_ref().unwrap().len() < 2000);
     assert!(!passes(&rules, limited.egress.as_ref(), "10.128.0.2", Protocol::Tcp, 80));

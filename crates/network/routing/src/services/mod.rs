@@ -326,7 +326,8 @@ fn service(object: &core::Service, slices: &Slices<'_>, only_port: Option<u16>) 
     if service.cluster_ips.is_empty() && service.ports.iter().all(|port| port.endpoints.is_empty()) {
         let endpoints = endpoints(slices, endpoints_max, |_| Some(0));
         if ports.is_empty() || !endpoints.is_empty() {
-            let (name, protocol) = (String::new(), Protocol::Tcp);
+            let name = String::new();
+            let protocol = Protocol::Tcp;
             service.ports.push(Port { name, protocol, port: 0, node_port: 0, endpoints });
         }
     }

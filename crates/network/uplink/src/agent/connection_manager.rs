@@ -76,7 +76,8 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
     let mut session = manager.connect().await;
     loop {
         manager.is_accepted.store(true, Ordering::Relaxed);
-        let (opener, uplinks) = (session.opener.clone(), session.uplinks);
+        let opener = session.opener.clone();
+        let uplinks = session.uplinks;
         tracing::info!(server = %opener.server, "connected to server");
         endpoint.set_reachable(true);
         endpoint.state.send_replace(State::Connected(opener.clone()));
@@ -119,7 +120,8 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
 impl ConnectionManager<'_> {
     /// Retries until some server is connected. Consecutive identical errors are logged once.
     async fn connect(&self) -> Session {
-        let (mut backoff, mut logged) = (Backoff::new(RETRY_MIN, RETRY_MAX), None);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        let mut logged = None;
         loop {
             let servers = self.ranked();
             let error = match self.dial(&servers).await {
@@ -198,7 +200,8 @@ impl ConnectionManager<'_> {
                 timeout(HANDSHAKE_TIMEOUT, handshake(server, &self.tls, self.config.heartbeat)).await;
             (server.clone(), socket.unwrap_or_else(|_| Err(timed_out(server))))
         };
-        let (mut waiting, mut attempts) = (servers.iter(), FuturesUnordered::new());
+        let mut waiting = servers.iter();
+        let mut attempts = FuturesUnordered::new();
         let mut failure = Error::Offline { reason: "no known server addresses".to_owned() };
         loop {
             attempts.extend(waiting.next().map(attempt));

@@ -262,7 +262,8 @@ impl Uplink {
     /// Calls `updated` with the directory, and again after each change, across reconnects. Returns only if
     /// the servers do not support uplinks or the node runs inside a server.
     pub async fn watch_directory(&self, mut updated: impl FnMut(&Directory)) {
-        let (mut directory, mut states) = (Directory::default(), self.0.state.subscribe());
+        let mut directory = Directory::default();
+        let mut states = self.0.state.subscribe();
         loop {
             let state = states.borrow_and_update().clone();
             match state {

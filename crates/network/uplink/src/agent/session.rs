@@ -193,7 +193,8 @@ impl Session {
                         report(responsive);
                     }
                 };
-                let (mut line, mut bounded) = (String::new(), (&mut notices).take(LINE_BYTES_MAX));
+                let mut line = String::new();
+                let mut bounded = (&mut notices).take(LINE_BYTES_MAX);
                 tokio::select! {
                     read = bounded.read_line(&mut line) => match read {
                         Ok(0) => return lost(&"the server closed the connection"),
@@ -231,7 +232,8 @@ async fn check_on_request(
 ) -> std::convert::Infallible {
     loop {
         endpoint.check_requested.notified().await;
-        let (last_read, sent_at) = (activity.last_read(), Instant::now());
+        let last_read = activity.last_read();
+        let sent_at = Instant::now();
         if last_read.elapsed() >= CHECK_INTERVAL_MIN {
             beat.notify_one();
             if tokio::time::timeout(grace.max(super::OUTAGE_GRACE), activity.read_after(last_read))
@@ -266,7 +268,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn link_check_reports_silence_until_data_arrives() {
-        let (uplink, beat) = (Uplink::from_state(State::Connecting, Listeners::default()), Notify::new());
+        let uplink = Uplink::from_state(State::Connecting, Listeners::default());
+        let beat = Notify::new();
         uplink.0.set_reachable(true);
         let (mut socket, activity) = Activity::track(tokio::io::repeat(0));
         let scenario = async {

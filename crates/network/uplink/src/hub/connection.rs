@@ -67,7 +67,8 @@ pub(super) struct Attachment {
 impl Attachment {
     /// Asks the node to open a stream to `port`; `None` if it does not do so in time.
     pub(super) async fn request_stream(&self, port: Port) -> Option<BoxIo> {
-        let (id, (sender, accepted)) = (rand::random(), oneshot::channel());
+        let id = rand::random();
+        let (sender, accepted) = oneshot::channel();
         {
             let mut offers = self.offers.lock();
             offers.retain(|_, waiting| !waiting.is_closed());
@@ -277,8 +278,10 @@ impl Connection {
             let others = (self.hub.0.nodes.borrow().len() / 2).saturating_sub(1);
             head.headers_mut().insert(wire::UPLINKS, others.into());
         }
-        let (mut stream, mut beats) = (pending.accept_with(head)?, [0; 16]);
-        let (mut clock, mut is_duplicate) = (Reading::take(), std::pin::pin!(is_duplicate));
+        let mut stream = pending.accept_with(head)?;
+        let mut beats = [0; 16];
+        let mut clock = Reading::take();
+        let mut is_duplicate = std::pin::pin!(is_duplicate);
         let mut notice = Notice::Time(clock.unix_seconds);
         while stream.write_all(notice.to_line().as_bytes()).await.is_ok() {
             if notice == Notice::Duplicate {

@@ -132,7 +132,8 @@ impl StandaloneAgent {
             let dir = data_dir.join(&node_name);
             UsedServices::new(&node_name, &dir, ranges.services.into(), &own, &proxy_informers, uplink)
         });
-        let (proxy_client, has_gateway) = (proxy.clone(), !gateway.is_disabled);
+        let proxy_client = proxy.clone();
+        let has_gateway = !gateway.is_disabled;
         let device_informers = used_services.as_ref().map(|used| used.kubelet_informers.clone());
         let node_routes = uplink.clone().map(|uplink| {
             proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
@@ -144,7 +145,8 @@ impl StandaloneAgent {
             credentials.dir().to_owned(),
             stop.clone(),
         );
-        let (client, nodes) = (node.clone(), proxy_informers.get());
+        let client = node.clone();
+        let nodes = proxy_informers.get();
         let clients = AgentClients {
             node,
             proxy,

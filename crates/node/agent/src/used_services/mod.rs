@@ -113,7 +113,8 @@ impl UsedServices {
         }
         let Some(mut backends) = routes.next().await else { return };
         let mut namespaces = self.namespaces.subscribe();
-        let (mut services, mut pods) = (self.services.subscribe(), self.pods.subscribe());
+        let mut services = self.services.subscribe();
+        let mut pods = self.pods.subscribe();
         loop {
             while services.try_next().is_some()
                 || pods.try_next().is_some()

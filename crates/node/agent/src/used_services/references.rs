@@ -38,7 +38,8 @@ pub(super) fn of(pod: &Pod, range: IpNet, is_namespace: &dyn Fn(&str) -> bool) -
 
 /// The hosts of URLs, of `HOST:PORT` and of [`HOST_SETTINGS`], and all words with a dot.
 fn hosts(text: &str) -> Vec<&str> {
-    let (mut hosts, mut previous) = (Vec::new(), "");
+    let mut hosts = Vec::new();
+    let mut previous = "";
     for word in text.split([' ', '\t', '\n', '=', ',', ';', '"', '\'']).filter(|it| !it.is_empty()) {
         let url = word.split_once("://").map(|(_, rest)| rest);
         let authority = url.unwrap_or(word).split(['/', '?']).next().unwrap_or_default();

@@ -63,7 +63,8 @@ impl Content {
     }
 
     fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
-        let (from, to) = (range.start.min(self.size), range.end.min(self.size));
+        let from = range.start.min(self.size);
+        let to = range.end.min(self.size);
         let mut bytes = vec![0; (to - from) as usize];
         self.file.read_exact_at(&mut bytes, self.start + from)?;
         Ok(bytes)

@@ -138,7 +138,8 @@ impl Bundle {
     pub(super) fn from_archive(body: &[u8], bytes_max: u64) -> Result<Self, PackError> {
         let tar: Box<dyn Read + '_> =
             if body.starts_with(GZIP_MAGIC) { Box::new(GzDecoder::new(body)) } else { Box::new(body) };
-        let (mut tar, mut bundle) = (tar.take(bytes_max.saturating_add(1)), Self::default());
+        let mut tar = tar.take(bytes_max.saturating_add(1));
+        let mut bundle = Self::default();
         let result = for_each_file(&mut tar, |name, content| {
             let mut bytes = Vec::new();
             content.read_to_end(&mut bytes).map_err(corrupt)?;

@@ -18,7 +18,8 @@ const BOUNDARY_BITS: u32 = 15;
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 pub(super) fn compress(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let (mut output, mut rest) = (HEADER.to_vec(), bytes);
+    let mut output = HEADER.to_vec();
+    let mut rest = bytes;
     while !rest.is_empty() {
         let (chunk, tail) = rest.split_at(chunk_length(rest));
         let mut encoder = DeflateEncoder::new(output, Compression::fast());

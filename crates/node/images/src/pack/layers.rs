@@ -60,7 +60,8 @@ pub(super) fn summarize(
 
 fn read(layer: &[u8], bytes_max: u64) -> Result<Summary, PackError> {
     let mut tar = Meter::new(MultiGzDecoder::new(layer), bytes_max);
-    let (mut size, mut directories) = (Size::default(), BTreeSet::new());
+    let mut size = Size::default();
+    let mut directories = BTreeSet::new();
     let entries = for_each_file(&mut tar, |name, _| {
         let path = check_path(name)?;
         directories.insert(path.trim_end_matches(|it: char| it != '/').to_owned());

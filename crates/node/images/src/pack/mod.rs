@@ -167,7 +167,8 @@ impl AppImage {
         files: BTreeMap<String, Bytes>,
     ) -> Result<Self, PackError> {
         let mut names: Vec<String> = files.keys().cloned().collect();
-        let (mut diff_ids, mut total) = (Vec::new(), layers::Size::default());
+        let mut diff_ids = Vec::new();
+        let mut total = layers::Size::default();
         for layer in embedded {
             let digest = Digest::of(&layer);
             let summary = layers::summarize(digest, &layer, &mut total, module_bytes_max() as u64)?;

@@ -110,7 +110,8 @@ impl Selector {
                 || rules.iter().any(|rules| rules.matched(entry.path(), is_dir).is_ignore());
             entry.depth() == 0 || !is_left_out
         });
-        let (mut files, mut links) = (Files::new(), Vec::new());
+        let mut files = Files::new();
+        let mut links = Vec::new();
         for entry in walker.build() {
             let entry = match entry {
                 Ok(entry) => entry,
@@ -139,7 +140,8 @@ fn resolve_links(
 ) -> Result<Files, PackError> {
     let mut linked = Files::new();
     for (name, link) in links {
-        let (target, count) = (link.canonicalize().ok(), linked.len());
+        let target = link.canonicalize().ok();
+        let count = linked.len();
         // A link to a directory that contains it would repeat all files.
         let target = target.filter(|target| !link.starts_with(target));
         linked.extend(files.values().filter_map(|path| {

@@ -44,7 +44,8 @@ async fn read(path: &Path, exclude: &[String]) -> Result<Bundle, PackError> {
     let text = std::fs::read_to_string(path).map_err(DiskError::new("read", path))?;
     let manifest = Manifest::parse(&text)?;
     let selector = Selector::new(path.parent().unwrap_or(path), exclude)?;
-    let (mut bundle, mut cost) = (Bundle::default(), 0);
+    let mut bundle = Bundle::default();
+    let mut cost = 0;
     bundle.insert(FILE_NAME, text.into())?;
     for inputs in &manifest.components {
         let module = match &inputs.source {
@@ -89,9 +90,12 @@ pub(super) fn pack(bundle: &Bundle, text: &[u8]) -> Result<Packed, PackError> {
         return Err(PackError::TooLarge { what: FILE_NAME, max: MANIFEST_BYTES_MAX as u64 });
     }
     let manifest = Manifest::parse(&String::from_utf8_lossy(text))?;
-    let (mut modules, mut contents, mut digests) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut modules = BTreeMap::new();
+    let mut contents = BTreeMap::new();
+    let mut digests = BTreeMap::new();
     // Components can use a file many times, so the limits of a bundle also apply to the uses.
-    let (mut uses, mut cost) = (Bundle::default(), 0);
+    let mut uses = Bundle::default();
+    let mut cost = 0;
     for inputs in &manifest.components {
         let (module, files) = component(bundle, inputs, &mut cost)?;
         uses.insert(&inputs.id, module.clone())?;
@@ -115,7 +119,8 @@ pub(super) fn pack(bundle: &Bundle, text: &[u8]) -> Result<Packed, PackError> {
     if locked.len() > DOCUMENT_BYTES_MAX {
         return Err(PackError::TooLarge { what: "list of files", max: DOCUMENT_BYTES_MAX as u64 });
     }
-    let (app, digest) = (App::from_json(&locked)?, Digest::of(&locked));
+    let app = App::from_json(&locked)?;
+    let digest = Digest::of(&locked);
     let mut layers: Vec<(&str, Bytes)> = modules.into_values().map(|it| (media::SPIN_MODULE, it)).collect();
     if !contents.is_empty() {
         layers.push((media::SPIN_ARCHIVE, gzip(&to_tar(contents)?)?.into()));

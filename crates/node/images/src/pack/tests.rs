@@ -48,7 +48,8 @@ async fn import(store: &Store, manifest: Bytes, blobs: &[(Digest, Bytes)]) -> Re
     for (digest, blob) in blobs {
         fs::write(store.ingest_dir().unwrap().join(digest.to_hex()), blob).unwrap();
     }
-    let (puller, progress) = (Puller::from(store.clone()), Progress::default());
+    let puller = Puller::from(store.clone());
+    let progress = Progress::default();
     let fetcher = Fetcher {
         inner: puller.inner(),
         session: None,
@@ -167,7 +168,8 @@ async fn verifies_downloaded_sources() {
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (mut stream, mut request) = (BufReader::new(stream), String::new());
+            let mut stream = BufReader::new(stream);
+            let mut request = String::new();
             while stream.read_line(&mut request).await.unwrap() > "\r\n".len() {}
             let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", COMPONENT.len());
             stream.write_all(&[head.as_bytes(), COMPONENT].concat()).await.unwrap();
@@ -193,7 +195,8 @@ fn archive(names: &str, component: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn builds_images_from_plain_archives() {
-    let (site, spin) = ("usr/share/nginx/html/", "source = './web.wasm'\nfiles = ['a/**/*']");
+    let site = "usr/share/nginx/html/";
+    let spin = "source = './web.wasm'\nfiles = ['a/**/*']";
     for (names, dir, present, absent) in [
         ("web.wasm index.html a/b.wasm .env", "", "index.html a/b.wasm", ".env web.wasm"),
         ("app.wasm .rc .coracle/keep-hidden", "", ".rc", ".coracle"),

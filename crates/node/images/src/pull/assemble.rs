@@ -64,7 +64,8 @@ pub(crate) async fn assemble(
     let is_private = fetcher.session.is_some_and(|it| it.has_credentials())
         || store.record(&id).is_some_and(|record| record.is_private);
     let work = move || {
-        let (manifest, config) = (&manifest, &config);
+        let manifest = &manifest;
+        let config = &config;
         let work = Assembly {
             media_type: &media_type,
             manifest,

@@ -149,7 +149,8 @@ pub fn download_code<'a>(
 ) -> BoxFuture<'a, Result<Vec<u8>, PullError>> {
     Box::pin(async move {
         let path = store.ingest_dir()?.join(format!("code-{}", code.digest.to_hex()));
-        let (bases, progress) = (store.code_bases(&module, target), Progress::default());
+        let bases = store.code_bases(&module, target);
+        let progress = Progress::default();
         let take = |part: &Path| File::open(part).and_then(|file| fs::remove_file(part).map(|()| file));
         let mut file =
             tokio::fs::File::from(download(source, code, Some(&bases), &path, &progress, take).await?);
@@ -197,7 +198,8 @@ fn remove_corrupt(paths: &[PathBuf], digest: &Digest) -> Result<bool, DiskError>
 pub(crate) async fn download_to(session: &Session, blob: Blob, to: &Path) -> Result<(), PullError> {
     let opened = OpenOptions::new().read(true).write(true).truncate(true).open(to);
     let file = opened.map_err(DiskError::new("write", to))?;
-    let (source, progress) = (RegistryBlob(session, blob.digest), Progress::default());
+    let source = RegistryBlob(session, blob.digest);
+    let progress = Progress::default();
     Download::resume(&source, blob, (to, file), &progress).await?.request(None).await
 }
 
@@ -221,7 +223,8 @@ fn open_partial(complete: &Path) -> Result<(PathBuf, File), DiskError> {
 /// Deletes old leftovers of interrupted pulls, except those that a pull of `manifest` can use.
 pub(crate) fn remove_stale_downloads(ingest: &Path, manifest: &ImageManifest) {
     let old = fs::read_dir(ingest).into_iter().flatten().flatten().filter_map(|entry| {
-        let (meta, name) = (entry.metadata().ok()?, entry.file_name().to_string_lossy().into_owned());
+        let meta = entry.metadata().ok()?;
+        let name = entry.file_name().to_string_lossy().into_owned();
         let age = meta.modified().ok()?.elapsed().ok()?;
         let is_needed = oci::blobs(manifest).any(|blob| name.starts_with(blob.digest().digest()));
         (age >= LEFTOVER_AGE_MIN && !is_needed).then(|| (age, entry.path(), meta.len()))
@@ -245,7 +248,8 @@ mod tests {
 
     #[test]
     fn old_downloads_are_kept_within_limits() {
-        let (dir, needed) = (tempfile::tempdir().unwrap(), Digest::of(b""));
+        let dir = tempfile::tempdir().unwrap();
+        let needed = Digest::of(b"");
         let cases = [
             ("active.part".to_owned(), 0, LEFTOVER_BYTES_MAX, true),
             ("complete".to_owned(), 2, 1, true),

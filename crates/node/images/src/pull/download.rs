@@ -105,7 +105,8 @@ impl<'a> Download<'a> {
     }
 
     async fn complete(&mut self, bases: Option<&[Content]>) -> Result<(), PullError> {
-        let (mut attempts, mut backoff) = (0, Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX));
+        let mut attempts = 0;
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         let mut failed_at = self.received;
         while self.received < self.blob.size {
             let failed = match self.request(bases).await {
@@ -134,7 +135,9 @@ impl<'a> Download<'a> {
 
     /// Makes one request: for the rest of a segment if there is a list of bases, and otherwise for all remaining bytes.
     pub(super) async fn request(&mut self, bases: Option<&[Content]>) -> Result<(), PullError> {
-        let (offset, mut end, mut headers) = (self.received, self.blob.size, HeaderMap::new());
+        let offset = self.received;
+        let mut end = self.blob.size;
+        let mut headers = HeaderMap::new();
         let value = |text: String| HeaderValue::try_from(text).map_err(|error| self.interrupted(error));
         if let Some(bases) = bases {
             end = delta::segment_end(offset, end);
@@ -244,7 +247,9 @@ fn starts_at(response: &SourceResponse, offset: u64) -> bool {
 
 /// Hashes a partial file to resume from; also returns its length.
 fn hash_partial(mut file: File) -> io::Result<(File, Hasher, u64)> {
-    let (mut hasher, mut length, mut chunk) = (Hasher::default(), 0, vec![0; CHUNK_BYTES]);
+    let mut hasher = Hasher::default();
+    let mut length = 0;
+    let mut chunk = vec![0; CHUNK_BYTES];
     while let read @ 1.. = file.read(&mut chunk)? {
         hasher.update(&chunk[..read]);
         length += read as u64;

@@ -359,7 +359,8 @@ async fn pull_from(
     if let Some(existing) = store.resolve(&id.to_string()).filter(|_| images.contains(&id))
         && let Some(record) = store.record(&id)
     {
-        let (staged, size) = (Vec::new(), existing.size);
+        let staged = Vec::new();
+        let size = existing.size;
         let image = NewImage { id, record, size, names, is_local: false, staged, root: None };
         return Ok(store.commit(image)?);
     }

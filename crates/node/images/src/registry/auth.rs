@@ -78,7 +78,9 @@ impl Challenge {
             if scheme.eq_ignore_ascii_case("bearer") {
                 let param = |name: &str| parameter(rest, name).unwrap_or_default();
                 if !param("realm").is_empty() {
-                    let (realm, service, scope) = (param("realm"), param("service"), param("scope"));
+                    let realm = param("realm");
+                    let service = param("service");
+                    let scope = param("scope");
                     return Some(Self::Token { realm, service, scope });
                 }
             } else if scheme.eq_ignore_ascii_case("basic") {

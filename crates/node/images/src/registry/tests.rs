@@ -53,13 +53,17 @@ async fn serve(intercept: fn(&str, &Request<Incoming>) -> Option<TestResponse>) 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let host = format!("127.0.0.1:{}", listener.local_addr().unwrap().port());
     let seen = RequestLog::default();
-    let (own, noted) = (host.clone(), seen.clone());
+    let own = host.clone();
+    let noted = seen.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (files, own, noted) = (files.clone(), own.clone(), noted.clone());
+            let files = files.clone();
+            let own = own.clone();
+            let noted = noted.clone();
             let service = service_fn(move |request: Request<Incoming>| {
                 let header = |name| request.headers().get(name).and_then(|v| v.to_str().ok()).unwrap_or("-");
-                let (user, range) = (header(AUTHORIZATION), header(RANGE));
+                let user = header(AUTHORIZATION);
+                let range = header(RANGE);
                 noted.lock().push(format!("{} {user} {range}", request.uri()));
                 let found = files
                     .get(&request.uri().path().replace("/v2/a/", "/v2/").replace("/v2/b/", "/v2/"))

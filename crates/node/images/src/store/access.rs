@@ -62,7 +62,8 @@ impl Store {
     /// What a pull of `name` may reuse: the images of its repository, and those that are visible to its owner and
     /// needed no credentials.
     pub(crate) fn reusable_content(&self, name: &Reference) -> Reusable {
-        let (mut visible, mut in_repository) = (HashSet::new(), HashSet::new());
+        let mut visible = HashSet::new();
+        let mut in_repository = HashSet::new();
         for (known, entry) in self.loaded_images().iter() {
             if is_visible(known, entry, name.owner()) {
                 visible.insert((entry.digest, entry.has_record));

@@ -183,7 +183,8 @@ impl Store {
     /// The newest root in the repository of `name`. Files are not shared between repositories, because a
     /// modification time would reveal that another tenant has the same file.
     pub(crate) fn newest_root(&self, name: &Reference) -> Option<Root> {
-        let (dir, images) = (self.inner.existing_dir()?, self.loaded_images());
+        let dir = self.inner.existing_dir()?;
+        let images = self.loaded_images();
         let related =
             images.iter().filter(|(known, _)| (known.domain(), known.path()) == (name.domain(), name.path()));
         let roots = related.map(|(_, image)| root_path(&dir, &image.digest));

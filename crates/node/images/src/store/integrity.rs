@@ -89,12 +89,15 @@ fn find_corruption(dir: &Path, id: &Digest) -> Option<PathBuf> {
 
 /// A CRC-32 of the names, contents and link targets below `root`, independent of their order.
 pub(crate) fn tree_checksum(root: &Path) -> io::Result<u32> {
-    let (mut sum, mut pending, mut chunk) = (0_u32, vec![PathBuf::new()], vec![0; CHUNK_BYTES]);
+    let mut sum = 0_u32;
+    let mut pending = vec![PathBuf::new()];
+    let mut chunk = vec![0; CHUNK_BYTES];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(root.join(&dir))? {
             let entry = entry?;
-            let (path, kind, mut hasher) =
-                (dir.join(entry.file_name()), entry.file_type()?, crc32fast::Hasher::new());
+            let path = dir.join(entry.file_name());
+            let kind = entry.file_type()?;
+            let mut hasher = crc32fast::Hasher::new();
             hasher.update(path.as_os_str().as_bytes());
             if kind.is_dir() {
                 pending.push(path);

@@ -132,7 +132,8 @@ fn detects_corruption() {
 
 #[test]
 fn rejects_older_format_without_modifying_the_directory() {
-    let (dir, text) = (tempfile::tempdir().unwrap(), r#"{"format":1,"oldest_reader":1}"#);
+    let dir = tempfile::tempdir().unwrap();
+    let text = r#"{"format":1,"oldest_reader":1}"#;
     fs::write(dir.path().join("VERSION"), text).unwrap();
     assert!(matches!(Store::open(Some(dir.path())), Err(OpenError::Older { format: 1, .. })));
     assert_eq!(fs::read_to_string(dir.path().join("VERSION")).unwrap(), text);

@@ -23,7 +23,8 @@ impl Store {
             return Usage::default();
         };
         // Each image can have thousands of files, which change only with the index.
-        let (images, mut measured) = (self.loaded_images(), self.inner.measured.lock());
+        let images = self.loaded_images();
+        let mut measured = self.inner.measured.lock();
         measured.take_if(|(known, _)| *known != images);
         let measure = || (images, add_usage(Usage::default(), &dir, &["blobs/sha256", "roots"]));
         add_usage(measured.get_or_insert_with(measure).1, &dir, &["code", "ingest"])

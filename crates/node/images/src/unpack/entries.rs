@@ -109,7 +109,8 @@ impl Extension {
             let record = records.get(space + 1..length).ok_or_else(malformed)?;
             let record = record.strip_suffix(b"\n").ok_or_else(malformed)?;
             let equals = record.iter().position(|b| *b == b'=').ok_or_else(malformed)?;
-            let (key, value) = (&record[..equals], &record[equals + 1..]);
+            let key = &record[..equals];
+            let value = &record[equals + 1..];
             let short = value.len() <= PATH_BYTES_MAX;
             match key {
                 b"path" | b"linkpath" if !short => return Err(malformed()),

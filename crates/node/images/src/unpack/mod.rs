@@ -225,7 +225,8 @@ impl Unpacker {
             .open(&path)
             .map_err(DiskError::new("write", &path))?;
         let mut chunk = vec![0; CHUNK_BYTES];
-        let (mut hasher, mut size) = (None, 0);
+        let mut hasher = None;
+        let mut size = 0;
         loop {
             let length = read_full(content, &mut chunk).map_err(UnpackError::from_read_error)?;
             if size == 0 && chunk[..length].starts_with(WASM_MAGIC) {
@@ -362,7 +363,8 @@ impl<R: Read> Read for Meter<R> {
 pub(crate) fn write_hashed(content: &mut dyn Read, path: &Path) -> Result<Digest, UnpackError> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let mut file = file.map_err(DiskError::new("write", path))?;
-    let (mut hasher, mut chunk) = (Hasher::default(), vec![0; CHUNK_BYTES]);
+    let mut hasher = Hasher::default();
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         match read_full(content, &mut chunk).map_err(UnpackError::from_read_error)? {
             0 => return Ok(hasher.finish()),

@@ -30,10 +30,13 @@ impl Unpacker {
             return self.stage_content(content, member.mode);
         };
         let chunk_bytes = member.size.min(CHUNK_BYTES as u64) as usize;
-        let (mut new, mut old, mut equal_bytes) = (vec![0; chunk_bytes], vec![0; chunk_bytes], 0);
+        let mut new = vec![0; chunk_bytes];
+        let mut old = vec![0; chunk_bytes];
+        let mut equal_bytes = 0;
         while equal_bytes < member.size {
             let length = read_full(content, &mut new).map_err(UnpackError::from_read_error)?;
-            let (new, old) = (&new[..length], &mut old[..length]);
+            let new = &new[..length];
+            let old = &mut old[..length];
             // Staging computes a module's digest.
             let is_module = equal_bytes == 0 && new.starts_with(WASM_MAGIC);
             if length == 0 || is_module || file.read_exact(old).is_err() || *new != *old {

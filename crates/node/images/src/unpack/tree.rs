@@ -176,7 +176,9 @@ impl Tree {
     }
 
     fn walk(&self, parts: VecDeque<Vec<u8>>) -> Result<Vec<u8>, PathError> {
-        let (mut current, mut rest, mut links) = (Vec::new(), parts, 0);
+        let mut current = Vec::new();
+        let mut rest = parts;
+        let mut links = 0;
         while let Some(part) = rest.pop_front() {
             if part == b".." {
                 // As in a container, `..` of the root is the root.
@@ -249,7 +251,8 @@ impl Tree {
 fn confine_symlink_target(path: &[u8], target: &[u8]) -> Vec<u8> {
     let depth = path.iter().filter(|b| **b == b'/').count();
     let mut must_rewrite = target.starts_with(b"/");
-    let (mut up, mut parts): (usize, Vec<&[u8]>) = (if must_rewrite { depth } else { 0 }, Vec::new());
+    let mut up: usize = if must_rewrite { depth } else { 0 };
+    let mut parts: Vec<&[u8]> = Vec::new();
     for part in target.split(|b| *b == b'/').filter(|part| !part.is_empty() && *part != b".") {
         match part {
             b".." if parts.pop().is_some() => must_rewrite = true,

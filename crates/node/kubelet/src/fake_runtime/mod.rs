@@ -83,7 +83,8 @@ struct Container {
 
 impl FakeRuntime {
     pub(crate) fn new(pods: Informer<Pod>, stages: Arc<[Stage]>, pod_range: Ipv4Addr, clock: &Clock) -> Self {
-        let (state, started) = (Mutex::default(), Notify::new());
+        let state = Mutex::default();
+        let started = Notify::new();
         Self(Arc::new(Shared { pods, stages, pod_range, clock: clock.clone(), state, started }))
     }
 

@@ -79,7 +79,8 @@ pub(crate) fn read(
 ) -> io::Result<Vec<u8>> {
     let is_wanted = |name: &str| pod.is_none_or(|pod| pod == name);
     let moving = MOVING.lock();
-    let (mut text, mut live) = (read_end(&group.path(root)?, GROUP_BYTES_MAX)?, Vec::new());
+    let mut text = read_end(&group.path(root)?, GROUP_BYTES_MAX)?;
+    let mut live = Vec::new();
     for Entry { path, .. } in list(root)? {
         if let Some((namespace, pod)) = pod_of(&path)
             && namespace == group.namespace
@@ -96,7 +97,8 @@ pub(crate) fn read(
     drop(moving);
     let time_of = |line: &[u8]| {
         let mut words = line.splitn(3, |byte| *byte == b' ').map(std::str::from_utf8);
-        let (pod, time) = (words.next()?.ok()?, words.next()?.ok()?.parse::<Timestamp>().ok()?);
+        let pod = words.next()?.ok()?;
+        let time = words.next()?.ok()?.parse::<Timestamp>().ok()?;
         let is_recent = options.since.is_none_or(|since| time >= since);
         (is_wanted(pod) && is_recent && line.ends_with(b"\n")).then_some(time)
     };
@@ -157,7 +159,8 @@ fn evict(dir: &Path) -> io::Result<()> {
 
 /// Converts the end of a log file. The result starts with a newline, in case the text before it was cut off.
 fn tail(path: &Path, pod: &str) -> io::Result<Vec<u8>> {
-    let (mut lines, mut is_continued) = (Vec::new(), false);
+    let mut lines = Vec::new();
+    let mut is_continued = false;
     for entry in read_end(path, TAIL_BYTES)?.split(|byte| *byte == b'\n').filter_map(LogLine::parse) {
         if !std::mem::replace(&mut is_continued, entry.partial) {
             write!(lines, "\n{pod} {} ", entry.time)?;
@@ -174,7 +177,8 @@ fn tail(path: &Path, pod: &str) -> io::Result<Vec<u8>> {
 /// Reads the lines that start within the last `bytes` of a file. A missing file is empty.
 fn read_end(path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
     let Some(mut file) = if_exists(File::open(path))? else { return Ok(Vec::new()) };
-    let (start, mut text) = (file.metadata()?.len().saturating_sub(bytes as u64), Vec::new());
+    let start = file.metadata()?.len().saturating_sub(bytes as u64);
+    let mut text = Vec::new();
     file.seek(SeekFrom::Start(start))?;
     file.take(bytes as u64).read_to_end(&mut text)?;
     if start > 0 {

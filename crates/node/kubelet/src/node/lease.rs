@@ -29,11 +29,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Renews the node's Lease forever. Its owner is the Node with the latest `uid`, so it is deleted with the
 /// Node; with a stale owner it would be garbage collected repeatedly.
 pub(super) async fn renew_loop(client: Client, config: Arc<Config>, mut uid: watch::Receiver<String>) {
-    let (mut is_failing, mut is_claimed) = (false, false);
+    let mut is_failing = false;
+    let mut is_claimed = false;
     loop {
         let owner = uid.borrow_and_update().clone();
         let renewal = Box::pin(async {
-            let (node, now) = (&config.node_name, config.clock.now());
+            let node = &config.node_name;
+            let now = config.clock.now();
             // Once the Lease names this Node, patch only `renewTime`, which is cheaper for the API server.
             if is_claimed
                 && patch(&client, node, json!({"spec": {"renewTime": MicroTime(now)}})).await.is_ok()

@@ -113,7 +113,8 @@ impl NodeReporter {
     /// Creates the Node, or updates an existing one's metadata, and publishes its UID.
     async fn register(&self, known: &mut State) {
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
-        let (mut state, mut logged) = (State::default(), None);
+        let mut state = State::default();
+        let mut logged = None;
         known.report = None;
         loop {
             match self.try_register(known).await {
@@ -179,7 +180,8 @@ impl NodeReporter {
         // A fake runtime never fails.
         let period = if self.config.is_real_node() { CHECK_PERIOD } else { REPORT_PERIOD };
         let mut offset = self.config.fake.as_ref().map_or(Duration::ZERO, |fake| fake.report_offset);
-        let (mut delay, mut polling) = (Duration::ZERO, Backoff::new(BACKOFF.0, CHECK_PERIOD));
+        let mut delay = Duration::ZERO;
+        let mut polling = Backoff::new(BACKOFF.0, CHECK_PERIOD);
         let mut pressures = self.state.pressures.subscribe();
         let mut shutting_down = self.state.shutting_down.subscribe();
         loop {
@@ -283,7 +285,8 @@ impl NodeReporter {
         if let Some(annotations) = annotations {
             patch["metadata"]["annotations"] = annotations;
         }
-        let (patch, params) = (Patch::Strategic(patch), PatchParams::default());
+        let patch = Patch::Strategic(patch);
+        let params = PatchParams::default();
         let name = &self.config.node_name;
         match self.api().patch_status(name, &params, &patch).await {
             Ok(stored) => {

@@ -123,7 +123,8 @@ pub(super) fn node(config: &Config) -> Node {
     if config.settings.autonomous {
         labels.insert(coracle_objects::autonomy::LABEL.to_owned(), "true".to_owned());
     }
-    let (mut annotations, mut spec) = (BTreeMap::new(), NodeSpec::default());
+    let mut annotations = BTreeMap::new();
+    let mut spec = NodeSpec::default();
     if let Some(fake) = &config.fake {
         labels.extend(FAKE_LABELS.map(|key| (key.to_owned(), "true".to_owned())));
         labels.extend(fake.group.labels.clone());
@@ -414,7 +415,8 @@ mod tests {
     #[test]
     fn reports_pressure_initially_and_on_change() {
         let words = |reported, now| pressure_event_reasons(reported, now).collect::<Vec<_>>();
-        let (none, full) = (Pressures::default(), Pressures { disk: true, ..Pressures::default() });
+        let none = Pressures::default();
+        let full = Pressures { disk: true, ..Pressures::default() };
         assert_eq!(
             words(None, none),
             ["NodeHasSufficientMemory", "NodeHasNoDiskPressure", "NodeHasSufficientPID"]

@@ -109,7 +109,8 @@ pub fn non_root_violation(pod: &Pod, container: &Container) -> Option<String> {
     let user =
         own.and_then(|own| own.run_as_user).or(pod_context.and_then(|pod_context| pod_context.run_as_user));
     (non_root == Some(true) && user == Some(0)).then(|| {
-        let (pod, name) = (full_name(pod), &container.name);
+        let pod = full_name(pod);
+        let name = &container.name;
         format!("container's runAsUser breaks non-root policy (pod: {pod:?}, container: {name})")
     })
 }

@@ -158,7 +158,9 @@ pub fn add_millis(at: Timestamp, millis: i64) -> Timestamp {
 /// Seconds as Go prints a duration (`10s`, `1m20s`, `5m0s`), which is what users know from
 /// these messages.
 pub fn go_duration(seconds: i64) -> String {
-    let (hours, minutes, rest) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let hours = seconds / 3600;
+    let minutes = seconds / 60 % 60;
+    let rest = seconds % 60;
     match (hours, minutes) {
         (0, 0) => format!("{rest}s"),
         (0, _) => format!("{minutes}m{rest}s"),

@@ -122,7 +122,8 @@ fn matches(key: &str, image: &str) -> bool {
         };
         (name.split('.').map(str::to_owned).collect(), port)
     };
-    let ((patterns, port), (labels, image_port)) = (split(host), split(image_host));
+    let (patterns, port) = split(host);
+    let (labels, image_port) = split(image_host);
     port == image_port
         && patterns.len() == labels.len()
         && patterns
@@ -135,7 +136,9 @@ fn matches(key: &str, image: &str) -> bool {
 /// Whether `text` matches a glob with `*` and `?`.
 fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
     // `retry` is the backtracking point: the last `*` and the position in `text` it has reached.
-    let (mut p, mut t, mut retry) = (0, 0, None);
+    let mut p = 0;
+    let mut t = 0;
+    let mut retry = None;
     while t < text.len() {
         match pattern.get(p) {
             Some(b'*') => {

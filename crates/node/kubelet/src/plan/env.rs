@@ -306,7 +306,8 @@ fn value_from(var: &EnvVar, from: &EnvVarSource, input: EnvInput<'_>) -> Result<
         let entry = (selector.volume_name.clone(), selector.path.clone());
         let file = input.sources.env_files.get(&entry).ok_or(EnvError::File)?;
         let value = file.value(&selector.key).map_err(|_| EnvError::File)?;
-        let (key, path) = (selector.key.clone(), selector.path.clone());
+        let key = selector.key.clone();
+        let path = selector.path.clone();
         return match value.filter(|value| !value.is_empty()) {
             Some(value) => Ok(Some(value.to_owned())),
             None => optional_or(selector.optional == Some(true), EnvError::FileKey { key, path }),

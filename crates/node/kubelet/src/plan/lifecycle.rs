@@ -87,7 +87,8 @@ impl<'a> Cx<'a> {
     }
 
     fn plan_hold(&self, hold: Hold, phase: &str, mut statuses: Statuses) -> Plan {
-        let (mut plan, state) = (Plan::default(), self.view.state);
+        let mut plan = Plan::default();
+        let state = self.view.state;
         match (hold, &state.volumes) {
             (Hold::Waiting, _) => {}
             (Hold::Suspended | Hold::Shutdown, _) => {
@@ -151,10 +152,12 @@ impl<'a> Cx<'a> {
                     return keep_earliest(&mut plan.requeue_at, failure.retry_at);
                 }
                 for (record, container, restarts) in steps {
-                    let (id, name) = (record.id.clone(), container.name.clone());
+                    let id = record.id.clone();
+                    let name = container.name.clone();
                     if *restarts {
                         let message = format!("Container {name} resize requires restart");
-                        let (grace_s, after) = (self.grace_s(), Vec::new());
+                        let grace_s = self.grace_s();
+                        let after = Vec::new();
                         stops.push(Stop { id, container: name, grace_s, after, message });
                     } else {
                         plan.actions.push(Action::ResizeContainer { id, container: name });

@@ -169,7 +169,8 @@ impl Changes {
             if before == condition {
                 continue;
             }
-            let (before, mut condition) = (serde_json::to_value(before)?, serde_json::to_value(condition)?);
+            let before = serde_json::to_value(before)?;
+            let mut condition = serde_json::to_value(condition)?;
             if before == condition {
                 continue;
             }

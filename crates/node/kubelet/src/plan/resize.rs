@@ -36,7 +36,8 @@ pub(super) fn decide<'a>(cx: &Cx<'a>) -> Resize<'a> {
     if changed.is_empty() {
         return Resize::Settled;
     }
-    let (requested, node) = (pod_requests(cx.spec), cx.view.node);
+    let requested = pod_requests(cx.spec);
+    let node = cx.view.node;
     let all = Resources {
         milli_cpu: i64::try_from(node.allocatable_cpu_milli).unwrap_or(i64::MAX),
         memory: i64::try_from(node.allocatable_memory).unwrap_or(i64::MAX),
@@ -108,7 +109,8 @@ fn changed<'a>(cx: &Cx<'a>) -> Vec<(&'a ContainerRecord, &'a Container)> {
     let found = containers(cx.spec).filter_map(|(_, container)| {
         let record =
             cx.latest_record(&container.name).filter(|record| record.state == ContainerPhase::Running)?;
-        let (actual, desired) = (applied_resources(cx, record, container), container.resources.as_ref());
+        let actual = applied_resources(cx, record, container);
+        let desired = container.resources.as_ref();
         let differs = actual != desired && amounts(actual) != amounts(desired);
         (differs || is_pod_level_new(cx)).then_some((record, container))
     });
@@ -134,8 +136,8 @@ fn amounts(resources: Option<&ResourceRequirements>) -> [Option<i128>; 4] {
 }
 
 fn needs_restart(cx: &Cx<'_>, record: &ContainerRecord, container: &Container) -> bool {
-    let (before, after) =
-        (amounts(applied_resources(cx, record, container)), amounts(container.resources.as_ref()));
+    let before = amounts(applied_resources(cx, record, container));
+    let after = amounts(container.resources.as_ref());
     let changed = |at: usize| before[at] != after[at] || before[at + 2] != after[at + 2];
     let restarts = |name: &str| {
         let mut policies = container.resize_policy.iter().flatten();

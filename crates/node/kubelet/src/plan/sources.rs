@@ -106,7 +106,8 @@ pub fn env_references(container: &Container) -> BTreeSet<SourceRef> {
 
 /// The objects and tokens that a pod's volumes reference.
 pub fn volume_references(spec: &PodSpec) -> (BTreeSet<SourceRef>, BTreeSet<TokenRef>) {
-    let (mut objects, mut tokens) = (BTreeSet::new(), BTreeSet::new());
+    let mut objects = BTreeSet::new();
+    let mut tokens = BTreeSet::new();
     for volume in spec.volumes.iter().flatten() {
         add_references(volume, &mut objects, &mut tokens);
     }
@@ -197,8 +198,8 @@ mod tests {
         brief["projected"]["sources"][0]["serviceAccountToken"]["expirationSeconds"] = json!(600);
         let labels = json!({"name": "l", "projected": {"sources": [
             {"downwardAPI": {"items": [{"path": "l", "fieldRef": {"fieldPath": "metadata.labels"}}]}}]}});
-        let (map, empty) =
-            (json!({"name": "m", "configMap": {"name": "m"}}), json!({"name": "e", "emptyDir": {}}));
+        let map = json!({"name": "m", "configMap": {"name": "m"}});
+        let empty = json!({"name": "e", "emptyDir": {}});
         let after = |volumes: &[&Value]| {
             let spec = serde_json::from_value(json!({"containers": [], "volumes": volumes}));
             refresh_after_s(&spec.unwrap())

@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn first_matching_stage_wins() {
-        let (none, all) = (json!([]), json!([{"exitAfter": "1m"}]));
+        let none = json!([]);
+        let all = json!([{"exitAfter": "1m"}]);
         let first = json!([{"attempts": 2, "exitCode": 1}, {"container": "init", "exitAfter": "3s"}]);
         let others = json!([
             {"namespace": "other", "exitCode": 1},

@@ -109,7 +109,10 @@ pub(super) fn phase(cx: &Cx<'_>, statuses: &Statuses) -> &'static str {
             _ => pending |= !passed,
         }
     }
-    let (mut waiting, mut running, mut restarting, mut failed) = (false, false, false, false);
+    let mut waiting = false;
+    let mut running = false;
+    let mut restarting = false;
+    let mut failed = false;
     for (container, status) in cx.spec.containers.iter().zip(&statuses.regular) {
         let before = status.last_state.as_ref().and_then(|s| s.terminated.as_ref());
         match (&status.state, before) {

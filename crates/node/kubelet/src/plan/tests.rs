@@ -97,7 +97,8 @@ impl World {
                 self.pod.metadata.deletion_grace_period_seconds = Some(grace.parse().unwrap());
             }
             ["evict", grace, message @ ..] => {
-                let (message, grace_s) = (message.join(" "), grace.parse().unwrap());
+                let message = message.join(" ");
+                let grace_s = grace.parse().unwrap();
                 self.memory.eviction =
                     Some(Eviction { reason: reason::EVICTED, message, grace_s, is_rejection: false });
             }
@@ -204,8 +205,10 @@ impl World {
         let reason = status.reason.as_deref().map(|r| format!(" {r}")).unwrap_or_default();
         writeln!(out, "= {phase}{reason} ready={ready}").unwrap();
         for condition in status.conditions.iter().flatten().filter(|c| c.type_.starts_with("PodResize")) {
-            let (why, message) = (condition.reason.as_deref(), condition.message.as_deref());
-            let (why, message) = (why.unwrap_or_default(), message.unwrap_or_default());
+            let why = condition.reason.as_deref();
+            let message = condition.message.as_deref();
+            let why = why.unwrap_or_default();
+            let message = message.unwrap_or_default();
             writeln!(out, "  {} {why} {message}", condition.type_).unwrap();
         }
         let init = status.init_container_statuses.iter().flatten();

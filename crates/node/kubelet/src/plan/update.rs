@@ -206,7 +206,8 @@ mod tests {
             (vec![(0, 0, true), (3, 0, false), (60, 0, false)], false),
             (vec![(0, 1, true), (1, 2, false), (11, 3, false)], false),
         ] {
-            let (mut trial, mut outcome) = (Trial::new(&pod, &[crash(0)]), None);
+            let mut trial = Trial::new(&pod, &[crash(0)]);
+            let mut outcome = None;
             for &(second, crashes, is_ready) in &steps {
                 assert_eq!(outcome, None, "{steps:?}");
                 let records: Vec<_> = (0..=crashes).map(crash).collect();

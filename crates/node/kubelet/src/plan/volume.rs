@@ -528,7 +528,8 @@ mod tests {
             json!({"name": "v", "projected": {"sources": vec![json!({"configMap": {"name": "m"}}); 40]}}),
             json!({"name": "v", "downwardAPI": {"items": items(15)}}),
         ] {
-            let (volume, mut limit) = (volume(source), SizeLimit::default());
+            let volume = volume(source);
+            let mut limit = SizeLimit::default();
             let mut add = || payload(&volume, &pod, &NodeFacts::default(), &sources, &mut limit).map(drop);
             assert_eq!((add(), add()), (Ok(()), Err(VolumeError::TooLarge)));
         }

@@ -203,7 +203,9 @@ async fn clean_up(
         }
         Action::UnmountVolumes => {
             if workers.config.is_real_node() {
-                let (config, uid, pod) = (workers.config.clone(), entry.id.uid.clone(), state.pod.clone());
+                let config = workers.config.clone();
+                let uid = entry.id.uid.clone();
+                let pod = state.pod.clone();
                 let retains_files = state.may_resume(workers);
                 let remove = move || match retains_files {
                     true => volumes::remove_empty_dirs(&config, &uid, &pod),
@@ -231,7 +233,8 @@ async fn resize(
     name: &str,
 ) {
     let (Some(spec), Some(container)) = (state.pod.spec.as_ref(), state.container(name)) else { return };
-    let (desired, pod_resources) = (container.resources.clone().unwrap_or_default(), spec.resources.clone());
+    let desired = container.resources.clone().unwrap_or_default();
+    let pod_resources = spec.resources.clone();
     let (kind, reason, message) =
         match runtime.update_resources(id, convert::resources(spec, container)).await {
             Ok(()) => {

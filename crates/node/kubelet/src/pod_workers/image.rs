@@ -282,7 +282,8 @@ async fn pull(
     image: &cri::ImageSpec,
     logins: Vec<(Login, &Secret)>,
 ) -> Result<(String, Duration), CallError> {
-    let (pulls, name) = (&config.image_pulls, image.image.as_str());
+    let pulls = &config.image_pulls;
+    let name = image.image.as_str();
     if !logins.is_empty() {
         pulls.update(|pulls| pulls.record_intent(name)).await;
     }
@@ -337,7 +338,8 @@ async fn fetch_pull_secrets(
     // A first pull may use the cache; after a failure, refetch in case the secret was fixed.
     let is_retry = state.memory.failures.contains_key(container);
     let since = if is_retry { tokio::time::Instant::now() } else { state.since };
-    let (mut secrets, mut missing) = (PullSecrets::default(), Vec::new());
+    let mut secrets = PullSecrets::default();
+    let mut missing = Vec::new();
     let references = state.pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
     let names = references.map(|secret| secret.name.as_str()).filter(|name| !name.is_empty());
     for name in names.collect::<Vec<_>>() {
@@ -392,7 +394,8 @@ fn go_duration(duration: Duration) -> String {
         0 => "0s".to_owned(),
         1..1000 => format!("{millis}ms"),
         _ => {
-            let (minutes, seconds) = (millis / 60_000, (millis % 60_000) as f64 / 1000.0);
+            let minutes = millis / 60_000;
+            let seconds = (millis % 60_000) as f64 / 1000.0;
             if minutes > 0 { format!("{minutes}m{seconds}s") } else { format!("{seconds}s") }
         }
     }

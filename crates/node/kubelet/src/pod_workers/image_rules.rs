@@ -46,7 +46,8 @@ impl PodRules {
             return false;
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let (was_simulating, mut is_changed) = (self.simulates_any(), false);
+        let was_simulating = self.simulates_any();
+        let mut is_changed = false;
         let all = pod.spec.iter().flat_map(containers).map(|(_, container)| container).chain(ephemeral);
         let matches = all.map(|container| {
             let image = container.image.clone().unwrap_or_default();
@@ -201,7 +202,8 @@ pub(super) fn record_simulation(
     attempt: u32,
     rule: &Rule,
 ) -> io::Result<()> {
-    let (name, image) = (&container.name, container.image.as_deref().unwrap_or_default());
+    let name = &container.name;
+    let image = container.image.as_deref().unwrap_or_default();
     let dir = id.log_dir(&config.log_dir);
     std::fs::create_dir_all(dir.join(name))?;
     let line = format!("{} stdout F {}\n", Timestamp::now(), rule.describe(image));

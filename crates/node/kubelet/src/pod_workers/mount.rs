@@ -75,8 +75,10 @@ pub(super) async fn set_up(
             Box::pin(volumes::initialize(&workers.config, &workers.client, volume)).await?;
         }
     }
-    let (config, facts) = (workers.config.clone(), workers.node.facts());
-    let (uid, metrics) = (entry.id.uid.clone(), workers.node.metrics.clone());
+    let config = workers.config.clone();
+    let facts = workers.node.facts();
+    let uid = entry.id.uid.clone();
+    let metrics = workers.node.metrics.clone();
     // An update may have deleted the previous version's ConfigMaps and Secrets.
     let may_reuse = state.update.is_fallback && state.refresh_at.is_none();
     let task = tokio::task::spawn_blocking(move || {
@@ -150,7 +152,8 @@ async fn with_certificates(
     if projections.len() > SOURCES_MAX {
         return Err(CertificateError::TooMany);
     }
-    let (config, certificates) = (&workers.config, &workers.certificates);
+    let config = &workers.config;
+    let certificates = &workers.certificates;
     let now = config
         .server_time()
         .map_or_else(|| config.clock.now(), |time| config.clock.convert_system_time(time));

@@ -140,7 +140,9 @@ mod tests {
         let mount = json!({"name": "v", "mountPath": "/v", "subPathExpr": "$(UNSET)"});
         let spec: PodSpec =
             from_value(json!({"containers": [], "volumes": [{"name": "v", "emptyDir": {}}]})).unwrap();
-        let (config, pod, images) = (Config::default(), Pod::default(), HashMap::new());
+        let config = Config::default();
+        let pod = Pod::default();
+        let images = HashMap::new();
         let input = MountInput { uid: "u", pod: &pod, environment: &[], images: &images };
         for (mut fields, option) in [
             (json!({"readinessProbe": probe, "ports": [{"name": "web", "containerPort": 80}]}), None),

@@ -117,7 +117,8 @@ pub(super) async fn create(
     for (_, value) in environment.iter_mut().filter(|(_, value)| value.contains(POD_IP_PLACEHOLDER)) {
         *value = value.replace(POD_IP_PLACEHOLDER, sandbox.ips.first().map_or("", String::as_str));
     }
-    let (mut mounts, mut managed_files) = (Mounts::default(), Vec::new());
+    let mut mounts = Mounts::default();
+    let mut managed_files = Vec::new();
     let input = MountInput {
         uid: &entry.id.uid,
         pod: &state.pod,
@@ -273,7 +274,8 @@ async fn run_post_start(
     tracing::warn!(pod = %entry.id.name, container = %name, why = %reason, "postStart hook failed");
     let event = "FailedPostStartHook";
     workers.events.pod_event(&entry.id, state.field_path(name), Type::Warning, event, "PostStartHook failed");
-    let (container, reason) = (name.to_owned(), event.to_owned());
+    let container = name.to_owned();
+    let reason = event.to_owned();
     let stop =
         Stop { id: id.to_owned(), container, grace_s: state.grace_s(), after: Vec::new(), message: reason };
     let stopped = stop_containers(workers, entry, state, &[stop]).await;
@@ -311,7 +313,9 @@ async fn make_environment(
     // A first start may use the cache; restarts and retries refetch.
     let bypass_cache = attempt > 0 || state.memory.failures.contains_key(&container.name);
     let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
-    let (config, uid, name) = (&workers.config, &entry.id.uid, &container.name);
+    let config = &workers.config;
+    let uid = &entry.id.uid;
+    let name = &container.name;
     if let Some(saved) =
         workers.node.is_standalone().then(|| checkpoint::load_environment(config, uid, name)).flatten()
     {

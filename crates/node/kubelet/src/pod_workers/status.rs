@@ -263,7 +263,8 @@ mod tests {
     fn releases_status_once_the_watch_delivers_it() {
         for (mirror, version, is_kept) in [(None, "4", true), (None, "5", false), (Some("m"), "5", true)] {
             let status = PodStatus { message: Some("ours".to_owned()), ..PodStatus::default() };
-            let (status, mirror) = (Some(Box::new(status)), mirror.map(str::to_owned));
+            let status = Some(Box::new(status));
+            let mirror = mirror.map(str::to_owned);
             let mut written = ReportedStatus { version: 5, status, mirror, ..ReportedStatus::default() };
             let pod = json!({"metadata": {"resourceVersion": version}, "status": {"message": "watched"}});
             let pod: Pod = serde_json::from_value(pod).unwrap();

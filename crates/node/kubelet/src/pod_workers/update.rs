@@ -105,7 +105,8 @@ fn apply_own_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
         }
         Some(Phase::Confirmed) => ("Available", "The new version became available".to_owned()),
         Some(Phase::Failed(cause)) => {
-            let (reason, message) = (rollout::UPDATE_FAILED, failure_message(cause));
+            let reason = rollout::UPDATE_FAILED;
+            let message = failure_message(cause);
             let grace_s = state.grace_s();
             state.memory.eviction =
                 Some(Eviction { reason, message: message.clone(), grace_s, is_rejection: true });
@@ -271,7 +272,9 @@ async fn store(
     phase: Phase,
 ) -> io::Result<()> {
     if phase == Phase::Trial(0) && workers.config.is_real_node() {
-        let (config, uid, json) = (Arc::clone(&workers.config), entry.id.uid.clone(), state.pod.to_json()?);
+        let config = Arc::clone(&workers.config);
+        let uid = entry.id.uid.clone();
+        let json = state.pod.to_json()?;
         let sync = move || {
             checkpoint::save_pod(&config, &uid, &json);
             durable::flush();

@@ -132,7 +132,9 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
     let worker = workers.worker(&entry);
     let mut worker = worker.lock().await;
     while let Some(update) = entry.take_update() {
-        let (started_at, resumes, is_update) = (Instant::now(), update.resume, update.pod.is_some());
+        let started_at = Instant::now();
+        let resumes = update.resume;
+        let is_update = update.pod.is_some();
         worker.state.apply(update);
         worker.state.match_rules(&workers.config);
         if resumes && worker.state.may_resume(&workers) {
@@ -233,7 +235,8 @@ fn next_plan(node: &NodeState, pods: &PodManager, state: &mut PodState, written:
     if let Some(spec) = &state.pod.spec {
         state.memory.observe_restart_all(spec, &state.containers, now);
     }
-    let (facts, nothing) = (node.facts(), Resources::default());
+    let facts = node.facts();
+    let nothing = Resources::default();
     let status: Cow<'_, _> = written.newest(&state.pod);
     let view = PodView {
         pod: &state.pod,
@@ -576,7 +579,8 @@ impl PodState {
 
 /// Whether the pod's labels, annotations or spec changed.
 fn is_edited(old: &Pod, new: &Pod) -> bool {
-    let (before, after) = (&old.metadata, &new.metadata);
+    let before = &old.metadata;
+    let after = &new.metadata;
     before.annotations != after.annotations || before.labels != after.labels || old.spec != new.spec
 }
 

@@ -49,7 +49,8 @@ impl Allocations {
         check: impl FnOnce(&Self) -> T,
     ) -> T {
         let Some(uid) = uids.next() else { return check(self) };
-        let (requests, ports) = (self.by_pod.get(uid).cloned(), self.ports.remove(uid));
+        let requests = self.by_pod.get(uid).cloned();
+        let ports = self.ports.remove(uid);
         self.set(uid, None);
         let result = self.without(uids, check);
         self.set(uid, requests);

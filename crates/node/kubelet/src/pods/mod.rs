@@ -146,7 +146,8 @@ impl PodManager {
         node: Arc<NodeState>,
     ) -> (Self, mpsc::UnboundedReceiver<Arc<PodEntry>>) {
         let (queue, queued) = mpsc::unbounded_channel();
-        let (entries, allocations) = (Mutex::default(), Mutex::default());
+        let entries = Mutex::default();
+        let allocations = Mutex::default();
         let updates = Updates::load(&config);
         (Self { config, events, node, entries, allocations, updates, timers: Timers::new(), queue }, queued)
     }

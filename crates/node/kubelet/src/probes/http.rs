@@ -201,7 +201,8 @@ async fn read_response(
     let status = response.status();
     let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
     let location = location.map(str::to_owned);
-    let (mut bytes, mut body) = (Vec::new(), response.into_body());
+    let mut bytes = Vec::new();
+    let mut body = response.into_body();
     while status.is_redirection()
         && bytes.len() < BODY_BYTES_MAX
         && let Some(frame) = body.frame().await

@@ -52,7 +52,8 @@ async fn status(State(host): State<Arc<Host>>) -> Json<NodeStatus> {
 }
 
 fn container_statuses(entry: &PodEntry) -> Vec<ContainerStatus> {
-    let (observed, mut statuses) = (entry.observed(), Vec::new());
+    let observed = entry.observed();
+    let mut statuses = Vec::new();
     for (kind, container) in observed.pod.spec.iter().flat_map(containers) {
         let record = latest(&observed, &container.name);
         let running = record.filter(|record| record.state == ContainerPhase::Running);

@@ -46,7 +46,8 @@ async fn serve_path(file_path: &Path, path: &str) -> io::Result<Response> {
     if !path.ends_with('/') {
         return Ok(redirect_to_dir(path.rsplit('/').next().unwrap_or(path)));
     }
-    let (mut entries, mut names) = (fs::read_dir(file_path).await?, Vec::new());
+    let mut entries = fs::read_dir(file_path).await?;
+    let mut names = Vec::new();
     while let Some(entry) = entries.next_entry().await? {
         let end = if entry.file_type().await?.is_dir() { "/" } else { "" };
         names.push(format!("{}{end}", entry.file_name().to_string_lossy()));

@@ -139,7 +139,8 @@ mod tests {
 
     #[tokio::test]
     async fn reuses_recent_measurements() {
-        let (root, stats) = (tempfile::tempdir().unwrap(), ClaimStats::default());
+        let root = tempfile::tempdir().unwrap();
+        let stats = ClaimStats::default();
         let claim = |name: &str| (["default".to_owned(), name.to_owned()], root.path().join(name));
         let claims = HashMap::from([claim("data"), claim("missing")]);
         let files_after_adding = async |file: &str| {

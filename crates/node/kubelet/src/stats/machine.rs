@@ -38,7 +38,8 @@ pub(crate) fn memory() -> Memory {
 fn cgroup_memory(dir: &Path) -> Option<Memory> {
     let read = |name: &str| fs::read_to_string(dir.join(name)).ok();
     let number = |name: &str| read(name)?.trim().parse::<u64>().ok();
-    let (total, current) = (number("memory.max")?, number("memory.current")?);
+    let total = number("memory.max")?;
+    let current = number("memory.current")?;
     let stat = read("memory.stat").unwrap_or_default();
     let cache = stat.lines().find_map(|line| line.strip_prefix("inactive_file ")?.parse::<u64>().ok());
     let used = current.saturating_sub(cache.unwrap_or(0));

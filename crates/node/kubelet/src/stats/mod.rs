@@ -199,7 +199,8 @@ mod tests {
             memory: Some(cri::MemoryUsage { working_set_bytes: value(7), ..Default::default() }),
             ..Default::default()
         };
-        let (first, second) = (sample(0, 0, 1_000_000_000), sample(2, 4_000_000_000, 2_000_000_000));
+        let first = sample(0, 0, 1_000_000_000);
+        let second = sample(2, 4_000_000_000, 2_000_000_000);
         let usage = usage_between(&first, &second, vec![stats]);
         assert_eq!(usage.node_cpu.nano_cores, 2_000_000_000, "two cores");
         let container = &usage.containers[0];

@@ -38,7 +38,8 @@ metrics! {
 impl Stats {
     /// Returns the response body.
     pub(crate) async fn resource_metrics(&self) -> String {
-        let (metrics, usage) = (ResourceMetrics::for_scrape(), self.usage().await);
+        let metrics = ResourceMetrics::for_scrape();
+        let usage = self.usage().await;
         metrics.scrape_error.with([]).set(usage.is_err());
         let usage = match usage {
             Ok(usage) => usage,
@@ -69,7 +70,8 @@ fn encode_usage(usage: &Usage, pod: impl Fn(&str) -> Option<PodId>) -> String {
     metrics.node_memory.with([]).set(usage.memory.total.saturating_sub(usage.memory.available));
     for sample in &usage.containers {
         let Some(pod) = pod(&sample.uid) else { continue };
-        let (namespace, pod) = (pod.namespace.as_str(), pod.name.as_str());
+        let namespace = pod.namespace.as_str();
+        let pod = pod.name.as_str();
         let cpu = Duration::from_nanos(sample.cpu.total_ns);
         metrics.pod_cpu.with([namespace, pod]).add(cpu);
         metrics.pod_memory.with([namespace, pod]).add(sample.memory_bytes);
@@ -77,7 +79,8 @@ fn encode_usage(usage: &Usage, pod: impl Fn(&str) -> Option<PodId>) -> String {
         metrics.container_memory.with([&sample.name, namespace, pod]).add(sample.memory_bytes);
     }
     // metrics-server computes CPU rates from sample timestamps, which prometheus-client cannot encode.
-    let (text, timestamp) = (Exposition::of(&metrics).encode(), format!(" {}", usage.time.as_millisecond()));
+    let text = Exposition::of(&metrics).encode();
+    let timestamp = format!(" {}", usage.time.as_millisecond());
     text.lines().flat_map(|line| [line, if line.starts_with('#') { "" } else { &timestamp }, "\n"]).collect()
 }
 

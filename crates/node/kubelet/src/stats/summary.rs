@@ -93,7 +93,9 @@ fn pod_stats(entry: &PodEntry, containers: &[&ContainerUsage], time: &str) -> Va
 }
 
 async fn volume_stats(config: &Arc<Config>, entry: &PodEntry, time: &str) -> Value {
-    let (config, uid, pod) = (Arc::clone(config), entry.id.uid.clone(), Arc::clone(&entry.observed().pod));
+    let config = Arc::clone(config);
+    let uid = entry.id.uid.clone();
+    let pod = Arc::clone(&entry.observed().pod);
     let measured = tokio::task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
     let volumes = measured.unwrap_or_default().into_iter();
     volumes.map(|(name, bytes)| json!({ "time": time, "name": name, "usedBytes": bytes })).collect()
@@ -106,7 +108,8 @@ fn network_of<'a>(stats: &'a cri::PodSandboxStats, uid: &str) -> Option<&'a cri:
 
 fn network(usage: &cri::NetworkInterfaceUsage, time: &str) -> Value {
     let bytes = |value: &Option<cri::UInt64Value>| value.as_ref().map(|value| value.value);
-    let (received, sent) = (bytes(&usage.rx_bytes), bytes(&usage.tx_bytes));
+    let received = bytes(&usage.rx_bytes);
+    let sent = bytes(&usage.tx_bytes);
     json!({
         "time": time, "name": usage.name, "rxBytes": received, "txBytes": sent,
         "interfaces": [{ "name": usage.name, "rxBytes": received, "txBytes": sent }],

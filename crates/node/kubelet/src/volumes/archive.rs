@@ -130,7 +130,8 @@ pub(crate) fn is_empty(directory: &Path) -> bool {
 /// Replaces the directory with the archive's content, but only once all of it is unpacked and on disk.
 /// `bytes_max` limits the decompressed size, plus a charge for each inode.
 pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
-    let (new, old) = (sibling_path(directory, "new"), sibling_path(directory, "old"));
+    let new = sibling_path(directory, "new");
+    let old = sibling_path(directory, "old");
     remove_partial(directory)?;
     fs::create_dir_all(&new)?;
     if let Err(error) = fill(&new, from, bytes_max) {
@@ -173,7 +174,9 @@ mod tests {
     #[test]
     fn restore_is_atomic_and_preserves_symlinks() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to, long) = (dir.path().join("from"), dir.path().join("to"), "d/".repeat(80));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
+        let long = "d/".repeat(80);
         fs::create_dir_all(from.join(&long)).unwrap();
         fs::write(from.join(&long).join("file"), [7; 5000]).unwrap();
         fs::set_permissions(from.join(&long).join("file"), fs::Permissions::from_mode(0o4640)).unwrap();
@@ -212,7 +215,8 @@ mod tests {
     #[test]
     fn databases_are_replaced_by_copies() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         let files = [
             (".coracle-db/a.sqlite", "live", Some("copy")),
             (".coracle-db/a.sqlite-journal", "journal", None),

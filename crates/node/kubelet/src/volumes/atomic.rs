@@ -67,7 +67,8 @@ pub(super) fn verify(dir: &Path) -> io::Result<()> {
 
 /// Writes a new version, points `..data` at it and returns its name.
 fn switch_to(dir: &Path, payload: &Payload<'_>, is_durable: bool) -> io::Result<PathBuf> {
-    let (version, link) = (write_payload(dir, payload)?, dir.join(DATA_NEW));
+    let version = write_payload(dir, payload)?;
+    let link = dir.join(DATA_NEW);
     if is_durable {
         paths_to_sync(dir, &version, payload).iter().try_for_each(|path| match durable::sync_path(path) {
             // No guest can read such a file either.
@@ -104,7 +105,8 @@ fn checksum(path: &Path, mode: u32, data: &[u8]) -> u32 {
 fn checksum_on_disk(root: &Path, below: &Path) -> io::Result<u32> {
     fs::read_dir(root.join(below))?.try_fold(0_u32, |sum, entry| {
         let entry = entry?;
-        let (path, metadata) = (below.join(entry.file_name()), entry.metadata()?);
+        let path = below.join(entry.file_name());
+        let metadata = entry.metadata()?;
         let part = match metadata.permissions().mode() {
             _ if metadata.is_dir() => checksum_on_disk(root, &path)?,
             mode if mode & 0o400 == 0 => checksum(&path, mode, &[]),
@@ -237,7 +239,8 @@ mod tests {
     #[test]
     fn recovers_from_interrupted_write() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, files) = (temp.path(), payload(&[("a", "1", 0o644)]));
+        let dir = temp.path();
+        let files = payload(&[("a", "1", 0o644)]);
         // Interrupted before `..data` existed, and before the visible links were created.
         fs::create_dir(dir.join("..1_000000001")).unwrap();
         assert!(write(dir, &files, true).unwrap());
@@ -249,7 +252,8 @@ mod tests {
     #[test]
     fn detects_and_repairs_files_lost_in_a_power_cut() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, files) = (temp.path(), payload(&[("a", "1", 0o644), ("d//b", "2", 0o600)]));
+        let dir = temp.path();
+        let files = payload(&[("a", "1", 0o644), ("d//b", "2", 0o600)]);
         write(dir, &files, true).unwrap();
         fs::remove_file(dir.join("a")).unwrap();
         verify(dir).unwrap();

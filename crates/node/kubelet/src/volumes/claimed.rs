@@ -58,7 +58,8 @@ pub(crate) async fn initialize(
         "uid": volume.metadata.uid,
         "annotations": { local_path::CREATE_DIRECTORY: null },
     }}));
-    let (api, params) = (Api::<PersistentVolume>::all(client.clone()), PatchParams::default());
+    let api = Api::<PersistentVolume>::all(client.clone());
+    let params = PatchParams::default();
     let patched = with_timeout(PATCH_TIMEOUT, api.patch(name, &params, &patch)).await;
     patched.map(drop).map_err(|error| InitializeError::Api { name: name.to_owned(), source: Box::new(error) })
 }

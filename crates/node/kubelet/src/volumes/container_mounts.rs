@@ -49,7 +49,9 @@ pub(crate) fn mounts(
     if container.volume_devices.as_ref().is_some_and(|devices| !devices.is_empty()) {
         return Err(MountError::Device);
     }
-    let (mut out, mut resolved, mut existing) = (Vec::new(), Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut resolved = Vec::new();
+    let mut existing = Vec::new();
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = spec
             .volumes

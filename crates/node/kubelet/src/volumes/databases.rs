@@ -112,12 +112,15 @@ impl Databases<'_> {
     /// Reads files twice. If nothing differs, they all had that content between the passes.
     fn try_copy(&self, parent: &File, names: &[String]) -> io::Result<Option<Copies>> {
         let scratch = Scratch::new(self.state_dir)?;
-        let (mut copies, mut first, mut second) = (Vec::new(), Vec::new(), Vec::new());
+        let mut copies = Vec::new();
+        let mut first = Vec::new();
+        let mut second = Vec::new();
         // A guest could make a file huge between the passes.
         let mut bytes_max = 0;
         for name in names {
             let Some(file) = open_file(parent, name)? else { continue };
-            let (metadata, mut copy) = (file.metadata()?, File::create_new(scratch.0.join(name))?);
+            let metadata = file.metadata()?;
+            let mut copy = File::create_new(scratch.0.join(name))?;
             scratch.check_space(metadata.len())?;
             first.push((name, fingerprint(&file, metadata.len(), &mut copy)?));
             bytes_max = metadata.len().max(bytes_max);

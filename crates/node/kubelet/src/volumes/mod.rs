@@ -248,7 +248,8 @@ pub(crate) fn pod_uids_on_disk(config: &Config) -> Vec<String> {
 /// Volume names are DNS labels; separators in any other name are replaced.
 pub(crate) fn volume_dir(config: &Config, uid: &str, volume: &Volume) -> PathBuf {
     let plugin = plugin_name(volume).replace('/', "~");
-    let (pod, name) = (config.pod_dir(uid), sanitize_name(&volume.name));
+    let pod = config.pod_dir(uid);
+    let name = sanitize_name(&volume.name);
     pod.join(format!("{plugin}~{name}"))
 }
 
@@ -438,7 +439,8 @@ mod tests {
             let offline = || set_up(&config, "u", &pod, &NodeFacts::default(), None, None);
             assert!(matches!(offline(), Err(MountError::Missing { .. })));
             // A container restarts without another volume setup.
-            let (spec, images) = (pod.spec.as_ref().unwrap(), HashMap::new());
+            let spec = pod.spec.as_ref().unwrap();
+            let images = HashMap::new();
             let input = MountInput { uid: "u", pod: &pod, environment: &[], images: &images };
             let restarted = mounts(&config, spec, &spec.containers[0], &input);
             assert!(matches!(restarted, Err(MountError::Missing { .. })));
@@ -454,10 +456,12 @@ mod tests {
     #[test]
     fn claims_follow_a_moved_data_directory() {
         let temp = tempfile::tempdir().unwrap();
-        let (old, new) = (config(&temp.path().join("old")), config(&temp.path().join("new")));
+        let old = config(&temp.path().join("old"));
+        let new = config(&temp.path().join("new"));
         let claim = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
         let pod = pod(claim, json!({"name": "v", "mountPath": "/data"}));
-        let (old_path, new_path) = (local_path_dir(&old).join("pv"), local_path_dir(&new).join("pv"));
+        let old_path = local_path_dir(&old).join("pv");
+        let new_path = local_path_dir(&new).join("pv");
         let sources = claimed(json!({"local": {"path": old_path}}), Some("localhost"));
         fs::create_dir_all(&old_path).unwrap();
         run_with(&old, &pod, &sources).unwrap();
@@ -473,7 +477,8 @@ mod tests {
 
     #[test]
     fn marks_the_mounts_that_pods_could_replace_with_symlinks() {
-        let (temp, host_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let temp = tempfile::tempdir().unwrap();
+        let host_dir = tempfile::tempdir().unwrap();
         let mut config = config(temp.path());
         config.settings.allow_host_path = true;
         let map = serde_json::from_value(json!({"data": {"a": "1"}})).unwrap();
@@ -506,7 +511,8 @@ mod tests {
         let path = run_with(&config, &pod, &sources).unwrap().remove(0).host_path;
         fs::remove_dir(&path).unwrap();
         symlink("/etc", &path).unwrap();
-        let (spec, images) = (pod.spec.clone().unwrap(), HashMap::new());
+        let spec = pod.spec.clone().unwrap();
+        let images = HashMap::new();
         let input = MountInput { uid: "u", pod: &pod, environment: &[], images: &images };
         let error = mounts(&config, &spec, &spec.containers[0], &input).unwrap_err().to_string();
         assert!(error.contains("replaced with a symlink"), "{error}");
@@ -560,8 +566,10 @@ mod tests {
     #[test]
     fn checks_host_path_types() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, file) = (temp.path().join("new/dir"), temp.path().join("file"));
-        let (config, dangling) = (config(temp.path()), temp.path().join("dangling"));
+        let dir = temp.path().join("new/dir");
+        let file = temp.path().join("file");
+        let config = config(temp.path());
+        let dangling = temp.path().join("dangling");
         symlink(&file, &dangling).unwrap();
         let rows = [
             ("FileOrCreate", &dangling, false),

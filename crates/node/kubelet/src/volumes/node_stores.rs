@@ -66,7 +66,8 @@ fn create(state_dir: &Path, dir: &Path, disk_bytes: u64) -> io::Result<()> {
 
 /// The namespace, name and directory of every application.
 fn find_all(state_dir: &Path) -> io::Result<Vec<(String, String, PathBuf)>> {
-    let (root, mut all) = (state_dir.join(ROOT), Vec::new());
+    let root = state_dir.join(ROOT);
+    let mut all = Vec::new();
     for parent in names(&root)? {
         let Some((namespace, _uid)) = parent.split_once('_') else { continue };
         for name in names(&root.join(&parent))? {
@@ -157,7 +158,8 @@ mod tests {
 
     #[test]
     fn only_unused_stores_are_deleted() {
-        let (dir, name) = (tempfile::tempdir().unwrap(), "n".repeat(253));
+        let dir = tempfile::tempdir().unwrap();
+        let name = "n".repeat(253);
         let pod = json!({"namespace": "site", "name": name, "annotations": {STORE: "node"}});
         let pod: ObjectMeta = serde_json::from_value(pod).unwrap();
         mount(dir.path(), &pod).unwrap();

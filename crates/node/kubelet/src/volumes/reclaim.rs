@@ -103,7 +103,8 @@ async fn finalize(
 ) -> Result<(), ReclaimError> {
     let name = volume.metadata.name.clone().unwrap_or_default();
     if let (OrphanAction::Remove, Some(config)) = (action, config) {
-        let (config, volume) = (Arc::clone(config), name.clone());
+        let config = Arc::clone(config);
+        let volume = name.clone();
         let removed = tokio::task::spawn_blocking(move || claimed::remove(&config, &volume)).await;
         removed.unwrap_or_else(|error| Err(io::Error::other(error)))?;
     }

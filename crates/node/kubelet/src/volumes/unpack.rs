@@ -31,7 +31,8 @@ struct Metered<'a>(&'a mut dyn Read, &'a Allowance);
 
 /// Unpacks all of `from`, without set-user-ID bits. It may take `bytes_max`, and half of the free inodes.
 pub(super) fn unpack(into: &Path, from: &mut dyn Read, bytes_max: u64) -> io::Result<()> {
-    let (root, disk) = (into.canonicalize()?, rustix::fs::statvfs(into)?);
+    let root = into.canonicalize()?;
+    let disk = rustix::fs::statvfs(into)?;
     let left = Allowance {
         bytes: Cell::new(bytes_max),
         // Some file systems have no fixed number.
@@ -63,7 +64,8 @@ fn unpack_all(root: &Path, from: &mut dyn Read, left: &Allowance) -> io::Result<
 }
 
 fn unpack_entry(root: &Path, entry: &mut Entry<'_, Metered<'_>>, left: &Allowance) -> io::Result<()> {
-    let (kind, name) = (entry.header().entry_type(), relative(&entry.path()?)?);
+    let kind = entry.header().entry_type();
+    let name = relative(&entry.path()?)?;
     match kind {
         EntryType::XGlobalHeader => return Ok(()),
         EntryType::Link | EntryType::Symlink => check_linkable(&name)?,
@@ -71,7 +73,8 @@ fn unpack_entry(root: &Path, entry: &mut Entry<'_, Metered<'_>>, left: &Allowanc
         _ => return Err(io::Error::other("sparse and special files are not supported")),
     }
     let Some(parent) = name.parent() else { return Ok(()) };
-    let (parent, path) = (create_directories(root, parent, left)?, root.join(&name));
+    let parent = create_directories(root, parent, left)?;
+    let path = root.join(&name);
     let modified = parent.metadata()?.modified()?;
     left.charge_inode()?;
     if kind == EntryType::Link {

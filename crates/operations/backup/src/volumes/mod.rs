@@ -90,7 +90,8 @@ impl ClaimId {
     /// # Errors
     /// If the destination cannot be listed.
     pub fn all_in(destination: &Location) -> Result<Vec<Self>, Error> {
-        let (root, mut all) = (destination.join(DIRECTORY), Vec::new());
+        let root = destination.join(DIRECTORY);
+        let mut all = Vec::new();
         for cluster in root.directories()? {
             for name in root.join(&cluster).directories()? {
                 let Some((namespace, uid)) = name.split_once('_') else { continue };
@@ -182,7 +183,8 @@ impl VolumeStore {
         self.rotate(id, kind)?;
         let name = self.name(time, kind, self.destination.is_encrypted());
         let archive = self.destination.at(id.directory_in(self.location()).join(&name)).create(0)?;
-        let (namespace, mut namespace_bytes) = (id.namespace_in(self.location()), 0);
+        let namespace = id.namespace_in(self.location());
+        let mut namespace_bytes = 0;
         if matches!(namespace, Location::Local(_)) {
             for claim in namespace.directories()? {
                 namespace_bytes += namespace.join(&claim).files()?.iter().map(|file| file.bytes).sum::<u64>();
@@ -229,7 +231,8 @@ impl VolumeStore {
 
     /// Deletes the backups beyond the retention. Returns the series as it was.
     fn rotate(&self, id: &ClaimId, kind: Kind) -> Result<Vec<VolumeBackup>, Error> {
-        let (directory, series) = (id.directory_in(self.location()), self.series(id, kind)?);
+        let directory = id.directory_in(self.location());
+        let series = self.series(id, kind)?;
         series.iter().skip(self.retention).try_for_each(|backup| directory.join(&backup.name).remove())?;
         Ok(series)
     }

@@ -19,7 +19,8 @@ fn day(number: i64) -> Timestamp {
 
 /// Stores an archive without its last `missing` bytes.
 fn save(store: &VolumeStore, kind: Kind, number: i64, missing: usize) -> Result<VolumeBackup, Error> {
-    let (id, archive) = (id(), GzEncoder::new(Vec::new(), Default::default()).finish().unwrap());
+    let id = id();
+    let archive = GzEncoder::new(Vec::new(), Default::default()).finish().unwrap();
     let mut backup = store.create(&id, kind, day(number))?;
     backup.append(&archive[..archive.len().saturating_sub(missing)])?;
     backup.commit()
@@ -32,7 +33,8 @@ fn times(store: &VolumeStore, id: &ClaimId) -> Vec<Timestamp> {
 #[test]
 fn only_a_complete_backup_of_the_same_series_replaces_another() {
     let dir = tempfile::tempdir().unwrap();
-    let (own, other) = (store(&dir, "s"), store(&dir, "s-2"));
+    let own = store(&dir, "s");
+    let other = store(&dir, "s-2");
     save(&other, Kind::Manual, 1, 0).unwrap();
     save(&own, Kind::Scheduled, 2, 0).unwrap();
     save(&own, Kind::Manual, 3, 0).unwrap();
@@ -68,7 +70,8 @@ fn backups_expire_once_their_claim_has_been_missing_for_30_days() {
 #[test]
 fn namespace_cannot_use_more_space_than_remains_free() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, id) = (store(&dir, "s"), id());
+    let store = store(&dir, "s");
+    let id = id();
     let stored = save(&store, Kind::Scheduled, 1, 0).unwrap();
     let mut backup = store.create(&id, Kind::Manual, day(2)).unwrap();
     assert_eq!(backup.namespace_bytes, stored.bytes);

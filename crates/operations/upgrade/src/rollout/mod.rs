@@ -124,8 +124,10 @@ impl Rollout {
         let (offline, mut online): (Vec<&Machine>, Vec<&Machine>) =
             nodes.into_iter().partition(|one| one.is_offline);
         self.choose_canaries(&mut online, &order.action).await?;
-        let (mut waiting, mut running) = (online.into_iter(), FuturesUnordered::new());
-        let (mut tally, mut outcomes) = (Tally::default(), Vec::new());
+        let mut waiting = online.into_iter();
+        let mut running = FuturesUnordered::new();
+        let mut tally = Tally::default();
+        let mut outcomes = Vec::new();
         loop {
             if !tally.must_stop(options.failures_max) {
                 let slots = if tally.has_canary_passed { options.wave_size.get() } else { 1 };
@@ -295,7 +297,8 @@ impl Rollout {
             let name = object::name(&node.metadata).to_owned();
             let is_named = selection.nodes.is_empty() || selection.nodes.contains(&name);
             let is_selected = !selection.servers_only && is_named && selected.contains(&name);
-            let (is_offline, is_autonomous) = (is_offline(&node), autonomy::is_autonomous(&node));
+            let is_offline = is_offline(&node);
+            let is_autonomous = autonomy::is_autonomous(&node);
             let Annotations { order, report } = Annotations::parse(&node.metadata);
             match report {
                 Some(report) => all.push(Machine {
@@ -352,7 +355,8 @@ impl Rollout {
 
     async fn wait_for_outcome(&self, machine: &Machine, order: &Order, wait: Duration) -> Outcome {
         let trial_timeout = Duration::from_secs(order.terms.timeout_seconds).saturating_add(RESPONSE_TIMEOUT);
-        let (sent_at, mut trying_since) = (Instant::now(), None::<Instant>);
+        let sent_at = Instant::now();
+        let mut trying_since = None::<Instant>;
         while sent_at.elapsed() < wait && trying_since.is_none_or(|since| since.elapsed() < trial_timeout) {
             tokio::time::sleep(POLL_INTERVAL).await;
             let (stored, is_offline) = match self.fetch_status(machine).await {

@@ -104,7 +104,8 @@ impl Tally {
 
 /// Returns an error that lists the failed machines below `summary`, if there are any.
 pub(super) fn check_outcomes(summary: &str, outcomes: &[(&Machine, Outcome)]) -> Result<()> {
-    let (mut failures, mut hints) = (Vec::new(), Vec::new());
+    let mut failures = Vec::new();
+    let mut hints = Vec::new();
     for (machine, outcome) in outcomes {
         let failure = match outcome {
             Outcome::Done(_) | Outcome::Deferred => continue,
@@ -132,7 +133,8 @@ pub(super) fn check_skew<'a>(
 ) -> Result<Vec<(&'a Machine, anyhow::Error)>> {
     let target: Version = version.parse()?;
     let selects = |is_server| machines.iter().any(|one| one.is_selected && one.is_server == is_server);
-    let (selects_servers, selects_nodes) = (selects(true), selects(false));
+    let selects_servers = selects(true);
+    let selects_nodes = selects(false);
     let check = |machine: &Machine| {
         let current = &machine.report.version;
         if machine.is_selected {

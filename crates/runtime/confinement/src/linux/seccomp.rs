@@ -140,7 +140,8 @@ type Rule = (c_long, Vec<Condition>);
 type Condition = Result<SeccompCondition, BackendError>;
 
 pub(super) fn apply(profile: Profile, has_landlock: bool) -> Result<(), seccompiler::Error> {
-    let (mut calls, mut rules) = (COMMON.to_vec(), common_rules());
+    let mut calls = COMMON.to_vec();
+    let mut rules = common_rules();
     if profile == Profile::Worker {
         calls.extend_from_slice(WORKER);
         rules.extend(worker_rules());

@@ -44,7 +44,8 @@ fn worker_runs_tokio() {
 #[test]
 fn worker_uses_open_files_and_maps_code() {
     in_child("allowed::worker_uses_open_files_and_maps_code", || {
-        let (file, dir) = (File::create_new("db").unwrap(), File::open(".").unwrap());
+        let file = File::create_new("db").unwrap();
+        let dir = File::open(".").unwrap();
         // The standard library now assumes that `statx` works.
         file.metadata().unwrap();
         confine(Profile::Worker).unwrap();
@@ -54,7 +55,8 @@ fn worker_uses_open_files_and_maps_code() {
         assert_eq!(file.metadata().unwrap().len(), 100);
         fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).unwrap();
         assert!(Dir::new(dir).unwrap().any(|entry| entry.unwrap().file_name() == c"db"));
-        let (bytes, access) = (rustix::param::page_size(), ProtFlags::READ | ProtFlags::WRITE);
+        let bytes = rustix::param::page_size();
+        let access = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: both mappings are new, and nothing else refers to them.
         unsafe {
             let shared = mm::mmap(ptr::null_mut(), bytes, access, MapFlags::SHARED, &file, 0).unwrap();

@@ -68,7 +68,8 @@ pub(crate) struct NodeAccount {
 
 impl NodeAccount {
     pub(crate) fn new(capacity: Capacity) -> Self {
-        let (budget, containers) = (Budget::default(), Arc::<Mutex<Vec<Weak<Account>>>>::default());
+        let budget = Budget::default();
+        let containers = Arc::<Mutex<Vec<Weak<Account>>>>::default();
         for (resource, limit) in [
             (Resource::Memory, capacity.memory_bytes),
             (Resource::VolumeMemory, capacity.volume_bytes()),
@@ -127,7 +128,8 @@ impl NodeAccount {
         let mut containers: Vec<_> = self.containers.lock().iter().filter_map(Weak::upgrade).collect();
         // Those that are already dying count first.
         containers.sort_by_cached_key(|it| std::cmp::Reverse((it.oom_killed().is_cancelled(), oom_rank(it))));
-        let (lowest, mut released) = (containers.iter().map(|it| it.oom_score_adj()).max(), 0);
+        let lowest = containers.iter().map(|it| it.oom_score_adj()).max();
+        let mut released = 0;
         for victim in containers.iter().filter(|it| Some(it.oom_score_adj()) == lowest) {
             if released < bytes {
                 released += victim.memory_bytes();

@@ -37,8 +37,8 @@ impl DirectoryStore {
         operation: impl FnOnce(&Bucket, &mut Reservation) -> FileResult<T> + Send + 'static,
     ) -> Result<T, Error> {
         // The operation outlives a guest that cancels it, so it has a separate reservation.
-        let (bucket, mut memory) =
-            (self.bucket.clone(), self.budget.reserve(Resource::Memory, bytes as u64)?);
+        let bucket = self.bucket.clone();
+        let mut memory = self.budget.reserve(Resource::Memory, bytes as u64)?;
         spawn_blocking(move || operation(&bucket, &mut memory)).await.map_err(to_error)
     }
 }
@@ -89,7 +89,8 @@ impl Store for DirectoryStore {
     }
 
     async fn swap(&self, key: &str, expected: Option<Vec<u8>>, value: Vec<u8>) -> Result<bool, Error> {
-        let (key, bytes) = (key.to_owned(), expected.as_ref().map_or(0, Vec::len) + value.len());
+        let key = key.to_owned();
+        let bytes = expected.as_ref().map_or(0, Vec::len) + value.len();
         let swap = move |bucket: &Bucket, memory: &mut Reservation| {
             bucket.locked(&key, || {
                 if bucket.get(&key, memory)? != expected {

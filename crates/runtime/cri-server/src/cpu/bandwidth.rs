@@ -114,7 +114,8 @@ mod tests {
         for (quota, slice) in [(10, 10), (15, 10), (33, 7), (90, 10), (2, 10)] {
             let mut bandwidth = Bandwidth::default();
             bandwidth.set(Some(quota * MS), 100 * MS);
-            let (mut now, mut used) = (Duration::from_secs(5), Duration::ZERO);
+            let mut now = Duration::from_secs(5);
+            let mut used = Duration::ZERO;
             while now < Duration::from_secs(15) {
                 match bandwidth.throttle_delay(now) {
                     Some(wait) => now += wait,

@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn excess_stacks_and_functions_keep_their_weight() {
-        let (mut stacks, count) = (CallStacks::default(), 2 * STACKS_MAX as u32);
+        let mut stacks = CallStacks::default();
+        let count = 2 * STACKS_MAX as u32;
         let unnamed = |index| Symbol::Unnamed { module: None, index };
         stacks.add([unnamed(0); 2 * FRAMES_MAX], 2);
         let deep = stacks.iter().next().unwrap().0;

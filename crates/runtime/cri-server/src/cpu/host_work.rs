@@ -100,7 +100,8 @@ mod tests {
         for is_task in [true, false] {
             let pod = Arc::<Quota>::default();
             pod.set(Some(Duration::from_millis(1)), Some(Duration::from_secs(1)));
-            let (cpu, sibling) = (Cpu::new(Arc::clone(&pod)), Cpu::new(pod));
+            let cpu = Cpu::new(Arc::clone(&pod));
+            let sibling = Cpu::new(pod);
             cpu.wait_for_quota().await;
             if is_task {
                 cpu.run_task(Box::pin(async { compute() })).await;

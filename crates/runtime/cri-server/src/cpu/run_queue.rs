@@ -158,9 +158,11 @@ mod tests {
     fn time_slices_are_proportional_to_shares() {
         for (threads, given) in [(1, &[1024, 512, 256][..]), (2, &[1024, 1024, 512, 512]), (1, &[100, 100])] {
             let counts = shares(threads, given);
-            let (all, sum) = (counts.iter().sum::<usize>() as f64, given.iter().sum::<u64>() as f64);
+            let all = counts.iter().sum::<usize>() as f64;
+            let sum = given.iter().sum::<u64>() as f64;
             for (count, share) in counts.iter().zip(given) {
-                let (got, due) = (*count as f64 / all, *share as f64 / sum);
+                let got = *count as f64 / all;
+                let due = *share as f64 / sum;
                 assert!((got - due).abs() < 0.05 * due, "{threads} threads, {given:?}: {counts:?}");
             }
         }
@@ -171,7 +173,8 @@ mod tests {
         let run_queue = RunQueue::new(1);
         let mut cx = Context::from_waker(Waker::noop());
         let vruntime = [AtomicU64::new(0), AtomicU64::new(0)];
-        let (mut one, mut other) = (run_queue.position(), run_queue.position());
+        let mut one = run_queue.position();
+        let mut other = run_queue.position();
         for _ in 0..100 {
             assert!(one.poll(&mut cx, &vruntime[0], 10).is_ready());
         }

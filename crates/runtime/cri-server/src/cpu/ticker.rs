@@ -165,7 +165,8 @@ mod tests {
     #[test]
     fn ticks_while_a_guest_waits_are_not_sampled() {
         let ticker = Ticker { shared: Arc::default(), thread: thread::current() };
-        let (watch, tick) = (ticker.watch(), || ticker.shared.ticks.fetch_add(1, Ordering::SeqCst));
+        let watch = ticker.watch();
+        let tick = || ticker.shared.ticks.fetch_add(1, Ordering::SeqCst);
         tick();
         let running = ticker.enter(false);
         assert!(!watch.has_ticked_while_running());

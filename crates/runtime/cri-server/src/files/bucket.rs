@@ -132,8 +132,9 @@ impl Bucket {
     /// Returns at most `count` keys in the order of their file names, after the name `after`. Also returns the last
     /// name if there are more.
     pub(crate) fn keys(&self, after: &str, count: usize) -> Result<(Vec<String>, Option<String>)> {
-        let (mut entries, mut first, mut has_more) =
-            (DirStream::new(self.0.clone())?, BTreeSet::new(), false);
+        let mut entries = DirStream::new(self.0.clone())?;
+        let mut first = BTreeSet::new();
+        let mut has_more = false;
         loop {
             let batch = entries.next_batch()?;
             if batch.is_empty() {
@@ -189,7 +190,8 @@ fn measure(root: &Directory) -> Result<u64> {
 }
 
 fn sum_entries(directory: &Directory, size: impl Fn(&str) -> Result<u64>) -> Result<u64> {
-    let (mut entries, mut sum) = (DirStream::new(directory.clone())?, 0_u64);
+    let mut entries = DirStream::new(directory.clone())?;
+    let mut sum = 0_u64;
     loop {
         let batch = entries.next_batch()?;
         if batch.is_empty() {

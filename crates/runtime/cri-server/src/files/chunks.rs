@@ -43,7 +43,8 @@ impl Chunks {
 
     /// Returns how many bytes were read.
     pub(super) fn read(&self, buffer: &mut [u8], offset: usize) -> usize {
-        let (total, mut done) = (buffer.len().min(self.len().saturating_sub(offset)), 0);
+        let total = buffer.len().min(self.len().saturating_sub(offset));
+        let mut done = 0;
         while done < total {
             let source = &self.0[(offset + done) / CHUNK_BYTES][(offset + done) % CHUNK_BYTES..];
             let count = source.len().min(total - done);
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn behaves_like_one_vector_without_a_large_allocation() {
-        let (mut chunks, mut expected) = (Chunks::default(), Vec::new());
+        let mut chunks = Chunks::default();
+        let mut expected = Vec::new();
         for (size, offset, length) in
             [(0, 5, 3), (6, CHUNK_BYTES - 1, 2), (CHUNK_BYTES, 200_000, 140_000), (70_000, 9, 0), (0, 0, 0)]
         {

@@ -188,7 +188,8 @@ impl HostDescriptor for Files<'_> {
         accessed: NewTimestamp,
         modified: NewTimestamp,
     ) -> FsResult<()> {
-        let (opened, times) = (self.description(&fd)?, times(accessed, modified)?);
+        let opened = self.description(&fd)?;
+        let times = times(accessed, modified)?;
         blocking(move || opened.set_times(times)).await
     }
 
@@ -236,7 +237,8 @@ impl HostDescriptor for Files<'_> {
     }
 
     async fn read_directory(&mut self, fd: Resource<Descriptor>) -> FsResult<Resource<DirectoryEntryStream>> {
-        let (base, permit) = (self.directory(&fd)?, self.acquire_permit()?);
+        let base = self.directory(&fd)?;
+        let permit = self.acquire_permit()?;
         let names = blocking(move || base.list()).await?;
         let listing = Listing { names: Some(names), fetched: Vec::new().into_iter(), _permit: permit };
         Ok(retag_owned(&self.table.push(listing)?))
@@ -248,7 +250,8 @@ impl HostDescriptor for Files<'_> {
     }
 
     async fn create_directory_at(&mut self, fd: Resource<Descriptor>, path: String) -> FsResult<()> {
-        let (base, permit) = (self.directory(&fd)?, self.permit(&fd)?);
+        let base = self.directory(&fd)?;
+        let permit = self.permit(&fd)?;
         Ok(self.sqlite_locks.create_directory(base, path, permit).await?)
     }
 
@@ -275,7 +278,8 @@ impl HostDescriptor for Files<'_> {
         accessed: NewTimestamp,
         modified: NewTimestamp,
     ) -> FsResult<()> {
-        let (base, times) = (self.directory(&fd)?, times(accessed, modified)?);
+        let base = self.directory(&fd)?;
+        let times = times(accessed, modified)?;
         blocking(move || base.set_times_at(&path, follows(flags), times)).await
     }
 
@@ -290,7 +294,8 @@ impl HostDescriptor for Files<'_> {
         if follows(flags) {
             return Err(ErrorCode::Invalid.into());
         }
-        let (from, to) = (self.directory(&fd)?, self.directory(&new_fd)?);
+        let from = self.directory(&fd)?;
+        let to = self.directory(&new_fd)?;
         blocking(move || from.link(&old_path, &to, &new_path)).await
     }
 
@@ -302,7 +307,8 @@ impl HostDescriptor for Files<'_> {
         open_flags: OpenFlags,
         flags: DescriptorFlags,
     ) -> FsResult<Resource<Descriptor>> {
-        let (base, permit) = (self.directory(&fd)?, self.acquire_permit()?);
+        let base = self.directory(&fd)?;
+        let permit = self.acquire_permit()?;
         let database_path = SqliteLocks::database_path(&base, &path, follows(path_flags));
         let opened = base
             .run_at(path, move |base, path| base.open(path, follows(path_flags), open_flags, flags))
@@ -336,7 +342,8 @@ impl HostDescriptor for Files<'_> {
         new_fd: Resource<Descriptor>,
         new_path: String,
     ) -> FsResult<()> {
-        let (from, to) = (self.directory(&fd)?, self.directory(&new_fd)?);
+        let from = self.directory(&fd)?;
+        let to = self.directory(&new_fd)?;
         blocking(move || from.rename(&old_path, &to, &new_path)).await
     }
 

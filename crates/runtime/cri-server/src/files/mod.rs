@@ -250,7 +250,8 @@ impl ContainerFs {
             create_dir_all(&root, target).map_err(failed)?;
         }
         layout.restrictions.apply(&root, (!has_own_proc).then_some(proc::PATH))?;
-        let (open_permits, credentials) = (Arc::new(Semaphore::new(OPEN_MAX)), Arc::new(layout.credentials));
+        let open_permits = Arc::new(Semaphore::new(OPEN_MAX));
+        let credentials = Arc::new(layout.credentials);
         Ok(Self(
             Arc::new(Inner {
                 top: Some(top),

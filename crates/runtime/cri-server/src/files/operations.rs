@@ -222,8 +222,8 @@ impl BaseDirectory {
         if open_flags.contains(OpenFlags::DIRECTORY) && open_flags != OpenFlags::DIRECTORY {
             return Err(ErrorCode::Invalid);
         }
-        let (create, exclusive) =
-            (open_flags.contains(OpenFlags::CREATE), open_flags.contains(OpenFlags::EXCLUSIVE));
+        let create = open_flags.contains(OpenFlags::CREATE);
+        let exclusive = open_flags.contains(OpenFlags::EXCLUSIVE);
         let truncate = open_flags.contains(OpenFlags::TRUNCATE);
         let write = flags.contains(DescriptorFlags::WRITE);
         for _ in 0..ATTEMPTS_MAX {

@@ -87,7 +87,8 @@ fn socket_files(protocol: &str, addresses: &[SocketAddr], state: &str) -> [(Stri
     [("", true), ("6", false)].map(|(suffix, is_ipv4)| {
         let mut text = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n".to_owned();
         for (index, address) in addresses.iter().filter(|one| one.is_ipv4() == is_ipv4).enumerate() {
-            let (ip, port) = (hex_words(address.ip()), address.port());
+            let ip = hex_words(address.ip());
+            let port = address.port();
             let remote = "0".repeat(ip.len());
             let counters = "00000000:00000000 00:00000000 00000000     0        0 0";
             // Writing to a String cannot fail.

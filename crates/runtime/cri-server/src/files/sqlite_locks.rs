@@ -104,7 +104,8 @@ impl SqliteLocks {
         let memory = memory.map_err(|_| ErrorCode::InsufficientMemory)?;
         // Blocking operations keep the path charged if the call is canceled.
         let target = Arc::new((base, path, permit, memory));
-        let ((base, path, permit, _), shared) = (&*target, Arc::clone(&target));
+        let (base, path, permit, _) = &*target;
+        let shared = Arc::clone(&target);
         if base.is_root && self.lock(path).await? {
             let error = match spawn_blocking(move || shared.0.stat_at(&shared.1, false)).await {
                 Err(ErrorCode::NoEntry) => return Ok(()),
@@ -201,7 +202,8 @@ impl State {
 
 impl Database {
     async fn lock(self) -> Result<Lock> {
-        let (queue, give_up) = (queue(self.file.identity()?), Instant::now() + BACKUP_TIMEOUT);
+        let queue = queue(self.file.identity()?);
+        let give_up = Instant::now() + BACKUP_TIMEOUT;
         while Instant::now() < give_up {
             let Ok(turn) = timeout(QUEUE_TIMEOUT, Arc::clone(&queue).lock_owned()).await else { break };
             let OpenFile::Host(file) = &self.file else {
@@ -267,7 +269,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lock_ends_with_its_instance_and_pending_writes() {
         let file = NamedTempFile::new().unwrap();
-        let (first, second) = (instance(&file), instance(&file));
+        let first = instance(&file);
+        let second = instance(&file);
         assert_eq!(first.lock("db.lock").await, Ok(true));
         assert_eq!(first.lock("db.lock").await, Err(ErrorCode::Exist));
         assert!(!second.release("db.lock"));
@@ -289,7 +292,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn backup_runs_before_the_next_transaction() {
         let file = NamedTempFile::new().unwrap();
-        let (guest, backup) = (instance(&file), DatabaseLock::new(Arc::new(file.reopen().unwrap()), false));
+        let guest = instance(&file);
+        let backup = DatabaseLock::new(Arc::new(file.reopen().unwrap()), false);
         assert_eq!(guest.lock("db.lock").await, Ok(true));
         assert!(backup.try_lock_gate().unwrap() && !backup.try_lock_data().unwrap());
         assert!(guest.release("db.lock"));

@@ -77,7 +77,8 @@ impl Reader {
     }
 
     fn start(&mut self, size: usize) {
-        let (file, offset) = (self.file.clone(), self.offset);
+        let file = self.file.clone();
+        let offset = self.offset;
         let permit = self.permit.clone();
         self.state = match (file.host_device(), try_read(&file, offset, size)) {
             (Some(device), _) => ReadState::Waiting(spawn(device.read(size.min(CHUNK_BYTES)))),
@@ -208,7 +209,8 @@ impl OutputStream for Writer {
                 "the module wrote more bytes than the stream's check-write call permitted",
             ));
         }
-        let (file, offset) = (self.file.clone(), self.offset);
+        let file = self.file.clone();
+        let offset = self.offset;
         if let Some(offset) = &mut self.offset {
             *offset = offset.saturating_add(bytes.len() as u64);
         }

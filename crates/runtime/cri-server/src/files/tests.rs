@@ -108,12 +108,14 @@ impl Guest {
     }
 
     fn hard_link(&self, old: &str, new: &str) -> node::Result<()> {
-        let ((from, old), (to, new)) = (self.place(old)?, self.place(new)?);
+        let (from, old) = self.place(old)?;
+        let (to, new) = self.place(new)?;
         to.link(&new, &from, &old)
     }
 
     fn rename(&self, old: &str, new: &str) -> node::Result<()> {
-        let ((from, old), (to, new)) = (self.place(old)?, self.place(new)?);
+        let (from, old) = self.place(old)?;
+        let (to, new) = self.place(new)?;
         from.rename(&old, &to, &new)
     }
 
@@ -320,7 +322,8 @@ fn limits_the_number_of_directory_entries() {
 #[test]
 fn mounts_are_confined_to_their_source() {
     let host = Host::new();
-    let (data, config) = (host.path("data"), host.path("config"));
+    let data = host.path("data");
+    let config = host.path("config");
     fs::create_dir_all(data.join("deep")).unwrap();
     fs::create_dir(&config).unwrap();
     fs::write(config.join("key"), "value").unwrap();
@@ -388,8 +391,8 @@ fn memory_volumes_belong_to_the_pod() {
             writable,
         )]
     };
-    let (writer, reader) =
-        (host.container(0, false, mount("", true)), host.container(0, false, mount("sub", false)));
+    let writer = host.container(0, false, mount("", true));
+    let reader = host.container(0, false, mount("sub", false));
     writer.write("cache/sub/a", "12345").unwrap();
     assert_eq!(writer.write("cache/b", "6"), Err(ErrorCode::InsufficientSpace));
     assert_eq!(reader.read("cache/a"), Ok("12345".to_owned()));
@@ -408,7 +411,8 @@ fn lists_each_entry_once() {
     for number in 0..10 {
         guest.make(&format!("d{number}")).unwrap();
     }
-    let (mut last, mut all) = (None, Vec::new());
+    let mut last = None;
+    let mut all = Vec::new();
     loop {
         let some = top.list(last.as_deref(), 3).unwrap();
         let Some((name, kind)) = some.last().cloned() else { break };

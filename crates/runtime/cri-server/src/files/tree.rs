@@ -94,7 +94,8 @@ impl Tree {
         if self.offloads_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
             return None;
         }
-        let (started_at, blocked) = (Instant::now(), blocked_count());
+        let started_at = Instant::now();
+        let blocked = blocked_count();
         let output = operation();
         // On a busy machine, most slow operations were only preempted.
         if started_at.elapsed() > INLINE_TIME_MAX && (blocked.is_none() || blocked_count() != blocked) {
@@ -188,7 +189,8 @@ impl DirectoryState {
 
     fn load(&mut self, tree: &Arc<Tree>) -> Result<()> {
         let Some(path) = &self.unloaded else { return Ok(()) };
-        let (mut nodes, mut charge) = (BTreeMap::new(), tree.quota.begin_load());
+        let mut nodes = BTreeMap::new();
+        let mut charge = tree.quota.begin_load();
         let directory = broker::open(Location::Trusted(path), Open::List).map_err(error_code)?;
         for entry in Dir::new(directory).map_err(error_code)? {
             let entry = entry.map_err(error_code)?;
@@ -228,7 +230,8 @@ impl DirectoryState {
 
 impl Directory {
     fn new(tree: &Arc<Tree>, image: Option<Arc<Path>>, permissions: Permissions) -> Arc<Self> {
-        let (nodes, modified) = (BTreeMap::new(), SystemTime::now());
+        let nodes = BTreeMap::new();
+        let modified = SystemTime::now();
         let state = DirectoryState { unloaded: image, nodes, modified, permissions, removed: false };
         Arc::new(Self { tree: Arc::clone(tree), inode: tree.allocate_inode(), state: Mutex::new(state) })
     }

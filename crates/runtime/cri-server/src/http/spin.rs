@@ -39,7 +39,8 @@ impl SpinEgress {
     /// [`Error::HttpRequestDenied`] if the manifest does not allow the request.
     pub(super) fn destination(&self, uri: &Uri) -> Result<Destination, Error> {
         let service = self.service.upgrade().ok_or(Error::DestinationUnavailable)?;
-        let (scheme, host) = (uri.scheme_str().unwrap_or("https"), uri.host().unwrap_or_default());
+        let scheme = uri.scheme_str().unwrap_or("https");
+        let host = uri.host().unwrap_or_default();
         let is_self = host.is_empty() || host.eq_ignore_ascii_case(SELF_HOST);
         let is_allowed = self.grants.outbound_hosts.as_ref().is_none_or(|hosts| {
             if is_self { hosts.allows_self() } else { hosts.allows(scheme, host, uri.port_u16()) }

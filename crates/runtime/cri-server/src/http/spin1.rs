@@ -72,7 +72,8 @@ pub(crate) async fn call<T: WasiHttpView + 'static>(
         "OPTIONS" => Method::Options,
         _ => return reject(StatusCode::METHOD_NOT_ALLOWED),
     };
-    let (mut body, mut memory) = (Vec::new(), budget.empty(Resource::Memory));
+    let mut body = Vec::new();
+    let mut memory = budget.empty(Resource::Memory);
     while let Some(frame) = frames.frame().await {
         let Ok(frame) = frame else { return reject(StatusCode::BAD_REQUEST) };
         let data = frame.into_data().unwrap_or_default();

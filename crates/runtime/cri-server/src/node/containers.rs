@@ -77,7 +77,8 @@ impl NodeRuntime {
     }
 
     async fn retain_image(&self, name: &str) -> std::io::Result<()> {
-        let (images, name) = (self.images.clone(), name.to_owned());
+        let images = self.images.clone();
+        let name = name.to_owned();
         tokio::task::spawn_blocking(move || images.retain_by_digest(&name))
             .await?
             .map_err(std::io::Error::other)
@@ -213,7 +214,9 @@ impl NodeRuntime {
         }
         // Revokes a worker's access to the writable layer, which can be slow to delete.
         container.prepared.lock().take();
-        let (node, id, mounts) = (Arc::clone(self), container.id.clone(), container.config.mounts.len());
+        let node = Arc::clone(self);
+        let id = container.id.clone();
+        let mounts = container.config.mounts.len();
         // Fails only on a panic or at shutdown.
         let _ = tokio::task::spawn_blocking(move || node.records.remove_container(&id, mounts)).await;
         let removed = self.containers.write().remove(&container.id);

@@ -89,7 +89,8 @@ impl NodeRuntime {
     }
 
     fn new_pod(self: &Arc<Self>, sandbox: &Sandbox) -> Arc<dyn Pod> {
-        let (node, id) = (Arc::downgrade(self), sandbox.id.clone());
+        let node = Arc::downgrade(self);
+        let id = sandbox.id.clone();
         // The kubelet then creates a new sandbox, in which the init containers fill the volumes again.
         let stop_sandbox = move || {
             let (Some(node), id) = (node.upgrade(), id.clone()) else { return };

@@ -151,7 +151,8 @@ impl<D, E: Payload> StreamProducer<D> for ByteProducer<E> {
         mut destination: Destination<'a, u8, Bytes>,
         finish: bool,
     ) -> Polled {
-        let (this, size) = (self.get_mut(), destination.remaining(store).unwrap_or(CHUNK_BYTES));
+        let this = self.get_mut();
+        let size = destination.remaining(store).unwrap_or(CHUNK_BYTES);
         match this.input.poll(cx, |input| input.read(size.min(CHUNK_BYTES))) {
             Poll::Pending => pending(finish),
             Poll::Ready(Ok(bytes)) if bytes.is_empty() && size > 0 => retry(cx, finish),
@@ -213,7 +214,8 @@ impl<D, E: Payload> StreamConsumer<D> for ByteConsumer<E> {
         source: Source<'_, u8>,
         finish: bool,
     ) -> Polled {
-        let (this, mut source) = (self.get_mut(), source.as_direct(store));
+        let this = self.get_mut();
+        let mut source = source.as_direct(store);
         if !this.is_flushing {
             let bytes = source.remaining();
             let written = this.output.poll(cx, |output| {

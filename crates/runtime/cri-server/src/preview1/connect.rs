@@ -39,7 +39,8 @@ pub(super) fn connect(call: &mut Call<'_>, name: u32, length: u32, port: u32, op
 }
 
 pub(super) fn connect_from(call: &mut Call<'_>, local: u32, peer: u32, opened: u32) -> Result<()> {
-    let (local, peer) = (Address::read(&call.memory, local)?, Address::read(&call.memory, peer)?.peer()?);
+    let local = Address::read(&call.memory, local)?;
+    let peer = Address::read(&call.memory, peer)?.peer()?;
     let net = call.guest.net().clone();
     if local.ip.is_none() && local.port == 0 {
         return start(call, async move { net.connect(peer).await }, opened);

@@ -45,7 +45,8 @@ impl UdpSocket {
 }
 
 pub(super) async fn bind_datagrams(call: &mut Call<'_>, local: u32, peer: u32, opened: u32) -> Result<()> {
-    let (local, peer) = (Address::read(&call.memory, local)?, Address::read(&call.memory, peer)?);
+    let local = Address::read(&call.memory, local)?;
+    let peer = Address::read(&call.memory, peer)?;
     let mut peer = peer.ip.map(|_| peer.peer()).transpose()?;
     // As on Linux, the wildcard address means loopback, which is where replies come from.
     if let Some(peer) = peer.as_mut().filter(|peer| peer.ip().is_unspecified()) {

@@ -72,7 +72,8 @@ impl Descriptor {
     pub(super) fn standard(guest: &mut dyn View, stream: StandardStream) -> wasmtime::Result<Self> {
         let mut cli = guest.cli();
         if stream == StandardStream::Input {
-            let (stream, terminal) = (cli.get_stdin()?, cli.get_terminal_stdin()?);
+            let stream = cli.get_stdin()?;
+            let terminal = cli.get_terminal_stdin()?;
             let is_terminal = terminal.map(|terminal| guest.table().delete(terminal)).transpose()?.is_some();
             let stream = guest.table().delete(stream)?;
             return Ok(Self::Input { stream, is_terminal, origin: None });

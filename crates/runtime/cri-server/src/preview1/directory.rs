@@ -121,9 +121,12 @@ pub(super) async fn fd_readdir(
     };
     // Rewinding rereads the directory.
     let mut listing = directory.listing.take().filter(|listing| cookie > 0 && listing.first <= cookie);
-    let (mut filled, mut number) = (0, cookie);
+    let mut filled = 0;
+    let mut number = cookie;
     while filled < out.len() {
-        let (base, previous, remaining) = (directory.base.clone(), listing.take(), out.len() - filled);
+        let base = directory.base.clone();
+        let previous = listing.take();
+        let remaining = out.len() - filled;
         let (next, bytes, after) = blocking(move || {
             let mut listing = previous.map_or_else(|| Listing::new(&base), Ok)?;
             let (bytes, after) = listing.read(&base, number, remaining.min(CHUNK_BYTES))?;

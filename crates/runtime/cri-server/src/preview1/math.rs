@@ -32,7 +32,9 @@ pub(super) fn montgomery_multiply(
         return Err(Errno::Inval.into());
     }
     let number = |ptr| call.memory.get(ptr, words * 8).map(|bytes| bytes.as_chunks::<8>().0);
-    let (a, b, modulus) = (number(a)?, number(b)?, number(modulus)?);
+    let a = number(a)?;
+    let b = number(b)?;
+    let modulus = number(modulus)?;
 
     // Each round clears the lowest remaining word, so the result is in the upper half.
     let mut sum = [Word::default(); 2 * WORDS_MAX];

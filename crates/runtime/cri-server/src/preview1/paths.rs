@@ -64,7 +64,8 @@ pub(super) async fn path_filestat_get(
     length: u32,
     stat: u32,
 ) -> Result<()> {
-    let ((base, path), follow) = (base_and_path(call, fd, ptr, length)?, follows_symlinks(flags)?);
+    let (base, path) = base_and_path(call, fd, ptr, length)?;
+    let follow = follows_symlinks(flags)?;
     let (data, identity) = base.run_at(path, move |base, path| base.stat_at(path, follow)).await?;
     let bytes = filestat(call.version, Some(&data), data.type_.into(), guest_file_id(identity).0);
     call.memory.write(stat, &bytes)
@@ -81,7 +82,8 @@ pub(super) async fn path_filestat_set_times(
     fstflags: u32,
 ) -> Result<()> {
     let times = new_times(accessed, modified, fstflags)?;
-    let ((base, path), follow) = (base_and_path(call, fd, ptr, length)?, follows_symlinks(flags)?);
+    let (base, path) = base_and_path(call, fd, ptr, length)?;
+    let follow = follows_symlinks(flags)?;
     blocking(move || base.set_times_at(&path, follow, times)).await
 }
 
@@ -115,7 +117,8 @@ pub(super) async fn path_open(
     flags: u32,
     opened: u32,
 ) -> Result<()> {
-    let (path, follow) = (call.memory.read_string(ptr, length, PATH_BYTES_MAX)?, follows_symlinks(lookup)?);
+    let path = call.memory.read_string(ptr, length, PATH_BYTES_MAX)?;
+    let follow = follows_symlinks(lookup)?;
     let flags = u16::try_from(flags).ok().filter(|flags| flags & !fdflags::ALL == 0).ok_or(Errno::Inval)?;
     if oflags >= 1 << OFLAGS.len() {
         return Err(Errno::Inval.into());

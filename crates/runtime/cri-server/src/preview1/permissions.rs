@@ -30,7 +30,8 @@ pub(super) async fn path_permissions_get(
     lookup: u32,
     permissions: u32,
 ) -> Result<()> {
-    let (path, follow) = (call.memory.read_string(path, length, PATH_BYTES_MAX)?, follows_symlinks(lookup)?);
+    let path = call.memory.read_string(path, length, PATH_BYTES_MAX)?;
+    let follow = follows_symlinks(lookup)?;
     let operation = move |base: &crate::files::BaseDirectory, path: &str, credentials: &Credentials| {
         base.permissions(path, follow, credentials)
     };

@@ -85,7 +85,8 @@ fn read_subscriptions(call: &mut Call<'_>, offset: u32, count: u32) -> Result<Ve
         Version::Preview1 => (48, 16),
     };
     let bytes = call.memory.get(offset, count * size)?.to_vec();
-    let (mono, real) = (now(call, MONOTONIC)?, now(call, REALTIME)?);
+    let mono = now(call, MONOTONIC)?;
+    let real = now(call, REALTIME)?;
     let started_at = Instant::now();
     let subscription = |one: &[u8]| {
         let u64_at = |offset: usize| {
@@ -94,7 +95,8 @@ fn read_subscriptions(call: &mut Call<'_>, offset: u32, count: u32) -> Result<Ve
         let u32_at = |offset: usize| u64_at(offset) as u32;
         let event = match one[8] {
             CLOCK => {
-                let (clock, time) = (u32_at(clock_offset), u64_at(clock_offset + 8));
+                let clock = u32_at(clock_offset);
+                let time = u64_at(clock_offset + 8);
                 let is_absolute = u32_at(clock_offset + 24) as u16 & ABSTIME != 0;
                 let from_now = match (clock, is_absolute) {
                     (REALTIME | MONOTONIC, false) => time,
@@ -134,8 +136,10 @@ async fn wait(descriptors: &mut Descriptors, subscribed: &BTreeSet<Event>) -> Re
         }
     }
     for (fd, descriptor) in descriptors.iter_mut() {
-        let (read, write) = (Event::Readable(fd), Event::Writable(fd));
-        let (reads, writes) = (subscribed.contains(&read), subscribed.contains(&write));
+        let read = Event::Readable(fd);
+        let write = Event::Writable(fd);
+        let reads = subscribed.contains(&read);
+        let writes = subscribed.contains(&write);
         match descriptor {
             _ if !reads && !writes => {}
             Descriptor::Input { stream, .. } if !writes => waiting.push((read, stream.ready())),
@@ -189,6 +193,7 @@ async fn wait(descriptors: &mut Descriptors, subscribed: &BTreeSet<Event>) -> Re
 /// Whether `fd` is a file positioned at EOF.
 async fn is_at_eof(call: &mut Call<'_>, fd: u32) -> Result<bool> {
     let Descriptor::File(file) = call.descriptors().get(fd)? else { return Ok(false) };
-    let (open, position) = (file.open.clone(), file.position);
+    let open = file.open.clone();
+    let position = file.position;
     Ok(open.host_device().is_none() && blocking(move || open.stat()).await?.size <= position)
 }

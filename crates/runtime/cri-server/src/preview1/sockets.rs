@@ -130,7 +130,8 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(stream: Stream, is_blocking: bool) -> Self {
-        let (local, peer) = (stream.local_addr(), stream.peer_addr());
+        let local = stream.local_addr();
+        let peer = stream.peer_addr();
         let (reader, writer) = split(stream);
         Self { reader, writer, is_blocking, local, peer }
     }

@@ -90,7 +90,8 @@ impl Usage {
 impl Ledger {
     /// Applies `change` if the budget allows it.
     fn update(&mut self, change: impl FnOnce(&mut Usage)) -> Result<(), Exhausted> {
-        let (mut usage, before) = (self.usage, self.charge.amount());
+        let mut usage = self.usage;
+        let before = self.charge.amount();
         change(&mut usage);
         self.charge.resize(usage.total()).inspect_err(|_| self.denied = true)?;
         self.usage = usage;
@@ -116,7 +117,8 @@ impl MemoryLimiter {
     /// If the budget lacks either.
     pub(crate) fn new(process: Arc<Process>) -> Result<Self, Exhausted> {
         let budget = process.account.budget();
-        let (slots, charge) = (budget.reserve(Resource::InstanceSlots, 1)?, budget.empty(Resource::Memory));
+        let slots = budget.reserve(Resource::InstanceSlots, 1)?;
+        let charge = budget.empty(Resource::Memory);
         process.account.add_instance();
         let mut ledger = Ledger { process, charge, usage: Usage::default(), denied: false };
         ledger.update(|_| ())?;
@@ -333,7 +335,8 @@ mod tests {
     #[test]
     fn instances_share_the_limit_and_release_memory() {
         let account = account(100);
-        let (mut first, mut second) = (instance(&account), instance(&account));
+        let mut first = instance(&account);
+        let mut second = instance(&account);
         assert!(first.memory_growing(0, 60 * MIB, None).unwrap());
         assert!(!second.memory_growing(0, 60 * MIB, None).unwrap());
         assert!(second.was_denied_memory() && !first.was_denied_memory());
@@ -368,7 +371,8 @@ mod tests {
 
     #[test]
     fn shared_image_is_charged_once_and_touched_pages_to_each_instance() {
-        let (account, image) = (account(100), SharedImage::default());
+        let account = account(100);
+        let image = SharedImage::default();
         let instances = [(); 10].map(|()| {
             let mut instance = instance(&account);
             let meter = instance.share_image(&image);

@@ -50,7 +50,8 @@ impl Process {
         signals: Signals,
         account: Arc<Account>,
     ) -> Arc<Self> {
-        let (cpu, memory_bytes) = (CpuTime::default(), AtomicU64::new(0));
+        let cpu = CpuTime::default();
+        let memory_bytes = AtomicU64::new(0);
         let started_at = SystemTime::now();
         let child_oom_killed = AtomicBool::new(false);
         Arc::new(Self { id, parent, args, started_at, signals, account, cpu, child_oom_killed, memory_bytes })

@@ -92,7 +92,8 @@ pub(crate) fn start(
         let (Sink::Pipe(stdout), Sink::Pipe(stderr), false) = (&stdio.stdout, &stdio.stderr, tty) else {
             return Err(ExecError::Terminal);
         };
-        let (stdout, stderr) = (stdout.clone(), stderr.clone());
+        let stdout = stdout.clone();
+        let stderr = stderr.clone();
         Ok(tokio::spawn(async move {
             let _streams = streams;
             let (code, message) = match run(workload, &command, &stdout).await {
@@ -113,11 +114,13 @@ async fn run(
 ) -> Result<String, ProfileError> {
     let options = Options::parse(command.get(1..).unwrap_or_default())?;
     let workload = workload.ok_or(ProfileError::HostCommand)?;
-    let (account, ended) = (Arc::clone(&workload.process().account), workload.ended().clone());
+    let account = Arc::clone(&workload.process().account);
+    let ended = workload.ended().clone();
     let mut sampling = Sampling::start(account.cpu(), workload.host().scheduler())?;
     // A slow client must not keep the files and sockets of an exited container open.
     drop(workload);
-    let (started_at, timer) = (SystemTime::now(), tokio::time::Instant::now());
+    let started_at = SystemTime::now();
+    let timer = tokio::time::Instant::now();
     let has_exited = tokio::time::timeout(options.duration, ended.cancelled()).await.is_ok();
     let (stacks, cpu_time) = sampling.finish();
     let profile = Profile { stacks, cpu_time, started_at, duration: timer.elapsed() };

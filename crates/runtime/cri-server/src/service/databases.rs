@@ -40,7 +40,8 @@ impl Databases for DatabaseService {
                 Operation::Backup { path: backup.path.into(), destination: backup.destination.into() }
             }
             run_request::Operation::Command(command) => {
-                let (images, image) = (self.node.images.clone(), command.image);
+                let images = self.node.images.clone();
+                let image = command.image;
                 let read = tokio::task::spawn_blocking(move || image_config(&images, &image)).await;
                 Operation::Command { json: command.json, image_config: read.map_err(unreadable)?? }
             }

@@ -235,7 +235,8 @@ fn credentials(auth: cri::AuthConfig, image: &str) -> Result<Credentials, Status
     if !matches_registry(&auth.server_address, image) {
         return Ok(Credentials::default());
     }
-    let (mut username, mut password) = (auth.username, auth.password);
+    let mut username = auth.username;
+    let mut password = auth.password;
     if username.is_empty() && password.is_empty() && !auth.auth.is_empty() {
         let decoded = STANDARD.decode(auth.auth.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
         let pair = decoded.as_deref().and_then(|pair| pair.split_once(':'));
@@ -246,7 +247,8 @@ fn credentials(auth: cri::AuthConfig, image: &str) -> Result<Credentials, Status
         })?;
         (username, password) = (name.to_owned(), secret.trim_end_matches('\0').to_owned());
     }
-    let (identity_token, registry_token) = (auth.identity_token, auth.registry_token);
+    let identity_token = auth.identity_token;
+    let registry_token = auth.registry_token;
     Ok(Credentials { username, password, identity_token, registry_token })
 }
 

@@ -185,7 +185,8 @@ fn labels(sandbox: &Sandbox, container: &Container) -> Vec<String> {
 }
 
 fn network_metrics(sandbox: &Sandbox) -> Vec<cri::Metric> {
-    let (pod, traffic) = (sandbox.config.metadata.clone().unwrap_or_default(), &sandbox.account.traffic);
+    let pod = sandbox.config.metadata.clone().unwrap_or_default();
+    let traffic = &sandbox.account.traffic;
     let labels = ["", sandbox.id.as_str(), "", "", pod.namespace.as_str(), pod.name.as_str(), INTERFACE]
         .map(str::to_owned);
     vec![

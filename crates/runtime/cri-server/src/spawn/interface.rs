@@ -135,7 +135,8 @@ async fn spawn(
         }
     };
     let [stdout, stderr] = sinks;
-    let (stdout, stderr) = (open_sink(stdout, root).await?, open_sink(stderr, root).await?);
+    let stdout = open_sink(stdout, root).await?;
+    let stderr = open_sink(stderr, root).await?;
     let stdio = Stdio { stdin, stdout, stderr, tty: spawner.stdio.tty };
     Ok(spawner.spawn(arguments, environment, stdio).await?)
 }

@@ -95,7 +95,8 @@ impl Spawner {
         let bytes = ARGUMENT_COPIES * (bytes + (args.len() + environment.variables.len()) * STRING_BYTES);
         let charge =
             self.budget().reserve(Resource::Memory, bytes as u64).map_err(|_| SpawnError::TooMany)?;
-        let (container, signals) = (Arc::clone(&self.container), self.process.signals.for_child());
+        let container = Arc::clone(&self.container);
+        let signals = self.process.signals.for_child();
         let (id, task) =
             container.start_program(args, environment, stdio, signals.clone(), self.process.id).await?;
         let task = tokio::spawn(async move {

@@ -158,7 +158,8 @@ fn environment(config: &ContainerConfig, hostname: &str) -> Vec<(String, String)
     let defaults = [("HOSTNAME", hostname), ("PWD", &config.working_dir)];
     let defaults = defaults.into_iter().filter(|(_, value)| !value.is_empty());
     // Indexed by name, since there are seven variables per Service in the namespace.
-    let (mut env, mut indexes) = (Vec::<(String, String)>::new(), HashMap::new());
+    let mut env = Vec::<(String, String)>::new();
+    let mut indexes = HashMap::new();
     for (name, value) in defaults.chain(config.envs.iter().map(|given| (&*given.key, &*given.value))) {
         let index = *indexes.entry(name).or_insert(env.len());
         match env.get_mut(index) {

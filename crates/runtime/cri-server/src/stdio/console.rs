@@ -175,7 +175,8 @@ mod tests {
     async fn attached_clients_receive_subsequent_output() {
         let console = console();
         console.write(LogStream::Stdout, &"before".into());
-        let (a, b) = (console.attach().unwrap(), console.attach().unwrap());
+        let a = console.attach().unwrap();
+        let b = console.attach().unwrap();
         console.write(LogStream::Stdout, &"out".into());
         console.write(LogStream::Stderr, &"err".into());
         drop(b);

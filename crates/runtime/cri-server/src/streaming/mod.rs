@@ -132,7 +132,8 @@ impl StreamingServer {
         let _ = stream.with_stream(|stream| stream.set_nodelay(true));
         let ticket = stream.ticket().clone();
         let upgraded = Arc::new(Mutex::new(None));
-        let (server, pending) = (self.clone(), Arc::clone(&upgraded));
+        let server = self.clone();
+        let pending = Arc::clone(&upgraded);
         let handler = coracle_http_server::handler(move |mut request: Request<RequestBody>| {
             let (response, session) = server.handle_upgrade(&request);
             if let Some(session) = session {

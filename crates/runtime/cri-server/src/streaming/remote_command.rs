@@ -143,7 +143,10 @@ async fn accept_streams(
     version: u8,
     requested: RequestedStreams,
 ) -> Option<Client> {
-    let (mut stdin, mut stdout, mut stderr, mut error) = (None, None, None, None);
+    let mut stdin = None;
+    let mut stdout = None;
+    let mut stderr = None;
+    let mut error = None;
     let mut all = Vec::new();
     let expected =
         1 + [requested.stdin, requested.stdout, requested.stderr].into_iter().filter(|is| *is).count();
@@ -183,7 +186,9 @@ async fn run_session(client: Client, version: u8, requested: RequestedStreams, t
 
 async fn execute(client: &Client, requested: RequestedStreams, command: PendingExec) -> Result<Exit, String> {
     let mut process = command.await.map_err(|error| error.to_string())?;
-    let (stdin, stdout, stderr) = (process.stdin.clone(), process.stdout.clone(), process.stderr.clone());
+    let stdin = process.stdin.clone();
+    let stdout = process.stdout.clone();
+    let stderr = process.stderr.clone();
     let signals = process.signals.clone();
     let terminal = requested.tty.then(Mutex::<Terminal>::default);
     let input = async {
@@ -360,7 +365,8 @@ mod tests {
 
     #[test]
     fn formats_exit_status_per_protocol_version() {
-        let (good, bad) = (Ok(Exit::with_code(0)), Ok(Exit::with_code(3)));
+        let good = Ok(Exit::with_code(0));
+        let bad = Ok(Exit::with_code(3));
         assert_eq!(outcome_message(1, &good), "");
         assert_eq!(outcome_message(3, &bad), "command terminated with non-zero exit code: exit status 3");
         let status_of = |outcome| serde_json::from_str::<Value>(&outcome_message(5, outcome)).unwrap();

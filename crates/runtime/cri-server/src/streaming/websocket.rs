@@ -190,7 +190,8 @@ mod tests {
     #[tokio::test]
     async fn channels_are_bidirectional() {
         let (near, far) = tokio::io::duplex(1024);
-        let (stdin, (chunks, queued)) = (Pipe::default(), super::super::channel::queue());
+        let stdin = Pipe::default();
+        let (chunks, queued) = super::super::channel::queue();
         let carried = tokio::spawn({
             let inputs = HashMap::from([(0, stdin.clone())]);
             async move { relay_channels(far, false, inputs, queued).await }
@@ -210,8 +211,8 @@ mod tests {
 
     /// Reads messages until the server closes, and returns their payloads.
     async fn read_all(io: DuplexStream, payload: impl Fn(Bytes) -> Bytes) -> Vec<u8> {
-        let (mut client, mut all) =
-            (WebSocketStream::from_raw_socket(io, Role::Client, None).await, Vec::new());
+        let mut client = WebSocketStream::from_raw_socket(io, Role::Client, None).await;
+        let mut all = Vec::new();
         while let Some(message) = client.next().await.map(Result::unwrap).filter(|it| !it.is_close()) {
             assert!(message.len() < 64 << 10, "{} bytes", message.len());
             all.extend_from_slice(&payload(message.into_data()));
@@ -223,7 +224,8 @@ mod tests {
     async fn messages_stay_within_64_kib() {
         let data: Bytes = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
         for base64 in [false, true] {
-            let ((near, far), (chunks, queued)) = (tokio::io::duplex(1024), super::super::channel::queue());
+            let (near, far) = tokio::io::duplex(1024);
+            let (chunks, queued) = super::super::channel::queue();
             tokio::spawn(relay_channels(far, base64, HashMap::new(), queued));
             chunks.send(ChannelChunk { channel: 1, bytes: data.clone(), is_last: true }).await.unwrap();
             drop(chunks);

@@ -97,7 +97,8 @@ fn grant_files(grants: &Grants, launch: &Launch) -> Vec<Grant> {
 impl CreatedContainer for Created {
     fn start(self: Box<Self>, options: StartOptions) -> BoxFuture<'static, Result<Started, NodeError>> {
         let Self { container, network, grants, upper_dir } = *self;
-        let (container, signals) = (Arc::new(container), options.signals.clone());
+        let container = Arc::new(container);
+        let signals = options.signals.clone();
         Box::pin(async move {
             let relay = container.start(options).await?;
             let running = Arc::clone(&container);

@@ -105,7 +105,8 @@ impl Backend for WorkerPool {
                 );
             }
             let channel = Arc::new(process.checked(process.control.dial()).await?);
-            let ((_removal, removed), call) = (oneshot::channel::<()>(), Arc::clone(&channel));
+            let (_removal, removed) = oneshot::channel::<()>();
+            let call = Arc::clone(&channel);
             tokio::spawn(async move {
                 let _ = removed.await;
                 remove_pod(lease, (entry, grants), channel).await;
@@ -136,7 +137,8 @@ impl WorkerPool {
 
     /// Adds a pod to a worker of its namespace, starting one if needed.
     fn assign(&self, parts: &Arc<PodParts>) -> io::Result<(Arc<Lease>, Arc<PodEntry>)> {
-        let (namespace, mut workers) = (&parts.account.namespace, self.workers.lock());
+        let namespace = &parts.account.namespace;
+        let mut workers = self.workers.lock();
         workers.retain(|worker| worker.strong_count() > 0);
         let pods_max = (self.supervisor.worker_slots / SLOTS_PER_POD).max(1) as usize;
         let fits = |it: &WorkerProcess| {
@@ -153,8 +155,9 @@ impl WorkerPool {
     /// Returns at once. Calls wait in the control channel until the worker is ready.
     fn start_worker(&self, parts: &Arc<PodParts>) -> io::Result<(Arc<Lease>, Arc<PodEntry>)> {
         let namespace = &parts.account.namespace;
-        let ((control, stdin), (calls, far_calls), (files, far_files)) =
-            (Channel::pair()?, Channel::pair()?, Channel::pair()?);
+        let (control, stdin) = Channel::pair()?;
+        let (calls, far_calls) = Channel::pair()?;
+        let (files, far_files) = Channel::pair()?;
         let capacity = Capacity { instances: self.supervisor.worker_slots.into(), ..self.account().capacity };
         // The socket is empty, so this does not block.
         control.send_blocking(
@@ -199,7 +202,8 @@ impl Pod for RemotePod {
                 }
                 vacant => vacant.insert(self.place(net.ip()).await?),
             };
-            let (process, entry) = (Arc::clone(&placement.process), Arc::clone(&placement.entry));
+            let process = Arc::clone(&placement.process);
+            let entry = Arc::clone(&placement.entry);
             let channel = process.checked(placement.channel.dial()).await?;
             drop(current);
             let has_memory_volumes =

@@ -91,7 +91,8 @@ impl Supervisor {
         let (_, worker_slots) = Engines::new(WORKER_SLOTS)?;
         let slots = if worker_slots < WORKER_SLOTS { worker_slots } else { SLOTS };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (mut capacity, stop) = (Capacity::detect(slots), CancellationToken::new());
+        let mut capacity = Capacity::detect(slots);
+        let stop = CancellationToken::new();
         capacity.instances = capacity.instances.min(capacity.descriptors / DESCRIPTORS_PER_POD);
         let supervisor = Arc::new(Self {
             account: NodeAccount::for_workers(capacity),
@@ -122,7 +123,8 @@ impl Supervisor {
         let pings: Vec<_> =
             processes.iter().map(|process| timeout(STATS_TIMEOUT, self.ping(process))).collect();
         futures::future::join_all(pings).await;
-        let (mut usage, state) = (BudgetUsage::of(&self.account), self.state.lock());
+        let mut usage = BudgetUsage::of(&self.account);
+        let state = self.state.lock();
         usage.add(state.retired);
         state.workers.iter().for_each(|worker| usage.add(*worker.process.budget_usage.lock()));
         usage
@@ -150,7 +152,8 @@ impl Supervisor {
         }
         let candidate = Candidate { worker_score: Some(0), ..Candidate::default() };
         self.state.lock().workers.push(Measured { process: Arc::clone(process), candidate });
-        let (grown, mut oom_kills) = (Notify::new(), kernel_oom_kills());
+        let grown = Notify::new();
+        let mut oom_kills = kernel_oom_kills();
         let ping = async {
             loop {
                 self.ping(process).await;
@@ -204,7 +207,10 @@ impl Supervisor {
         let status = File::open(format!("/proc/{pid}/status"))?;
         let node_score: i64 = std::fs::read_to_string("/proc/self/oom_score_adj")
             .map_or(0, |text| text.trim().parse().unwrap_or(0).max(0));
-        let (mut buffer, mut limit, mut kernel_score, mut pinged_at_bytes) = (vec![0; 16 << 10], 0, 0, 0);
+        let mut buffer = vec![0; 16 << 10];
+        let mut limit = 0;
+        let mut kernel_score = 0;
+        let mut pinged_at_bytes = 0;
         loop {
             let length = status.read_at(&mut buffer, 0)?;
             let Some(Sample { bytes, threads }) = Sample::parse(&String::from_utf8_lossy(&buffer[..length]))
@@ -315,8 +321,10 @@ fn kernel_oom_kills() -> Option<u64> {
 
 /// Copies a worker's warnings and panics to the node's log.
 async fn forward_log(stderr: ChildStderr, namespace: String) {
-    let (mut stderr, mut line) = (BufReader::new(stderr), Vec::new());
-    let (mut since, mut lines) = (Instant::now(), 0);
+    let mut stderr = BufReader::new(stderr);
+    let mut line = Vec::new();
+    let mut since = Instant::now();
+    let mut lines = 0;
     while (&mut stderr)
         .take(LOG_LINE_BYTES_MAX)
         .read_until(b'\n', &mut line)

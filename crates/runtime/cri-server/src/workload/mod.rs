@@ -270,7 +270,9 @@ impl Workload {
         service: Weak<dyn LocalService>,
     ) -> Result<Store<Guest>, Exhausted> {
         let SpinComponent { program, env, files, grants } = component;
-        let (stdio, process, socket_grants) = (self.instance_stdio(), &self.process, Arc::clone(grants));
+        let stdio = self.instance_stdio();
+        let process = &self.process;
+        let socket_grants = Arc::clone(grants);
         let call =
             Invocation { program, args: &[], variables: env, working_dir: None, stdio: &stdio, process };
         let allows = move |protocol: &str, to: SocketAddr| {

@@ -53,7 +53,8 @@ async fn successful_exit_has_reason_completed() {
 async fn files_of_mounted_directories() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let (data, config_map) = (node.path("data"), node.path("config"));
+    let data = node.path("data");
+    let config_map = node.path("config");
     std::fs::create_dir_all(&data).unwrap();
     std::fs::create_dir_all(config_map.join("..v1")).unwrap();
     std::fs::write(config_map.join("..v1/key"), "value\n").unwrap();
@@ -172,7 +173,8 @@ async fn key_value_store_persists_in_pod_or_volume() {
     let node = Node::start().await;
     let data = node.path("data");
     std::fs::create_dir(&data).unwrap();
-    let (here, there) = (node.sandbox("here").await, node.sandbox("there").await);
+    let here = node.sandbox("here").await;
+    let there = node.sandbox("there").await;
     let rest = r#"[Some(("é", [118, 97, 108, 117, 101])), None] ["runs/so far", "é"] false"#;
     for (attempt, (pod, args, count)) in
         [(&here, &["/tmp/bucket"], 1), (&here, &["/data/bucket"], 1), (&there, &["/data/bucket"], 2)]

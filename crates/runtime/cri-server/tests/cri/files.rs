@@ -120,7 +120,8 @@ async fn guest_cannot_escape_filesystem() {
     std::fs::create_dir(&data).unwrap();
     std::fs::write(node.path("secret"), "secret").unwrap();
     let secret = node.path("secret").display().to_string();
-    let (out, up) = (format!("symlink:{secret}=/data/out"), "symlink:../secret=/data/up".to_owned());
+    let out = format!("symlink:{secret}=/data/out");
+    let up = "symlink:../secret=/data/up".to_owned();
     let escapes = [
         vec![out.clone(), "cat:/data/out".to_owned()],
         vec![up.clone(), "cat:/data/up".to_owned()],
@@ -179,7 +180,8 @@ const LOCKER: &str = r#"(module
 async fn sqlite_locks_and_lock_directories_exclude_each_other() {
     const EXIST: i32 = 20;
     let node = Node::start().await;
-    let (pod, data) = (node.sandbox("p").await, node.path("data"));
+    let pod = node.sandbox("p").await;
+    let data = node.path("data");
     std::fs::create_dir(&data).unwrap();
     let file = Arc::new(std::fs::File::create(data.join("db")).unwrap());
     for (name, lookup, is_held, expected) in [

@@ -28,7 +28,8 @@ async fn policy_module_responds_to_its_input() {
 async fn exceeded_limits_and_traps_are_errors() {
     let functions = functions();
     let call = |name: &str, limits: Limits| {
-        let (functions, image) = (functions.clone(), format!("coracle.local/samples/{name}"));
+        let functions = functions.clone();
+        let image = format!("coracle.local/samples/{name}");
         async move { functions.call(&image, Bytes::new(), limits).await.unwrap_err() }
     };
     let short = Limits { timeout: Duration::from_millis(50), ..LIMITS };

@@ -123,7 +123,8 @@ async fn remove(node: &Node, pod_sandbox_id: String) {
 
 /// Creates, starts and stops a container, unless it is rejected.
 async fn run_lifecycle(pod: &Pod<'_>, config: ContainerConfig) -> Result<(), Status> {
-    let (runtime, node) = (|| pod.node.runtime.clone(), pod.node);
+    let runtime = || pod.node.runtime.clone();
+    let node = pod.node;
     let container_id = expect_response(pod.create(config)).await?;
     let start = StartContainerRequest { container_id: container_id.clone() };
     let started = expect_response(runtime().start_container(start)).await;
@@ -317,8 +318,8 @@ methods! {
 
 #[test]
 fn request() {
-    let (pod, id) =
-        (|| String::from_utf8_lossy(&SANDBOX).into(), || String::from_utf8_lossy(&CONTAINER).into());
+    let pod = || String::from_utf8_lossy(&SANDBOX).into();
+    let id = || String::from_utf8_lossy(&CONTAINER).into();
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     let image =
         || Some(ImageSpec { image: "coracle.local/samples/spin:latest".into(), ..Default::default() });
@@ -484,7 +485,8 @@ fn calls() {
     };
     run("calls", &seeds, change, async |node, data| {
         // Each call takes one byte for its function, and one for each parameter.
-        let (mut bytes, mut body) = (data.iter().map(|byte| usize::from(*byte)), String::new());
+        let mut bytes = data.iter().map(|byte| usize::from(*byte));
+        let mut body = String::new();
         while let Some(function) = bytes.next() {
             let (name, parameters) = FUNCTIONS[function % FUNCTIONS.len()];
             for kind in parameters.split_whitespace() {

@@ -91,8 +91,8 @@ async fn instance_reuse_is_configurable() {
     }
     assert!(pod.get(8080, "/trap").await.starts_with("HTTP/1.1 500 "));
     assert!(pod.get(8080, "/").await.contains("Hello from p"));
-    let (received, sent) =
-        ("container_network_receive_bytes_total", "container_network_transmit_bytes_total");
+    let received = "container_network_receive_bytes_total";
+    let sent = "container_network_transmit_bytes_total";
     assert!(node.metric(received).await > 100 && node.metric(sent).await > 500);
 }
 
@@ -352,7 +352,8 @@ async fn secure_server(node: &Node) -> (std::net::IpAddr, String) {
         .with_no_client_auth()
         .with_single_cert(vec![cert.der().clone()], key)
         .unwrap();
-    let (ip, acceptor) = (net.ip(), tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(settings)));
+    let ip = net.ip();
+    let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(settings));
     tokio::spawn(async move {
         let mut listener = net.listen(None, 443).unwrap();
         while let Ok(stream) = listener.accept().await {

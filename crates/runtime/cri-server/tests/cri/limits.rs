@@ -36,7 +36,8 @@ async fn shell_propagates_oom_kill_of_last_command() {
     let node = Node::start().await;
     let hog = "dd if=/dev/zero of=/dev/null bs=20M";
     let survivor = format!("{hog}; cat /sys/fs/cgroup/memory.events; exit 1");
-    let (nested, later) = (format!("sh -c '{hog}'"), format!("{hog}; /bin/sh -c 'exit 137'"));
+    let nested = format!("sh -c '{hog}'");
+    let later = format!("{hog}; /bin/sh -c 'exit 137'");
     for (name, script, expected) in [
         ("ends", hog, (137, "OOMKilled")),
         ("nested", &nested, (137, "OOMKilled")),
@@ -169,7 +170,8 @@ async fn cpu_time(node: &Node, id: &str) -> Duration {
 /// Returns each container's CPU seconds over about one second, and the window's actual length.
 async fn usage(node: &Node, ids: &[String]) -> (Vec<f64>, Duration) {
     let times = || join_all(ids.iter().map(|id| cpu_time(node, id)));
-    let (started_at, before) = (Instant::now(), times().await);
+    let started_at = Instant::now();
+    let before = times().await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let spent = times().await.into_iter().zip(before).map(|(after, before)| (after - before).as_secs_f64());
     (spent.collect(), started_at.elapsed())

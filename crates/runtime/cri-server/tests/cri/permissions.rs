@@ -26,7 +26,8 @@ async fn enforces_file_modes() {
     use std::os::unix::fs::PermissionsExt as _;
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let (data, secret) = (node.path("data"), node.path("secret"));
+    let data = node.path("data");
+    let secret = node.path("secret");
     for (dir, mode) in [(&data, 0o777), (&secret, 0o755)] {
         std::fs::create_dir(dir).unwrap();
         std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode)).unwrap();

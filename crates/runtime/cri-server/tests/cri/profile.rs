@@ -134,7 +134,8 @@ async fn profile_ends_with_its_client_or_its_container() {
     let id = node.sandbox("p").await.run(idle_container("toolbox")).await;
     // Of two long profiles, one is rejected, which proves that the other is running.
     let start_long_profile = async || {
-        let (mut a, mut b) = (start_profile(&node, &id, 300.0).await, start_profile(&node, &id, 300.0).await);
+        let mut a = start_profile(&node, &id, 300.0).await;
+        let mut b = start_profile(&node, &id, 300.0).await;
         let (rejected, is_a_running) = tokio::select! {
             output = a.output() => (output, false),
             output = b.output() => (output, true),

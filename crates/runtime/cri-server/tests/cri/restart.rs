@@ -13,7 +13,8 @@ async fn containers_are_exited_and_sandboxes_keep_their_addresses() {
     let running = pod.run(container("spin", &[])).await;
     let done = pod.complete(container("cli", &["exit:5"])).await;
     let created = pod.create(container("hello", &[])).await.unwrap();
-    let (sandbox_id, config) = (pod.id.clone(), pod.config.clone());
+    let sandbox_id = pod.id.clone();
+    let config = pod.config.clone();
 
     let (dir, store) = node.stop().await;
     let node = Node::start_in(dir, store).await;

@@ -155,7 +155,8 @@ async fn unresponsive_http2_connection_is_replaced() {
     with_guests(&[P3], &[("http.coracle.dev/disconnect-grace-seconds", "0")], 0, async |pod, _| {
         let spec = AttachSpec { sandbox_id: "backend".to_owned(), ..Default::default() };
         let backend = pod.node.fabric.attach(spec).unwrap();
-        let (mut listener, path) = (backend.listen(None, 80).unwrap(), format!("/grpc/{}", backend.ip()));
+        let mut listener = backend.listen(None, 80).unwrap();
+        let path = format!("/grpc/{}", backend.ip());
         let two_connections = async { (listener.accept().await.unwrap(), listener.accept().await.unwrap()) };
         let requests = async {
             loop {
@@ -240,7 +241,8 @@ async fn only_a_gateway_can_set_the_scheme() {
         // The source port is in the range of gateways.
         let forged =
             other.bind(other.ip(), 20_000).unwrap().connect((pod.ip().await, 8080).into()).await.unwrap();
-        let (gateway, passed_through) = (dial_as(pod, Peer::Gateway).await, dial_as(pod, Peer::Other).await);
+        let gateway = dial_as(pod, Peer::Gateway).await;
+        let passed_through = dial_as(pod, Peer::Other).await;
         for (stream, scheme) in [(gateway, "Https)"), (passed_through, "Http)"), (forged, "Http)")] {
             let mut stream = send(stream, "https://p/", "X-Forwarded-Proto: https\r\n").await;
             let response = read_until(&mut stream, "request").await;
@@ -278,7 +280,8 @@ async fn early_response_reaches_a_client_that_uploads_first() {
 async fn idle_connections_get_one_more_response_after_a_stop_request() {
     with_guests(&[P2, P3], &[], 0, async |pod, id| {
         let client = async {
-            let (mut stream, mut response) = (pod.dial(8080).await, String::new());
+            let mut stream = pod.dial(8080).await;
+            let mut response = String::new();
             while !response.contains("connection: close") {
                 stream = send(stream, "/", "").await;
                 response = read_until(&mut stream, "0\r\n\r\n").await;
@@ -298,7 +301,8 @@ async fn idle_connections_get_one_more_response_after_a_stop_request() {
 async fn socket_guest_without_a_handler_is_drained() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let (id, address) = (pod.run(container("tcp-echo", &["7000"])).await, pod.ip().await);
+    let id = pod.run(container("tcp-echo", &["7000"])).await;
+    let address = pod.ip().await;
     let mut stream = loop {
         match node.fabric.dial(address, 7000).await {
             Ok(stream) => break stream,
@@ -344,8 +348,10 @@ async fn p3_instances_serve_many_requests_at_once() {
 async fn outgoing_requests_reuse_connections_and_use_http2_for_grpc() {
     with_guests(&[P3], &[("http.coracle.dev/requests-per-instance", "1")], 0, async |pod, _| {
         let spec = AttachSpec { sandbox_id: "backend".to_owned(), ..Default::default() };
-        let (backend, connections) = (pod.node.fabric.attach(spec).unwrap(), Arc::new(AtomicUsize::new(0)));
-        let (mut listener, counter) = (backend.listen(None, 80).unwrap(), Arc::clone(&connections));
+        let backend = pod.node.fabric.attach(spec).unwrap();
+        let connections = Arc::new(AtomicUsize::new(0));
+        let mut listener = backend.listen(None, 80).unwrap();
+        let counter = Arc::clone(&connections);
         tokio::spawn(async move {
             while let Ok(stream) = listener.accept().await {
                 counter.fetch_add(1, Ordering::Relaxed);

@@ -72,7 +72,8 @@ async fn run_scenario(node: &Node, round: usize, number: usize, (sample, args, e
 fn resource_usage() -> (usize, u64) {
     let workers = workers_of("default");
     assert_eq!(workers.len(), usize::from(uses_workers()), "{workers:?}");
-    let (mut files, mut pages) = (0, 0);
+    let mut files = 0;
+    let mut pages = 0;
     for pid in workers.into_iter().chain([std::process::id().cast_signed()]) {
         files += std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
         let memory = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap();
@@ -102,7 +103,9 @@ async fn hostile_guests_do_not_affect_others() {
         answers
     };
     let harming = async {
-        let (begun, mut round, mut before) = (Instant::now(), 0, None);
+        let begun = Instant::now();
+        let mut round = 0;
+        let mut before = None;
         while duration.map_or(round < ROUNDS, |duration| begun.elapsed() < duration) {
             let actions = SCENARIOS.into_iter().enumerate();
             join_all(actions.map(|(number, scenario)| run_scenario(&node, round, number, scenario))).await;

@@ -60,7 +60,8 @@ fn environment() -> Checked {
 
 /// `wasi:clocks`: time advances during a sleep, and the wall clock is real.
 fn clocks() -> Checked {
-    let (begun, wall) = (Instant::now(), SystemTime::now());
+    let begun = Instant::now();
+    let wall = SystemTime::now();
     thread::sleep(Duration::from_millis(20));
     ensure(begun.elapsed() >= Duration::from_millis(20), begun.elapsed())?;
     ensure(wall.elapsed().is_ok_and(|passed| passed >= Duration::from_millis(19)), wall)?;
@@ -94,7 +95,8 @@ fn files() -> Checked {
 }
 
 fn positions() -> Checked {
-    let mut file = told(OpenOptions::new().read(true).write(true).create(true).truncate(true).open("/tmp/p"))?;
+    let mut file =
+        told(OpenOptions::new().read(true).write(true).create(true).truncate(true).open("/tmp/p"))?;
     told(file.write_all(b"0123456789"))?;
     told(file.seek(SeekFrom::Start(2)))?;
     told(file.write_all(b"xx"))?;

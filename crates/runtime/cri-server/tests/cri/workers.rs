@@ -26,7 +26,8 @@ async fn killed_worker_fails_only_its_containers_and_is_replaced() {
     let (neighbor, spared) = serve_hello(&node, "spared", "neighbor").await;
     let (pod, first) = serve_hello(&node, "killed", "first").await;
     let (_, second) = serve_hello(&node, "killed", "second").await;
-    let (ip, completed) = (pod.ip().await, pod.complete(container("cli", &["exit:5"])).await);
+    let ip = pod.ip().await;
+    let completed = pod.complete(container("cli", &["exit:5"])).await;
 
     kill_process(Pid::from_raw(only_worker_of("killed")).unwrap(), Signal::KILL).unwrap();
     for id in [first, second] {

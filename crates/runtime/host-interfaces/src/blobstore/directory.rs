@@ -118,7 +118,8 @@ impl Store for DirectoryStore {
     }
 
     async fn list(&self, collection: &str) -> Result<Pages> {
-        let (store, path) = (self.clone(), self.directory(collection));
+        let store = self.clone();
+        let path = self.directory(collection);
         let names = self.run(move |files| optional(files.list(&path))).await?;
         let names = names.ok_or_else(|| Error::NoSuchCollection(collection.to_owned()))?;
         Ok(store.into_pages(names))
@@ -132,11 +133,13 @@ impl Store for DirectoryStore {
     }
 
     async fn read(&self, id: &ObjectId, range: Range<u64>) -> Result<(u64, Chunks)> {
-        let (store, path) = (self.clone(), self.path(id));
+        let store = self.clone();
+        let path = self.path(id);
         let opened =
             self.run(move |files| optional(files.open(&path).and_then(|file| Ok((file.size()?, file)))));
         let (size, file) = opened.await?.ok_or_else(|| id.missing())?;
-        let (file, range) = (Arc::<dyn File>::from(file), range.start.min(size)..range.end.min(size));
+        let file = Arc::<dyn File>::from(file);
+        let range = range.start.min(size)..range.end.min(size);
         let length = range.end - range.start;
         Ok((
             length,
@@ -149,7 +152,8 @@ impl Store for DirectoryStore {
     }
 
     async fn delete(&self, collection: &str, names: &[String]) -> Result<()> {
-        let (directory, names) = (self.directory(collection), names.to_vec());
+        let directory = self.directory(collection);
+        let names = names.to_vec();
         let deleted = self.run(move |files| {
             for name in names {
                 optional(files.remove_file(&format!("{directory}/{}", encode_name(&name))))?;
@@ -170,7 +174,8 @@ impl Store for DirectoryStore {
     }
 
     async fn rename(&self, from: &ObjectId, to: &ObjectId) -> Result<()> {
-        let (from, to) = (self.path(from), self.path(to));
+        let from = self.path(from);
+        let to = self.path(to);
         let renamed = self.run(move |files| {
             files.rename(&from, &to)?;
             files.sync_directory(parent(&to))?;
@@ -192,7 +197,8 @@ impl FileWriter {
         &mut self,
         operation: impl FnOnce(StagedFile) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (staged, store) = (self.staged.take(), self.store.clone());
+        let staged = self.staged.take();
+        let store = self.store.clone();
         self.store.run(move |_| operation(staged.map_or_else(|| StagedFile::create(&store), Ok)?)).await
     }
 }
@@ -241,7 +247,8 @@ struct StagedFile {
 
 impl StagedFile {
     fn create(store: &DirectoryStore) -> io::Result<Self> {
-        let (files, path) = (Arc::clone(&store.files), format!("{}/{}", store.root, staging_name()));
+        let files = Arc::clone(&store.files);
+        let path = format!("{}/{}", store.root, staging_name());
         create_directories(&*files, parent(&path))?;
         Ok(Self { file: files.create(&path)?, files, path, size: 0 })
     }

@@ -152,7 +152,8 @@ impl Store for S3Store {
 
     /// The time is 0 for a collection that another tool created.
     async fn collection_created_at(&self, name: &str) -> Result<Option<u64>> {
-        let (marker, directory) = (self.marker(name)?, self.directory(name));
+        let marker = self.marker(name)?;
+        let directory = self.directory(name);
         if let Some(marker) = self.head(&marker).await? {
             return Ok(Some(modified(&marker)));
         }
@@ -167,7 +168,8 @@ impl Store for S3Store {
     }
 
     async fn list(&self, collection: &str) -> Result<Pages> {
-        let (store, directory) = (self.clone(), self.directory(collection));
+        let store = self.clone();
+        let directory = self.directory(collection);
         let first = Some(list_options(NAMES_PER_PAGE, None));
         Ok(stream::try_unfold(first, move |options| store.clone().next_page(directory.clone(), options))
             .boxed())
@@ -182,7 +184,8 @@ impl Store for S3Store {
     }
 
     async fn read(&self, id: &ObjectId, range: Range<u64>) -> Result<(u64, Chunks)> {
-        let (path, start) = (self.path(id)?, range.start);
+        let path = self.path(id)?;
+        let start = range.start;
         // Servers parse offsets as signed integers.
         let range =
             if i64::try_from(range.end).is_ok() { GetRange::Bounded(range) } else { GetRange::Offset(start) };
@@ -219,12 +222,14 @@ impl Store for S3Store {
     }
 
     async fn copy(&self, from: &ObjectId, to: &ObjectId) -> Result<()> {
-        let (from, to) = (self.path(from)?, self.path(to)?);
+        let from = self.path(from)?;
+        let to = self.path(to)?;
         Ok(self.bucket.copy(&from, &to).await?)
     }
 
     async fn rename(&self, from: &ObjectId, to: &ObjectId) -> Result<()> {
-        let (from, to) = (self.path(from)?, self.path(to)?);
+        let from = self.path(from)?;
+        let to = self.path(to)?;
         Ok(self.bucket.rename(&from, &to).await?)
     }
 }
@@ -277,7 +282,8 @@ impl Writer for S3Writer {
     }
 
     async fn commit(&mut self, destination: &ObjectId) -> Result<()> {
-        let (path, part) = (self.store.path(destination)?, self.take_part());
+        let path = self.store.path(destination)?;
+        let part = self.take_part();
         let Some((upload, uploaded)) = &mut self.multipart else {
             self.store.bucket.put(&path, part).await?;
             return Ok(());

@@ -235,7 +235,8 @@ async fn dropping_stores_a_value_only_for_components_that_never_finish() {
                 (export "[static]outgoing-value.{function}" (func)))))"#
         );
         let component = Component::new(&engine, wat::parse_str(text).unwrap()).unwrap();
-        let (grants, stores_dropped_blobs) = (Arc::<Grants>::default(), never_finishes_blobs(&component));
+        let grants = Arc::<Grants>::default();
+        let stores_dropped_blobs = never_finishes_blobs(&component);
         let mut upload = Upload::new(&context).unwrap();
         upload.set_destination(id("a", function)).unwrap();
         write(&mut upload, b"content").await;
@@ -258,7 +259,9 @@ struct SeaweedFs {
 
 impl SeaweedFs {
     async fn start() -> Option<Self> {
-        let (weed, curl, directory) = (tool("weed")?, tool("curl")?, tempfile::tempdir().unwrap());
+        let weed = tool("weed")?;
+        let curl = tool("curl")?;
+        let directory = tempfile::tempdir().unwrap();
         let mut command = Command::new(weed);
         command.args(["server", "-s3", "-dir=.", "-ip=127.0.0.1", "-s3.port.iceberg=0"]);
         command.args(["-master.volumeSizeLimitMB=64", "-volume.minFreeSpace=1MiB"]);
@@ -266,9 +269,11 @@ impl SeaweedFs {
         // These are below the ephemeral range, so no outgoing connection takes one before the server starts.
         let mut ports = (rand::random_range(20_000..28_000)..30_000_u16)
             .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-        let (mut endpoint, mut sockets) = (String::new(), Vec::new());
+        let mut endpoint = String::new();
+        let mut sockets = Vec::new();
         for service in ["master", "volume", "filer", "s3"] {
-            let (http, grpc) = (ports.next().unwrap(), ports.next().unwrap());
+            let http = ports.next().unwrap();
+            let grpc = ports.next().unwrap();
             command.args([format!("-{service}.port={http}"), format!("-{service}.port.grpc={grpc}")]);
             sockets.push(format!("/tmp/seaweedfs-{service}-grpc-{grpc}.sock"));
             endpoint = format!("http://127.0.0.1:{http}");

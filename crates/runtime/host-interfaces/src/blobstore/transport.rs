@@ -48,7 +48,8 @@ impl Transport {
     }
 
     async fn read_document(&self, mut body: HttpBody) -> io::Result<Vec<u8>> {
-        let (mut document, mut memory) = (Vec::new(), self.0.budget().empty(Resource::Memory));
+        let mut document = Vec::new();
+        let mut memory = self.0.budget().empty(Resource::Memory);
         while let Some(frame) = body.frame().await {
             let bytes = frame?.into_data().unwrap_or_default();
             if document.len() + bytes.len() > DOCUMENT_BYTES_MAX {

@@ -40,7 +40,8 @@ pub(crate) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasm
 /// that call, so such components expect that dropping a value stores it.
 #[must_use]
 pub fn never_finishes_blobs(component: &Component) -> bool {
-    let (engine, ty) = (component.engine(), component.component_type());
+    let engine = component.engine();
+    let ty = component.component_type();
     let types = ty.get_import(engine, "wasi:blobstore/types@0.2.0-draft").map(|import| import.ty);
     let Some(ComponentItem::ComponentInstance(types)) = types else { return false };
     types.get_export(engine, "[static]outgoing-value.finish").is_none()
@@ -107,7 +108,8 @@ impl container::HostContainer for View<'_> {
         name: String,
         data: Resource<Upload>,
     ) -> Outcome<()> {
-        let (collection, upload) = (self.table.get(&this)?, self.table.get(&data)?);
+        let collection = self.table.get(&this)?;
+        let upload = self.table.get(&data)?;
         reply(collection.object(name).and_then(|id| upload.set_destination(id)))
     }
 

@@ -71,7 +71,8 @@ pub(super) fn encode(format: KeyFormat, key: &Key) -> Result<Vec<u8>> {
 
 fn decode_private(der: &[u8]) -> Result<Key> {
     let info = PrivateKeyInfoRef::from_der(der).map_err(invalid_key)?;
-    let (kind, inner) = (kind_of(&info.algorithm)?, info.private_key.as_bytes());
+    let kind = kind_of(&info.algorithm)?;
+    let inner = info.private_key.as_bytes();
     let key = match kind {
         KeyKind::Rsa => {
             let key = RsaPrivateKeyRef::from_der(inner)?;

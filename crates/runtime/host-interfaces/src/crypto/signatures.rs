@@ -38,7 +38,8 @@ pub(super) fn verify(scheme: Scheme, hash: Hash, key: &Key, data: &[u8], signatu
         KeyKind::P256 => &algorithms::ECDSA_P256_SHA256_FIXED,
         KeyKind::P384 => &algorithms::ECDSA_P384_SHA384_FIXED,
         KeyKind::P521 => {
-            let (key, signature) = (p521_public(key)?, p521::ecdsa::Signature::from_slice(signature));
+            let key = p521_public(key)?;
+            let signature = p521::ecdsa::Signature::from_slice(signature);
             return Ok(signature.is_ok_and(|signature| key.verify(data, &signature).is_ok()));
         }
         KeyKind::Ed25519 => &algorithms::ED25519,

@@ -32,7 +32,8 @@ fn keys_survive_encoding_and_sign() {
 async fn cryptographic_work_is_bounded() {
     let context = Context::new(FakeContainer::new(""));
     context.budget().set_limit(Resource::Memory, Some(1 << 20));
-    let (grants, mut table) = (Arc::default(), wasmtime::component::ResourceTable::new());
+    let grants = Arc::default();
+    let mut table = wasmtime::component::ResourceTable::new();
     let mut host =
         View { context: &context, grants: &grants, stores_dropped_blobs: false, table: &mut table };
     for (salt, iterations, length) in
@@ -55,7 +56,8 @@ async fn cryptographic_work_is_bounded() {
 #[tokio::test]
 async fn abandoned_password_hash_stays_charged() {
     let context = Context::new(FakeContainer::new(""));
-    let ((start, started), (finish, finished)) = (oneshot::channel::<()>(), oneshot::channel::<bool>());
+    let (start, started) = oneshot::channel::<()>();
+    let (finish, finished) = oneshot::channel::<bool>();
     let job: Job<bool> = Box::new(move || {
         start.send(()).unwrap();
         Ok(finished.blocking_recv().unwrap())

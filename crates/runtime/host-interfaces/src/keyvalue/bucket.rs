@@ -74,7 +74,9 @@ impl Bucket {
 
     /// Returns every key, and the reservation for them.
     pub(super) async fn all_keys(&self) -> Result<(Vec<String>, Reservation), Error> {
-        let (mut keys, mut cursor, mut memory) = (Vec::new(), None, self.begin("", 0)?);
+        let mut keys = Vec::new();
+        let mut cursor = None;
+        let mut memory = self.begin("", 0)?;
         let call = self.trace("list-keys");
         loop {
             let page = self.0.store.keys(cursor.as_deref(), &mut memory).await?;

@@ -187,7 +187,8 @@ impl ClusterStore {
             return Err(Error::other(format!("the value exceeds the limit of {VALUE_BYTES_MAX} bytes")));
         }
         let Connection { transport, path, requests } = &*self.client.0;
-        let (is_write, deadline) = (operation.is_write(), Instant::now() + TIMEOUT);
+        let is_write = operation.is_write();
+        let deadline = Instant::now() + TIMEOUT;
         let unavailable =
             |cause: &dyn fmt::Display| Error::other(format!("failed to reach the key-value store: {cause}"));
         let _permit =

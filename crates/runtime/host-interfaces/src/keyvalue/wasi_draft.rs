@@ -37,7 +37,8 @@ impl PagedBucket {
         };
         loop {
             let page = self.bucket.keys(cursor.as_deref()).await?;
-            let (is_wanted, next) = (at == number, at + 1);
+            let is_wanted = at == number;
+            let next = at + 1;
             if is_wanted || page.cursor.is_none() {
                 self.next = page.cursor.map(|cursor| (next, cursor));
                 let keys = if is_wanted { page.keys } else { Vec::new() };

@@ -56,7 +56,8 @@ impl Broker {
 
     fn from_url(text: &str) -> Option<Self> {
         let url: http::Uri = text.parse().ok()?;
-        let (scheme, host) = (url.scheme_str()?, url.host()?);
+        let scheme = url.scheme_str()?;
+        let host = url.host()?;
         if host.is_empty() || url.path() != "/" || text.contains(['#', '&']) {
             return None;
         }

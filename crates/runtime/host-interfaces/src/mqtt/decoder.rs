@@ -59,8 +59,8 @@ impl Decoder {
         };
         // Packets that only clients send can take far more memory when parsed.
         let kind = self.buffer[0] >> 4;
-        let (is_message, is_response) =
-            (kind == 3, matches!(kind, 2 | 4..=7 | 9 | 13) && length <= READ_BYTES);
+        let is_message = kind == 3;
+        let is_response = matches!(kind, 2 | 4..=7 | 9 | 13) && length <= READ_BYTES;
         if !is_message && !is_response {
             return Err(io::Error::other("unexpected packet"));
         }

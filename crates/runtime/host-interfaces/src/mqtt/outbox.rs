@@ -108,9 +108,11 @@ pub(super) fn start_delivery(context: &Arc<Context>) {
 }
 
 fn spawn_delivery(context: &Arc<Context>) -> AbortOnDropHandle<()> {
-    let (container, context) = (&*context.container, Arc::clone(context));
+    let container = &*context.container;
+    let context = Arc::clone(context);
     let task = async move {
-        let (mut retry, mut progress) = (Retry::new(), Progress::default());
+        let mut retry = Retry::new();
+        let mut progress = Progress::default();
         loop {
             let Err(error) = match Outbox::of(&context).await {
                 Ok(Some(outbox)) => outbox.deliver(&mut progress, &mut retry).await,
@@ -232,7 +234,8 @@ impl Outbox {
     /// Handles a message on which the broker disconnected. Returns whether it is skipped from now on.
     async fn try_to_skip(&self, message: &Publish, progress: &mut Progress) -> Result<bool, Error> {
         let Progress { delivered, rejections, restart_at, .. } = progress;
-        let (topic, size) = (&message.topic, row_size(&message.topic, &message.payload));
+        let topic = &message.topic;
+        let size = row_size(&message.topic, &message.payload);
         if !rejections.record(topic, size) {
             return Ok(false);
         }
@@ -256,7 +259,8 @@ impl Outbox {
     /// Returns up to `count` messages, and the position of the last one, or else `after`.
     async fn read(&self, after: i64, count: u16, except: &Filter) -> Result<(Vec<Publish>, i64), Error> {
         let batch = self.execute_except(SELECT, &[after, BATCH_BYTES_MAX, count.into()], except).await?;
-        let (mut messages, mut last) = (Vec::new(), after);
+        let mut messages = Vec::new();
+        let mut last = after;
         for row in batch.rows {
             let Ok([Value::Integer(position), Value::Text(topic), Value::Blob(payload)]) =
                 <[_; 3]>::try_from(row)

@@ -119,7 +119,8 @@ impl Subscriber {
                         QoS::AtLeastOnce => Some(Request::PubAck(PubAck::new(pkid))),
                         QoS::ExactlyOnce => Some(Request::PubRec(PubRec::new(pkid))),
                     };
-                    let (payload, connection) = (payload.to_vec(), connection.requests.clone());
+                    let payload = payload.to_vec();
+                    let connection = connection.requests.clone();
                     return Ok(Message { topic, payload, acknowledgment, connection, _memory: memory });
                 }
                 Event::Discarded(bytes) => {

@@ -69,7 +69,8 @@ async fn consume(subscriber: &mut Subscriber) -> u8 {
 #[tokio::test]
 async fn only_unacknowledged_messages_are_delivered_again() {
     let Some(mut test) = Fixture::new() else { return };
-    let (mut subscriber, context) = (test.start_subscribed("").await, test.context());
+    let mut subscriber = test.start_subscribed("").await;
+    let context = test.context();
     for qos in [QoS::AtMostOnce, QoS::ExactlyOnce, QoS::AtLeastOnce] {
         publish(&context, test.broker(), qos as u8, qos).await.unwrap();
         assert_eq!(consume(&mut subscriber).await, qos as u8);
@@ -113,7 +114,8 @@ async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
     test.container.last_line.subscribe().wait_for(|line| line.contains("retrying")).await.unwrap();
     drop((task, pods));
 
-    let (mut subscriber, context) = (test.start_subscribed("").await, test.context());
+    let mut subscriber = test.start_subscribed("").await;
+    let context = test.context();
     let _task = OutboxDelivery::new(&context, true);
     for byte in 0..40 {
         assert_eq!(consume(&mut subscriber).await, byte);
@@ -168,8 +170,8 @@ async fn verifies_the_broker_certificate_and_logs_in() {
     let sans = vec![test.server.address.ip().to_string()];
     let request = CertRequest { cn: "broker".into(), org: None, sans, usage: Usage::Both };
     let credential = test.container.ca.issue(&request).unwrap();
-    let (cert, key) =
-        (test.write("tls.crt", &credential.cert_pem), test.write("tls.key", &credential.key_pem));
+    let cert = test.write("tls.crt", &credential.cert_pem);
+    let key = test.write("tls.key", &credential.key_pem);
     let users = test.write("users", "app:s3cret\n");
     assert!(
         std::process::Command::new("mosquitto_passwd")
@@ -207,8 +209,8 @@ async fn verifies_the_broker_certificate_and_logs_in() {
 async fn a_silent_broker_is_pinged_and_then_disconnected() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("mqtt://{}", listener.local_addr().unwrap());
-    let (broker, container) =
-        (Broker::new(url, String::new(), String::new(), 60).unwrap(), FakeContainer::new(""));
+    let broker = Broker::new(url, String::new(), String::new(), 60).unwrap();
+    let container = FakeContainer::new("");
     let (connection, mut socket) =
         tokio::join!(connection::Connection::open(&*container, &broker, None), async {
             let (mut socket, _) = listener.accept().await.unwrap();

@@ -31,11 +31,13 @@ const SECONDS_MAX: u64 = u64::MAX / 1_000_000_000 - 5;
 
 /// Returns `None` if the span has invalid IDs.
 pub(super) fn span(span: &tracing::SpanData) -> Option<SpanData> {
-    let (ids, mut budget) = (span_ids(&span.span_context)?, AttributeBudget(ATTRIBUTE_BYTES_MAX));
+    let ids = span_ids(&span.span_context)?;
+    let mut budget = AttributeBudget(ATTRIBUTE_BYTES_MAX);
     let state = span.span_context.trace_state.iter().map(|(key, value)| (name(key), name(value)));
     let state = TraceState::from_key_value(state).unwrap_or_default();
     let (attributes, dropped_attributes) = budget.convert(&span.attributes);
-    let (mut events, mut links) = (SpanEvents::default(), SpanLinks::default());
+    let mut events = SpanEvents::default();
+    let mut links = SpanLinks::default();
     for event in span.events.iter().take(ITEMS_MAX) {
         let (attributes, dropped) = budget.convert(&event.attributes);
         events.events.push(Event::new(name(&event.name), time(event.time), attributes, dropped));
@@ -115,7 +117,8 @@ pub(super) fn to_guest(span: &SpanContext) -> tracing::SpanContext {
 }
 
 fn parse_ids(trace_id: &str, span_id: &str, flags: tracing::TraceFlags) -> Option<SpanContext> {
-    let (trace_id, span_id) = (TraceId::from_hex(trace_id).ok()?, SpanId::from_hex(span_id).ok()?);
+    let trace_id = TraceId::from_hex(trace_id).ok()?;
+    let span_id = SpanId::from_hex(span_id).ok()?;
     let flags = TraceFlags::default().with_sampled(flags.contains(tracing::TraceFlags::SAMPLED));
     Some(SpanContext::new(trace_id, span_id, flags, false, TraceState::NONE)).filter(SpanContext::is_valid)
 }

@@ -57,7 +57,8 @@ impl tracing::Host for View<'_> {
 
 impl logs::Host for View<'_> {
     fn on_emit(&mut self, record: logs::LogRecord) {
-        let (container, record) = (&self.context.container, convert::log_record(&record));
+        let container = &self.context.container;
+        let record = convert::log_record(&record);
         if let Some(logger) = container.logger() {
             return logger.emit(record);
         }

@@ -135,8 +135,10 @@ fn time_parts(time: Time) -> (u8, u8, u8, u32) {
 
 /// Decodes what `numeric_send` writes: digits in base 10,000, the first of which has the exponent `weight`.
 fn decimal(mut raw: &[u8], memory: &mut ResultMemory) -> Result<String, BoxError> {
-    let (count, weight) = (usize::from(raw.try_get_u16()?), i32::from(raw.try_get_i16()?));
-    let (sign, scale) = (raw.try_get_u16()?, usize::from(raw.try_get_u16()?));
+    let count = usize::from(raw.try_get_u16()?);
+    let weight = i32::from(raw.try_get_i16()?);
+    let sign = raw.try_get_u16()?;
+    let scale = usize::from(raw.try_get_u16()?);
     let sign = match sign {
         0x0000 if raw.len() == 2 * count => "",
         0x4000 if raw.len() == 2 * count => "-",

@@ -34,7 +34,8 @@ impl Server {
         let is_root = directory.path().metadata().unwrap().uid() == 0;
         let owner = is_root.then_some(NOBODY);
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let (certificate, key) = (identity.cert.pem(), identity.signing_key.serialize_pem());
+        let certificate = identity.cert.pem();
+        let key = identity.signing_key.serialize_pem();
         for (name, content) in [("crt", certificate.as_str()), ("key", key.as_str()), ("password", "hunter2")]
         {
             let path = directory.path().join(name);

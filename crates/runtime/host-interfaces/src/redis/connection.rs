@@ -86,7 +86,8 @@ impl Connection {
         let meter = Arc::new(Mutex::new(Meter::new(container.budget())?));
         let io = connect(container, address).await.map_err(|error| connect_error(address, error))?;
         let io = Metered::new(io, Arc::clone(&meter));
-        let (login, config) = (address.login(), AsyncConnectionConfig::new().set_response_timeout(None));
+        let login = address.login();
+        let config = AsyncConnectionConfig::new().set_response_timeout(None);
         // The full error can include the server's reply to AUTH, which can quote the password.
         let (client, driver) = MultiplexedConnection::new_with_config(&login, io, config)
             .await

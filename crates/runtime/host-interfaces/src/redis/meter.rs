@@ -84,7 +84,8 @@ impl AsyncRead for Metered {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (this, start) = (self.get_mut(), buffer.filled().len());
+        let this = self.get_mut();
+        let start = buffer.filled().len();
         ready!(Pin::new(&mut this.io).poll_read(cx, buffer))?;
         let size = this.scanner.scan(&buffer.filled()[start..]);
         let charged = size.and_then(|size| this.meter.lock().add_to_reply(size));
@@ -196,7 +197,8 @@ mod tests {
 
     #[test]
     fn rejects_what_it_cannot_follow() {
-        let (deep, long) = ("*1\r\n".repeat(DEPTH_MAX + 1), "+".repeat(LINE_BYTES_MAX + 1));
+        let deep = "*1\r\n".repeat(DEPTH_MAX + 1);
+        let long = "+".repeat(LINE_BYTES_MAX + 1);
         for reply in [&*deep, &*long, "%1\r\n", "+a\n$9\r\n", "$ 1\r\n", "\r\n"] {
             assert!(Scanner::default().scan(reply.as_bytes()).is_err(), "{reply:?}");
         }

@@ -137,7 +137,8 @@ async fn runs_commands() {
 #[tokio::test]
 async fn reuses_connections_without_leaking_state() {
     let Some(server) = Server::new().await else { return };
-    let (context, url) = (context(), server.url());
+    let context = context();
+    let url = server.url();
     let first = open(&context, &url).await.unwrap();
     first.set("a".into(), b"1".to_vec()).await.unwrap();
     let id = connection_id(&first).await;
@@ -159,8 +160,10 @@ async fn reuses_connections_without_leaking_state() {
 #[tokio::test]
 async fn reconnects_only_sessions_without_state() {
     let Some(mut server) = Server::new().await else { return };
-    let (context, url) = (context(), server.url());
-    let (plain, transaction) = (open(&context, &url).await.unwrap(), open(&context, &url).await.unwrap());
+    let context = context();
+    let url = server.url();
+    let plain = open(&context, &url).await.unwrap();
+    let transaction = open(&context, &url).await.unwrap();
     execute(&transaction, "MULTI").await.unwrap();
     server.kill();
     assert!(plain.get("n".into()).await.is_err());
@@ -201,7 +204,8 @@ async fn hostile_replies_stay_within_the_memory_limit() {
 #[tokio::test]
 async fn limits_open_sessions() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (context, url) = (context(), format!("redis://{}", listener.local_addr().unwrap()));
+    let context = context();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
     let sessions = context.state::<Sessions>();
     let _others = sessions.permits.try_acquire_many(SESSIONS_MAX as u32 - 1).unwrap();
     let last = open(&context, &url).await.unwrap();

@@ -157,7 +157,8 @@ impl Connection {
             let mut database = Arc::clone(&self.0.database).lock_owned().await;
             let mut start = Instant::now();
             loop {
-                let (request, control) = (Arc::clone(&request), Arc::clone(&stop.0));
+                let request = Arc::clone(&request);
+                let control = Arc::clone(&stop.0);
                 let memory = ResultMemory::new(self.0.context.budget());
                 let attempt = move || {
                     let result = match database.as_mut() {

@@ -193,8 +193,8 @@ async fn descriptors_that_sqlite_retains_stay_charged() {
 #[tokio::test]
 async fn dropped_connection_rolls_back_and_releases_its_lock() {
     let (_container, context) = container_with_volume("");
-    let (first, second) =
-        (open(&context, "default").await.unwrap(), open(&context, "default").await.unwrap());
+    let first = open(&context, "default").await.unwrap();
+    let second = open(&context, "default").await.unwrap();
     for sql in ["CREATE TABLE t (a)", "BEGIN", "INSERT INTO t VALUES (1)"] {
         run(&first, sql).await.unwrap();
     }
@@ -212,7 +212,8 @@ fn journal_stays_in_a_directory_that_is_replaced_by_a_link() {
     let [own, moved, other] = ["own", "moved", "other"].map(|name| root.path().join(name));
     std::fs::create_dir(&own).unwrap();
     std::fs::create_dir(&other).unwrap();
-    let (directory, budget) = (std::fs::File::open(&own).unwrap(), coracle_util::budget::Budget::default());
+    let directory = std::fs::File::open(&own).unwrap();
+    let budget = coracle_util::budget::Budget::default();
     let path = format!("/proc/self/fd/{}/db.sqlite", directory.as_raw_fd());
     let mut database = Database::open(path.as_ref(), directory, budget.empty(Resource::Descriptors)).unwrap();
     std::fs::rename(&own, &moved).unwrap();

@@ -65,7 +65,8 @@ fn pack(assets: &[Asset]) -> Result<File> {
 
 fn sha512(file: &mut File) -> io::Result<String> {
     file.rewind()?;
-    let (mut hash, mut chunk) = (Sha512::new(), vec![0; CHUNK_BYTES]);
+    let mut hash = Sha512::new();
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         match file.read(&mut chunk)? {
             0 => return Ok(hex::encode(hash.finalize())),

@@ -245,7 +245,8 @@ nodes:
         assert!(warnings.is_empty(), "{warnings:?}");
         assert_eq!((&*cluster.nodes[0].taints[0].key, cluster.nodes[1].taints.len()), ("a", 1));
         assert_eq!(cluster.security.token_auth_file.unwrap().to_str(), Some("/dev/null"));
-        let (found, default) = (cluster.overrides, ClusterConfig::ephemeral().overrides);
+        let found = cluster.overrides;
+        let default = ClusterConfig::ephemeral().overrides;
         assert_eq!((found.node_ports, found.always_allow), (80..=90, false));
         assert_eq!(found.disabled_admission_plugins, default.disabled_admission_plugins);
     }

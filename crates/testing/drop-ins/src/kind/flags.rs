@@ -16,7 +16,8 @@ const SWITCHES: [&str; 9] =
 
 /// Builds the command line for clap. kind also accepts flags before their subcommand, and `=BOOL` after any switch.
 pub(super) fn normalize(arguments: &[OsString]) -> Vec<OsString> {
-    let (mut words, mut flags) = (vec![OsString::from("kind")], Vec::<OsString>::new());
+    let mut words = vec![OsString::from("kind")];
+    let mut flags = Vec::<OsString>::new();
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy();

@@ -30,7 +30,9 @@ pub(super) fn apply<'a>(
     node: &mut NodeSpec,
     warnings: &mut Vec<Message>,
 ) -> Result<Vec<(String, String)>> {
-    let (mut args, mut volumes, mut ignored) = (Vec::new(), Vec::<Volume>::new(), Vec::new());
+    let mut args = Vec::new();
+    let mut volumes = Vec::<Volume>::new();
+    let mut ignored = Vec::new();
     let mut taints = Vec::<Taint>::new();
     for (path, value) in merge(patches)? {
         let (kind, field) = path.split_once('.').unwrap_or_default();

@@ -76,7 +76,8 @@ mod tests {
             ("kindest/node@sha256:00", None),
             ("kindest/node:v1.34.0 kindest/node:v1.35.0", None),
         ] {
-            let (images, mut warnings) = (line.split(' ').collect::<Vec<_>>(), Vec::new());
+            let images = line.split(' ').collect::<Vec<_>>();
+            let mut warnings = Vec::new();
             assert_eq!(select(&images, None, &mut Vec::new()).ok().map(Version::minor), minor, "{line}");
             assert_eq!(select(&images, Some(Version::OLDEST), &mut warnings).unwrap(), Version::OLDEST);
             assert_eq!(warnings.is_empty(), line.is_empty(), "{line}");

@@ -101,7 +101,8 @@ mod tests {
             (Some("email"), Some("oidc:"), "oidc:"),
         ];
         for (claim, prefix, expected) in rows {
-            let (username_claim, username_prefix) = (claim.map(str::to_owned), prefix.map(str::to_owned));
+            let username_claim = claim.map(str::to_owned);
+            let username_prefix = prefix.map(str::to_owned);
             let flags = OidcFlags { username_claim, username_prefix, ..OidcFlags::default() };
             assert_eq!(
                 flags.authenticator("https://i").unwrap()["claimMappings"]["username"]["prefix"],

@@ -36,7 +36,8 @@ pub(crate) fn apply(
     let line: Vec<OsString> = all.map(|(name, value)| format!("--{name}={value}").into()).collect();
     let (flags, mut unsupported) = parse(&line)?;
 
-    let (new, overrides) = (flags.supported_overrides(&mut unsupported)?, &mut cluster.overrides);
+    let new = flags.supported_overrides(&mut unsupported)?;
+    let overrides = &mut cluster.overrides;
     overrides.served_apis = new.served_apis;
     overrides.node_ports = new.node_ports;
     overrides.event_ttl_s = new.event_ttl_s;
@@ -61,7 +62,8 @@ pub(crate) fn apply(
 /// Parses arguments of the form `--name=value`.
 fn parse(line: &[OsString]) -> Result<(Flags, Unsupported)> {
     let (line, given) = unsupported::FLAGS.remove(line);
-    let (command, mut unsupported) = (Flags::command(), Unsupported::from_flags(&given));
+    let command = Flags::command();
+    let mut unsupported = Unsupported::from_flags(&given);
     let mut supported = vec!["kube-apiserver", "--etcd-servers=unused"];
     for argument in line.iter().filter_map(|argument| argument.to_str()) {
         let (name, value) = argument.trim_start_matches('-').split_once('=').unwrap_or_default();

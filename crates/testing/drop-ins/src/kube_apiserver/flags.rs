@@ -188,7 +188,8 @@ impl Flags {
         let mut served_apis = ServedApis::new(self.emulated_version()?);
         runtime_config::apply(&self.runtime_config, &mut served_apis, unsupported)?;
         feature_gates::apply(&self.feature_gates, &mut served_apis, unsupported)?;
-        let (enable, disable) = (&self.enable_admission_plugins, &self.disable_admission_plugins);
+        let enable = &self.enable_admission_plugins;
+        let disable = &self.disable_admission_plugins;
         let disabled_admission_plugins = admission::disabled_plugins(enable, disable, unsupported)?;
         Ok(Overrides {
             controllers: coracle_controllers::Selection::default(),
@@ -251,7 +252,8 @@ fn installed_version(program: &Path) -> Result<Version> {
 /// `30000-32767`, or `30000+2767`.
 fn port_range(text: &str) -> Result<RangeInclusive<u16>> {
     let (first, second) = text.split_once(['-', '+']).unwrap_or((text, text));
-    let (first, second): (u16, u16) = (first.parse()?, second.parse()?);
+    let first: u16 = first.parse()?;
+    let second: u16 = second.parse()?;
     let last = if text.contains('+') { first.checked_add(second) } else { Some(second) };
     Ok(first..=last.filter(|last| first <= *last).context("expected a port range such as 30000-32767")?)
 }

@@ -52,7 +52,8 @@ async fn serve(flags: Flags, unsupported: Unsupported, stop: impl Future<Output 
     let mut config = cluster_config(&flags, unsupported)?;
     let addresses = (config.agents > 0).then(LoopbackBlock::reserve).transpose()?;
     config.node_ip = addresses.as_ref().map_or(config.node_ip, LoopbackBlock::first);
-    let (client_ca_pem, tls_policy) = (config.overrides.client_ca_pem.clone(), config.security.tls());
+    let client_ca_pem = config.overrides.client_ca_pem.clone();
+    let tls_policy = config.security.tls();
     // Bind now but accept last, so that envtest's probe waits in the backlog until the cluster is ready.
     let listener = TcpListener::bind((flags.bind_address, flags.secure_port))
         .await

@@ -53,7 +53,8 @@ impl<'a> Interpreter<'a> {
             }
             "substr" => {
                 // Select the characters whose 1-based positions fall within the rounded range.
-                let (text, start) = (text(0), number(1).round_ties_even());
+                let text = text(0);
+                let start = number(1).round_ties_even();
                 let end = if values.len() > 2 { start + number(2).round_ties_even() } else { f64::INFINITY };
                 let places = text
                     .chars()
@@ -158,7 +159,8 @@ impl<'a> Interpreter<'a> {
 
     fn find(&mut self, text: &'a Expr, pattern: &'a Expr, groups: Option<&'a Expr>) -> EvalResult<Value> {
         let text = self.eval(text)?;
-        let (text, pattern) = (self.text(&text), self.pattern(pattern)?);
+        let text = self.text(&text);
+        let pattern = self.pattern(pattern)?;
         let found = pattern.captures(&text);
         let (start, length) = found.as_ref().map_or((0, -1.0), |found| {
             (
@@ -187,7 +189,8 @@ impl<'a> Interpreter<'a> {
         place: Option<&'a Expr>,
         all: bool,
     ) -> EvalResult<Value> {
-        let (pattern, by) = (self.pattern(pattern)?, self.eval(by)?);
+        let pattern = self.pattern(pattern)?;
+        let by = self.eval(by)?;
         let by = self.text(&by);
         let before = match place {
             Some(place) => {
@@ -217,8 +220,11 @@ impl<'a> Interpreter<'a> {
         how: &'a Expr,
         text: Option<&'a Expr>,
     ) -> EvalResult<Value> {
-        let (pattern, by, how) = (self.pattern(pattern)?, self.eval(by)?, self.eval(how)?);
-        let (by, how) = (self.text(&by), self.text(&how));
+        let pattern = self.pattern(pattern)?;
+        let by = self.eval(by)?;
+        let how = self.eval(how)?;
+        let by = self.text(&by);
+        let how = self.text(&how);
         let text = match text {
             Some(text) => {
                 let value = self.eval(text)?;
@@ -238,7 +244,8 @@ impl<'a> Interpreter<'a> {
         let values = args.iter().map(|arg| self.eval(arg)).collect::<EvalResult<Vec<Value>>>()?;
         let mut values = values.into_iter();
         let format = values.next().map(|format| self.text(&format)).unwrap_or_default();
-        let (mut text, mut rest) = (String::new(), &*format);
+        let mut text = String::new();
+        let mut rest = &*format;
         while let Some((before, after)) = rest.split_once('%') {
             text.push_str(before);
             let end = after.find(|c: char| !"-+ #0123456789.*lh".contains(c)).unwrap_or(after.len());
@@ -309,7 +316,9 @@ fn replace_matches(
     which: usize,
     by: impl Fn(&Captures<'_>) -> String,
 ) -> (String, usize) {
-    let (mut changed, mut at, mut count) = (String::new(), 0, 0);
+    let mut changed = String::new();
+    let mut at = 0;
+    let mut count = 0;
     for (index, found) in pattern.captures_iter(text).enumerate() {
         let Some(all) = found.get(0).filter(|_| which == 0 || which == index + 1) else { continue };
         changed.push_str(&text[at..all.start()]);
@@ -325,7 +334,8 @@ fn replace_matches(
 
 /// Expands a replacement string: `&` is the matched text and `\&` is a literal ampersand.
 fn replacement(by: &str, found: &Captures<'_>, has_groups: bool) -> String {
-    let (mut text, mut letters) = (String::new(), by.chars().peekable());
+    let mut text = String::new();
+    let mut letters = by.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
             '&' => text.push_str(&found[0]),
@@ -354,7 +364,8 @@ fn now() -> f64 {
 /// Formats a Unix timestamp in UTC using `strftime`.
 fn format_time(format: &str, seconds: f64) -> String {
     let Ok(format) = CString::new(format) else { return String::new() };
-    let (mut buffer, time) = (vec![0_u8; 512], seconds as libc::time_t);
+    let mut buffer = vec![0_u8; 512];
+    let time = seconds as libc::time_t;
     // SAFETY: a zeroed `tm` is valid, the length matches the buffer, and all pointers outlive the calls.
     let length = unsafe {
         let mut parts: libc::tm = std::mem::zeroed();

@@ -88,7 +88,8 @@ impl<'a> Interpreter<'a> {
         ] {
             globals[number] = Cell::Value(Value::text(text));
         }
-        let (environ, argv) = (ArrayRef::default(), ArrayRef::default());
+        let environ = ArrayRef::default();
+        let argv = ArrayRef::default();
         for (name, value) in std::env::vars() {
             *environ.borrow_mut().get(name.into()) = Value::input(&value);
         }
@@ -368,7 +369,8 @@ impl<'a> Interpreter<'a> {
             Expr::Minus(inner) => Value::Number(-self.eval(inner)?.number()),
             Expr::Plus(inner) => Value::Number(self.eval(inner)?.number()),
             Expr::Binary(operator, one, other) => {
-                let (one, other) = (self.eval(one)?.number(), self.eval(other)?.number());
+                let one = self.eval(one)?.number();
+                let other = self.eval(other)?.number();
                 Value::Number(apply_operator(*operator, one, other)?)
             }
             Expr::And(one, other) => truth(self.eval(one)?.is_true() && self.eval(other)?.is_true()),
@@ -386,7 +388,8 @@ impl<'a> Interpreter<'a> {
     fn operation(&mut self, expr: &'a Expr) -> EvalResult<Value> {
         Ok(match expr {
             Expr::Regex(text) => {
-                let (regex, record) = (self.regex(text)?, self.record());
+                let regex = self.regex(text)?;
+                let record = self.record();
                 truth(regex.is_match(&record))
             }
             Expr::Assign(place, value) => {
@@ -407,7 +410,8 @@ impl<'a> Interpreter<'a> {
                 Value::Number(if *is_postfix { before } else { before + step })
             }
             Expr::Compare(sign, one, other) => {
-                let (one, other) = (self.eval(one)?, self.eval(other)?);
+                let one = self.eval(one)?;
+                let other = self.eval(other)?;
                 let order = one.compare(&other, &self.setting(CONVFMT));
                 truth(match *sign {
                     "==" => order.is_some_and(|order| order.is_eq()),
@@ -419,7 +423,8 @@ impl<'a> Interpreter<'a> {
                 })
             }
             Expr::Concat(one, other) => {
-                let (one, other) = (self.eval(one)?, self.eval(other)?);
+                let one = self.eval(one)?;
+                let other = self.eval(other)?;
                 Value::Text(format!("{}{}", self.text(&one), self.text(&other)).into())
             }
             Expr::Match(text, pattern, negated) => {
@@ -428,7 +433,8 @@ impl<'a> Interpreter<'a> {
                 truth(pattern.is_match(&self.text(&text)) != *negated)
             }
             Expr::In(indices, array) => {
-                let (key, array) = (self.key(indices)?, self.array(*array)?);
+                let key = self.key(indices)?;
+                let array = self.array(*array)?;
                 let is_present = array.borrow().contains(&key);
                 truth(is_present)
             }
@@ -473,7 +479,8 @@ impl<'a> Interpreter<'a> {
         args: &'a [Expr],
         count: usize,
     ) -> EvalResult<(Vec<Cell>, Vec<(usize, Variable)>)> {
-        let (mut frame, mut unset) = (Vec::with_capacity(count), Vec::new());
+        let mut frame = Vec::with_capacity(count);
+        let mut unset = Vec::new();
         for (index, arg) in args.iter().enumerate() {
             let cell = match arg {
                 Expr::Place(Place::Variable(variable)) if *variable != Variable::Global(NF) => {
@@ -497,7 +504,8 @@ impl<'a> Interpreter<'a> {
             Source::Input => self.next_record()?,
             Source::File(name) | Source::Command(name) => {
                 let name = self.eval(name)?;
-                let (name, separator) = (self.text(&name), self.separator()?);
+                let name = self.text(&name);
+                let separator = self.separator()?;
                 if !self.readers.contains_key(&name) {
                     self.output.flush()?;
                     let reader = match source {

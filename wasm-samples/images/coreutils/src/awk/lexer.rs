@@ -28,7 +28,9 @@ const OPERATORS: [&str; 44] = [
 
 /// Splits a program into tokens with line numbers.
 pub fn tokens(text: &str) -> Result<Vec<(Token, usize)>, String> {
-    let (mut tokens, mut rest, mut line) = (Vec::new(), text, 1);
+    let mut tokens = Vec::new();
+    let mut rest = text;
+    let mut line = 1;
     loop {
         rest = rest.trim_start_matches([' ', '\t', '\r']);
         let Some(first) = rest.chars().next() else { break };
@@ -88,7 +90,8 @@ fn ends_operand(last: Option<&(Token, usize)>) -> bool {
 
 /// Splits `text` at the first unescaped `end` delimiter, skipping bracket expressions in a regex.
 fn quoted(text: &str, end: char) -> Result<(&str, &str), String> {
-    let (mut letters, mut in_brackets) = (text.char_indices(), false);
+    let mut letters = text.char_indices();
+    let mut in_brackets = false;
     while let Some((at, letter)) = letters.next() {
         match letter {
             '\\' => drop(letters.next()),
@@ -105,7 +108,8 @@ fn quoted(text: &str, end: char) -> Result<(&str, &str), String> {
 /// Expands escape sequences. Unknown sequences keep their backslash, because the string may be used as a
 /// regex.
 pub fn unescape(text: &str) -> String {
-    let (mut all, mut rest) = (String::new(), text);
+    let mut all = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
         all.push_str(before);
         let mut letters = after.chars();

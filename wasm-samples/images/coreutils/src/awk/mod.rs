@@ -30,7 +30,10 @@ fn describe_error(error: &std::io::Error) -> String {
 }
 
 fn run(mut args: impl Iterator<Item = String>) -> Result<i32, String> {
-    let (mut separator, mut variables, mut program, mut rest) = (None, Vec::new(), None, Vec::new());
+    let mut separator = None;
+    let mut variables = Vec::new();
+    let mut program = None;
+    let mut rest = Vec::new();
     while let Some(arg) = args.next() {
         let Some((option, joined)) = arg.strip_prefix('-').and_then(|option| option.split_at_checked(1))
         else {

@@ -38,7 +38,8 @@ pub fn parse(text: &str, globals: &[&str]) -> Parsed<Program> {
         functions: Vec::new(),
         globals: globals.iter().map(|name| (*name).to_owned()).collect(),
     };
-    let (tokens, locals) = (tokens(text)?, Vec::new());
+    let tokens = tokens(text)?;
+    let locals = Vec::new();
     let mut parser = Parser { tokens, at: 0, program, locals, in_print: false, depth: 0 };
     parser.program()?;
     match parser.program.functions.iter().find(|function| function.body.is_none()) {
@@ -150,7 +151,8 @@ impl Parser {
         }
         self.expect(")")?;
         self.skip_newlines();
-        let (number, body) = (self.function_number(&name), self.block()?);
+        let number = self.function_number(&name);
+        let body = self.block()?;
         let parameters = std::mem::take(&mut self.locals).len();
         if self.program.functions[number].body.is_some() {
             return Err(format!("function {name} is defined twice"));
@@ -220,7 +222,8 @@ impl Parser {
             return Ok(Statement::Block(self.block()?));
         }
         if self.take("if") {
-            let (condition, then) = (self.condition()?, self.body()?);
+            let condition = self.condition()?;
+            let then = self.body()?;
             let before = self.at;
             self.skip_ends();
             if self.take("else") {
@@ -266,9 +269,11 @@ impl Parser {
             ..,
         ] = &self.tokens[self.at..]
         {
-            let (name, array) = (name.clone(), array.clone());
+            let name = name.clone();
+            let array = array.clone();
             self.at += 4;
-            let (variable, array) = (self.variable(&name), self.variable(&array));
+            let variable = self.variable(&name);
+            let array = self.variable(&array);
             return Ok(Statement::ForIn(variable, array, self.body()?));
         }
         let first = if self.is(";") { None } else { Some(Box::new(self.simple()?)) };

@@ -9,7 +9,8 @@ pub fn compile(pattern: &str) -> Result<Regex, String> {
 
 /// Converts to `regex` syntax by escaping literal braces and nested brackets.
 fn translate(pattern: &str) -> String {
-    let (mut text, mut rest) = (String::new(), pattern);
+    let mut text = String::new();
+    let mut rest = pattern;
     while let Some(next) = rest.chars().next() {
         let mut length = next.len_utf8();
         match next {

@@ -142,7 +142,8 @@ impl<'a> Interpreter<'a> {
 
     fn split_record(&mut self) -> EvalResult<()> {
         if !std::mem::replace(&mut self.is_split, true) {
-            let (record, separator) = (Rc::clone(&self.record), self.setting(FS));
+            let record = Rc::clone(&self.record);
+            let separator = self.setting(FS);
             self.fields = self.split(&record, &separator)?.iter().map(|field| Value::input(field)).collect();
         }
         Ok(())
@@ -164,7 +165,8 @@ impl<'a> Interpreter<'a> {
             }
             pattern => {
                 let pattern = self.regex(pattern)?;
-                let (mut parts, mut at) = (Vec::new(), 0);
+                let mut parts = Vec::new();
+                let mut at = 0;
                 for found in pattern.find_iter(text).filter(|found| !found.is_empty()) {
                     parts.push(&text[at..found.start()]);
                     at = found.end();
@@ -285,7 +287,8 @@ impl<'a> Interpreter<'a> {
         Ok(match place {
             Place::Variable(variable) => self.get(*variable),
             Place::Element(array, indices) => {
-                let (key, array) = (self.key(indices)?, self.array(*array)?);
+                let key = self.key(indices)?;
+                let array = self.array(*array)?;
                 let value = array.borrow_mut().get(key).clone();
                 value
             }
@@ -308,7 +311,8 @@ impl<'a> Interpreter<'a> {
         match place {
             Place::Variable(variable) => self.set(*variable, value)?,
             Place::Element(array, indices) => {
-                let (key, array) = (self.key(indices)?, self.array(*array)?);
+                let key = self.key(indices)?;
+                let array = self.array(*array)?;
                 *array.borrow_mut().get(key) = value;
             }
             Place::Field(index) => match self.field_number(index)? {

@@ -157,7 +157,8 @@ fn header(packet: &Packet<'_>) -> Vec<String> {
 /// `nslookup [-type=TYPE] NAME|ADDRESS [SERVER]`
 pub fn nslookup(args: &[String], io: &mut Io) -> CommandResult {
     let (options, words): (Vec<_>, Vec<_>) = args.iter().partition(|arg| arg.starts_with('-'));
-    let (mut resolver, mut kind) = (Resolver::from_resolv_conf(), TYPE::A);
+    let mut resolver = Resolver::from_resolv_conf();
+    let mut kind = TYPE::A;
     for option in options {
         match option.split_once('=') {
             Some(("-type" | "-query" | "-querytype" | "-q", name)) => kind = record_type(name)?,

@@ -28,7 +28,8 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn new(args: &'a [String]) -> Result<Self, String> {
-        let (mut options, mut args) = (Self::default(), args.iter().map(String::as_str));
+        let mut options = Self::default();
+        let mut args = args.iter().map(String::as_str);
         while let Some(arg) = args.next() {
             let Some(flags) = arg.strip_prefix('-') else {
                 options.words.push(arg);

@@ -92,8 +92,8 @@ impl Resolver {
 
     fn query_udp(&self, query: &[u8]) -> Result<Vec<u8>, String> {
         let failed = |code: ErrorCode| format!("{}: {}", self.server, code.name().replace('-', " "));
-        let (socket, server) =
-            (DatagramSocket::bind(0).map_err(failed)?, at(lookup(&self.server)?[0], self.port));
+        let socket = DatagramSocket::bind(0).map_err(failed)?;
+        let server = at(lookup(&self.server)?[0], self.port);
         for _ in 0..self.tries {
             socket.send(server, query).map_err(failed)?;
             while wait(&socket.incoming.subscribe(), Some(self.timeout_s)).is_ok() {

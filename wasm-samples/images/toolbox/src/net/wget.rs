@@ -128,7 +128,8 @@ fn split_url(url: &str) -> (&str, &str, &str) {
 
 /// Sends a request and waits for the response headers.
 fn fetch(options: &Options, url: &str) -> Result<Response, String> {
-    let ((scheme, authority, path), (_, server, _)) = (split_url(url), split_url(&options.url));
+    let (scheme, authority, path) = split_url(url);
+    let (_, server, _) = split_url(&options.url);
     // A redirect to the host in the header stays on the same server.
     if let Some(host) =
         options.host.as_deref().filter(|host| scheme == "http" && [server, host].contains(&authority))
@@ -148,7 +149,8 @@ fn fetch(options: &Options, url: &str) -> Result<Response, String> {
     request.set_authority(Some(authority)).map_err(invalid)?;
     request.set_path_with_query(Some(path)).map_err(invalid)?;
     let limits = options.timeout_s.map(|timeout_s| {
-        let (options, limit) = (RequestOptions::new(), Some(timeout_s.saturating_mul(1_000_000_000)));
+        let options = RequestOptions::new();
+        let limit = Some(timeout_s.saturating_mul(1_000_000_000));
         let _ = options.set_connect_timeout(limit);
         let _ = options.set_first_byte_timeout(limit);
         let _ = options.set_between_bytes_timeout(limit);
@@ -174,7 +176,8 @@ fn fetch(options: &Options, url: &str) -> Result<Response, String> {
     OutgoingBody::finish(body, None).map_err(failed)?;
     pending.subscribe().block();
     let response = pending.get().and_then(Result::ok).ok_or("no response from server")?.map_err(failed)?;
-    let (status, headers) = (response.status(), response.headers().entries());
+    let status = response.status();
+    let headers = response.headers().entries();
     Ok(Response { status, headers, body: Body::Client(response) })
 }
 

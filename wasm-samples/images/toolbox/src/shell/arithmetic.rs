@@ -77,7 +77,8 @@ impl Shell {
                 self.assign(target, value)?
             }
             Expr::BinaryAssignment(operator, target, right) => {
-                let (value, right) = (self.number(target, depth)?, self.evaluate(right, depth)?);
+                let value = self.number(target, depth)?;
+                let right = self.evaluate(right, depth)?;
                 self.assign(target, binary(operator, value, right)?)?
             }
             Expr::UnaryAssignment(step, target) => {

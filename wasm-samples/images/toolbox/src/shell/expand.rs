@@ -411,7 +411,8 @@ fn is_empty(pattern: &Option<String>) -> bool {
 
 fn replaced(value: &str, pattern: &Pattern, replacement: &str, kind: &SubstringMatchKind) -> String {
     let ends = |from: usize| value[from..].char_indices().map(move |(at, _)| from + at).chain([value.len()]);
-    let (mut text, mut at) = (String::new(), 0);
+    let mut text = String::new();
+    let mut at = 0;
     while at < value.len() {
         let is_selected = match kind {
             SubstringMatchKind::Prefix => at == 0,

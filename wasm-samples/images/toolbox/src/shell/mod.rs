@@ -384,7 +384,9 @@ pub fn main(args: &[String], io: &mut Io) -> CommandResult {
     if let Some(code) = shell.resume(io) {
         return Ok(code);
     }
-    let (mut args, mut is_text, mut reads_input) = (args.iter().peekable(), false, false);
+    let mut args = args.iter().peekable();
+    let mut is_text = false;
+    let mut reads_input = false;
     while let Some(letters) = args.peek().and_then(|arg| arg.strip_prefix(['-', '+'])) {
         let sets = args.next().is_some_and(|arg| arg.starts_with('-'));
         if letters.is_empty() || letters == "-" {

@@ -65,7 +65,8 @@ impl Pattern {
     /// Returns whether the pattern matches all of `text`.
     pub fn matches(&self, text: &str) -> bool {
         let text: Vec<char> = text.chars().collect();
-        let (mut at, mut read) = (0, 0);
+        let mut at = 0;
+        let mut read = 0;
         // The backtracking point: the pattern and text positions of the last `*`.
         let mut star = None;
         while let Some(next) = text.get(read) {
@@ -100,10 +101,12 @@ impl Symbol {
 /// unterminated.
 fn set(text: &str) -> Option<(Symbol, &str)> {
     let inner = text.strip_prefix(['!', '^']);
-    let (negated, text) = (inner.is_some(), inner.unwrap_or(text));
+    let negated = inner.is_some();
+    let text = inner.unwrap_or(text);
     // A leading `]` is literal.
     let (end, _) = text.char_indices().skip(1).find(|(_, c)| *c == ']')?;
-    let (mut ranges, mut rest) = (Vec::new(), text[..end].chars());
+    let mut ranges = Vec::new();
+    let mut rest = text[..end].chars();
     while let Some(first) = rest.next() {
         let mut range = rest.clone();
         let last = if range.next() == Some('-') { range.next() } else { None };

@@ -68,14 +68,16 @@ impl Shell {
         };
         let letter = letters[done..].chars().next().unwrap_or('?');
         done += letter.len_utf8();
-        let (is_silent, joined) = (known.starts_with(':'), &letters[done.min(letters.len())..]);
+        let is_silent = known.starts_with(':');
+        let joined = &letters[done.min(letters.len())..];
         let takes_value = match known.find(letter).filter(|_| letter != ':') {
             Some(at) => Some(known[at + letter.len_utf8()..].starts_with(':')),
             None => None,
         };
         let ends = takes_value == Some(true) || joined.is_empty();
         index += usize::from(ends);
-        let (mut found, mut value) = (letter.to_string(), None);
+        let mut found = letter.to_string();
+        let mut value = None;
         match takes_value {
             Some(false) => {}
             Some(true) if !joined.is_empty() => value = Some(joined.to_owned()),
@@ -109,7 +111,8 @@ fn parse_options<'a>(args: &'a [String], io: &mut Io) -> Result<Options<'a>, Str
     let input = io.input.clone();
     let mut request =
         Options { names: Vec::new(), raw: false, max_count: usize::MAX, end: b'\n', limit: None, input };
-    let (mut args, mut is_silent) = (args.iter(), false);
+    let mut args = args.iter();
+    let mut is_silent = false;
     while let Some(arg) = args.next() {
         let Some(letters) = arg.strip_prefix('-').filter(|_| request.names.is_empty()) else {
             request.names.push(arg);
@@ -167,7 +170,8 @@ impl Options<'_> {
         let deadline = self.limit.map(|limit| {
             monotonic_clock::subscribe_duration(limit.as_nanos().try_into().unwrap_or(u64::MAX))
         });
-        let (mut line, mut is_escaped) = (Vec::new(), false);
+        let mut line = Vec::new();
+        let mut is_escaped = false;
         while line.len() < self.max_count {
             let mut byte = [0];
             if !self.is_readable(deadline.as_ref()) {
@@ -211,7 +215,8 @@ fn fields(line: &[Letter], separators: &[u8], count: usize) -> Vec<String> {
     let is_separator = |letter: &Letter| !letter.1 && separators.contains(&letter.0);
     let is_blank = |letter: &Letter| is_separator(letter) && letter.0.is_ascii_whitespace();
     let after_blanks = |rest: &[Letter]| rest.iter().take_while(|letter| is_blank(letter)).count();
-    let (mut rest, mut words) = (&line[after_blanks(line)..], Vec::new());
+    let mut rest = &line[after_blanks(line)..];
+    let mut words = Vec::new();
     while words.len() < count {
         let end = rest.iter().position(is_separator).unwrap_or(rest.len());
         // A delimiter is at most one non-whitespace separator plus the surrounding whitespace.

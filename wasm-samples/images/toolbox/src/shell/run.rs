@@ -134,7 +134,8 @@ impl Shell {
     /// Runs the stages of a pipeline concurrently and returns its exit code.
     fn run_stages(&mut self, commands: &[Command], io: &mut Io) -> u8 {
         io.flush();
-        let (mut processes, mut input) = (Vec::new(), io.input.clone());
+        let mut processes = Vec::new();
+        let mut input = io.input.clone();
         for (index, command) in commands.iter().enumerate() {
             let mut child_io = Io { input, ..io.clone() };
             input = Input::Empty;
@@ -250,7 +251,8 @@ impl Shell {
         match compound {
             CompoundCommand::BraceGroup(group) => self.list(&group.list, io),
             CompoundCommand::Subshell(subshell) => {
-                let (mut inner, umask) = (self.copy(), modes::umask());
+                let mut inner = self.copy();
+                let umask = modes::umask();
                 inner.list(&subshell.list, io);
                 let code = inner.exit.unwrap_or(inner.status);
                 self.status = inner.end(code, io);

@@ -99,7 +99,8 @@ pub(super) fn help(io: &mut Io) -> CommandResult {
 
 /// Wraps words into indented lines.
 pub fn columns<'a>(words: impl Iterator<Item = &'a str>) -> String {
-    let (mut text, mut width) = ("\t".to_owned(), 0);
+    let mut text = "\t".to_owned();
+    let mut width = 0;
     for word in words {
         if width > 0 && width + 1 + word.len() > COLUMNS {
             text.push_str("\n\t");

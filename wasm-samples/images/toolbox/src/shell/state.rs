@@ -241,7 +241,8 @@ impl Shell {
     }
 
     fn restore_and_run(&mut self, state: &mut Reader<'_>, io: &mut Io) -> Option<u8> {
-        let (text, number) = (state.next()?, state.next()?);
+        let text = state.next()?;
+        let number = state.next()?;
         self.name = state.next()?.to_owned();
         self.status = u8::try_from(state.number()?).ok()?;
         let mut options = Options::default();
@@ -252,8 +253,10 @@ impl Shell {
         self.options = options;
         self.args = (0..state.number()?).map(|_| state.next().map(str::to_owned)).collect::<Option<_>>()?;
         for _ in 0..state.number()? {
-            let (name, value) = (state.next()?.to_owned(), state.next()?.to_owned());
-            let (exported, readonly) = (state.number()? == 1, state.number()? == 1);
+            let name = state.next()?.to_owned();
+            let value = state.next()?.to_owned();
+            let exported = state.number()? == 1;
+            let readonly = state.number()? == 1;
             self.variables.insert(name, Variable { value, exported, readonly });
         }
         let Ok(source) = Source::new(text) else {
@@ -262,7 +265,9 @@ impl Shell {
         };
         let mut sources = vec![Rc::clone(&source)];
         for _ in 0..state.number()? {
-            let (name, number, text) = (state.next()?, state.number()?, state.next()?);
+            let name = state.next()?;
+            let number = state.number()?;
+            let text = state.next()?;
             let known = sources.iter().find(|source| text.is_empty() || source.text == text).cloned();
             let source = known.or_else(|| Source::new(text).ok())?;
             sources.push(Rc::clone(&source));

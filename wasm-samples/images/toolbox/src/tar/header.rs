@@ -94,7 +94,9 @@ impl Entry {
 
     /// Reads the next entry, applying any extension entries. Returns `None` at the end of the archive.
     pub fn read(input: &mut impl Read) -> Result<Option<Self>, String> {
-        let (mut name, mut target, mut size) = (None, None, None);
+        let mut name = None;
+        let mut target = None;
+        let mut size = None;
         while let Some(head) = read_header(input)? {
             let own_size = number(&head[124..136])?;
             let kind = match head[156] {
@@ -197,7 +199,8 @@ fn until_nul(bytes: &[u8]) -> String {
 }
 
 fn short_name(head: &[u8; BLOCK]) -> String {
-    let (name, prefix) = (until_nul(&head[..100]), until_nul(&head[345..500]));
+    let name = until_nul(&head[..100]);
+    let prefix = until_nul(&head[345..500]);
     if prefix.is_empty() || !head[257..].starts_with(b"ustar\0") { name } else { format!("{prefix}/{name}") }
 }
 

@@ -52,7 +52,8 @@ impl Options {
             preserve_modes: permissions::own_identity().user == 0,
             ..Self::default()
         };
-        let (mut args, mut is_first) = (args.iter(), true);
+        let mut args = args.iter();
+        let mut is_first = true;
         while let Some(arg) = args.next() {
             // The first argument may omit the leading dash.
             let is_first = std::mem::take(&mut is_first);
@@ -211,7 +212,8 @@ impl Options {
 
     fn read(&self, extracts: bool, io: &mut Io) -> CommandResult {
         let path = absolute(&self.archive);
-        let (mut input, mut is_compressed) = (io.input.clone(), self.has('z'));
+        let mut input = io.input.clone();
+        let mut is_compressed = self.has('z');
         if self.archive != "-" {
             let mut file = File::open(&path).map_err(failed(&self.archive))?;
             let mut begin = [0; 2];
@@ -231,7 +233,8 @@ impl Options {
     }
 
     fn entries(&self, input: &mut Input, extracts: bool, io: &mut Io) -> CommandResult {
-        let (mut code, mut directories) = (0, Vec::new());
+        let mut code = 0;
+        let mut directories = Vec::new();
         while let Some(entry) = Entry::read(input)? {
             let mut content = input.take(entry.size);
             let inside = resolve("/", &entry.name);

@@ -93,7 +93,8 @@ impl Change {
             names.dedup();
             names
         };
-        let (specified, remaining) = (names(&self.options), names(after));
+        let specified = names(&self.options);
+        let remaining = names(after);
         names(before)
             .into_iter()
             .filter(|name| !specified.contains(name))
@@ -117,7 +118,8 @@ impl fmt::Display for Setting {
 
 /// Lists the settings that are set.
 pub(super) fn settings(options: &Options) -> Vec<Setting> {
-    let (parameters, mut settings) = (parameters(options), Vec::new());
+    let parameters = parameters(options);
+    let mut settings = Vec::new();
     for &(parameter, flag, _) in SETTINGS {
         let Some(all) = parameters.get(parameter) else { continue };
         for item in all.as_array().map_or(std::slice::from_ref(all), Vec::as_slice) {

@@ -68,7 +68,8 @@ pub(super) async fn sql(client: &AppClient, flags: SqlArgs, format: AppOutput) -
 
 /// Reads all pages of a list. The store's quota limits its size.
 async fn list(client: &AppClient, path: &str) -> Result<Vec<String>> {
-    let (mut items, mut next) = (Vec::new(), Some(path.to_owned()));
+    let mut items = Vec::new();
+    let mut next = Some(path.to_owned());
     while let Some(suffix) = next {
         let page: List<String> = client.call(Method::GET, &suffix).await?;
         items.extend(page.items);

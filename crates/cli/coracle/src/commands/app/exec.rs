@@ -33,7 +33,8 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn run(app: &AppClient, config: kube::Config, command: &[String]) -> Result<i32> {
     // This rejects a Deployment that is not an application.
     app.app().await?;
-    let (id, client) = (&app.id, remote_command::client(config, "app")?);
+    let id = &app.id;
+    let client = remote_command::client(config, "app")?;
     let pods = Api::<Pod>::namespaced(client.clone(), id.namespace());
     let deployments = Api::<Deployment>::namespaced(client.clone(), id.namespace());
     let deployment = deployments.get(id.name()).await.map_err(api_error)?;

@@ -50,7 +50,8 @@ fn without_echo<T>(input: BorrowedFd<'_>, read: impl FnOnce() -> Result<T>) -> R
 }
 
 fn read(reader: impl Read) -> Result<Vec<u8>> {
-    let (mut reader, mut bytes) = (reader.take(INPUT_BYTES_MAX + 1), Vec::new());
+    let mut reader = reader.take(INPUT_BYTES_MAX + 1);
+    let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes)?;
     ensure!(reader.limit() > 0, "the input exceeds {} MiB", INPUT_BYTES_MAX >> 20);
     Ok(bytes)

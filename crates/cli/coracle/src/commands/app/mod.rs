@@ -98,7 +98,8 @@ fn select(arguments: &AppArgs, command: &AppCommand) -> Result<(Option<String>, 
         _ => None,
     };
     ensure!(operand.is_none() || arguments.app.is_none(), "--app cannot be combined with the NAME argument");
-    let (name, namespace) = (operand.or_else(|| arguments.app.clone()), arguments.namespace.clone());
+    let name = operand.or_else(|| arguments.app.clone());
+    let namespace = arguments.namespace.clone();
     if name.is_some() && namespace.is_some() {
         return Ok((name, namespace));
     }

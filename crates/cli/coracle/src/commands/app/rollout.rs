@@ -47,7 +47,8 @@ pub(in crate::commands) async fn finish(
 
 /// Describes the response to a wait. Its only possible warning is that the server could not check the URLs.
 fn summary(app: &App) -> String {
-    let (name, urls) = (&app.name, app.urls.join(" "));
+    let name = &app.name;
+    let urls = app.urls.join(" ");
     if urls.is_empty() {
         format!("{name} is deployed")
     } else if app.warnings.is_empty() {
@@ -63,7 +64,9 @@ async fn until_serving(
     timeout: Duration,
     mut get: impl AsyncFnMut(String) -> Result<App>,
 ) -> Result<App> {
-    let (started_at, mut waits, mut reported) = (Instant::now(), FIRST_WAITS.into_iter(), String::new());
+    let started_at = Instant::now();
+    let mut waits = FIRST_WAITS.into_iter();
+    let mut reported = String::new();
     loop {
         let wait = waits.next().unwrap_or(WAIT).min(timeout.saturating_sub(started_at.elapsed()));
         let query = format!("?wait=true&release={release}&timeout={}ms", wait.as_millis() + 1);

@@ -21,7 +21,8 @@ pub(super) async fn list(connection: &Connection, namespace: &str, format: AppOu
         return Ok(());
     }
     let rows = apps.items.iter().map(|app| {
-        let (state, url) = (format!("{:?}", app.state), app.url.clone().unwrap_or_default());
+        let state = format!("{:?}", app.state);
+        let url = app.url.clone().unwrap_or_default();
         vec![app.name.clone(), app.release.to_string(), state, serving(app), ready(app), url]
     });
     output::print(

@@ -40,8 +40,8 @@ async fn get_or_fill(
     key: &str,
     fill: impl AsyncFnOnce(&Path) -> Result<()>,
 ) -> Result<PathBuf> {
-    let (entry, context) =
-        (cache.join(key), || format!("failed to write to the build cache {}", cache.display()));
+    let entry = cache.join(key);
+    let context = || format!("failed to write to the build cache {}", cache.display());
     durable::create_dir_all(cache).with_context(context)?;
     let _lock = lock(&cache.join(format!(".{key}.lock"))).await.with_context(context)?;
     match File::open(&entry) {
@@ -78,7 +78,8 @@ async fn lock(path: &Path) -> io::Result<File> {
 }
 
 fn evict(cache: &Path) -> io::Result<()> {
-    let (mut entries, mut others) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut others = Vec::new();
     for found in fs::read_dir(cache)? {
         let found = found?;
         let list =

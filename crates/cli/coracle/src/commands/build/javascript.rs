@@ -76,7 +76,8 @@ pub(super) async fn build(dir: &Path, work: &Path) -> Result<Artifact> {
 
     javascript_modules::generate(work)?;
     let script = generate(work, "bundle.mjs", BUNDLE_SCRIPT)?;
-    let (root, layer) = (work.join("bundle"), work.join("bundle.tar.gz"));
+    let root = work.join("bundle");
+    let layer = work.join("bundle.tar.gz");
     Tool::new("node", dir, NODE_HINT).args([&script, &jco, &interpreter, &main, &root]).run().await?;
     artifact::write_layer(&root, &layer)?;
     Ok(Artifact { module: interpreter.join("interpreter.wasm"), layers: vec![layer] })

@@ -51,7 +51,8 @@ fn mark_reusable(mut wasm: Vec<u8>) -> Result<Vec<u8>> {
 
 /// Finds the module in Cargo's messages. Dependencies can produce modules too, so the package's own take precedence.
 fn module(messages: &str, manifest: &Path) -> Result<PathBuf> {
-    let (mut own, mut others) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut others = Vec::new();
     for message in messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
         let files = message["filenames"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let is_own = message["manifest_path"].as_str().map(Path::new) == Some(manifest);

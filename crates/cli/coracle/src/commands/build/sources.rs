@@ -78,7 +78,8 @@ mod tests {
             ("target/release/a", false),
             ("Cargo.lock", false),
         ] {
-            let (before, path) = (fingerprint(&[dir.path().into()]), dir.path().join(file));
+            let before = fingerprint(&[dir.path().into()]);
+            let path = dir.path().join(file);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, "").unwrap();
             assert_eq!(fingerprint(&[dir.path().into()]) != before, is_watched, "{file}");

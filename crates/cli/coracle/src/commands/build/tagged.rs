@@ -27,7 +27,8 @@ pub(super) fn announce(ignored_flags: &[String]) {
 
 /// Lists the files that `--copy` selects. As with Docker's `COPY`, a directory stands for its contents.
 pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
-    let (selector, mut files) = (Selector::new(dir, &[])?, Files::new());
+    let selector = Selector::new(dir, &[])?;
+    let mut files = Files::new();
     for copy in copies.iter().map(String::as_str).filter(|copy| !copy.is_empty()) {
         let (source, target) = copy.split_once(':').unwrap_or((copy, copy));
         ensure!(!source.is_empty() && !target.is_empty(), "invalid --copy {copy}: expected SOURCE[:PATH]");

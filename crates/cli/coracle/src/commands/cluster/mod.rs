@@ -36,7 +36,8 @@ pub(super) fn run(command: ClusterCommand) -> Result<()> {
 }
 
 fn create(cluster: &Named, is_persistent: bool, kubeconfig: Option<&Path>, start: &StartArgs) -> Result<()> {
-    let (name, context) = (cluster.name(), format!("coracle-{}", cluster.name()));
+    let name = cluster.name();
+    let context = format!("coracle-{}", cluster.name());
     let flags = up_flags(start);
     let duplicate_error = format!("cluster {name:?} already exists");
     let new = NewCluster { context, flags, is_persistent, kubeconfig, retain: false, duplicate_error };

@@ -27,7 +27,8 @@ pub(super) async fn run(start: &StartArgs, ready: &Ready, job: Option<&Job>) -> 
     if start.manifests.is_empty() {
         return Ok(());
     }
-    let (kubectl, timeout) = (Kubectl { ready, job }, format!("--timeout={}s", start.timeout));
+    let kubectl = Kubectl { ready, job };
+    let timeout = format!("--timeout={}s", start.timeout);
     for manifest in &start.manifests {
         let flags = ["apply", "--server-side", "-o=name", "-f"].map(OsStr::new);
         let applied = kubectl.run(&[&flags[..], &[manifest.as_os_str()]].concat()).await?;

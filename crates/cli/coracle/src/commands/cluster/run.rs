@@ -115,7 +115,8 @@ fn wait_or_kill(mut cluster: Child) {
     if !matches!(cluster.try_wait(), Ok(None)) {
         return;
     }
-    let (pid, (sender, exited)) = (Pid::from_child(&cluster), mpsc::channel());
+    let pid = Pid::from_child(&cluster);
+    let (sender, exited) = mpsc::channel();
     std::thread::spawn(move || sender.send(cluster.wait()));
     if exited.recv_timeout(STOP_TIMEOUT).is_err() {
         terminal::warning("killing the cluster, which has not stopped");

@@ -121,7 +121,8 @@ pub(super) fn check_disk(dir: &Path, disk: io::Result<Disk>) -> Finding {
         }
     };
     let percent = |free: u64, all: u64| free.saturating_mul(100).checked_div(all).unwrap_or(100);
-    let (bytes, inodes) = (percent(disk.free_bytes, disk.bytes), percent(disk.free_inodes, disk.inodes));
+    let bytes = percent(disk.free_bytes, disk.bytes);
+    let inodes = percent(disk.free_inodes, disk.inodes);
     let text = format!(
         "{} has {} MiB ({bytes}%) of space and {inodes}% of inodes free",
         dir.display(),
@@ -223,7 +224,8 @@ pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -
         let is_ca = path.to_string_lossy().ends_with("ca.crt");
         let for_ca = "Restart each server. If the CA is not renewed, run `coracle certs rotate-ca start`.";
         let remedy = |for_node| if is_ca { for_ca } else { for_node };
-        let (path, date) = (path.display(), |time: &Timestamp| time.strftime("%F %T UTC"));
+        let path = path.display();
+        let date = |time: &Timestamp| time.strftime("%F %T UTC");
         let (level, text, hint) = if now < *not_before {
             (Level::Problem, format!("{path} is not valid until {}", date(not_before)), SET_CLOCK)
         } else if now > *not_after {

@@ -13,7 +13,8 @@ pub(super) fn check_members(list: &Value) -> Vec<Finding> {
     let members = list["members"].as_array().map(Vec::as_slice).unwrap_or_default();
     let mut findings: Vec<Finding> = members.iter().map(check_member).collect();
     let voters = || members.iter().filter(|member| member["role"] != "learner");
-    let (all, reachable) = (voters().count(), voters().filter(|it| it["health"] != "unreachable").count());
+    let all = voters().count();
+    let reachable = voters().filter(|it| it["health"] != "unreachable").count();
     if all > 0 && reachable * 2 <= all {
         findings.push(finding(
             Level::Problem,

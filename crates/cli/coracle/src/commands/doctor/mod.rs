@@ -32,7 +32,8 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     let target = Target::resolve(&arguments.cluster);
-    let (dir, now) = (&arguments.cluster.dir.data_dir, Timestamp::now());
+    let dir = &arguments.cluster.dir.data_dir;
+    let now = Timestamp::now();
     let is_running = is_locked(dir);
     let is_agent = !dir.join("kubeconfig").exists()
         && match device::node_dirs(dir) {

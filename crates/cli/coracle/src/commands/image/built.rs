@@ -21,8 +21,8 @@ pub(in crate::commands) async fn run(command: BuiltCommand) -> Result<()> {
         BuiltCommand::Images => super::list(built.store())?,
         BuiltCommand::Push { image, login, cluster } => {
             find(&built, &image)?;
-            let (puller, progress) =
-                (puller(built.store().clone(), &cluster.dir.data_dir), Progress::default());
+            let puller = puller(built.store().clone(), &cluster.dir.data_dir);
+            let progress = Progress::default();
             let credentials = super::registry_credentials(&puller, &image, &login, &cluster, true).await?;
             let push = puller.push(&image, &image, &credentials, &progress);
             let digest = terminal::with_progress(format!("Pushing {image}"), &progress, push).await;

@@ -218,7 +218,8 @@ async fn push(
         None => with_default_registry(source),
     };
     let credentials = registry_credentials(puller, &target, login, cluster, true).await?;
-    let (message, progress) = (format!("Pushing {target}"), Progress::default());
+    let message = format!("Pushing {target}");
+    let progress = Progress::default();
     let digest = if file {
         let push = puller.push_app(pack(source).await?, &target, &credentials, &progress);
         terminal::with_progress(message, &progress, push).await

@@ -95,7 +95,8 @@ impl Unit<'_> {
             format!("EnvironmentFile={}", unquoted_path(self.environment)?),
             format!("TimeoutStopSec={}", self.stop_timeout_s),
         ];
-        let (mut mounts, mut hardening) = (String::new(), COMMON_SETTINGS.to_owned());
+        let mut mounts = String::new();
+        let mut hardening = COMMON_SETTINGS.to_owned();
         if let Some(system) = &self.system {
             lines.extend(system.lines()?);
             hardening += SYSTEM_SETTINGS;
@@ -103,7 +104,8 @@ impl Unit<'_> {
                 mounts = format!("RequiresMountsFor={}\n", quote_path(dir)?);
             }
         }
-        let (lines, target) = (lines.join("\n"), self.target());
+        let lines = lines.join("\n");
+        let target = self.target();
         Ok(format!("{HEAD}{mounts}\n[Service]\n{lines}\n{hardening}\n[Install]\nWantedBy={target}\n"))
     }
 

@@ -30,7 +30,8 @@ impl Plan {
     /// Validates the settings, so that a mistake is reported before a long build.
     pub(super) fn read(arguments: &RunArgs) -> Result<Self> {
         let (source, file) = locate(arguments)?;
-        let (flags, file) = (&arguments.settings, file.as_ref());
+        let flags = &arguments.settings;
+        let file = file.as_ref();
         let parameters = file.map(ProjectFile::parameters).unwrap_or_default();
         let mut change = Change::merge(parameters, &flags.options(), &flags.unset)?;
         if flags.replace {

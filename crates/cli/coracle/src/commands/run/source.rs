@@ -129,7 +129,8 @@ impl Source {
         let roots: Vec<PathBuf> = named.chain([root.to_owned()]).collect();
         let mut is_repeated = false;
         loop {
-            let (started_at, mut sources) = (SystemTime::now(), Sources::read(&roots));
+            let started_at = SystemTime::now();
+            let mut sources = Sources::read(&roots);
             let body = self.body(selection).await;
             if let Self::Spin { manifest, is_built: false } = self {
                 // Repeat only once, in case the build itself writes a watched file.

@@ -47,7 +47,8 @@ async fn mirror_pods_follow_the_health_of_components() {
     cluster.until("kubectl -n kube-system logs etcd-node-1", "etcd runs inside the Coracle process").await;
 
     let uid = |pod: &str| cluster.run(&format!("{PODS} {pod} -o jsonpath={{.metadata.uid}}"));
-    let (deleted, kept) = (uid("etcd-node-1"), uid("kube-apiserver-node-1"));
+    let deleted = uid("etcd-node-1");
+    let kept = uid("kube-apiserver-node-1");
     // kubectl can mistake the replacement for the deleted pod and wait forever.
     cluster.run("kubectl -n kube-system delete pod etcd-node-1 --wait=false");
     let current = format!("current=$({PODS} etcd-node-1 -o jsonpath={{.metadata.uid}})");

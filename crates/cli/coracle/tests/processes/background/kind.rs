@@ -90,7 +90,8 @@ fn load_compiles_with_the_compiler_and_code_cache_of_the_cluster() {
 #[tokio::test]
 async fn honors_nodes_port_mappings_and_mounts() {
     let Some(_) = tool("kubectl") else { return };
-    let (user, addresses) = (User::new(), LoopbackBlock::reserve().unwrap());
+    let user = User::new();
+    let addresses = LoopbackBlock::reserve().unwrap();
     let nodes = format!(
         "nodes:
 - role: control-plane
@@ -129,7 +130,8 @@ async fn honors_nodes_port_mappings_and_mounts() {
     let placed = user.run("kubectl get pods -o jsonpath={..nodeName}");
     assert!(!placed.contains("control-plane"), "{placed}");
     let responds = || async {
-        let (mut stream, mut response) = (TcpStream::connect((addresses.first(), 30080))?, String::new());
+        let mut stream = TcpStream::connect((addresses.first(), 30080))?;
+        let mut response = String::new();
         stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")?;
         stream.read_to_string(&mut response)?;
         ensure!(response.contains("Hello from hello-"), "{response}");

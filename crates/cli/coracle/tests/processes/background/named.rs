@@ -86,7 +86,8 @@ async fn a_later_start_removes_only_directories_of_killed_clusters() {
         let dir = user.run(&format!("coracle cluster env {name} | sed -n s/^CORACLE_DATA_DIR=//p"));
         std::path::PathBuf::from(dir.trim())
     };
-    let (killed, live) = (dir_of("killed"), dir_of("live"));
+    let killed = dir_of("killed");
+    let live = dir_of("live");
     user.kill("killed").await;
     assert!(killed.exists() && user.run("coracle cluster list").contains("Stopped"));
     user.run("coracle cluster create killed --agents 0");

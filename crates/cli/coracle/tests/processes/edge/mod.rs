@@ -138,7 +138,8 @@ fn devices_behind_nat_work_as_nodes() {
         return;
     }
     sh("for host in 1 2 3 10; do ip address add 192.0.2.$host/32 dev lo; done");
-    let (dir, url) = (tempfile::tempdir().unwrap(), "https://192.0.2.1:443");
+    let dir = tempfile::tempdir().unwrap();
+    let url = "https://192.0.2.1:443";
     let mut homes = [Home::new(1), Home::new(2)];
     let (mut servers, token) = servers(dir.path(), &["192.0.2.1", "192.0.2.2", "192.0.2.3"], url);
     let near =
@@ -192,7 +193,8 @@ fn assert_kubelets_reachable(kubectl: &Kubectl, dir: &Path) {
     kubectl.prints("get --raw /api/v1/namespaces/default/services/web-b:80/proxy/", "web-b");
     kubectl.prints("get --raw /api/v1/nodes/a/proxy/healthz", "ok");
 
-    let (sent, back) = (dir.join("sent"), dir.join("back"));
+    let sent = dir.join("sent");
+    let back = dir.join("back");
     std::fs::write(&sent, (0..1_500_000_u32).map(|at| (at % 251) as u8).collect::<Vec<_>>()).unwrap();
     kubectl.run(&format!("cp {} box-a:/tmp/file", sent.display())).unwrap();
     kubectl.run(&format!("cp box-a:/tmp/file {}", back.display())).unwrap();
@@ -302,7 +304,9 @@ fn servers_are_reached_over_ipv6_and_through_a_proxy() {
         return;
     }
     sh("for host in 1 2 10; do ip address add 2001:db8::$host/128 dev lo nodad; done");
-    let (dir, home, url) = (tempfile::tempdir().unwrap(), Home::new(1), "https://[2001:db8::1]:443");
+    let dir = tempfile::tempdir().unwrap();
+    let home = Home::new(1);
+    let url = "https://[2001:db8::1]:443";
     let (servers, token) = servers(dir.path(), &["2001:db8::1", "2001:db8::2"], url);
     let proxy = TcpListener::bind("198.51.1.1:3128").unwrap();
     std::thread::spawn(move || {

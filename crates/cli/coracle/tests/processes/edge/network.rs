@@ -69,7 +69,8 @@ pub(super) struct Home {
 impl Home {
     /// `n` must be unique per home.
     pub(super) fn new(n: u8) -> Self {
-        let (device, router) = (Namespace::new(), Namespace::new());
+        let device = Namespace::new();
+        let router = Namespace::new();
         sh(&format!(
             "ip link add near{n} type veth peer name isp{n}
              ip link add far{n} type veth peer name wan netns {}

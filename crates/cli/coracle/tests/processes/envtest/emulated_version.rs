@@ -67,7 +67,8 @@ async fn older_version_hides_newer_apis_and_fields() {
     let containers = json!([{"name": "c", "image": "nginx"}]);
     let spec =
         json!({"containers": containers, "hostnameOverride": "h", "resources": {"limits": {"cpu": "1"}}});
-    let (pods, pod) = (format!("{DEFAULT}/pods"), json!({"metadata": {"name": "p"}, "spec": spec}));
+    let pods = format!("{DEFAULT}/pods");
+    let pod = json!({"metadata": {"name": "p"}, "spec": spec});
     assert_eq!(
         send(&admin, Method::POST, &format!("{pods}?fieldValidation=Strict"), pod.clone()).await,
         Err(400)

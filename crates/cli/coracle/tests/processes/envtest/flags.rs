@@ -118,7 +118,8 @@ async fn services_get_an_address_of_each_family() {
     let single = format!("{services}/single");
     let change = |spec: Value| write(&admin, Method::PATCH, &single, json!({"spec": spec}));
     let upgraded = change(json!({"ipFamilyPolicy": "RequireDualStack"})).await.unwrap()["spec"].take();
-    let (primary, secondary) = (&upgraded["clusterIPs"][0], &upgraded["clusterIPs"][1]);
+    let primary = &upgraded["clusterIPs"][0];
+    let secondary = &upgraded["clusterIPs"][1];
     let wants_secondary = json!({"clusterIP": secondary, "clusterIPs": [secondary]});
     assert!(create("next", wants_secondary.clone()).await.unwrap_err().contains("already allocated"));
     assert!(change(json!({"clusterIPs": [primary]})).await.unwrap_err().contains("must be 'SingleStack'"));

@@ -34,7 +34,8 @@ impl Cluster {
         let ready: Value = serde_json::from_str(&line).unwrap_or_default();
         let kubeconfig =
             Path::new(ready["kubeconfig"].as_str().or(line.strip_prefix("kubeconfig: ")).unwrap());
-        let (shell, data) = (Shell::new(home.path(), kubeconfig), kubeconfig.parent().unwrap().to_owned());
+        let shell = Shell::new(home.path(), kubeconfig);
+        let data = kubeconfig.parent().unwrap().to_owned();
         Self { process, shell, data, ready, _home: home }
     }
 

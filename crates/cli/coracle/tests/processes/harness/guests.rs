@@ -18,7 +18,8 @@ pub(crate) fn exponential_component() -> Vec<u8> {
 
 /// A core module that describes its types with the only world in `wit`.
 pub(crate) fn typed_module(wat: &str, wit: &str) -> Vec<u8> {
-    let (mut module, mut resolve) = (wat::parse_str(wat).unwrap(), wit_parser::Resolve::default());
+    let mut module = wat::parse_str(wat).unwrap();
+    let mut resolve = wit_parser::Resolve::default();
     let package = resolve.push_str("module.wit", wit).unwrap();
     let world = resolve.select_world(&[package], None).unwrap();
     wit_component::embed_component_metadata(

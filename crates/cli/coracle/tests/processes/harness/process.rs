@@ -53,7 +53,8 @@ impl Process {
     /// Spawns `command`. Records its stdout, and its stderr if that is a pipe, and copies them to the test's output.
     pub(crate) fn spawn(command: &mut Command) -> Self {
         let mut process = Self::spawn_unrecorded(command.stdout(Stdio::piped()));
-        let (stdout, stderr) = (process.child.stdout.take().unwrap(), process.child.stderr.take());
+        let stdout = process.child.stdout.take().unwrap();
+        let stderr = process.child.stderr.take();
         process.record(label(command), Box::new(stdout), true);
         if let Some(stderr) = stderr {
             process.record(label(command), Box::new(stderr), false);

@@ -71,7 +71,8 @@ impl Testbed {
 
     /// The command that joins an agent under a resource limit, given as arguments of `ulimit`.
     pub(crate) fn limited_agent_command(&self, name: &str, index: u8, limit: &str) -> Command {
-        let (agent, mut limited) = (self.agent_command(name, index), isolated("sh"));
+        let agent = self.agent_command(name, index);
+        let mut limited = isolated("sh");
         limited.args(["-c", &format!("ulimit {limit} && exec \"$@\""), "sh"]);
         limited.arg(agent.get_program()).args(agent.get_args());
         limited.args(["--server", &self.url(), "--token", &self.token()]);
@@ -111,7 +112,8 @@ impl Testbed {
     }
 
     pub(crate) async fn apply(&self, manifest: &str) -> Result<()> {
-        let (file, client) = (self.dir.path().join("manifest.yaml"), self.admin().await);
+        let file = self.dir.path().join("manifest.yaml");
+        let client = self.admin().await;
         std::fs::write(&file, manifest)?;
         for document in coracle_client::manifest::read(&file)? {
             // A pod waits for the ServiceAccount of its namespace.

@@ -25,7 +25,8 @@ pub(crate) fn wait_for_response(address: &str, condition: &dyn Fn(&str) -> bool)
 
 /// Checks that a web server responds with status 200.
 pub(crate) async fn get_ok(address: &str) -> Result<()> {
-    let (mut stream, mut start) = (TcpStream::connect(address).await?, [0; 12]);
+    let mut stream = TcpStream::connect(address).await?;
+    let mut start = [0; 12];
     stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await?;
     stream.read_exact(&mut start).await?;
     ensure!(&start == b"HTTP/1.1 200");
@@ -36,7 +37,8 @@ pub(crate) async fn get_ok(address: &str) -> Result<()> {
 pub(crate) fn assert_sheds_idle_connections(url: &str) {
     const OPEN_MAX: usize = 520;
     let connect = || std::net::TcpStream::connect(url.split('/').nth(2).unwrap());
-    let (mut first, mut others) = (connect().unwrap(), Vec::new());
+    let mut first = connect().unwrap();
+    let mut others = Vec::new();
     first.set_read_timeout(Some(std::time::Duration::from_millis(1))).unwrap();
     for _ in 0..50_000 {
         others.truncate(OPEN_MAX);

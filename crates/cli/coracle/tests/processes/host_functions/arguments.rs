@@ -72,7 +72,8 @@ impl Generator<'_> {
             Type::Bool => return out.values.push(number(1)),
             _ => return out.values.push(Value::Number(self.sizes.number)),
         };
-        let (start, mut payloads) = (out.values.len(), Vec::new());
+        let start = out.values.len();
+        let mut payloads = Vec::new();
         match &self.resolve.types[id].kind {
             TypeDefKind::Type(inner) => self.lower(inner, out),
             TypeDefKind::Record(record) => record.fields.iter().for_each(|field| self.lower(&field.ty, out)),
@@ -100,8 +101,8 @@ impl Generator<'_> {
     }
 
     fn lower_list(&self, element: &Type, out: &mut Arguments) {
-        let (address, element_bytes) =
-            (LISTS + out.lists.len() * LIST_BYTES, self.layout.size(element).size_wasm32());
+        let address = LISTS + out.lists.len() * LIST_BYTES;
+        let element_bytes = self.layout.size(element).size_wasm32();
         let length = self.sizes.elements.min(LIST_BYTES / element_bytes);
         let mut list = List { address, element_bytes, length, fields: Vec::new() };
         self.store(element, 0, &mut list.fields);

@@ -35,7 +35,8 @@ pub(super) fn generate(time: Duration) -> Result<(Vec<u8>, Vec<Case>)> {
         is_setup: true,
         code: format!("(drop (call $make:{name}))"),
     };
-    let (mut text, mut cases) = (String::new(), constructors().map(setup).collect::<Vec<_>>());
+    let mut text = String::new();
+    let mut cases = constructors().map(setup).collect::<Vec<_>>();
     let mut exports = String::new();
     for (id, interface) in &resolve.interfaces {
         let module = resolve.id_of(id).unwrap_or_default();
@@ -95,16 +96,20 @@ impl<'a> Import<'a> {
 
     fn declaration(&self, module: &str) -> String {
         let list = |types: &[WasmType]| types.iter().map(|ty| core_type(*ty)).collect::<Vec<_>>().join(" ");
-        let (params, results) = (list(&self.signature.params), list(&self.signature.results));
-        let (field, name) = (&self.function.name, &self.name);
+        let params = list(&self.signature.params);
+        let results = list(&self.signature.results);
+        let field = &self.function.name;
+        let name = &self.name;
         format!("(import \"{module}\" \"{field}\" (func ${name} (param {params}) (result {results})))\n")
     }
 
     /// One case for each distinct size, each implementation of the first handle, and each use of that handle.
     fn cases(&self, resolve: &Resolve, layout: &SizeAlign, time: Duration) -> Result<Vec<Case>> {
-        let (mut cases, mut seen) = (Vec::new(), Vec::new());
+        let mut cases = Vec::new();
+        let mut seen = Vec::new();
         for sizes in SIZES {
-            let (generator, mut arguments) = (Generator { resolve, layout, sizes }, Arguments::default());
+            let generator = Generator { resolve, layout, sizes };
+            let mut arguments = Arguments::default();
             self.function.params.iter().for_each(|param| generator.lower(&param.ty, &mut arguments));
             let description = format!("{arguments:?}");
             if seen.contains(&description) {
@@ -131,7 +136,8 @@ impl<'a> Import<'a> {
 
     /// A loop that calls the function. Borrowed handles are created before it, unless `is_fresh`.
     fn repeat(&self, arguments: &Arguments, subject: &str, is_fresh: bool, time: Duration) -> Result<String> {
-        let (mut setup, mut borrowed) = (String::new(), 0);
+        let mut setup = String::new();
+        let mut borrowed = 0;
         let mut expression = |value: &Value, ty: WasmType| {
             Ok::<_, anyhow::Error>(match value {
                 Value::Number(number) if core_type(ty) == "i32" => format!("(i32.const {})", *number as i32),
@@ -154,15 +160,18 @@ impl<'a> Import<'a> {
         let mut lists = String::new();
         for list in &arguments.lists {
             for (offset, value) in &list.fields {
-                let (address, value) = (list.address + offset, expression(value, WasmType::I32)?);
-                let (step, length) = (list.element_bytes, list.length);
+                let address = list.address + offset;
+                let value = expression(value, WasmType::I32)?;
+                let step = list.element_bytes;
+                let length = list.length;
                 write!(
                     lists,
                     "(call $fill (i32.const {address}) (i32.const {step}) (i32.const {length}) {value})"
                 )?;
             }
         }
-        let (name, drop) = (&self.name, "drop ".repeat(self.signature.results.len()));
+        let name = &self.name;
+        let drop = "drop ".repeat(self.signature.results.len());
         let again = if is_fresh { setup.as_str() } else { "" };
         // There is only one response to set.
         let end = if name == "response-outparam.set" { "unreachable" } else { "" };

@@ -121,7 +121,8 @@ impl Subject {
     }
 
     async fn check(&self, baseline: u64) -> Result<()> {
-        let (peak, allowed) = (self.peak_mib()?, baseline + OVERHEAD_MIB + LIMIT_MIB * 5 / 4);
+        let peak = self.peak_mib()?;
+        let allowed = baseline + OVERHEAD_MIB + LIMIT_MIB * 5 / 4;
         ensure!(peak <= allowed, "the process grew from {baseline} to {peak} MiB");
         ensure!(self.get("/livez").await?.0 == 200, "/livez failed");
         Ok(())

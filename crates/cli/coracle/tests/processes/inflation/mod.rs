@@ -33,7 +33,8 @@ type Case = (Value, Vec<String>);
 
 #[tokio::test]
 async fn every_namespaced_kind_has_a_valid_seed() {
-    let (subject, seeds) = (Subject::start().await, seeds());
+    let subject = Subject::start().await;
+    let seeds = seeds();
     for seed in &seeds {
         eventually("a valid seed", || async { Ok(subject.dry_run(seed).await?) }).await.unwrap();
     }
@@ -63,7 +64,8 @@ async fn single_fields_cannot_exhaust_the_cluster() {
 
 #[tokio::test]
 async fn schema_fields_cannot_exhaust_the_cluster() {
-    let (subject, mut walker) = (Subject::start().await, Walker::default());
+    let subject = Subject::start().await;
+    let mut walker = Walker::default();
     // The documents of the other groups take long to build.
     for seed in seeds().iter().filter(|seed| is_sweep() || seed["apiVersion"] == "v1") {
         let collection = collection(seed);
@@ -74,7 +76,8 @@ async fn schema_fields_cannot_exhaust_the_cluster() {
     let mut candidates = walker.candidates;
     candidates.shuffle(&mut StdRng::seed_from_u64(RANDOM_SEED));
     candidates.sort_by_key(|candidate| is_text(&candidate.object, &candidate.site));
-    let (mut cases, mut covered) = (Vec::new(), HashSet::new());
+    let mut cases = Vec::new();
+    let mut covered = HashSet::new();
     for candidate in candidates {
         if !is_sweep() && cases.len() == SAMPLED_CASES {
             break;
@@ -92,7 +95,9 @@ async fn schema_fields_cannot_exhaust_the_cluster() {
 
 #[tokio::test]
 async fn pairs_of_fields_cannot_exhaust_the_cluster() {
-    let (seeds, mut random, began) = (seeds(), StdRng::seed_from_u64(RANDOM_SEED), Instant::now());
+    let seeds = seeds();
+    let mut random = StdRng::seed_from_u64(RANDOM_SEED);
+    let began = Instant::now();
     let pairs = std::iter::repeat_with(|| {
         let seed = seeds.choose_weighted(&mut random, |seed| sites(seed).len()).unwrap();
         let all = sites(seed);
@@ -151,7 +156,8 @@ async fn oversized_pods_services_and_jobs_are_contained() {
 
 #[tokio::test]
 async fn workloads_of_a_namespace_share_the_limit_on_pending_pods() {
-    let (subject, path) = (Subject::start().await, "/api/v1/namespaces/default/pods?limit=1");
+    let subject = Subject::start().await;
+    let path = "/api/v1/namespaces/default/pods?limit=1";
     let workload = |kind: &str, name: &str, count: i32, gates: Value| {
         let mut object = inflated(seeds().iter().find(|seed| seed["kind"] == kind).unwrap(), name, &[], 0);
         object["spec"][if kind == "Job" { "parallelism" } else { "replicas" }] = count.into();
@@ -170,7 +176,8 @@ async fn workloads_of_a_namespace_share_the_limit_on_pending_pods() {
             let list = subject.send("GET", path, &Value::Null).await?;
             anyhow::Ok(list["metadata"]["remainingItemCount"].as_u64().unwrap_or(0) + 1)
         };
-        let (mut pods, mut previous) = (0, 0);
+        let mut pods = 0;
+        let mut previous = 0;
         while pods < 2000 || pods > previous {
             subject.settle().await?;
             previous = std::mem::replace(&mut pods, count().await?);
@@ -202,7 +209,8 @@ async fn defaults_cannot_inflate_a_custom_resource() {
 
 #[tokio::test]
 async fn extreme_times_are_never_stored() {
-    let (subject, path) = (Subject::start().await, "/api/v1/namespaces/default/pods/p");
+    let subject = Subject::start().await;
+    let path = "/api/v1/namespaces/default/pods/p";
     subject.create(&pod(json!({"nodeName": "absent"}))).await;
     for seconds in [i64::MAX, 1] {
         let deleted = subject.send("DELETE", path, &json!({"gracePeriodSeconds": seconds})).await.unwrap();
@@ -217,8 +225,10 @@ async fn extreme_times_are_never_stored() {
 
 #[tokio::test]
 async fn the_largest_object_can_be_marked_for_deletion() {
-    let (subject, path) = (Subject::start().await, "/apis/apps/v1/namespaces/default/controllerrevisions");
-    let (mut accepted, mut rejected) = (1 << 20, 2 << 20);
+    let subject = Subject::start().await;
+    let path = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    let mut accepted = 1 << 20;
+    let mut rejected = 2 << 20;
     while rejected - accepted > 16 {
         let bytes = usize::midpoint(accepted, rejected);
         let metadata = json!({"name": format!("r{bytes}"), "finalizers": ["example.com/keep"]});
@@ -268,13 +278,15 @@ fn is_sweep() -> bool {
 }
 
 async fn run_all(cases: impl Iterator<Item = Case>) {
-    let (filter, mut failures) = (std::env::var("CORACLE_INFLATE").unwrap_or_default(), Vec::new());
+    let filter = std::env::var("CORACLE_INFLATE").unwrap_or_default();
+    let mut failures = Vec::new();
     for (seed, sites) in cases {
         let name = format!("{} {}", seed["kind"].as_str().unwrap(), sites.join(" "));
         if !name.contains(&filter) {
             continue;
         }
-        let (subject, began) = (Subject::start().await, Instant::now());
+        let subject = Subject::start().await;
+        let began = Instant::now();
         match subject.observe(run(&subject, &seed, &sites)).await {
             Ok(outcome) => println!("{name}: {outcome}, {:.1?}", began.elapsed()),
             Err(error) => {

@@ -78,7 +78,8 @@ impl Walker {
     /// Adds everything that can be inflated in a new field, and visits its own fields.
     fn add_field(&mut self, field: &str, schema: &Value, object: &Value, site: &str) {
         for inner in super::generate::sites(object.pointer(site).unwrap()) {
-            let (field, site) = (format!("{field}{inner}"), format!("{site}{inner}"));
+            let field = format!("{field}{inner}");
+            let site = format!("{site}{inner}");
             self.candidates.push(Candidate { field, object: object.clone(), site });
         }
         self.visit(schema, object, site);

@@ -71,7 +71,8 @@ impl Subject {
     /// Waits until the cluster is idle, or has been busy for a while.
     pub(super) async fn settle(&self) -> Result<()> {
         let began = self.cpu_ticks()?;
-        let (mut previous, mut idle_samples) = (began, 0);
+        let mut previous = began;
+        let mut idle_samples = 0;
         while idle_samples < 3 && previous - began < OBSERVED_TICKS {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let now = self.cpu_ticks()?;
@@ -93,7 +94,8 @@ impl Subject {
             let began = self.cpu_ticks()?;
             let mut response = std::pin::pin!(self.livez());
             loop {
-                let (memory, stall) = (self.peak_memory_mib()?, self.cpu_ticks()? - began);
+                let memory = self.peak_memory_mib()?;
+                let stall = self.cpu_ticks()? - began;
                 ensure!(memory < MEMORY_MIB_MAX, "the cluster used {memory} MiB");
                 ensure!(stall < STALL_TICKS_MAX, "no response to /livez during {stall}0 ms of CPU time");
                 if let Ok(response) = tokio::time::timeout(SAMPLE_INTERVAL, &mut response).await {
@@ -128,7 +130,8 @@ impl Subject {
 
 /// The path of an object's collection in the default namespace.
 pub(super) fn collection(object: &Value) -> String {
-    let (version, kind) = (object["apiVersion"].as_str().unwrap(), object["kind"].as_str().unwrap());
+    let version = object["apiVersion"].as_str().unwrap();
+    let kind = object["kind"].as_str().unwrap();
     let (group, plain_version) = version.split_once('/').unwrap_or(("", version));
     let resource =
         kube::api::ApiResource::from_gvk(&kube::api::GroupVersionKind::gvk(group, plain_version, kind));

@@ -189,7 +189,8 @@ fn other_languages_ignore_go_variables_but_reject_their_flags() {
     let project = Project::new("rust", Path::new(FAKE_RUST));
     fs::write(project.file("src/module"), HELLO).unwrap();
     for name in ["package", "ldflags", "tags"] {
-        let (variable, flag) = (format!("CORACLE_BUILD_{}", name.to_uppercase()), format!("--{name}=a"));
+        let variable = format!("CORACLE_BUILD_{}", name.to_uppercase());
+        let flag = format!("--{name}=a");
         stdout(project.coracle(&["build"]).env(variable, "a"));
         let printed = expect_exit(1, &mut project.coracle(&["build", &flag])).1;
         assert!(printed.contains("apply only to Go projects"), "{printed}");

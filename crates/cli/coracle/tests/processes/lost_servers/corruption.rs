@@ -13,7 +13,8 @@ use super::trio::Trio;
 /// Flips one bit in every copy of `text` in the state file of server `n`.
 fn corrupt(trio: &Trio, n: usize, text: &str) -> Result<()> {
     let path = trio.data(n).join("store/state.redb");
-    let (bytes, file) = (std::fs::read(&path)?, File::options().write(true).open(&path)?);
+    let bytes = std::fs::read(&path)?;
+    let file = File::options().write(true).open(&path)?;
     let found: Vec<_> =
         (0..).zip(bytes.windows(text.len())).filter(|(_, it)| *it == text.as_bytes()).collect();
     ensure!(!found.is_empty(), "{text} is not in the state file");

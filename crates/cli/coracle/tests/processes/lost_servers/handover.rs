@@ -12,7 +12,8 @@ use super::trio::Trio;
 async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
     let trio = Trio::new()?;
     let leader = trio.leader().await?;
-    let (other, unlimited) = (leader % 3 + 1, getrlimit(Resource::Fsize));
+    let other = leader % 3 + 1;
+    let unlimited = getrlimit(Resource::Fsize);
     prlimit(Some(trio.process(leader).pid()), Resource::Fsize, Rlimit { current: Some(0), ..unlimited })?;
     trio.write(other, "first", "1").await?;
     eventually("the full disk to be reported", || async {
@@ -46,7 +47,8 @@ async fn forward(from: String, to: String) -> Result<JoinHandle<()>> {
 async fn a_leader_that_accepts_no_connections_hands_over() -> Result<()> {
     // The others reach the first server, which bootstraps the cluster and leads it, only through a proxy.
     let mut trio = Trio::empty();
-    let (real, advertised) = (trio.ip(1), trio.ip(5));
+    let real = trio.ip(1);
+    let advertised = trio.ip(5);
     let peer_port = forward(format!("{advertised}:2380"), format!("{real}:2380")).await?;
     trio.start(1, &["--advertise-address", &advertised])?;
     trio.grow()?;

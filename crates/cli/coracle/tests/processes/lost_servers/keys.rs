@@ -32,7 +32,8 @@ async fn assert_secrets_work(trio: &Trio, servers: &[usize], count: &mut usize) 
 
 #[tokio::test]
 async fn keys_are_rotated_while_servers_leave_and_join() -> Result<()> {
-    let (mut trio, mut count) = (Trio::new()?, 0);
+    let mut trio = Trio::new()?;
+    let mut count = 0;
     assert_secrets_work(&trio, &[1, 2, 3], &mut count).await?;
     let original = keys(&trio, 1)?;
 

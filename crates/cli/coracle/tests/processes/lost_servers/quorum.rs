@@ -89,7 +89,8 @@ async fn a_leader_is_removed_right_after_it_dies() -> Result<()> {
         assert!(!trio.log(n).contains("ERROR"), "growing the cluster logged an error: {}", trio.log(n));
     }
     let leader = trio.leader().await?;
-    let (other, status) = (leader % 3 + 1, format!("{UPGRADE_STATUS}{leader}"));
+    let other = leader % 3 + 1;
+    let status = format!("{UPGRADE_STATUS}{leader}");
     trio.until(other, ("GET", &status, &Value::Null), &[200]).await?;
     let id = trio.member(other, leader)?.remove(0);
     trio.kill(leader);

@@ -66,7 +66,8 @@ impl Trio {
 
     /// Starts server `n` without waiting for it.
     pub(super) fn launch(&mut self, n: usize, more: &[&str]) {
-        let (name, ip) = (format!("m{n}"), self.ip(n));
+        let name = format!("m{n}");
+        let ip = self.ip(n);
         self.spawn(n, &[&["server", "--no-console", "--name", &name, "--bind-address", &ip], more].concat());
     }
 
@@ -77,7 +78,8 @@ impl Trio {
     }
 
     pub(super) fn join(&mut self, n: usize, through: usize) -> Result<()> {
-        let (url, token) = (format!("https://{}:6443", self.ip(through)), self.token.clone());
+        let url = format!("https://{}:6443", self.ip(through));
+        let token = self.token.clone();
         self.start(n, &["--join", &url, "--token", &token])
     }
 

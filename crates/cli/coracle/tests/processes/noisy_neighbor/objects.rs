@@ -66,7 +66,8 @@ pub(super) async fn push_zstd_bomb(client: &kube::Client) -> Result<()> {
         Ok(())
     };
     let blob = async |kind: &str, bytes: Vec<u8>| {
-        let (digest, size) = (Digest::of(&bytes), bytes.len());
+        let digest = Digest::of(&bytes);
+        let size = bytes.len();
         put("POST", format!("blobs/uploads/?digest={digest}"), bytes).await?;
         anyhow::Ok(
             json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest, "size": size}),

@@ -118,7 +118,8 @@ fn components_get_what_the_manifest_grants() {
     {
         assert!(log.contains(expected), "{log}");
     }
-    let (data, path) = (machine.path("data"), |name| machine.path(name).display().to_string());
+    let data = machine.path("data");
+    let path = |name| machine.path(name).display().to_string();
     let details: serde_json::Value =
         serde_json::from_str(&output(&data, &["image", "inspect", &path("p3.wasm")])).unwrap();
     assert_eq!(details["unimplementedImports"], serde_json::json!(["fermyon:spin/llm@2.0.0"]));

@@ -137,8 +137,8 @@ async fn stalled_collector_does_not_block_pods() -> Result<()> {
         let value = |series: &str| -> Option<u32> {
             metrics.split(series).nth(1)?.lines().next()?.trim().parse().ok()
         };
-        let (spans, logs) =
-            (value(r#"exported_total{signal="spans"}"#), value(r#"dropped_total{signal="logs"}"#));
+        let spans = value(r#"exported_total{signal="spans"}"#);
+        let logs = value(r#"dropped_total{signal="logs"}"#);
         ensure!(spans >= Some(1) && logs == Some(0), "{metrics}");
         Ok(())
     })
@@ -265,7 +265,8 @@ impl Receiver {
 fn render(spans: &[Record], parent: &Value, depth: usize) -> String {
     let children = spans.iter().filter(|(_, span)| span["parent_span_id"] == *parent);
     let subtree = |(resource, span): &Record| {
-        let (service, name) = (attribute(resource, "service.name"), span["name"].as_str().unwrap());
+        let service = attribute(resource, "service.name");
+        let name = span["name"].as_str().unwrap();
         let status = if span["status"]["code"] == "STATUS_CODE_ERROR" { " (failed)" } else { "" };
         format!("{:depth$}{service}: {name}{status}\n{}", "", render(spans, &span["span_id"], depth + 1))
     };

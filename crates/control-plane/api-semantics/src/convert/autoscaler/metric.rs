@@ -22,7 +22,8 @@ fn field(metric: &Value) -> &'static str {
 pub(super) fn spec_to_v1(metric: &Value) -> String {
     let field = field(metric);
     let source = at(metric, field);
-    let (target, id) = (at(source, "target"), at(source, "metric"));
+    let target = at(source, "target");
+    let id = at(source, "metric");
     let body = match field {
         "object" => ordered_object(&[
             ("target", Some(reference_text(at(source, "describedObject")))),
@@ -57,7 +58,8 @@ pub(super) fn spec_to_v1(metric: &Value) -> String {
 pub(super) fn status_to_v1(metric: &Value) -> String {
     let field = field(metric);
     let source = at(metric, field);
-    let (current, id) = (at(source, "current"), at(source, "metric"));
+    let current = at(source, "current");
+    let id = at(source, "metric");
     let body = match field {
         "object" => ordered_object(&[
             ("target", Some(reference_text(at(source, "describedObject")))),

@@ -123,7 +123,8 @@ impl<'de> Visitor<'de> for Walk<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
-        let (shape, mut at) = (self.shape.item(), 0);
+        let shape = self.shape.item();
+        let mut at = 0;
         while list
             .next_element_seed(Walk { shape, path: self.path.index(at), errors: &mut *self.errors })?
             .is_some()

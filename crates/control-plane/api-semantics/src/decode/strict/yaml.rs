@@ -78,7 +78,8 @@ impl<'de> Visitor<'de> for NodeVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Node, A::Error> {
-        let (mut report, mut seen) = (Node::default(), HashSet::new());
+        let mut report = Node::default();
+        let mut seen = HashSet::new();
         while let Some(key) = map.next_key::<Spanned<Value>>()? {
             let node: Spanned<Node> = map.next_value()?;
             report.extend(node.value.duplicates);

@@ -27,8 +27,10 @@ pub(super) fn validate(
         return;
     }
     check::required_one_of(conversion, "strategy", &STRATEGIES, path, errors);
-    let (client, at_client) = (at(conversion, "webhook.clientConfig"), path.child("webhookClientConfig"));
-    let (versions, at_versions) = (list(conversion, VERSIONS), path.child("conversionReviewVersions"));
+    let client = at(conversion, "webhook.clientConfig");
+    let at_client = path.child("webhookClientConfig");
+    let versions = list(conversion, VERSIONS);
+    let at_versions = path.child("conversionReviewVersions");
     if text(conversion, "strategy") != "Webhook" {
         let detail = "should not be set when strategy is not set to Webhook";
         if !client.is_null() {

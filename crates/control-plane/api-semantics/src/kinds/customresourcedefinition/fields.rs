@@ -26,7 +26,8 @@ const SIMPLE: &str = "must be a simple json path starting with .";
 pub(super) fn validate_subresources(subresources: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (scale, at_scale) = (at(subresources, "scale"), path.child("scale"));
     for (name, above, detail) in SCALE_PATHS.into_iter().filter(|_| !scale.is_null()) {
-        let (json_path, at_field) = (text(scale, name), at_scale.child(name));
+        let json_path = text(scale, name);
+        let at_field = at_scale.child(name);
         if json_path.is_empty() {
             if name != "labelSelectorPath" {
                 errors.push(FieldError::required(at_field, ""));
@@ -44,8 +45,9 @@ pub(super) fn validate_columns(columns: &[Value], path: &FieldPath<'_>, errors: 
     for (i, column) in columns.iter().enumerate() {
         let item = path.index(i);
         check::required(column, "name", &item, errors);
-        let (ty, format, json_path) =
-            (text(column, "type"), text(column, "format"), text(column, "jsonPath"));
+        let ty = text(column, "type");
+        let format = text(column, "format");
+        let json_path = text(column, "jsonPath");
         let detail = format!("must be one of {}", COLUMN_TYPES.join(","));
         if ty.is_empty() {
             errors.push(FieldError::required(item.child("type"), detail));
@@ -75,7 +77,8 @@ pub(super) fn validate_selectable(
 ) {
     let mut seen = HashSet::new();
     for (i, field) in fields.iter().enumerate() {
-        let (item, json_path) = (path.index(i), text(field, "jsonPath"));
+        let item = path.index(i);
+        let json_path = text(field, "jsonPath");
         let at_field = item.child("jsonPath");
         if json_path.is_empty() {
             errors.push(FieldError::required(at_field, ""));
@@ -121,7 +124,8 @@ pub(super) fn resolve_path<'s>(
 ) -> Result<(Vec<String>, &'s Value), String> {
     const NO_SUCH_FIELD: &str = "does not refer to a valid field";
     const TRUNCATED: &str = "unexpected end of JSON path";
-    let (mut names, mut found) = (Vec::new(), schema);
+    let mut names = Vec::new();
+    let mut found = schema;
     let mut tokens = tokens(path);
     while let Some(token) = tokens.next() {
         let name = match token {

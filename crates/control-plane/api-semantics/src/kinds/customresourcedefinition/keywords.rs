@@ -73,7 +73,8 @@ impl Walk<'_> {
     }
 
     fn keywords(&mut self, schema: &Value, context: SchemaContext<'_>, path: &FieldPath<'_>) {
-        let (ty, at_type) = (text(schema, "type"), path.child("type"));
+        let ty = text(schema, "type");
+        let at_type = path.child("type");
         if !ty.is_empty() && !TYPES.contains(&ty) {
             self.errors.push(FieldError::not_supported(at_type, ty, &TYPES));
         }
@@ -103,8 +104,8 @@ impl Walk<'_> {
     }
 
     fn properties(&mut self, schema: &Value, context: SchemaContext<'_>, path: &FieldPath<'_>) {
-        let (additional, at_additional) =
-            (at(schema, "additionalProperties"), path.child("additionalProperties"));
+        let additional = at(schema, "additionalProperties");
+        let at_additional = path.child("additionalProperties");
         let has_properties = entries(schema, "properties").next().is_some();
         if has_properties && !matches!(additional, Value::Null | Value::Bool(true)) {
             let detail = "additionalProperties and properties are mutual exclusive";
@@ -166,8 +167,8 @@ impl Walk<'_> {
             let max = structural.rules.as_ref().and_then(|rules| rules.max_items);
             Some((structural.item()?, product(count, max)))
         });
-        let (below, at_items) =
-            (SchemaContext { is_root: false, uncorrelatable, structural, ..context }, path.child("items"));
+        let below = SchemaContext { is_root: false, uncorrelatable, structural, ..context };
+        let at_items = path.child("items");
         if let Some(items) = subschema(schema, "items") {
             self.schema(items, below, &at_items);
         }

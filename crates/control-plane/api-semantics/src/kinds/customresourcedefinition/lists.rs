@@ -35,8 +35,8 @@ pub(super) fn validate(
     let non_atomic = non_atomic_extension(schema)
         .filter(|_| !options.allow_non_atomic_sets && text(schema, "type") == "array");
     if let Some(name) = non_atomic {
-        let (items, detail) =
-            (path.child("items"), "must be atomic as item of a list with x-kubernetes-list-type=set");
+        let items = path.child("items");
+        let detail = "must be atomic as item of a list with x-kubernetes-list-type=set";
         let shown = at(schema, "items").get(LIST_TYPE).and_then(Value::as_str).unwrap_or("null");
         errors.push(FieldError::invalid(items.child(name), shown, detail));
     }
@@ -55,7 +55,8 @@ fn merge_type(
     errors: &mut FieldErrors,
 ) {
     let Some(value) = at(schema, name).as_str() else { return };
-    let (at_type, detail) = (path.child("type"), format!("must be {ty} if {name} is specified"));
+    let at_type = path.child("type");
+    let detail = format!("must be {ty} if {name} is specified");
     match text(schema, "type") {
         "" => errors.push(FieldError::required(at_type, detail)),
         other if other != ty => errors.push(FieldError::invalid(at_type, other, detail)),
@@ -83,7 +84,9 @@ fn non_atomic_extension(schema: &Value) -> Option<&'static str> {
 
 /// The keys of a list must be scalar fields of its items.
 fn keys(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (keys, at_keys, at_items) = (list(schema, KEYS), path.child(KEYS), path.child("items"));
+    let keys = list(schema, KEYS);
+    let at_keys = path.child(KEYS);
+    let at_items = path.child("items");
     if text(schema, LIST_TYPE) != "map" {
         let detail = "must be map if x-kubernetes-list-map-keys is non-empty";
         match at(schema, LIST_TYPE).as_str() {
@@ -114,7 +117,8 @@ fn keys(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     let at_properties = at_items.child("properties");
     let wrong = |detail: &str| FieldError::invalid(at_keys, keys.to_vec(), detail);
-    let (mut seen, errors_before) = (HashSet::new(), errors.len());
+    let mut seen = HashSet::new();
+    let errors_before = errors.len();
     for key in keys.iter().filter_map(Value::as_str) {
         if errors.len() - errors_before > check::LARGE_ERRORS_MAX {
             return;

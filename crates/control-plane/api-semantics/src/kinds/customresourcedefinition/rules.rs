@@ -38,7 +38,8 @@ pub(super) fn validate(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 }
 
 fn expressions(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (source, message) = (text(rule, "rule"), text(rule, "message"));
+    let source = text(rule, "rule");
+    let message = text(rule, "message");
     let at_message = path.child("message");
     if source.trim().is_empty() {
         errors.push(FieldError::required(path.child("rule"), "rule is not specified"));

@@ -136,7 +136,8 @@ pub(super) fn validate(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let (path, errors_before) = (path.child("openAPIV3Schema"), errors.len());
+    let path = path.child("openAPIV3Schema");
+    let errors_before = errors.len();
     if options.has_status {
         root_with_status(schema, &path, errors);
     }

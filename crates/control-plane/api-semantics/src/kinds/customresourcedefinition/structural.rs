@@ -77,8 +77,10 @@ fn is_int_or_string_any_of(schema: &Value) -> bool {
 }
 
 fn value_type(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (ty, at_type) = (text(schema, "type"), path.child("type"));
-    let (is_embedded, is_union) = (flag(schema, EMBEDDED), flag(schema, INT_OR_STRING));
+    let ty = text(schema, "type");
+    let at_type = path.child("type");
+    let is_embedded = flag(schema, EMBEDDED);
+    let is_union = flag(schema, INT_OR_STRING);
     for name in [PRESERVE_UNKNOWN, EMBEDDED].into_iter().filter(|name| is_union && flag(schema, name)) {
         let detail = "must be false if x-kubernetes-int-or-string is true";
         errors.push(FieldError::invalid(path.child(name), true, detail));
@@ -113,7 +115,8 @@ fn meta_fields(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut 
     let is_embedded = flag(schema, EMBEDDED);
     for name in META_FIELDS.into_iter().filter(|_| is_embedded || level == Level::Root) {
         let Some(property) = properties.get(name) else { continue };
-        let (ty, expected) = (text(property, "type"), if name == "metadata" { "object" } else { "string" });
+        let ty = text(property, "type");
+        let expected = if name == "metadata" { "object" } else { "string" };
         if ty != expected {
             let at_property = at_properties.key(name);
             errors.push(FieldError::invalid(at_property.child("type"), ty, format!("must be {expected}")));
@@ -252,8 +255,9 @@ fn nested_completeness(
     if let Some(items) = subschema(rule, "items") {
         below(items, subschema(structure, "items"), at_structure.child("items"), path.child("items"));
     }
-    let (known, at_known, at_rule) =
-        (at(structure, "properties"), at_structure.child("properties"), path.child("properties"));
+    let known = at(structure, "properties");
+    let at_known = at_structure.child("properties");
+    let at_rule = path.child("properties");
     for (name, property) in entries(rule, "properties") {
         below(property, known.get(name), at_known.key(name), at_rule.key(name));
     }

@@ -216,7 +216,8 @@ fn field_paths_must_resolve() {
         let fields: Vec<Value> = paths.iter().map(|path| json!({"jsonPath": path})).collect();
         json!({"selectableFields": fields})
     };
-    let (column, fields) = ("spec.additionalPrinterColumns[0]", "spec.selectableFields");
+    let column = "spec.additionalPrinterColumns[0]";
+    let fields = "spec.selectableFields";
     let of = |reason: &str, place: &str, names: &[&str]| -> Vec<String> {
         names.iter().map(|name| format!("{reason} {place}{name}")).collect()
     };
@@ -412,10 +413,8 @@ fn preserves_item_schemas() {
 #[test]
 fn warns_once_per_unknown_format() {
     let schema = |format: &str| with_field(json!({"type": "string", "format": format}));
-    let (old, new) = (
-        lamp_crd(json!([version(schema("nosuch"), json!({}))])),
-        lamp_crd(json!([version(schema("int32"), json!({}))])),
-    );
+    let old = lamp_crd(json!([version(schema("nosuch"), json!({}))]));
+    let new = lamp_crd(json!([version(schema("int32"), json!({}))]));
     assert_eq!(CustomResourceDefinition.warnings(&old), ["unrecognized format \"nosuch\""]);
     assert!(CustomResourceDefinition.warnings_on_update(&old, &old).is_empty());
     assert_eq!(CustomResourceDefinition.warnings_on_update(&new, &old), ["unrecognized format \"int32\""]);

@@ -36,7 +36,8 @@ fn schema_of(version: &Value) -> &Value {
 impl<'a> Versions<'a> {
     /// `old` is the stored CRD on update.
     pub(super) fn new(definition: &'a Value, old: Option<&'a Value>) -> Self {
-        let (all, old) = (super::versions(definition), old.map(super::versions).unwrap_or_default());
+        let all = super::versions(definition);
+        let old = old.map(super::versions).unwrap_or_default();
         let had = |predicate: fn(&Value) -> bool| {
             old.iter().any(|version| schema::any(schema_of(version), predicate))
         };

@@ -13,8 +13,10 @@ const VALUES_MAX: usize = 10;
 
 /// Validates the request policy of the capacity at `path`.
 pub(super) fn validate_request_policy(capacity: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (policy, path) = (at(capacity, "requestPolicy"), path.child("requestPolicy"));
-    let (values, range) = (list(policy, "validValues"), at(policy, "validRange"));
+    let policy = at(capacity, "requestPolicy");
+    let path = path.child("requestPolicy");
+    let values = list(policy, "validValues");
+    let range = at(policy, "validRange");
     let name = match (values.is_empty(), range.is_null()) {
         (true, true) => return,
         (false, false) => {
@@ -70,7 +72,9 @@ fn values(
 }
 
 fn range(range: &Value, default: Quantity, total: Quantity, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (at_min, at_max, at_step) = (path.child("min"), path.child("max"), path.child("step"));
+    let at_min = path.child("min");
+    let at_max = path.child("max");
+    let at_step = path.child("step");
     let mut reject = |at_field: FieldPath<'_>, shown: Quantity, detail: String| {
         errors.push(FieldError::invalid(at_field, shown.to_string(), detail));
     };

@@ -144,7 +144,8 @@ fn constraint(constraint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
         errors.push(FieldError::required(path, detail));
         return;
     };
-    let (attribute, place) = (text(constraint, name), path.child(name));
+    let attribute = text(constraint, name);
+    let place = path.child(name);
     device::validate_qualified_name(attribute, &place, errors);
     if !attribute.contains('/') {
         let detail = "a fully qualified name must be a domain and a name separated by a slash";
@@ -171,7 +172,8 @@ fn request(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             let at_subrequests = path.child("firstAvailable");
             let subrequests = limit_items(subrequests, SUBREQUESTS_MAX, &at_subrequests, errors);
             for (i, subrequest) in subrequests.iter().enumerate() {
-                let (item, name) = (at_subrequests.index(i), text(subrequest, "name"));
+                let item = at_subrequests.index(i);
+                let name = text(subrequest, "name");
                 check::report_invalid(name, names::dns1123_label(name), &item.child("name"), errors);
                 exact_request(subrequest, &item, errors);
             }
@@ -186,7 +188,8 @@ fn exact_request(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
         check::report_invalid(class, names::dns1123_subdomain(class), &path.child("deviceClassName"), errors);
     }
     selector::validate(list(request, "selectors"), &path.child("selectors"), errors);
-    let (mode, count) = (text(request, "allocationMode"), int(request, "count").unwrap_or_default());
+    let mode = text(request, "allocationMode");
+    let count = int(request, "count").unwrap_or_default();
     match mode {
         "All" if count != 0 => {
             let detail = "must not be specified when allocationMode is 'All'";

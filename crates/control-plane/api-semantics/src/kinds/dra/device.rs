@@ -24,7 +24,8 @@ const KEY_BYTES_MAX: usize = 63 + 1 + ID_BYTES_MAX;
 const CONDITIONS_MAX: usize = 4;
 /// By semver.org: three numbers, then perhaps a pre-release and a build.
 static SEMANTIC_VERSION: LazyLock<Option<Regex>> = LazyLock::new(|| {
-    let (number, build) = ("(?:0|[1-9][0-9]*)", "[0-9A-Za-z-]+");
+    let number = "(?:0|[1-9][0-9]*)";
+    let build = "[0-9A-Za-z-]+";
     let before = format!("(?:{number}|[0-9]*[A-Za-z-][0-9A-Za-z-]*)");
     let release = format!(r"{number}\.{number}\.{number}(?:-{before}(?:\.{before})*)?");
     Regex::new(&format!(r"^{release}(?:\+{build}(?:\.{build})*)?$")).ok()
@@ -51,7 +52,8 @@ pub(super) fn validate(
         errors.push(FieldError::invalid(path, count, detail));
     }
     let [attributes, capacities] = maps;
-    let (at_attributes, at_capacity) = (path.child("attributes"), path.child("capacity"));
+    let at_attributes = path.child("attributes");
+    let at_capacity = path.child("capacity");
     for (name, attribute) in attributes.into_iter().flatten() {
         validate_qualified_name(name, &at_attributes, errors);
         attribute_value(attribute, &at_attributes.key(&truncate_key(name)), errors);
@@ -82,8 +84,8 @@ fn truncate_key(name: &str) -> Cow<'_, str> {
         return Cow::Borrowed(name);
     }
     let kept = KEY_BYTES_MAX - DOTS.len();
-    let (first, last) =
-        (name.floor_char_boundary(kept.div_ceil(2)), name.ceil_char_boundary(name.len() - kept / 2));
+    let first = name.floor_char_boundary(kept.div_ceil(2));
+    let last = name.ceil_char_boundary(name.len() - kept / 2);
     Cow::Owned(format!("{}{DOTS}{}", &name[..first], &name[last..]))
 }
 
@@ -123,7 +125,8 @@ fn identifier(id: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn attribute_value(attribute: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["string", "version"] {
-        let (value, at_value) = (text(attribute, name), path.child(name));
+        let value = text(attribute, name);
+        let at_value = path.child(name);
         let is_version = || SEMANTIC_VERSION.as_ref().is_some_and(|version| version.is_match(value));
         if name == "version" && has(attribute, name) && !is_version() {
             let detail = "must be a string compatible with semver.org spec 2.0.0";
@@ -184,8 +187,10 @@ pub(super) fn validate_binding_conditions(device: &Value, path: &FieldPath<'_>, 
             check::report_invalid(one, names::qualified_name(one), &at_field.index(i), errors);
         }
     }
-    let (good, bad) = (list(device, desired), list(device, failed));
-    let (at_good, at_bad) = (path.child(desired), path.child(failed));
+    let good = list(device, desired);
+    let bad = list(device, failed);
+    let at_good = path.child(desired);
+    let at_bad = path.child(failed);
     for i in check::duplicate_indices(good) {
         errors.push(FieldError::duplicate(at_good.index(i), good[i].clone()));
     }

@@ -62,7 +62,8 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     for i in check::duplicate_indices(devices.iter().map(id)) {
         errors.push(FieldError::duplicate(at_devices.index(i), id(&devices[i]).join("/")));
     }
-    let (users, earlier) = (list(status, "reservedFor"), list(before, "reservedFor"));
+    let users = list(status, "reservedFor");
+    let earlier = list(before, "reservedFor");
     if !users.is_empty() && !has(status, "allocation") {
         let detail = "may not be specified when `allocated` is not set";
         errors.push(FieldError::forbidden(at_consumers, detail));

@@ -21,7 +21,8 @@ pub(super) fn validate_taints(device: &Value, path: &FieldPath<'_>, errors: &mut
 
 /// Validates one taint.
 pub(super) fn validate(taint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (key, value) = (text(taint, "key"), text(taint, "value"));
+    let key = text(taint, "key");
+    let value = text(taint, "value");
     check::report_invalid(key, names::qualified_name(key), &path.child("key"), errors);
     check::report_invalid(value, names::label_value(value), &path.child("value"), errors);
     check::required_one_of(taint, "effect", &EFFECTS, path, errors);

@@ -26,7 +26,8 @@ fn validates_device_selectors() {
         let open: String = (0..depth).map(|i| format!("device.attributes['a'].all(k{i}, ")).collect();
         format!("{open}true{}", ")".repeat(depth))
     };
-    let (few, many) = (nested(2), nested(4));
+    let few = nested(2);
+    let many = nested(4);
     let rows = [
         ("device.driver == 'd.example' && device.attributes['d.example'].model == 'x'", ""),
         ("device.attributes['d.example'].is_shared", ""),

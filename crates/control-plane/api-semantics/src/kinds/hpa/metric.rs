@@ -94,7 +94,8 @@ fn source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 
 fn resource_source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (target, at_target) = (at(source, "target"), path.child("target"));
-    let (name, is_of_container) = (text(source, "name"), field == "containerResource");
+    let name = text(source, "name");
+    let is_of_container = field == "containerResource";
     if name.is_empty() {
         errors.push(FieldError::required(path.child("name"), "must specify a resource name"));
     } else if is_of_container {

@@ -123,7 +123,8 @@ enum ApiVersionRule {
 fn reference(reference: &Value, expected: ApiVersionRule, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     naming::validate_path_segment(text(reference, "kind"), "", &path.child("kind"), errors);
     naming::validate_path_segment(text(reference, "name"), "", &path.child("name"), errors);
-    let (version, at_version) = (text(reference, "apiVersion"), path.child("apiVersion"));
+    let version = text(reference, "apiVersion");
+    let at_version = path.child("apiVersion");
     match split_api_version(version) {
         _ if expected == ApiVersionRule::Unchanged => {}
         None => {

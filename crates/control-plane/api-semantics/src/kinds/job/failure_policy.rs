@@ -52,7 +52,8 @@ fn rule(
         }
         _ => {}
     }
-    let (codes, conditions) = (at(rule, "onExitCodes"), list(rule, "onPodConditions"));
+    let codes = at(rule, "onExitCodes");
+    let conditions = list(rule, "onPodConditions");
     if !codes.is_null() {
         exit_codes(codes, containers, &path.child("onExitCodes"), errors);
     }

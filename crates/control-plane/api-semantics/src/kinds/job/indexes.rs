@@ -23,7 +23,8 @@ pub(super) fn count(intervals: &[(i64, i64)]) -> i64 {
 
 /// Returns the first index that two ascending interval lists have in common.
 pub(super) fn overlap(a: &[(i64, i64)], b: &[(i64, i64)]) -> Option<i64> {
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     while let (Some(x), Some(y)) = (a.get(i), b.get(j)) {
         let first = x.0.max(y.0);
         if first <= x.1.min(y.1) {
@@ -50,7 +51,8 @@ fn interval(part: &str, completions: i64) -> Result<(i64, i64), String> {
         let only = index(part)?;
         return Ok((only, only));
     };
-    let (first, last) = (index(first)?, index(last)?);
+    let first = index(first)?;
+    let last = index(last)?;
     if first >= last {
         return Err(format!("non-increasing order, previous: {first}, current: {last}"));
     }

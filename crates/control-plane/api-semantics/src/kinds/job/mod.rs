@@ -50,7 +50,8 @@ impl Kind for Job {
         if flag(object, "spec.manualSelector") {
             return;
         }
-        let (name, uid) = (meta::name(object).to_owned(), meta::uid(object).to_owned());
+        let name = meta::name(object).to_owned();
+        let uid = meta::uid(object).to_owned();
         let given = map(object, "spec.template.metadata.labels").cloned().unwrap_or_default();
         if let Some(labels) = object_mut(object, "spec.template.metadata.labels") {
             // Labels that are there already are checked, not changed.
@@ -190,8 +191,8 @@ fn generated_selector(object: &Value, errors: &mut FieldErrors) {
     let expected = [(old_uid_label, uid), (old_name_label, name), (uid_label, uid), (name_label, name)];
     let labels = at(object, "spec.template.metadata.labels");
     for (label, value) in expected {
-        let (path, detail) =
-            (format!("spec.template.metadata.labels[{label}]"), format!("must be '{value}'"));
+        let path = format!("spec.template.metadata.labels[{label}]");
+        let detail = format!("must be '{value}'");
         match labels.get(label).and_then(Value::as_str) {
             Some(found) if found == value => {}
             None => errors.push(FieldError::required(path, detail)),

@@ -88,9 +88,11 @@ fn completion_mode(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
 }
 
 fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (completions, parallelism) = (int(spec, "completions"), int(spec, "parallelism"));
+    let completions = int(spec, "completions");
+    let parallelism = int(spec, "parallelism");
     let failed = int(spec, "maxFailedIndexes");
-    let (at_parallelism, at_failed) = (path.child("parallelism"), path.child("maxFailedIndexes"));
+    let at_parallelism = path.child("parallelism");
+    let at_failed = path.child("maxFailedIndexes");
     if completions.is_none() {
         let detail = "when completion mode is Indexed";
         errors.push(FieldError::required(path.child("completions"), detail));

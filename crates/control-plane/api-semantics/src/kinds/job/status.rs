@@ -74,8 +74,8 @@ impl StatusUpdate<'_> {
 
     /// Checks `completionTime` and the terminal conditions against each other.
     fn validate_completion(&self, errors: &mut FieldErrors) {
-        let (complete, failed) =
-            (is_condition_true(self.new, "Complete"), is_condition_true(self.new, "Failed"));
+        let complete = is_condition_true(self.new, "Complete");
+        let failed = is_condition_true(self.new, "Failed");
         let completed = at(self.new, "completionTime");
         if (self.condition_changed("Complete") || self.condition_changed("Failed")) && complete && failed {
             let detail = "cannot set Complete=True and Failed=true conditions";
@@ -147,9 +147,10 @@ impl StatusUpdate<'_> {
     }
 
     fn validate_indexes(&self, errors: &mut FieldErrors) {
-        let (done, failed) = (text(self.new, "completedIndexes"), text(self.new, "failedIndexes"));
-        let (touches_done, touches_failed) =
-            (self.field_changed("completedIndexes"), self.field_changed("failedIndexes"));
+        let done = text(self.new, "completedIndexes");
+        let failed = text(self.new, "failedIndexes");
+        let touches_done = self.field_changed("completedIndexes");
+        let touches_failed = self.field_changed("failedIndexes");
         let completions = int(self.spec, "completions");
         let per_index = has(self.spec, "backoffLimitPerIndex");
         let parse = |text: &str| completions.map(|count| indexes::parse(text, count));
@@ -234,7 +235,8 @@ impl StatusUpdate<'_> {
             let detail = "cannot decrease the succeeded counter";
             errors.push(FieldError::invalid("status.succeeded", succeeded, detail));
         }
-        let (end, start) = (at(self.new, "completionTime"), at(self.new, "startTime"));
+        let end = at(self.new, "completionTime");
+        let start = at(self.new, "startTime");
         if !end.is_null() && has(self.old, "completionTime") && self.field_changed("completionTime") {
             let detail = "completionTime cannot be mutated";
             errors.push(FieldError::invalid("status.completionTime", end.clone(), detail));
@@ -274,7 +276,8 @@ mod tests {
     fn validates_status_and_transitions() {
         let running = json!({"startTime": "2031-01-02T03:04:05Z", "active": 1, "ready": 1});
         let condition = |kind: &str| json!({"type": kind, "status": "True"});
-        let (start, end) = (json!("2031-01-02T03:04:05Z"), json!("2031-01-02T03:05:05Z"));
+        let start = json!("2031-01-02T03:04:05Z");
+        let end = json!("2031-01-02T03:05:05Z");
         let conditions = json!([condition("SuccessCriteriaMet"), condition("Complete")]);
         let done =
             json!({"startTime": start, "completionTime": end, "succeeded": 2, "conditions": conditions});

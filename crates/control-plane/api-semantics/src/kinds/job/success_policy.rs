@@ -30,7 +30,8 @@ pub(super) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
 }
 
 fn rule(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (count, listed) = (int(rule, "succeededCount"), has(rule, "succeededIndexes"));
+    let count = int(rule, "succeededCount");
+    let listed = has(rule, "succeededIndexes");
     if count.is_none() && !listed {
         let detail = "at least one of succeededCount or succeededIndexes must be specified";
         errors.push(FieldError::required(path, detail));
@@ -54,7 +55,8 @@ fn rule(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut Field
 
 /// Validates `succeededIndexes`. Returns the number of indexes, or 0 if the field is invalid.
 fn succeeded_indexes(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) -> i64 {
-    let (indexes, at_field) = (text(rule, "succeededIndexes"), path.child("succeededIndexes"));
+    let indexes = text(rule, "succeededIndexes");
+    let at_field = path.child("succeededIndexes");
     if indexes.len() > INDEXES_BYTES_MAX {
         errors.push(FieldError::too_long(at_field, INDEXES_BYTES_MAX));
         return 0;

@@ -12,7 +12,8 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     completions(new, old, errors);
     check::immutable(new, old, "spec.selector", errors);
     if is_template_mutable(old) {
-        let (pod, before) = (at(new, "spec.template.spec"), at(old, "spec.template.spec"));
+        let pod = at(new, "spec.template.spec");
+        let before = at(old, "spec.template.spec");
         if pod != before && immutable_part(pod) != immutable_part(before) {
             errors.push(FieldError::invalid("spec.template.spec", pod.clone(), check::IMMUTABLE));
         }
@@ -60,7 +61,8 @@ fn completions(new: &Value, old: &Value, errors: &mut FieldErrors) {
         check::immutable(new, old, "spec.completions", errors);
         return;
     }
-    let (now, before) = (int(new, "spec.completions"), int(old, "spec.completions"));
+    let now = int(new, "spec.completions");
+    let before = int(old, "spec.completions");
     let (Some(count), Some(before)) = (now, before) else { return };
     if count != before && now != int(new, "spec.parallelism") {
         let detail = "can only be modified in tandem with spec.parallelism";
@@ -93,10 +95,8 @@ mod tests {
         again["conditions"] = json!([{"type": "Suspended", "status": "True"}]);
         let mut ending = again.clone();
         ending["active"] = json!(1);
-        let (at_field, resources) = (
-            json!({"nodeSelector": {"a": "b"}, "affinity": {"nodeAffinity": {}}}),
-            json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]}),
-        );
+        let at_field = json!({"nodeSelector": {"a": "b"}, "affinity": {"nodeAffinity": {}}});
+        let resources = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]});
         for change in [at_field, resources] {
             for (suspend, status, expected) in [
                 (true, &json!({}), &[][..]),

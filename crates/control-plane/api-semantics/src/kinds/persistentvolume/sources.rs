@@ -121,8 +121,8 @@ fn persistent_source(
             check::required(source, "secretNamespace", path, errors);
         }
         "glusterfs" if has(source, "endpointsNamespace") => {
-            let (namespace, at_field) =
-                (text(source, "endpointsNamespace"), path.child("endpointsNamespace"));
+            let namespace = text(source, "endpointsNamespace");
+            let at_field = path.child("endpointsNamespace");
             if namespace.is_empty() {
                 let detail = "if the endpointnamespace is set, it must be a valid namespace name";
                 errors.push(FieldError::invalid(at_field, "", detail));

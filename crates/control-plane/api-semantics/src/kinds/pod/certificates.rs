@@ -37,7 +37,8 @@ pub(super) fn validate<'a>(
 
 /// Returns the fields that name files.
 fn trust_bundle(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> Vec<&'static str> {
-    let (labels, at_labels) = (at(source, "labelSelector"), path.child("labelSelector"));
+    let labels = at(source, "labelSelector");
+    let at_labels = path.child("labelSelector");
     match (has(source, "name"), has(source, "signerName")) {
         (true, true) => {
             errors.push(FieldError::invalid(
@@ -76,7 +77,8 @@ fn trust_bundle(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
 
 /// Returns the fields that name files.
 fn pod_certificate(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> Vec<&'static str> {
-    let (signer, key_type) = (text(source, "signerName"), text(source, "keyType"));
+    let signer = text(source, "signerName");
+    let key_type = text(source, "keyType");
     naming::validate_signer(signer, &path.child("signerName"), errors);
     validate_user_annotations(source, "userAnnotations", path, errors);
     if !KEY_TYPES.contains(&key_type) {

@@ -99,7 +99,8 @@ fn non_sidecar_init(container: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     }
     let policies = path.child("resizePolicy");
     for (j, policy) in list(container, "resizePolicy").iter().enumerate() {
-        let (restart, at_field) = (text(policy, "restartPolicy"), policies.index(j));
+        let restart = text(policy, "restartPolicy");
+        let at_field = policies.index(j);
         if restart == "RestartContainer" {
             let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
             errors.push(FieldError::invalid(at_field.child("restartPolicy"), restart, detail));
@@ -220,7 +221,9 @@ fn restart_policy(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
 }
 
 fn restart_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (action, codes, at_codes) = (text(rule, "action"), at(rule, "exitCodes"), path.child("exitCodes"));
+    let action = text(rule, "action");
+    let codes = at(rule, "exitCodes");
+    let at_codes = path.child("exitCodes");
     if !ACTIONS.contains(&action) {
         errors.push(FieldError::not_supported(path.child("action"), action, &ACTIONS));
     }
@@ -228,7 +231,8 @@ fn restart_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::required(at_codes, "must be specified"));
         return;
     }
-    let (operator, count) = (text(codes, "operator"), list(codes, "values").len());
+    let operator = text(codes, "operator");
+    let count = list(codes, "values").len();
     if !OPERATORS.contains(&operator) {
         errors.push(FieldError::not_supported(at_codes.child("operator"), operator, &OPERATORS));
     }

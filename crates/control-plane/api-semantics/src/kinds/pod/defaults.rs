@@ -118,7 +118,8 @@ fn requests_from_limits(container: &mut Value) {
 fn pod_resources(spec: &mut Value) {
     let own = at(spec, "resources");
     let given = |kind: &str| map(own, kind).cloned().unwrap_or_default();
-    let (mut limits, mut requests) = (given("limits"), given("requests"));
+    let mut limits = given("limits");
+    let mut requests = given("requests");
     if limits.is_empty() && requests.is_empty() {
         return;
     }

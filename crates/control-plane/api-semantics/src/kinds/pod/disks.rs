@@ -56,7 +56,8 @@ fn azure_disk(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 fn fibre_channel(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (targets, ids) = (list(source, "targetWWNs"), list(source, "wwids"));
+    let targets = list(source, "targetWWNs");
+    let ids = list(source, "wwids");
     let at_field = path.child("targetWWNs");
     match (targets.is_empty(), ids.is_empty()) {
         (true, true) => {

@@ -87,7 +87,8 @@ fn value_from(variable: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     let source = at(variable, "valueFrom");
     let given = present_fields(source, &SOURCES);
     for kind in &given {
-        let (reference, at_field) = (at(source, kind), path.child(kind));
+        let reference = at(source, kind);
+        let at_field = path.child(kind);
         match *kind {
             "fieldRef" => validate_field_reference(reference, &FIELDS, &at_field, errors),
             "resourceFieldRef" => validate_resource_reference(reference, false, &at_field, errors),
@@ -143,7 +144,8 @@ pub(super) fn validate_file_key_volumes(spec: &Value, path: &FieldPath<'_>, erro
             if reference.is_null() {
                 continue;
             }
-            let (name, item) = (text(reference, "volumeName"), at_env.index(i));
+            let name = text(reference, "volumeName");
+            let item = at_env.index(i);
             let source = item.child("valueFrom");
             let at_field = source.child("fileKeyRef");
             match volumes.get(name) {

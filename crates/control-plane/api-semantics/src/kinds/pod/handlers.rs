@@ -15,7 +15,8 @@ const NUMBERS: [&str; 5] =
 
 /// Validates a container's lifecycle hooks and probes; `spec` is the pod's.
 pub(super) fn validate(container: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (hooks, at_hooks) = (at(container, "lifecycle"), path.child("lifecycle"));
+    let hooks = at(container, "lifecycle");
+    let at_hooks = path.child("lifecycle");
     for name in ["postStart", "preStop"] {
         let hook = at(hooks, name);
         if !hook.is_null() {

@@ -35,10 +35,8 @@ pub(super) fn merge_into_selectors(pod: &mut Value) {
         extend(constraint, "matchLabelKeys", "In");
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let (required, preferred) = (
-            format!("affinity.{kind}.requiredDuringSchedulingIgnoredDuringExecution"),
-            format!("affinity.{kind}.preferredDuringSchedulingIgnoredDuringExecution"),
-        );
+        let required = format!("affinity.{kind}.requiredDuringSchedulingIgnoredDuringExecution");
+        let preferred = format!("affinity.{kind}.preferredDuringSchedulingIgnoredDuringExecution");
         for term in list_mut(spec, &required) {
             extend(term, "matchLabelKeys", "In");
             extend(term, "mismatchLabelKeys", "NotIn");

@@ -102,7 +102,8 @@ impl Kind for Pod {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (metadata, spec) = (FieldPath::new("metadata"), at(object, "spec"));
+        let metadata = FieldPath::new("metadata");
+        let spec = at(object, "spec");
         validate_annotations(at(object, "metadata"), spec, &metadata.child("annotations"), errors);
         validate_spec(spec, Owner::Pod, &FieldPath::new("spec"), errors);
         spec::validate_pod_only(object, errors);
@@ -188,7 +189,8 @@ impl Kind for Pod {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(&'static str, String)> {
-        let (spec, status) = (at(object, "spec"), at(object, "status"));
+        let spec = at(object, "spec");
+        let status = at(object, "status");
         let ips: Vec<&str> = list(status, "podIPs").iter().map(|ip| text(ip, "ip")).collect();
         vec![
             ("spec.nodeName", text(spec, "nodeName").to_owned()),
@@ -232,7 +234,8 @@ fn resource_qos_class(resources: &Value, name: &str) -> &'static str {
         let amount = at(resources, kind).get(name).and_then(|value| Quantity::from_value(value).ok());
         amount.unwrap_or(Quantity::ZERO)
     };
-    let (limit, request) = (amount("limits"), amount("requests"));
+    let limit = amount("limits");
+    let request = amount("requests");
     match (limit == request, limit.is_zero()) {
         (true, true) => "BestEffort",
         (true, false) => "Guaranteed",

@@ -77,7 +77,8 @@ impl<'a> VolumeUses<'a> {
 
 /// Validates `subPath` and `subPathExpr`. Errors about their values have no index, as in kube-apiserver.
 fn sub_path(mount: &Value, item: &FieldPath<'_>, mounts: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (sub, expression) = (text(mount, "subPath"), text(mount, "subPathExpr"));
+    let sub = text(mount, "subPath");
+    let expression = text(mount, "subPathExpr");
     check::descending_path(sub, &mounts.child("subPath"), errors);
     if !expression.is_empty() && !sub.is_empty() {
         let detail = "subPathExpr and subPath are mutually exclusive";
@@ -124,7 +125,8 @@ fn devices(
     if all.is_empty() {
         return;
     }
-    let (mut names, mut targets): (HashSet<&str>, HashSet<&str>) = (HashSet::new(), HashSet::new());
+    let mut names: HashSet<&str> = HashSet::new();
+    let mut targets: HashSet<&str> = HashSet::new();
     let others = VolumeUses::new(container, "volumeMounts", "mountPath");
     for (i, device) in all.iter().enumerate() {
         let item = path.index(i);

@@ -41,7 +41,8 @@ fn parse_annotation(annotation: &str) -> (&'static str, Option<&str>) {
 pub(super) fn validate(metadata: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for prefix in [SECCOMP_POD, SECCOMP] {
         for (key, value) in entries(metadata, "annotations").filter(|(key, _)| key.starts_with(prefix)) {
-            let (profile, at_field) = (value.as_str().unwrap_or_default(), path.child(key));
+            let profile = value.as_str().unwrap_or_default();
+            let at_field = path.child(key);
             match parse_annotation(profile) {
                 ("", _) => {
                     errors.push(FieldError::invalid(at_field, profile, "must be a valid seccomp profile"));
@@ -56,7 +57,8 @@ pub(super) fn validate(metadata: &Value, spec: &Value, path: &FieldPath<'_>, err
     });
     for (key, value) in entries(metadata, "annotations") {
         let Some(name) = key.strip_prefix(APP_ARMOR) else { continue };
-        let (profile, at_field) = (value.as_str().unwrap_or_default(), path.key(key));
+        let profile = value.as_str().unwrap_or_default();
+        let at_field = path.key(key);
         if !names.contains(name) {
             errors.push(FieldError::invalid(at_field, name, "container not found"));
         }
@@ -100,7 +102,8 @@ fn field_matches(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let ((ty, file), own) = (parse_annotation(annotation), text(profile, "type"));
+    let (ty, file) = parse_annotation(annotation);
+    let own = text(profile, "type");
     if !matches!(own, "Localhost" | "RuntimeDefault" | "Unconfined") {
         return;
     }
@@ -162,7 +165,8 @@ pub(super) fn container_warnings(
     out: &mut Vec<String>,
 ) {
     let name = text(container, "name");
-    let (seccomp, app_armor) = (format!("{SECCOMP}{name}"), format!("{APP_ARMOR}{name}"));
+    let seccomp = format!("{SECCOMP}{name}");
+    let app_armor = format!("{APP_ARMOR}{name}");
     if meta::annotation(pod, &seccomp).is_some() && !has(container, "securityContext.seccompProfile") {
         out.push(format!("{}: {NON_FUNCTIONAL}", path.key(&seccomp)));
     }
@@ -206,7 +210,8 @@ mod tests {
     #[test]
     fn validates_profile_annotations_against_fields() {
         let reported = |annotations: Value, context: Value| {
-            let (pod, mut errors) = (pod(annotations, context), FieldErrors::new());
+            let pod = pod(annotations, context);
+            let mut errors = FieldErrors::new();
             validate(&pod["metadata"], &pod["spec"], &FieldPath::new("annotations"), &mut errors);
             validate_fields_match(&pod, &mut errors);
             errors.into_iter().map(|error| error.path).collect::<Vec<_>>()

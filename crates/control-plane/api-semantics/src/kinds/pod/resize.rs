@@ -57,7 +57,8 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     if !is_resizable(old) {
         errors.push(FieldError::forbidden(path, "Pod running on node without support for resize"));
     }
-    let (new, old) = (at(new, "spec"), at(old, "spec"));
+    let new = at(new, "spec");
+    let old = at(old, "spec");
     pod_level(new, old, &path, errors);
     if !has_same_containers(new, old, &path, errors) {
         return;
@@ -97,7 +98,9 @@ fn is_resizable(pod: &Value) -> bool {
 
 /// Validates changes to the pod-level resources.
 fn pod_level(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (after, before, at_field) = (at(new, "resources"), at(old, "resources"), path.child("resources"));
+    let after = at(new, "resources");
+    let before = at(old, "resources");
+    let at_field = path.child("resources");
     if has(old, "resources") && !has(new, "resources") {
         errors.push(FieldError::forbidden(at_field, "pod-level resources cannot be removed"));
         return;
@@ -112,7 +115,9 @@ fn pod_level(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 fn has_same_containers(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
     let before = errors.len();
     for kind in LISTS {
-        let (now, was, at_field) = (names(new, kind), names(old, kind), path.child(kind));
+        let now = names(new, kind);
+        let was = names(old, kind);
+        let at_field = path.child(kind);
         if now.len() != was.len() {
             let detail = format!("{kind} may not be added or removed on resize");
             errors.push(FieldError::forbidden(at_field, detail));

@@ -87,7 +87,8 @@ fn container_limits_within_pod(
 
 /// Pod-level requests and huge page limits must be at least the containers' total.
 fn covers_containers(spec: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (path, sums) = (path.child(kind), sum_container_resources(spec, kind));
+    let path = path.child(kind);
+    let sums = sum_container_resources(spec, kind);
     for (name, value) in entries(at(spec, "resources"), kind) {
         let is_summed = kind == "requests" || resource::is_huge_pages(name);
         let sum = sums.get(name.as_str()).filter(|_| is_summed);
@@ -114,7 +115,8 @@ fn requirements(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let (limits, requests) = (path.child("limits"), path.child("requests"));
+    let limits = path.child("limits");
+    let requests = path.child("requests");
     let mut has_pages = false;
     let mut has_cpu_or_memory = false;
     let mut check_entry = |name: &str, value: &Value, at_field: &FieldPath<'_>, errors: &mut FieldErrors| {
@@ -173,7 +175,9 @@ fn claims(resources: &Value, known: &BTreeSet<&str>, path: &FieldPath<'_>, error
     // Claims that are referenced by request.
     let mut by_request: HashSet<&str> = HashSet::new();
     for (i, claim) in list(resources, "claims").iter().enumerate() {
-        let (name, request, item) = (text(claim, "name"), text(claim, "request"), path.index(i));
+        let name = text(claim, "name");
+        let request = text(claim, "request");
+        let item = path.index(i);
         if name.is_empty() {
             errors.push(FieldError::required(item, ""));
             continue;
@@ -250,7 +254,8 @@ pub(super) fn validate_resize_policy(
     let path = path.child("resizePolicy");
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, policy) in list(container, "resizePolicy").iter().enumerate() {
-        let (name, restart) = (text(policy, "resourceName"), text(policy, "restartPolicy"));
+        let name = text(policy, "resourceName");
+        let restart = text(policy, "restartPolicy");
         if seen.contains(&name) {
             errors.push(FieldError::duplicate(path.index(i), name));
         }

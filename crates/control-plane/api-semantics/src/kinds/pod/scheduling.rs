@@ -17,7 +17,8 @@ pub(super) fn validate_gates(spec: &Value, path: &FieldPath<'_>, errors: &mut Fi
     let path = path.child("schedulingGates");
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, gate) in list(spec, "schedulingGates").iter().enumerate() {
-        let (name, item) = (text(gate, "name"), path.index(i));
+        let name = text(gate, "name");
+        let item = path.index(i);
         check::report_invalid(name, names::qualified_name(name), &item, errors);
         if seen.contains(&name) {
             errors.push(FieldError::duplicate(item, name));
@@ -45,8 +46,9 @@ pub(in crate::kinds) fn validate_tolerations(spec: &Value, path: &FieldPath<'_>,
 }
 
 fn toleration(toleration: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (key, operator, value) =
-        (text(toleration, "key"), text(toleration, "operator"), text(toleration, "value"));
+    let key = text(toleration, "key");
+    let operator = text(toleration, "operator");
+    let value = text(toleration, "value");
     if !key.is_empty() {
         check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
     }
@@ -97,7 +99,8 @@ pub(super) fn validate_topology_spread(spec: &Value, path: &FieldPath<'_>, error
         if skew <= 0 {
             errors.push(FieldError::invalid(item.child("maxSkew"), skew, "must be greater than zero"));
         }
-        let (key, when) = (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
+        let key = text(constraint, "topologyKey");
+        let when = text(constraint, "whenUnsatisfiable");
         if key.is_empty() {
             errors.push(FieldError::required(item.child("topologyKey"), "can not be empty"));
         }
@@ -135,7 +138,8 @@ fn min_domains(constraint: &Value, when: &str, item: &FieldPath<'_>, errors: &mu
 fn label_keys(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let label_selector = at(owner, "labelSelector");
     for kind in ["matchLabelKeys", "mismatchLabelKeys"] {
-        let (keys, at_field) = (list(owner, kind), path.child(kind));
+        let keys = list(owner, kind);
+        let at_field = path.child(kind);
         if !keys.is_empty() && label_selector.is_null() {
             errors
                 .push(FieldError::forbidden(at_field, "must not be specified when labelSelector is not set"));
@@ -183,7 +187,8 @@ pub(super) fn validate_affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut
         node_term(at(term, "preference"), false, &item.child("preference"), errors);
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let (pods, at_pods) = (at(affinity, kind), path.child(kind));
+        let pods = at(affinity, kind);
+        let at_pods = path.child(kind);
         let required = at_pods.child(REQUIRED);
         for (i, term) in list(pods, REQUIRED).iter().enumerate() {
             pod_term(term, &required.index(i), errors);

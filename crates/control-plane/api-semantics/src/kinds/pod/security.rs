@@ -15,7 +15,8 @@ const PROFILE_BYTES_MAX: usize = 4095;
 
 /// Validates a pod's security context.
 pub(super) fn validate_pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (context, path) = (at(spec, "securityContext"), path.child("securityContext"));
+    let context = at(spec, "securityContext");
+    let path = path.child("securityContext");
     let has_pid_conflict = flag(spec, "shareProcessNamespace") && flag(spec, "hostPID");
     // Most contexts are empty.
     if !has_pid_conflict && context.as_object().is_none_or(Map::is_empty) {
@@ -146,7 +147,8 @@ fn seccomp(profile: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if profile.is_null() {
         return;
     }
-    let (ty, local) = (text(profile, "type"), path.child("localhostProfile"));
+    let ty = text(profile, "type");
+    let local = path.child("localhostProfile");
     if ty.is_empty() {
         let detail = "type is required when seccompProfile is set";
         errors.push(FieldError::required(path.child("type"), detail));

@@ -162,7 +162,8 @@ fn nfs(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 fn downward_file(file: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let target = check::required(file, "path", path, errors);
     check::unreserved_path(target, &path.child("path"), errors);
-    let (field, resource) = (at(file, "fieldRef"), at(file, "resourceFieldRef"));
+    let field = at(file, "fieldRef");
+    let resource = at(file, "resourceFieldRef");
     match (field.is_null(), resource.is_null()) {
         (false, is_alone) => {
             validate_field_reference(field, &VOLUME_FIELDS, &path.child("fieldRef"), errors);
@@ -186,7 +187,8 @@ fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let location = sources.index(i);
         let given = present_fields(part, &PROJECTIONS);
         for kind in &given {
-            let (source, here) = (at(part, kind), location.child(kind));
+            let source = at(part, kind);
+            let here = location.child(kind);
             match *kind {
                 "serviceAccountToken" => token(source, path, &here, errors),
                 "clusterTrustBundle" | "podCertificate" => {

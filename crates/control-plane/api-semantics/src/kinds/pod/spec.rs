@@ -198,7 +198,8 @@ fn aliases(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 fn dns(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (config, path) = (at(spec, "dnsConfig"), path.child("dnsConfig"));
+    let config = at(spec, "dnsConfig");
+    let path = path.child("dnsConfig");
     let needs_config = text(spec, "dnsPolicy") == "None";
     if config.is_null() {
         if needs_config {

@@ -77,7 +77,8 @@ fn nominated_node_name(status: &Value, old: &Value, path: &FieldPath<'_>, errors
 }
 
 fn ip_addresses(status: &Value, before: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (first, host_ip) = (list(status, "hostIPs").first(), text(status, "hostIP"));
+    let first = list(status, "hostIPs").first();
+    let host_ip = text(status, "hostIP");
     if let Some(ip) = first.map(|first| text(first, "ip")).filter(|ip| *ip != host_ip) {
         errors.push(FieldError::invalid("status.hostIPs[0].ip", ip, "must be equal to `hostIP`"));
     }
@@ -89,7 +90,8 @@ fn ip_addresses(status: &Value, before: &Value, path: &FieldPath<'_>, errors: &m
 fn conditions(status: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("conditions");
     for (i, condition) in list(status, "conditions").iter().enumerate() {
-        let (item, ty) = (path.index(i), text(condition, "type"));
+        let item = path.index(i);
+        let ty = text(condition, "type");
         observed_generation(condition, &item, errors);
         // So spelled by kube-apiserver.
         check::report_invalid(ty, names::qualified_name(ty), &item.child("Type"), errors);
@@ -108,7 +110,8 @@ fn claims(new: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let known = by_name(list(new, "spec.resourceClaims"), "name");
     let mut reported: HashSet<&str> = HashSet::new();
     for (i, status) in list(new, "status.resourceClaimStatuses").iter().enumerate() {
-        let (item, name) = (path.index(i), text(status, "name"));
+        let item = path.index(i);
+        let name = text(status, "name");
         let at_field = item.child("name");
         if !known.contains_key(name) {
             let detail = "must match the name of an entry in `spec.resourceClaims`";
@@ -127,7 +130,8 @@ fn claims(new: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 fn devices(new: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     for (kind, own) in [("containerStatuses", "containers"), ("initContainerStatuses", "initContainers")] {
-        let (path, containers) = (status.child(kind), by_name(list(at(new, "spec"), own), "name"));
+        let path = status.child(kind);
+        let containers = by_name(list(at(new, "spec"), own), "name");
         for (i, status) in list(at(new, "status"), kind).iter().enumerate() {
             let item = path.index(i);
             let container = containers.get(text(status, "name"));
@@ -179,7 +183,9 @@ fn requested_resource(name: &str, resources: &Value, path: &FieldPath<'_>, error
 fn device_health(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut reported: HashSet<&str> = HashSet::new();
     for (i, device) in list(devices, "resources").iter().enumerate() {
-        let (item, health, id) = (path.index(i), text(device, "health"), text(device, "resourceID"));
+        let item = path.index(i);
+        let health = text(device, "health");
+        let id = text(device, "resourceID");
         if !HEALTHS.contains(&health) {
             errors.push(FieldError::not_supported(item.child("health"), health, &HEALTHS));
         }
@@ -263,7 +269,8 @@ fn addresses(status: &Value, old: &Value, name: &str, path: &FieldPath<'_>, erro
         check::ip(ip, &existing, &path.index(i), errors);
     }
     let is_v6 = |ip: &&&str| ip.contains(':');
-    let (six, four) = (all.iter().filter(is_v6).count(), all.iter().filter(|ip| !is_v6(ip)).count());
+    let six = all.iter().filter(is_v6).count();
+    let four = all.iter().filter(|ip| !is_v6(ip)).count();
     if six > 1 || four > 1 {
         let detail = "may specify no more than one IP for each IP family";
         errors.push(FieldError::invalid(path, at(status, name).clone(), detail));

@@ -18,7 +18,8 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 /// Rejects changes to immutable fields.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     validate_annotations(new, old, errors);
-    let (new, old) = (at(new, "spec"), at(old, "spec"));
+    let new = at(new, "spec");
+    let old = at(old, "spec");
     let path = FieldPath::new("spec");
     for kind in ["containers", "initContainers"] {
         let at_field = path.child(kind);
@@ -77,7 +78,8 @@ pub(super) fn validate_annotations(new: &Value, old: &Value, errors: &mut FieldE
 /// Validates a change of `activeDeadlineSeconds`. Returns whether validation should continue.
 fn deadline(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
     let path = path.child("activeDeadlineSeconds");
-    let (after, before) = (int(new, "activeDeadlineSeconds"), int(old, "activeDeadlineSeconds"));
+    let after = int(new, "activeDeadlineSeconds");
+    let before = int(old, "activeDeadlineSeconds");
     let (value, detail) = match (after, before) {
         (Some(after), _) if !(0..=i64::from(i32::MAX)).contains(&after) => {
             (after, "must be between 0 and 2147483647, inclusive")
@@ -130,7 +132,8 @@ fn gates(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldError
 /// A gated pod's node selector and node affinity may still be narrowed. Both are then reset in `new`, so that
 /// the generic immutability check does not report them.
 fn placement(new: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (after, before) = (at(new, "nodeSelector"), at(old, "nodeSelector"));
+    let after = at(new, "nodeSelector");
+    let before = at(old, "nodeSelector");
     let kept = map(old, "nodeSelector").is_none_or(|old| old.iter().all(|(k, v)| after.get(k) == Some(v)));
     if after != before && !kept {
         let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
@@ -159,7 +162,8 @@ fn node_affinity(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Fi
         return;
     }
     let terms = |affinity: &Value| list(at(affinity, REQUIRED), "nodeSelectorTerms").to_vec();
-    let (after, before) = (terms(new), terms(old));
+    let after = terms(new);
+    let before = terms(old);
     let nodes = path.child("nodeAffinity");
     let required = nodes.child(REQUIRED);
     let at_field = required.child("nodeSelectorTerms");

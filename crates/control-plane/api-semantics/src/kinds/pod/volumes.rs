@@ -59,7 +59,8 @@ fn sources(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 fn inline_source(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match kind {
         "csi" if has(volume, "csi.nodePublishSecretRef") => {
-            let (path, secret) = (path.child("csi"), at(volume, "csi.nodePublishSecretRef"));
+            let path = path.child("csi");
+            let secret = at(volume, "csi.nodePublishSecretRef");
             let name = check::required(secret, "name", &path.child("nodePublishSecretRef"), errors);
             if !name.is_empty() {
                 // Reported at `csi.name`, as in kube-apiserver.
@@ -67,7 +68,8 @@ fn inline_source(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut 
             }
         }
         "iscsi" if has(volume, "iscsi.initiatorName") => {
-            let (name, portal) = (text(volume, "name"), text(volume, "iscsi.targetPortal"));
+            let name = text(volume, "name");
+            let portal = text(volume, "iscsi.targetPortal");
             if name.len() + 1 + portal.len() > PORTAL_BYTES_MAX {
                 errors.push(FieldError::invalid(path.child("name"), name, PORTAL_TOO_LONG));
             }
@@ -78,7 +80,9 @@ fn inline_source(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut 
 
 /// The PVCs generated for ephemeral volumes need valid names, and other volumes must not reference them.
 pub(super) fn validate_ephemeral_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (all, path, pod) = (list(pod, "spec.volumes"), path.child("volumes"), meta::name(pod));
+    let all = list(pod, "spec.volumes");
+    let path = path.child("volumes");
+    let pod = meta::name(pod);
     let claim_of = |volume: &Value| format!("{pod}-{}", text(volume, "name"));
     let generated: HashSet<String> =
         all.iter().filter(|volume| has(volume, "ephemeral")).map(claim_of).collect();
@@ -86,7 +90,8 @@ pub(super) fn validate_ephemeral_claims(pod: &Value, path: &FieldPath<'_>, error
         return;
     }
     for (i, volume) in all.iter().enumerate() {
-        let (item, name) = (path.index(i), text(volume, "name"));
+        let item = path.index(i);
+        let name = text(volume, "name");
         if has(volume, "ephemeral") && !pod.is_empty() && !name.is_empty() {
             let own = claim_of(volume);
             for wrong in names::dns1123_subdomain(&own) {

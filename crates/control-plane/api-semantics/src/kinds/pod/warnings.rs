@@ -118,7 +118,8 @@ fn labels(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     node_affinity(at(spec, "affinity.nodeAffinity"), &affinity.child("nodeAffinity"), out);
     let spread = path.child("topologySpreadConstraints");
     for (i, constraint) in list(spec, "topologySpreadConstraints").iter().enumerate() {
-        let (item, key) = (spread.index(i), text(constraint, "topologyKey"));
+        let item = spread.index(i);
+        let key = text(constraint, "topologyKey");
         if let Some(message) = label_deprecation(key) {
             out.push(format!("{}: {key} is {message}", item.child("topologyKey")));
         }
@@ -186,7 +187,8 @@ fn volumes(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
 fn duplicates(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     for kind in present_fields(spec, &["hostAliases", "imagePullSecrets"]) {
         let key = if kind == "hostAliases" { "ip" } else { "name" };
-        let (lists, items) = (path.child(kind), list(spec, kind));
+        let lists = path.child(kind);
+        let items = list(spec, kind);
         for i in check::duplicate_indices(items.iter().map(|item| text(item, key))) {
             out.push(format!("{}: duplicate {key} {:?}", lists.index(i).child(key), text(&items[i], key)));
         }
@@ -212,10 +214,12 @@ fn fractional_bytes(amounts: &Value, path: &FieldPath<'_>, out: &mut Vec<String>
 
 /// Warns about a duplicate environment variable, unless it extends the earlier value.
 fn variables(container: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
-    let (all, at_env) = (list(container, "env"), path.child("env"));
+    let all = list(container, "env");
+    let at_env = path.child("env");
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, variable) in all.iter().enumerate() {
-        let (name, value) = (text(variable, "name"), text(variable, "value"));
+        let name = text(variable, "name");
+        let value = text(variable, "value");
         if !seen.contains(&name) {
             seen.insert(name);
             continue;
@@ -248,7 +252,8 @@ fn ports(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
                     return;
                 }
                 let key = (int(port, "containerPort").unwrap_or_default(), text(port, "protocol"));
-                let (name, field_path) = (text(port, "name"), at_ports.index(j).to_string());
+                let name = text(port, "name");
+                let field_path = at_ports.index(j).to_string();
                 if let Some(first) = named.get(name) {
                     let message = format!("services and probes that select ports by name will use {first}");
                     out.push(format!("{field_path}: duplicate port name {name:?} with {first}, {message}"));
@@ -289,7 +294,8 @@ fn pod_affinity(affinity: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
         return;
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let (pods, at_pods) = (at(affinity, kind), path.child(kind));
+        let pods = at(affinity, kind);
+        let at_pods = path.child(kind);
         let required = at_pods.child(REQUIRED);
         for (i, term) in list(pods, REQUIRED).iter().enumerate() {
             if !has(term, "labelSelector") {

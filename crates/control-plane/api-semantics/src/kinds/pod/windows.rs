@@ -77,7 +77,8 @@ pub(super) fn validate_os_fields(spec: &Value, path: &FieldPath<'_>, errors: &mu
 /// Either all or none of a pod's containers are HostProcess containers, and they require `hostNetwork`.
 pub(super) fn validate_host_process(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let pod_level = at(spec, HOST_PROCESS).as_bool();
-    let (mut all, mut hosted) = (0, 0);
+    let mut all = 0;
+    let mut hosted = 0;
     containers::for_each(spec, path, &mut |container, path| {
         let own = at(container, HOST_PROCESS).as_bool();
         if let (Some(own), Some(pod_level)) = (own, pod_level)
@@ -106,7 +107,8 @@ pub(super) fn validate_host_process(spec: &Value, path: &FieldPath<'_>, errors: 
 
 /// Validates the `windowsOptions` of a security context.
 pub(super) fn validate_options(context: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (options, path) = (at(context, "windowsOptions"), path.child("windowsOptions"));
+    let options = at(context, "windowsOptions");
+    let path = path.child("windowsOptions");
     if let Some(name) = at(options, "gmsaCredentialSpecName").as_str() {
         check::report_invalid(
             name,

@@ -45,7 +45,8 @@ impl Kind for PodCertificateRequest {
                 _ => errors.push(FieldError::too_long(path.child(uid_field), UID_BYTES_MAX)),
             }
         }
-        let (seconds, max) = (int(spec, "maxExpirationSeconds").unwrap_or(DAY_S), lifetime_max_s(signer));
+        let seconds = int(spec, "maxExpirationSeconds").unwrap_or(DAY_S);
+        let max = lifetime_max_s(signer);
         if !(LIFETIME_MIN_S..=max).contains(&seconds) {
             let detail = format!("must be in the range [{LIFETIME_MIN_S}, {max}]");
             errors.push(FieldError::invalid(path.child("maxExpirationSeconds"), seconds, detail));
@@ -95,7 +96,8 @@ pub(super) fn validate_user_annotations(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let (path, mut size) = (path.child(name), 0);
+    let path = path.child(name);
+    let mut size = 0;
     for (key, value) in entries(parent, name) {
         size += key.len() + value.as_str().map_or(0, str::len);
         let key = key.to_lowercase();

@@ -52,7 +52,8 @@ fn conditions(conditions: &[Value], errors: &mut FieldErrors) {
     for (i, condition) in conditions.iter().enumerate() {
         // kube-apiserver writes the index as a field.
         let path = |name: &str| format!("{CONDITIONS}.[{i}].{name}");
-        let (kind, status) = (text(condition, "type"), text(condition, "status"));
+        let kind = text(condition, "type");
+        let status = text(condition, "status");
         if !OUTCOMES.contains(&kind) {
             errors.push(FieldError::not_supported(path("type"), kind, &OUTCOMES));
             continue;
@@ -132,14 +133,16 @@ fn alternative_name_errors(leaf: &X509Certificate<'_>) -> FieldErrors {
 fn times(request: &Value, leaf: &X509Certificate<'_>) -> Result<(), FieldError> {
     let seconds = |path| time::parse(text(request, path)).map(|time| time.as_second());
     let invalid = |path, detail: &str| Err(FieldError::invalid(path, text(request, path), detail));
-    let (start, end) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
+    let start = leaf.validity().not_before.timestamp();
+    let end = leaf.validity().not_after.timestamp();
     if seconds(NOT_BEFORE) != Some(start) {
         return invalid(NOT_BEFORE, "must be set to the NotBefore time encoded in the leaf certificate");
     }
     if seconds(NOT_AFTER) != Some(end) {
         return invalid(NOT_AFTER, "must be set to the NotAfter time encoded in the leaf certificate");
     }
-    let (lifetime, max) = (end - start, int(request, "spec.maxExpirationSeconds").unwrap_or_default());
+    let lifetime = end - start;
+    let max = int(request, "spec.maxExpirationSeconds").unwrap_or_default();
     if lifetime < LIFETIME_MIN_S {
         return Err(FieldError::invalid(CHAIN, lifetime, "leaf certificate lifetime must be >= 1 hour"));
     }

@@ -59,7 +59,8 @@ fn restore(new: &mut Map<String, Value>, old: &Value, name: &str) {
 
 /// Whether a field is unchanged; all empty values count as equal.
 pub(super) fn is_unchanged(new: &Map<String, Value>, old: &Value, name: &str) -> bool {
-    let (new, old) = (new.get(name), Some(at(old, name)));
+    let new = new.get(name);
+    let old = Some(at(old, name));
     new == old || (is_empty(new) && is_empty(old))
 }
 
@@ -152,7 +153,8 @@ fn check_counts(spec: &Value, old: &Value, policy: &str, errors: &mut FieldError
 
 /// Infers missing families from the IPs.
 fn infer_families(spec: &Value, cluster: &[&str], families: &mut Vec<Value>, errors: &mut FieldErrors) {
-    let (ips, at_ips) = (list(spec, "clusterIPs"), SPEC.child("clusterIPs"));
+    let ips = list(spec, "clusterIPs");
+    let at_ips = SPEC.child("clusterIPs");
     for (i, ip) in ips.iter().enumerate().skip(families.len()).take_while(|(_, ip)| *ip != "None") {
         let family = if is_v6(ip) { "IPv6" } else { "IPv4" };
         if cluster.contains(&family) {
@@ -180,8 +182,10 @@ fn supported_by_cluster(policy: &str, families: &[Value], cluster: &[&str], erro
 
 /// Validates cluster IPs and families, and their consistency. Existing IPs may stay even if invalid.
 pub(super) fn validate(spec: &Value, old: &Value, errors: &mut FieldErrors) {
-    let (ips, families) = (list(spec, "clusterIPs"), list(spec, "ipFamilies"));
-    let (at_ips, at_families) = (SPEC.child("clusterIPs"), SPEC.child("ipFamilies"));
+    let ips = list(spec, "clusterIPs");
+    let families = list(spec, "ipFamilies");
+    let at_ips = SPEC.child("clusterIPs");
+    let at_families = SPEC.child("ipFamilies");
     match (text(spec, "clusterIP"), ips.first().and_then(Value::as_str)) {
         ("", Some(_)) => {
             let detail = "must be empty when `clusterIP` is not specified";

@@ -37,7 +37,8 @@ fn only_secondary_added_or_removed(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let (after, before) = (list(new, name), list(old, name));
+    let after = list(new, name);
+    let before = list(old, name);
     let fixed = if after.len() == before.len() { before.len() } else { before.len().min(1) };
     for i in (0..fixed).filter(|i| after.get(*i) != before.get(*i)) {
         errors.push(FieldError::invalid(path.child(name).index(i), at(new, name).clone(), SET_ONCE));

@@ -41,7 +41,9 @@ pub(super) fn validate(object: &Value, old: &Value, errors: &mut FieldErrors) {
     let external = path.child("externalIPs");
     let existing: HashSet<&str> = list(before, "externalIPs").iter().filter_map(Value::as_str).collect();
     for (i, ip) in list(spec, "externalIPs").iter().enumerate() {
-        let (ip, item, errors_before) = (ip.as_str().unwrap_or_default(), external.index(i), errors.len());
+        let ip = ip.as_str().unwrap_or_default();
+        let item = external.index(i);
+        let errors_before = errors.len();
         check::ip(ip, &existing, &item, errors);
         if errors.len() == errors_before {
             check::report_invalid(ip, names::non_special_ip(ip), &item, errors);
@@ -60,7 +62,8 @@ pub(super) fn validate(object: &Value, old: &Value, errors: &mut FieldErrors) {
 
 /// The old and new topology annotations must agree.
 fn topology(object: &Value, errors: &mut FieldErrors) {
-    let (hints, mode) = (meta::annotation(object, HINTS), meta::annotation(object, MODE));
+    let hints = meta::annotation(object, HINTS);
+    let mode = meta::annotation(object, MODE);
     if let (Some(hints), Some(mode)) = (hints, mode)
         && hints != mode
     {
@@ -137,7 +140,8 @@ fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 /// Rejects duplicate ports, and node ports on a `ClusterIP` Service.
 fn port_conflicts(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (path, all) = (path.child("ports"), list(spec, "ports"));
+    let path = path.child("ports");
+    let all = list(spec, "ports");
     let node_port = |port: &Value| int(port, "nodePort").unwrap_or_default();
     let is_cluster_ip = text(spec, "type") == "ClusterIP";
     for (i, _) in all.iter().enumerate().filter(|(_, p)| is_cluster_ip && node_port(p) != 0) {
@@ -159,7 +163,8 @@ fn port_conflicts(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
 /// Validates a load balancer's source ranges, ignoring surrounding whitespace.
 fn source_ranges(object: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let trimmed = |range: &Value| range.as_str().unwrap_or_default().trim().to_owned();
-    let (spec, at_field) = (at(object, "spec"), path.child("LoadBalancerSourceRanges"));
+    let spec = at(object, "spec");
+    let at_field = path.child("LoadBalancerSourceRanges");
     let ranges = list(spec, "loadBalancerSourceRanges");
     if !ranges.is_empty() {
         if !is_load_balancer(spec) {
@@ -189,7 +194,8 @@ fn source_ranges(object: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut
 
 /// Only load balancers have a class.
 pub(super) fn validate_load_balancer_class(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (class, at_field) = (text(spec, "loadBalancerClass"), path.child("loadBalancerClass"));
+    let class = text(spec, "loadBalancerClass");
+    let at_field = path.child("loadBalancerClass");
     if !has(spec, "loadBalancerClass") {
         return;
     }

@@ -29,7 +29,8 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
 }
 
 fn ingress_point(point: &Value, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (ip, host) = (text(point, "ip"), text(point, "hostname"));
+    let ip = text(point, "ip");
+    let host = text(point, "hostname");
     let at_mode = path.child("ipMode");
     if !ip.is_empty() {
         check::ip(ip, existing, &path.child("ip"), errors);

@@ -9,13 +9,15 @@ use crate::view::{at, has, list, text};
 
 /// Warnings about a Service, in kube-apiserver's order.
 pub(super) fn for_spec(object: &Value) -> Vec<String> {
-    let (spec, mut out) = (at(object, "spec"), Vec::new());
+    let spec = at(object, "spec");
+    let mut out = Vec::new();
     if meta::annotation(object, HINTS).is_some() {
         out.push(format!(
             "annotation {HINTS} is deprecated, please use service.kubernetes.io/topology-mode instead"
         ));
     }
-    let (is_name, is_headless) = (is_external_name(spec), is_headless(spec));
+    let is_name = is_external_name(spec);
+    let is_headless = is_headless(spec);
     addresses(spec, "clusterIPs", &mut out);
     if is_headless {
         for name in ["loadBalancerIP", "externalIPs"].into_iter().filter(|name| has(spec, name)) {

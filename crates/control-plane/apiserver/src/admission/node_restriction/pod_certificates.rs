@@ -18,7 +18,8 @@ pub(super) async fn denial(
     if attributes.operation != Operation::Create {
         return Ok(Some(format!("node {node:?} can only create PodCertificateRequests")));
     }
-    let (spec, namespace) = (&request["spec"], attributes.namespace);
+    let spec = &request["spec"];
+    let namespace = attributes.namespace;
     let named = text(spec, "nodeName");
     if named != node {
         return Ok(Some(format!(
@@ -31,7 +32,8 @@ pub(super) async fn denial(
         ("nodes", "", "nodeName", "nodeUID"),
     ];
     for (plural, namespace, name_field, uid_field) in subjects {
-        let (name, uid) = (text(spec, name_field), text(spec, uid_field));
+        let name = text(spec, name_field);
+        let uid = text(spec, uid_field);
         let found = handles.lister.get_cached_or_latest("", plural, namespace, name).await?;
         let Some(found) = found.filter(|found| found.uid() == uid) else {
             return Ok(Some(format!("spec.{name_field} {name:?} with UID {uid:?} does not exist")));
@@ -46,7 +48,8 @@ pub(super) async fn denial(
 }
 
 fn pod_denial(request: &Value, pod: &Value) -> Option<String> {
-    let (node, account) = (text(request, "nodeName"), text(request, "serviceAccountName"));
+    let node = text(request, "nodeName");
+    let account = text(request, "serviceAccountName");
     if text(&pod["spec"], "nodeName") != node {
         Some(format!("is not running on node {node:?} named in the PodCertificateRequest"))
     } else if meta::annotation(pod, MIRROR_ANNOTATION).is_some() {

@@ -100,7 +100,8 @@ fn parse_labels<'a>(label: impl Fn(&str) -> Option<&'a str>, mode: &str) -> (Lev
     let mut errors = FieldErrors::new();
     let metadata = FieldPath::new("metadata");
     let path = metadata.child("labels");
-    let (level_key, version_key) = (format!("{LABEL_PREFIX}{mode}"), format!("{LABEL_PREFIX}{mode}-version"));
+    let level_key = format!("{LABEL_PREFIX}{mode}");
+    let version_key = format!("{LABEL_PREFIX}{mode}-version");
     let mut standard = LevelVersion::PRIVILEGED;
     if let Some(text) = label(&level_key) {
         match Level::parse(text) {

@@ -219,7 +219,9 @@ pub(crate) fn status_after_change(
             let pairs = over.iter().map(|name| format!("{name}={}", of(amounts, name)));
             pairs.collect::<Vec<_>>().join(",")
         };
-        let (requested, used, limited) = (shown(&delta), shown(&used), shown(&hard));
+        let requested = shown(&delta);
+        let used = shown(&used);
+        let limited = shown(&hard);
         return Err(format!(
             "exceeded quota: {name}, requested: {requested}, used: {used}, limited: {limited}"
         ));

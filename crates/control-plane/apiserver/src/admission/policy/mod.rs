@@ -269,7 +269,9 @@ pub(super) fn match_resource(
     let mut others = index.rows().filter(|other| !is_exact && other.stored.path() == row.stored.path());
     let other = others.find(|other| {
         let resource = &other.resource;
-        let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
+        let group = &*resource.group;
+        let version = &*resource.version;
+        let plural = &*resource.plural;
         matches_request(criteria, &Request { group, version, plural, ..request })
     });
     other.cloned()

@@ -129,7 +129,8 @@ async fn apply_policy(
     handles: &Handles,
     failures: &mut Vec<PolicyFailure>,
 ) -> Result<(), Status> {
-    let (policy, binding) = (&invocation.policy, name(&invocation.binding));
+    let policy = &invocation.policy;
+    let binding = name(&invocation.binding);
     let mut fail = |reason, error: &dyn Display| {
         let message = format!("policy '{}' with binding '{binding}' denied request: {error}", policy.name);
         failures.extend(policy.fails_closed().then_some(PolicyFailure { message, reason }));

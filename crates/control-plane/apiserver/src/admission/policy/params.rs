@@ -41,12 +41,14 @@ pub(super) async fn resolve_params(
     ) else {
         return Ok(vec![Value::Null]);
     };
-    let (api_version, kind) = (meta::text(kind, "apiVersion"), meta::text(kind, "kind"));
+    let api_version = meta::text(kind, "apiVersion");
+    let kind = meta::text(kind, "kind");
     let index = handles.lister.resources();
     let mut rows = index.rows().filter(|row| row.api_version == api_version && row.resource.kind == kind);
     let unknown = || ParamsError::UnknownKind { api_version: api_version.to_owned(), kind: kind.to_owned() };
     let row = rows.next().ok_or_else(unknown)?;
-    let (group, plural) = (&*row.resource.group, &*row.resource.plural);
+    let group = &*row.resource.group;
+    let plural = &*row.resource.plural;
     let named = meta::text(reference, "namespace");
     let namespace = match (row.resource.is_namespaced(), named) {
         (false, "") => "",

@@ -178,7 +178,8 @@ impl<'a> Scope<'a> {
         };
         match missing {
             Some((variable, source)) => {
-                let (variable, source) = (variable.clone(), source.clone());
+                let variable = variable.clone();
+                let source = source.clone();
                 ExpressionError::Variable { expression, variable, source }
             }
             None => ExpressionError::Evaluate { expression, error },

@@ -77,7 +77,8 @@ async fn enforce(
     object: &Value,
     handles: &Handles,
 ) -> Result<(), Status> {
-    let (mut rejection, mut recorded) = (None, Vec::new());
+    let mut rejection = None;
+    let mut recorded = Vec::new();
     for invocation in invocations {
         let spec = invocation.binding.get("spec").unwrap_or(&Value::Null);
         let actions: Vec<&str> = items(spec, "validationActions").iter().filter_map(Value::as_str).collect();
@@ -99,7 +100,8 @@ async fn enforce(
         };
         let started_at = Instant::now();
         let denials = evaluate(&invocation, params, attributes, object, handles).await;
-        let (names, elapsed) = ((&*invocation.policy.name, name(&invocation.binding)), started_at.elapsed());
+        let names = (&*invocation.policy.name, name(&invocation.binding));
+        let elapsed = started_at.elapsed();
         for denial in denials {
             let observe =
                 |action| handles.metrics.observe_validation(names, action, denial.error_type, elapsed);

@@ -173,7 +173,8 @@ fn denial_status(hook: &Webhook, result: Option<&Value>) -> Status {
     let result = result.unwrap_or(&Value::Null);
     let code = result.get("code").and_then(Value::as_u64).and_then(|code| u16::try_from(code).ok());
     let by = format!("admission {} {:?} denied the request", hook.noun(), hook.policy.name);
-    let (reason, detail) = (text(result, "reason"), text(result, "message"));
+    let reason = text(result, "reason");
+    let detail = text(result, "message");
     let message = match (detail, reason) {
         ("", "") => format!("{by} without explanation"),
         ("", reason) => format!("{by}: {reason}"),

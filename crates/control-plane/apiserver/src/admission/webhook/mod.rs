@@ -135,7 +135,8 @@ impl Webhook {
         }
         let started_at = Instant::now();
         let result = call::call(self, &invocation, attributes, object, handles, is_mutating).await;
-        let (operation, outcome) = (attributes.operation.as_str(), self.outcome_of(&result));
+        let operation = attributes.operation.as_str();
+        let outcome = self.outcome_of(&result);
         handles.metrics.observe_webhook(name, operation, is_mutating, outcome, started_at.elapsed());
         match result {
             Ok(response) => Ok(Some((invocation, response))),

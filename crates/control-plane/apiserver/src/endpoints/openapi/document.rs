@@ -60,8 +60,10 @@ pub(super) fn v3(served: &ServedApis, source: &GroupVersionResources) -> Value {
     let template = definitions.get(CONFIG_MAP).unwrap_or(&Value::Null);
     let mut schemas = Map::new();
     let mut paths = Map::new();
-    let (status, options) = (format!("{META}.Status"), format!("{META}.DeleteOptions"));
-    let (list_meta, object_meta) = (format!("{META}.ListMeta"), format!("{META}.ObjectMeta"));
+    let status = format!("{META}.Status");
+    let options = format!("{META}.DeleteOptions");
+    let list_meta = format!("{META}.ListMeta");
+    let object_meta = format!("{META}.ObjectMeta");
     let mut roots = vec![status, options, list_meta, object_meta];
     for resource in &source.resources {
         let schema = schema_name(resource, source);
@@ -265,15 +267,17 @@ fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, schema: &str, 
 
 /// Adds the deprecated `/watch/` paths. They are not published for custom resources.
 fn add_watches(paths: &mut Map<String, Value>, resource: &Resource) {
-    let (base, namespaced) = (base_path(resource), resource.is_namespaced());
-    let (kind, event) =
-        (gvk(&resource.group, &resource.version, &resource.kind), format!("{META}.WatchEvent"));
+    let base = base_path(resource);
+    let namespaced = resource.is_namespaced();
+    let kind = gvk(&resource.group, &resource.version, &resource.kind);
+    let event = format!("{META}.WatchEvent");
     let mut add = |path: String, action: &str, about: (bool, bool), noun: String| {
         let mut operations = Operations::new(resource, true, about, noun);
         operations.add(true, "get", action, &kind, &event);
         operations.into_path(paths, format!("{base}/watch/{path}"));
     };
-    let (mut collection, mut noun) = (resource.plural.to_string(), resource.kind.to_string());
+    let mut collection = resource.plural.to_string();
+    let mut noun = resource.kind.to_string();
     if namespaced {
         add(collection.clone(), "watchlist", (false, false), format!("{noun}ListForAllNamespaces"));
         collection = format!("namespaces/{{namespace}}/{collection}");
@@ -312,7 +316,8 @@ impl Operations {
 
     /// The `operationId`, as kube-apiserver forms it.
     fn operation_id(&self, method: &str, action: &str) -> String {
-        let (group_version, noun) = (&self.group_version, &self.noun);
+        let group_version = &self.group_version;
+        let noun = &self.noun;
         let verb = match action {
             "connect" => return format!("connect{group_version}{}{noun}", capitalize(method)),
             "deletecollection" => return format!("delete{group_version}Collection{noun}"),

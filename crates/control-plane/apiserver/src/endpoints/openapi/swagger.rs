@@ -72,7 +72,8 @@ fn is_nullable(schema: &Value) -> bool {
 /// those that preserve unknown fields lose their type and properties, or client-side validation would reject
 /// valid objects.
 pub(super) fn strip_unsupported(schema: &mut Value) {
-    let (is_nullable, is_open) = (is_nullable(schema), preserves_unknown_fields(schema));
+    let is_nullable = is_nullable(schema);
+    let is_open = preserves_unknown_fields(schema);
     let Value::Object(keywords) = schema else { return };
     for unknown in ["allOf", "anyOf", "oneOf", "not", "nullable"] {
         keywords.remove(unknown);

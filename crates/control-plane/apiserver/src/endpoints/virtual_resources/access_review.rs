@@ -164,7 +164,8 @@ fn check(mut errors: FieldErrors, review: &Value, namespace: Option<&str>) -> Re
             errors.push(FieldError::invalid(path, requested, "must match metadata.namespace"));
         }
         if let Some(attributes) = review.pointer("/spec/nonResourceAttributes") {
-            let (path, detail) = ("spec.nonResourceAttributes", "disallowed on this kind of request");
+            let path = "spec.nonResourceAttributes";
+            let detail = "disallowed on this kind of request";
             errors.push(FieldError::invalid(path, go_path_attributes(attributes), detail));
         }
     }
@@ -208,7 +209,8 @@ pub(super) async fn consult_webhook(authorizer: &Authorizer, caller: &UserInfo, 
 
 /// Verb and target of a checked review; the user is filled in by the caller.
 fn review_attributes(review: &Value) -> Attributes<'_> {
-    let (user, groups): (&str, &[String]) = ("", &[]);
+    let user: &str = "";
+    let groups: &[String] = &[];
     if let Some(attributes) = review.pointer("/spec/nonResourceAttributes") {
         let text = |key: &str| attributes.get(key).and_then(Value::as_str).unwrap_or_default();
         return Attributes { user, groups, verb: text("verb"), target: Target::Path(text("path")) };

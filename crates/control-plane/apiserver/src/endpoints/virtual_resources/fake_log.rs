@@ -69,7 +69,8 @@ fn text(pod: &Value, container: &str, query: &Query, now: Timestamp) -> Result<S
 /// The state of the container's current or previous run.
 fn select_run<'a>(pod: &'a Value, container: &str, previous: bool) -> Result<&'a Value, Status> {
     let state = |pointer: &str| container_status(pod, container)?.pointer(pointer);
-    let (last, name) = (state("/lastState/terminated"), meta::name(pod));
+    let last = state("/lastState/terminated");
+    let name = meta::name(pod);
     if previous {
         let message = format!("previous terminated container {container:?} in pod {name:?} not found");
         return last.ok_or_else(|| Status::bad_request(message));

@@ -70,8 +70,9 @@ fn kubelet_query(query: &Query) -> String {
 /// Checks `PodLogOptions`.
 fn validate_options(query: &Query, pod: &str) -> Result<(), Status> {
     let mut errors = FieldErrors::new();
-    let (since_s, tail, limit) =
-        (query.integer("sinceSeconds")?, query.integer("tailLines")?, query.integer("limitBytes")?);
+    let since_s = query.integer("sinceSeconds")?;
+    let tail = query.integer("tailLines")?;
+    let limit = query.integer("limitBytes")?;
     if let Some(tail) = tail.filter(|tail| *tail < 0) {
         errors.push(FieldError::invalid("tailLines", tail, "must be greater than or equal to 0"));
     }
@@ -105,7 +106,8 @@ fn validate_options(query: &Query, pod: &str) -> Result<(), Status> {
 /// # Errors
 /// 400 if the name is unknown, or is omitted and ambiguous.
 pub(crate) fn resolve_container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
-    let (containers, init) = (names(pod, "containers"), names(pod, "initContainers"));
+    let containers = names(pod, "containers");
+    let init = names(pod, "initContainers");
     let pod_name = meta::name(pod);
     if let Some(requested) = requested {
         let known = [&containers[..], &init[..], &names(pod, "ephemeralContainers")[..]].concat();

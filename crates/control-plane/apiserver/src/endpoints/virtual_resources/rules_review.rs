@@ -15,7 +15,8 @@ pub(super) fn create(authorizer: &Authorizer, user: &UserInfo, review: &Value) -
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
-    let (mut resources, mut paths) = (Vec::new(), Vec::new());
+    let mut resources = Vec::new();
+    let mut paths = Vec::new();
     for rule in authorizer.rules(user, Some(namespace)) {
         if !rule.non_resource_urls.is_empty() {
             paths.push(json!({ "verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls }));

@@ -115,7 +115,8 @@ async fn bind(
     reference: &Value,
 ) -> Result<(), Status> {
     let kind = meta::text(reference, "kind");
-    let (api_version, name) = (meta::text(reference, "apiVersion"), meta::text(reference, "name"));
+    let api_version = meta::text(reference, "apiVersion");
+    let name = meta::text(reference, "name");
     let namespace = claims.namespace.clone();
     let (plural, namespace) = match (api_version, kind) {
         ("v1", "Pod") => ("pods", &*namespace),

@@ -161,9 +161,11 @@ fn check(converted: &Value, input: &Value, desired: &str) -> Result<(), ObjectEr
     }
     let name: fn(&Value) -> &str = meta::name;
     for (field, of) in [("name", name), ("namespace", meta::namespace), ("UID", meta::uid)] {
-        let (before, after) = (of(input), of(converted));
+        let before = of(input);
+        let after = of(converted);
         if before != after {
-            let (before, after) = (before.to_owned(), after.to_owned());
+            let before = before.to_owned();
+            let after = after.to_owned();
             return Err(ObjectError::Identity { field, before, after });
         }
     }

@@ -60,7 +60,8 @@ fn stored_kind(
     converts_by_rename: bool,
     encryption: &Encryption,
 ) -> Arc<StoredKind> {
-    let (resource, fields) = (resource_of(definition, storage), SelectableFields::of_version(storage));
+    let resource = resource_of(definition, storage);
+    let fields = SelectableFields::of_version(storage);
     Arc::new(StoredKind::custom(&resource, schema, fields, converts_by_rename).with_encryption(encryption))
 }
 
@@ -145,7 +146,8 @@ fn deprecation(spec: &Value, version: &Value) -> Str {
         Some(own) => Str::Owned(own.to_owned()),
         None => {
             let kind = spec.pointer("/names/kind").and_then(Value::as_str).unwrap_or_default();
-            let (group, version) = (text(spec, "group"), text(version, "name"));
+            let group = text(spec, "group");
+            let version = text(version, "name");
             Str::Owned(format!("{group}/{version} {kind} is deprecated"))
         }
     }

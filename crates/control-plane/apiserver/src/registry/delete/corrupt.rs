@@ -30,7 +30,9 @@ impl Registry {
         call: &Call,
         dry_run: bool,
     ) -> Result<Reply, Status> {
-        let (group, plural, name) = (&*row.resource.group, &*row.resource.plural, key.name());
+        let group = &*row.resource.group;
+        let plural = &*row.resource.plural;
+        let name = key.name();
         let namespace = namespace_of(row, call);
         let target = Target::Resource { group, plural, subresource: None, namespace, name: Some(name) };
         if let Err(denial) = self.authorizer().require(&call.user, VERB, target).await {
@@ -66,7 +68,8 @@ impl Registry {
 
     /// Removes the key and releases its allocations, if its mod revision is `expected`.
     async fn remove_corrupt(&self, row: &ResourceRow, key: &ObjectKey, expected: i64) -> Result<(), Status> {
-        let (strategy, mut transaction) = (self.strategy(row), Transaction::default());
+        let strategy = self.strategy(row);
+        let mut transaction = Transaction::default();
         let reservation = strategy.release_corrupt(self, key, &mut transaction).await?;
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &key.bytes());

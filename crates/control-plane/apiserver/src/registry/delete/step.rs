@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn scheduled_pods_terminate_gracefully_and_grace_period_only_shrinks() {
-        let (pods, now) = (settings("", "pods"), Timestamp::UNIX_EPOCH);
+        let pods = settings("", "pods");
+        let now = Timestamp::UNIX_EPOCH;
         let DeleteAction::Mark(marked) = plan(pods, pod(json!({})), &DeleteOptions::default(), now) else {
             panic!()
         };
@@ -161,7 +162,8 @@ mod tests {
 
     #[test]
     fn deletes_unscheduled_and_finished_pods_immediately() {
-        let (pods, now) = (settings("", "pods"), Timestamp::UNIX_EPOCH);
+        let pods = settings("", "pods");
+        let now = Timestamp::UNIX_EPOCH;
         for extra in [json!({"/spec/nodeName": ""}), json!({"/status/phase": "Succeeded"})] {
             let DeleteAction::Remove(last) = plan(pods, pod(extra), &DeleteOptions::default(), now) else {
                 panic!()
@@ -196,7 +198,8 @@ mod tests {
 
     #[test]
     fn namespaces_wait_for_their_finalizers() {
-        let (namespaces, now) = (settings("", "namespaces"), Timestamp::UNIX_EPOCH);
+        let namespaces = settings("", "namespaces");
+        let now = Timestamp::UNIX_EPOCH;
         let object = json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}});
         let DeleteAction::Mark(marked) = plan(namespaces, object, &DeleteOptions::default(), now) else {
             panic!()

@@ -24,7 +24,8 @@ impl Registry {
         update: &dyn ObjectUpdate,
         current: &ExistingObject,
     ) -> Result<(UpdateAction, Vec<String>), Status> {
-        let (row, old) = (target.row, &current.value);
+        let row = target.row;
+        let old = &current.value;
         let strategy = self.strategy(row);
         let requested = {
             let served = row.served_view(old)?;
@@ -38,7 +39,8 @@ impl Registry {
             )?);
             requested
         };
-        let (mut new, mut warnings) = (row.to_internal(requested.object)?, requested.warnings);
+        let mut new = row.to_internal(requested.object)?;
+        let mut warnings = requested.warnings;
         check_preconditions(target, self.settings(row), &new, old)?;
         if target.part == ObjectPart::Server {
             metadata::preserve_system_fields(&mut new, old);
@@ -88,7 +90,9 @@ impl Registry {
         let mut errors = validate(target, &new, old);
         errors.extend(managed_fields::validate(&managed_fields));
         errors.extend(row.validate_custom(&new, Some(&old.0), &mut warnings)?);
-        let (part, verb, user) = (target.part, target.verb, target.user);
+        let part = target.part;
+        let verb = target.verb;
+        let user = target.user;
         let write = WriteRequest { row, part, verb, user, namespace, new: &new, old: Some(&old.0) };
         errors = authorize_fields(self, &write, errors).await?;
         if !errors.is_empty() {
@@ -115,7 +119,8 @@ fn check_preconditions(
     new: &Value,
     old: &Value,
 ) -> Result<(), Status> {
-    let (row, name) = (target.row, target.key.name());
+    let row = target.row;
+    let name = target.key.name();
     if target.is_replace {
         let (uid, own) = (meta::uid(new), meta::uid(old));
         if !uid.is_empty() && uid != own {
@@ -123,7 +128,8 @@ fn check_preconditions(
         }
     }
     let requested = parse_resource_version(new)?;
-    let (group, plural) = (&*row.resource.group, &*row.resource.plural);
+    let group = &*row.resource.group;
+    let plural = &*row.resource.plural;
     if requested == 0 && target.is_replace && (row.is_custom() || !settings.allow_unconditional_update) {
         let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
         return Err(Status::invalid(group, plural, name, vec![error]));
@@ -180,7 +186,8 @@ fn prepare(
 }
 
 fn validate(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> FieldErrors {
-    let (row, resource) = (target.row, &target.row.resource);
+    let row = target.row;
+    let resource = &target.row.resource;
     match target.part {
         ObjectPart::Object | ObjectPart::Scale => kinds::validate_update(row.rules, resource, new, old),
         ObjectPart::Status => kinds::validate_status(row.rules, resource, new, old),

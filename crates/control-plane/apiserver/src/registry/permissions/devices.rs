@@ -135,7 +135,8 @@ async fn authorize_status(registry: &Registry, write: &WriteRequest<'_>) -> Fiel
     let drivers: BTreeSet<&str> = changed.map(|device| meta::text(device, "driver")).collect();
     let is_associated = is_on_own_node(write);
     for driver in drivers {
-        let (arbitrary, associated) = (format!("arbitrary-node:{verb}"), format!("associated-node:{verb}"));
+        let arbitrary = format!("arbitrary-node:{verb}");
+        let associated = format!("associated-node:{verb}");
         let target = claim_subresource("driver", Some(driver));
         let is_allowed = write.is_authorized(registry, &arbitrary, target).await
             || (is_associated && write.is_authorized(registry, &associated, target).await);

@@ -97,7 +97,9 @@ fn confirm_no_escalation(
     write: &WriteRequest<'_>,
     granted: &[Rule],
 ) -> Result<(), Status> {
-    let (plural, new, user) = (&*write.row.resource.plural, write.new, write.user);
+    let plural = &*write.row.resource.plural;
+    let new = write.new;
+    let user = write.user;
     let held = registry.authorizer().rules(user, namespace_of(write));
     let held: Vec<&Rule> = held.iter().collect();
     let missing = uncovered_rules(&held, granted);

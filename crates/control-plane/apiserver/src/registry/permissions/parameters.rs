@@ -104,7 +104,8 @@ async fn authorize_binding(
     let (group, plural) =
         param_resource(registry, policy.as_ref().and_then(|policy| policy.pointer("/spec/paramKind")));
     let given = |name: &str| Some(text(reference, name)).filter(|text| !text.is_empty());
-    let (namespace, name) = (given("namespace"), given("name"));
+    let namespace = given("namespace");
+    let name = given("name");
     let verb = if name.is_some() { "get" } else { "list" };
     let target = Target::Resource { group: &group, plural: &plural, subresource: None, namespace, name };
     if write.is_authorized(registry, verb, target).await {

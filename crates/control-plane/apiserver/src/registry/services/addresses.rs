@@ -136,7 +136,8 @@ pub(super) fn add_ip_address_writes(
     let of = |service: Option<&Value>| -> BTreeSet<IpAddr> {
         service.map(|service| allocators.addresses_of(service)).unwrap_or_default()
     };
-    let (held, desired) = (of(old), of(new));
+    let held = of(old);
+    let desired = of(new);
     for gone in held.difference(&desired) {
         transaction.add_delete(key_of(*gone).bytes());
     }

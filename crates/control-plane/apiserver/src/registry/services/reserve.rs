@@ -53,7 +53,8 @@ impl Allocators {
         };
         let mut pass = AllocationPass { reservation, dry_run, dry_run_ports: BTreeSet::new() };
         pass.allocate(new, stored).map_err(|error| error.into_status(meta::name(new)))?;
-        let (held, kept) = (self.allocation_of(stored), self.allocation_of(new));
+        let held = self.allocation_of(stored);
+        let kept = self.allocation_of(new);
         let mut reservation = pass.reservation;
         reservation.freed = Allocation {
             addresses: held.addresses.difference(&kept.addresses).copied().collect(),
@@ -198,7 +199,8 @@ impl AllocationPass {
         }
         let mut assigned: HashMap<i64, i64> = HashMap::new();
         for (index, port) in ports.iter_mut().enumerate() {
-            let (number, requested) = (int(port, "port"), int(port, "nodePort"));
+            let number = int(port, "port");
+            let requested = int(port, "nodePort");
             let node_port = match assigned.get(&number) {
                 _ if requested == 0 && !auto_allocates => continue,
                 Some(shared) if requested == 0 || requested == *shared => *shared,
@@ -296,7 +298,8 @@ impl AllocationPass {
             self.dry_run_ports.insert(requested);
             return Ok(());
         }
-        let (first, last) = (*shared.ports.start(), *shared.ports.end());
+        let first = *shared.ports.start();
+        let last = *shared.ports.end();
         let index = index.ok_or(PortError::OutOfRange { first, last })?;
         if !shared.taken.lock().ports.take(index) {
             return Err(PortError::Taken);

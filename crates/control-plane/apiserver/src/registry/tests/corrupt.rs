@@ -190,8 +190,8 @@ async fn corrupt_admission_objects_fail_closed_until_deleted() {
 #[tokio::test]
 async fn corrupt_service_keeps_its_allocations_until_deleted() {
     let (first, shutdown) = registry().await;
-    let (services, address) =
-        ("/api/v1/namespaces/ns/services", "/apis/networking.k8s.io/v1/ipaddresses/10.47.0.77");
+    let services = "/api/v1/namespaces/ns/services";
+    let address = "/apis/networking.k8s.io/v1/ipaddresses/10.47.0.77";
     let spec =
         json!({"type": "NodePort", "clusterIP": "10.47.0.77", "ports": [{"port": 80, "nodePort": 30077}]});
     let service = |name: &str| json!({"metadata": {"name": name}, "spec": spec});

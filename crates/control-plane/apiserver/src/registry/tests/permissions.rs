@@ -51,7 +51,8 @@ async fn roles_and_bindings_prevent_privilege_escalation() {
         ("clusterrolebindings", role_binding("configmaps"), role_binding("secrets")),
         ("namespaces/ns/rolebindings", role_binding("configmaps"), role_binding("secrets")),
     ] {
-        let (all, one) = (format!("{RBAC_API}/{path}"), format!("{RBAC_API}/{path}/x"));
+        let all = format!("{RBAC_API}/{path}");
+        let one = format!("{RBAC_API}/{path}/x");
         assert_denied(send_as_ann(&registry, Method::POST, &all, &not_held).await, 403, ESCALATION);
         assert_denied(send_as_ann(&registry, Method::PUT, &one, &not_held).await, 403, ESCALATION);
         send_as_ann(&registry, Method::POST, &all, &held).await.unwrap();
@@ -96,8 +97,8 @@ async fn policies_read_only_parameters_that_their_writer_may_read() {
         let_ann_get_config_maps(&registry);
         send_as_ann(&registry, Method::POST, &policies, &policy).await.unwrap();
         send_as_ann(&registry, Method::POST, &bindings, &binding).await.unwrap();
-        let (one, patch) =
-            (format!("{policies}/{phase}"), json!({"spec": {"paramKind": {"kind": "Secret"}}}));
+        let one = format!("{policies}/{phase}");
+        let patch = json!({"spec": {"paramKind": {"kind": "Secret"}}});
         assert_denied(send_as_ann(&registry, Method::PATCH, &one, &patch).await, 422, "referenced paramKind");
     }
 }
@@ -111,8 +112,8 @@ async fn admin_access_to_devices_needs_the_label_of_the_namespace() {
     let (registry, _shutdown) = registry().await;
     let template = json!({"spec": claim_spec(true)});
     for (plural, spec) in [("resourceclaims", claim_spec(true)), ("resourceclaimtemplates", template)] {
-        let (all, object) =
-            (format!("{DEVICE_API}/{plural}"), json!({"metadata": {"name": "x"}, "spec": spec}));
+        let all = format!("{DEVICE_API}/{plural}");
+        let object = json!({"metadata": {"name": "x"}, "spec": spec});
         assert_denied(
             send_as_ann(&registry, Method::POST, &all, &object).await,
             422,

@@ -30,7 +30,8 @@ async fn quota_is_exact_under_concurrent_creates() {
         let registry = if n % 2 == 0 { &one } else { &other };
         send(registry, Method::POST, MAPS, map(name, "1"))
     });
-    let (mut created, mut rejected) = (Vec::new(), Vec::new());
+    let mut created = Vec::new();
+    let mut rejected = Vec::new();
     for outcome in join_all(creations).await {
         match outcome {
             Ok(object) => created.push(object["metadata"]["name"].as_str().unwrap().to_owned()),
@@ -79,8 +80,8 @@ async fn quota_counts_objects_from_writers_unaware_of_it() {
     let mut late = map("late", "1");
     coracle_api::meta::set_type(&mut late, "v1", "ConfigMap");
     late["metadata"]["namespace"] = json!("ns");
-    let (key, stored) =
-        (row.key("ns", "late").unwrap(), row.encode(&crate::resources::InternalObject(late)).unwrap());
+    let key = row.key("ns", "late").unwrap();
+    let stored = row.encode(&crate::resources::InternalObject(late)).unwrap();
     let value = row.stored.seal(&key.bytes(), &stored).unwrap();
     crate::storage::put(&*registry.0.storage.kv, key.bytes(), 0, value).await.unwrap();
     for (again, used) in [(false, "0"), (true, "1")] {

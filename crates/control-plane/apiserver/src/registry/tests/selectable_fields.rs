@@ -64,7 +64,8 @@ async fn selects_on_fields_after_webhook_conversion() {
     let conversion = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": client}});
     let versions = [version("v1", true, &["hostPort"]), version("v2", false, &["host", "port"])];
     send(&registry, Method::POST, DEFINITIONS, berths(versions, conversion)).await.unwrap();
-    let (v1, v2) = (path("v1"), path("v2"));
+    let v1 = path("v1");
+    let v2 = path("v2");
     let mut on_host = watch(&registry, &format!("{v2}?watch=1&fieldSelector=host%3Da")).await;
     let mut on_port = watch(&registry, &format!("{v1}?watch=1&fieldSelector=hostPort%3Da:80")).await;
     for (name, host, port) in [("one", "a", "80"), ("two", "a", "81"), ("three", "b", "80")] {
@@ -110,7 +111,8 @@ async fn selects_on_fields_of_the_requested_version() {
     let (registry, _shutdown) = registry().await;
     let versions = [version("v1", true, &["colour"]), version("v2", false, &["colour", "size"])];
     send(&registry, Method::POST, DEFINITIONS, berths(versions, Value::Null)).await.unwrap();
-    let (v1, v2) = (path("v1"), path("v2"));
+    let v1 = path("v1");
+    let v2 = path("v2");
     for (name, colour) in [("a", "red"), ("b", "blue")] {
         let berth = json!({"apiVersion": "gold.test/v2", "kind": "Berth", "metadata": {"name": name},
             "colour": colour});

@@ -33,7 +33,8 @@ async fn a_bookmark_is_a_table_too() {
     let watching = rendered(&registry, &table_call(&format!("{MAPS}?{query}"))).await.unwrap();
     let Rendered::Watch { mut frames, .. } = watching else { panic!("expected a watch response") };
     let event: Value = serde_json::from_slice(&frames.next().await.unwrap()).unwrap();
-    let (table, row) = (&event["object"], &event["object"]["rows"][0]);
+    let table = &event["object"];
+    let row = &event["object"]["rows"][0];
     assert_eq!((&event["type"], &table["kind"]), (&json!("BOOKMARK"), &json!("Table")));
     assert_eq!(row["cells"], json!(["", 0, "<unknown>"]));
     assert_eq!(row["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");

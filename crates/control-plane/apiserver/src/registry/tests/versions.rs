@@ -14,7 +14,8 @@ fn event_of(name: &str) -> Value {
 #[tokio::test]
 async fn an_event_is_read_and_watched_in_both_groups() {
     let (registry, _shutdown) = registry().await;
-    let (new, old) = ("/apis/events.k8s.io/v1/namespaces/ns/events", "/api/v1/namespaces/ns/events");
+    let new = "/apis/events.k8s.io/v1/namespaces/ns/events";
+    let old = "/api/v1/namespaces/ns/events";
     let mut watched = watch(&registry, &format!("{new}?watch=true")).await;
     let created = send(&registry, Method::POST, new, event_of("e")).await.unwrap();
     assert_eq!(
@@ -57,7 +58,8 @@ async fn events_group_validates_more_strictly() {
 #[tokio::test]
 async fn autoscaler_round_trips_through_v1() {
     let (registry, _shutdown) = registry().await;
-    let (v1, v2) = (format!("/apis/autoscaling/v1{HPAS}"), format!("/apis/autoscaling/v2{HPAS}"));
+    let v1 = format!("/apis/autoscaling/v1{HPAS}");
+    let v2 = format!("/apis/autoscaling/v2{HPAS}");
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
     let memory = json!({"type": "Resource", "resource": {"name": "memory",
         "target": {"type": "Utilization", "averageUtilization": 60}}});

@@ -378,7 +378,8 @@ async fn a_webhook_converts_between_versions() {
         "conversion": {"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": client}}}});
     let uri = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     send(&registry, Method::POST, uri, definition).await.unwrap();
-    let (v1, v2) = ("/apis/gold.test/v1/namespaces/ns/lamps", "/apis/gold.test/v2/namespaces/ns/lamps");
+    let v1 = "/apis/gold.test/v1/namespaces/ns/lamps";
+    let v2 = "/apis/gold.test/v2/namespaces/ns/lamps";
     let lamp = json!({"apiVersion": "gold.test/v2", "kind": "Lamp", "metadata": {"name": "desk"}, "spec": {"power": 5}});
     assert_eq!(send(&registry, Method::POST, v2, lamp).await.unwrap()["spec"], json!({"power": 5}));
     assert_eq!(get(&registry, &format!("{v1}/desk")).await.unwrap()["spec"], json!({"watts": 5}));
@@ -496,7 +497,8 @@ async fn update_stops_at_first_failing_step() {
         let rejected = send(&registry, Method::PUT, &format!("{MAPS}/a"), desired).await.unwrap_err();
         if rejected.message.contains("no bad ones") { "denied".to_owned() } else { rejected.reason }
     };
-    let (mutating, validating) = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration");
+    let mutating = "MutatingWebhookConfiguration";
+    let validating = "ValidatingWebhookConfiguration";
     for (uri, kind, faults, first) in [
         (MUTATING, mutating, &["stale", "denied", "invalid"][..], "Conflict"),
         (MUTATING, mutating, &["denied", "invalid"], "denied"),
@@ -518,7 +520,8 @@ async fn an_update_allocates_before_validation_and_charges_quota_last() {
         json!({"metadata": {"name": name, "labels": {"v": label}},
             "spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": node_port}]}})
     };
-    let (taken, free) = (30_001, 30_002);
+    let taken = 30_001;
+    let free = 30_002;
     send(&registry, Method::POST, services, service("holder", "good", taken)).await.unwrap();
     let internal = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 80}]}});
     send(&registry, Method::POST, services, internal).await.unwrap();

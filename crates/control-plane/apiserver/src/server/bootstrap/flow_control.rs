@@ -106,8 +106,10 @@ fn schemas() -> Vec<RequiredObject> {
     let group = |name: &str| json!({ "kind": "Group", "group": { "name": name } });
     let account = |name: &str| json!({ "kind": "ServiceAccount", "serviceAccount": { "namespace": "kube-system", "name": name } });
     let everybody = || vec![group("system:unauthenticated"), group("system:authenticated")];
-    let (manager, scheduler) = ("system:kube-controller-manager", "system:kube-scheduler");
-    let (by_user, by_namespace) = (Some("ByUser"), Some("ByNamespace"));
+    let manager = "system:kube-controller-manager";
+    let scheduler = "system:kube-scheduler";
+    let by_user = Some("ByUser");
+    let by_namespace = Some("ByNamespace");
     let probes = Some(json!([{ "verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"] }]));
     let leader = vec![rule(&["get", "create", "update"], "coordination.k8s.io", &["leases"], false)];
     let nodes = vec![

@@ -68,8 +68,8 @@ fn add_trust(stored: &Value, desired: &Value) -> Option<Value> {
     let mut updated = stored.clone();
     updated["data"] = json!({});
     for (key, own) in desired["data"].as_object().into_iter().flatten() {
-        let (existing, own) =
-            (stored["data"][key].as_str().unwrap_or_default(), own.as_str().unwrap_or_default());
+        let existing = stored["data"][key].as_str().unwrap_or_default();
+        let own = own.as_str().unwrap_or_default();
         let both =
             if own.starts_with('[') { join_lists(existing, own) } else { join_certificates(existing, own) };
         updated["data"][key] = both.into();

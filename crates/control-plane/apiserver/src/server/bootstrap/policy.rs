@@ -238,12 +238,10 @@ mod tests {
     fn index() -> Index {
         let mut index = Index::new();
         for desired in desired_objects() {
-            let (name, namespace) = (
-                coracle_api::meta::name(&desired.value).to_owned(),
-                Some(coracle_api::meta::namespace(&desired.value))
-                    .filter(|n| !n.is_empty())
-                    .map(str::to_owned),
-            );
+            let name = coracle_api::meta::name(&desired.value).to_owned();
+            let namespace = Some(coracle_api::meta::namespace(&desired.value))
+                .filter(|n| !n.is_empty())
+                .map(str::to_owned);
             if desired.plural.ends_with("bindings") {
                 let (subjects, role) = binding_of(&desired.value);
                 index.set_binding(namespace.as_deref(), &name, &subjects, &role);

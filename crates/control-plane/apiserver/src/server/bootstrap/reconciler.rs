@@ -61,7 +61,8 @@ impl MaintainedObject {
 
     /// Reconciles the object. Returns `false` if it was skipped because its revision is unchanged.
     async fn reconcile(&mut self, registry: &Registry) -> Result<bool, Status> {
-        let (desired, object) = (&self.desired, &self.desired.value);
+        let desired = &self.desired;
+        let object = &self.desired.value;
         let lookup = registry.lister().get_cached_or_latest(
             desired.group,
             desired.plural,

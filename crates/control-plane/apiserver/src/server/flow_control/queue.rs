@@ -195,7 +195,8 @@ mod tests {
     fn queues_are_bounded_and_drop_canceled_requests() {
         let lane = lane(1, 1, 2);
         let first = seat(lane.request_seat(1));
-        let (gone, stays) = (wait(lane.request_seat(1)), wait(lane.request_seat(1)));
+        let gone = wait(lane.request_seat(1));
+        let stays = wait(lane.request_seat(1));
         assert!(lane.request_seat(1).is_err());
         drop(gone);
         let mut late = wait(lane.request_seat(1));

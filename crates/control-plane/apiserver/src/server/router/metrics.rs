@@ -128,7 +128,8 @@ impl HandlerChain {
         elapsed: Duration,
         response: Response<Body>,
     ) -> Response<Body> {
-        let (code, observed) = (response.status(), Observed::current());
+        let code = response.status();
+        let observed = Observed::current();
         // Otherwise anonymous clients could create series for every resource, and mark deprecated APIs as used.
         let is_denied =
             !observed.is_authorized && code.is_client_error() && code != StatusCode::TOO_MANY_REQUESTS;

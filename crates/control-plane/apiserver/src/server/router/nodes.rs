@@ -44,7 +44,8 @@ impl HandlerChain {
         let node = certificate.and_then(|own| node_of(&own.name, &own.groups));
         let reads =
             |plural| node.is_some() && user.name == PROXY && info.group.is_empty() && info.plural == plural;
-        let (reads_pods, reads_secrets) = (reads("pods"), reads("secrets"));
+        let reads_pods = reads("pods");
+        let reads_secrets = reads("secrets");
         if reads_secrets {
             let own = self
                 .registry
@@ -82,7 +83,8 @@ impl HandlerChain {
     fn while_authorized(&self, body: Body, request: Arc<(UserInfo, RequestInfo)>) -> Body {
         let authorizer = self.authorizer.clone();
         Body::from_stream(body.into_data_stream().take_while(move |_| {
-            let (authorizer, request) = (authorizer.clone(), Arc::clone(&request));
+            let authorizer = authorizer.clone();
+            let request = Arc::clone(&request);
             async move { authorizer.authorize(&request.0, &request.1).await.is_ok() }
         }))
     }
@@ -181,7 +183,8 @@ mod tests {
     #[test]
     fn redacts_pods_in_every_form_of_response() {
         let pod = |container: Value| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"containers": [container]}});
-        let (full, redacted) = (pod(json!({"name": "c", "args": ["secret"]})), pod(json!({"name": "c"})));
+        let full = pod(json!({"name": "c", "args": ["secret"]}));
+        let redacted = pod(json!({"name": "c"}));
         let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).unwrap();
         let read = |body: &Value| redact_list(body.to_string().as_bytes()).map(|json| parse(&json));
         let list = |pod: &Value| json!({"kind": "PodList", "metadata": {"continue": "c"}, "items": [pod]});

@@ -33,7 +33,8 @@ impl HandlerChain {
             return Err(Status::method_unknown());
         }
         let turn = self.object_scrapes.clone().lock_owned().await;
-        let (index, lister) = (self.registry.resources(), self.registry.lister());
+        let index = self.registry.resources();
+        let lister = self.registry.lister();
         let mut lists = Vec::new();
         for kind in KINDS {
             // A kind that is not served has no objects.
@@ -47,8 +48,8 @@ impl HandlerChain {
             encode(&lists)
         });
         let chunks = encoding.await.map_err(Status::internal)?.map_err(Status::internal)?;
-        let (length, compress) =
-            (chunks.iter().map(Bytes::len).sum(), negotiate::compression(&parts.headers, info));
+        let length = chunks.iter().map(Bytes::len).sum();
+        let compress = negotiate::compression(&parts.headers, info);
         let response =
             respond::from_chunks(StatusCode::OK, coracle_metrics::CONTENT_TYPE, length, chunks, compress);
         self.charge_response(parts, user, length, response)

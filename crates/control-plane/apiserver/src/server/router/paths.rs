@@ -33,7 +33,8 @@ impl HandlerChain {
         let path = info.path.trim_end_matches('/');
         let read = matches!(info.method, Method::GET | Method::HEAD);
         if health::is_health_path(path) {
-            let (readiness, encryption) = (&self.readiness, &self.config.encryption);
+            let readiness = &self.readiness;
+            let encryption = &self.config.encryption;
             let sources = health::Sources { readiness, encryption, kv: &*self.kv };
             return Ok(health::handle(path, &info.query, &sources).await);
         }
@@ -129,7 +130,8 @@ impl HandlerChain {
 
     /// The served paths, for `GET /`.
     fn paths(&self) -> Vec<String> {
-        let (index, extensions) = (self.registry.resources(), self.aggregation.current());
+        let index = self.registry.resources();
+        let extensions = self.aggregation.current();
         let mut paths = health::paths(&self.config.encryption);
         for (group, versions) in discovery::groups(Catalog { index: &index, extensions: &extensions }) {
             if group.is_empty() {

@@ -327,7 +327,8 @@ pub(super) fn relay_response(parts: &Parts, mut response: Response<Incoming>) ->
         let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
-            let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
+            let mut client = TokioIo::new(client);
+            let mut server = TokioIo::new(server);
             if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
                 tracing::debug!(%error, "proxied stream closed with an error");
             }
@@ -381,7 +382,8 @@ mod tests {
                 backend_path(&parts, &info),
             )
         };
-        let (web, node) = ("/api/v1/namespaces/a/pods/http:web:80/proxy", "/api/v1/nodes/n/proxy");
+        let web = "/api/v1/namespaces/a/pods/http:web:80/proxy";
+        let node = "/api/v1/nodes/n/proxy";
         let at = |method: &str, proxy: &str, rest: &str| {
             let (prefix, location, behind) = redirect(method, &format!("{proxy}{rest}"), false);
             assert_eq!(prefix, proxy);

@@ -143,7 +143,8 @@ pub(super) fn pod_scrape_path(pod: &Value) -> Option<String> {
     let is_valid = matches!(scheme, "http" | "https")
         && (port.is_empty() || port.parse::<u16>().is_ok())
         && path.starts_with('/');
-    let (namespace, name) = (meta::namespace(pod), meta::name(pod));
+    let namespace = meta::namespace(pod);
+    let name = meta::name(pod);
     let path = format!("/api/v1/namespaces/{namespace}/pods/{scheme}:{name}:{port}/proxy{path}");
     (is_valid && is_canonical(&path)).then_some(path)
 }

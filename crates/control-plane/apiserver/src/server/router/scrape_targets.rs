@@ -111,7 +111,8 @@ fn pod_targets<'a>(pods: &'a [Arc<Object>], nodes: &[Arc<Object>]) -> serde_json
             && annotation.find(pod.json()).is_some()
             && let Some(path) = pod_scrape_path(&decode::stored(pod.json())?)
         {
-            let (namespace, name) = (Some(pod.namespace()), Some(pod.name()));
+            let namespace = Some(pod.namespace());
+            let name = Some(pod.name());
             targets.push(Labels { instance: pod.key_suffix(), node, namespace, pod: name, path: Some(path) });
         }
     }

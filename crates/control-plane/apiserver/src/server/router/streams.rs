@@ -111,7 +111,8 @@ pub(super) async fn open(
 /// The kubelet's path and query. `command` is read from the raw query, since it may exceed the limit on
 /// parsed parameters.
 fn kubelet_path(pod: &Value, info: &RequestInfo, raw_query: &str) -> Result<String, Status> {
-    let (namespace, name) = (meta::namespace(pod), meta::name(pod));
+    let namespace = meta::namespace(pod);
+    let name = meta::name(pod);
     let query = &info.query;
     if info.subresource.as_deref() == Some("portforward") {
         let ports: Vec<&str> = query.all("ports").collect();

@@ -82,7 +82,8 @@ impl Object {
 
     /// The object as JSON, borrowed.
     pub(crate) fn json(&self) -> &[u8] {
-        let (begin, end) = (self.frame_type.frame_prefix().len(), self.frame.len() - FRAME_SUFFIX.len());
+        let begin = self.frame_type.frame_prefix().len();
+        let end = self.frame.len() - FRAME_SUFFIX.len();
         self.frame.get(begin..end).unwrap_or_default()
     }
 

@@ -93,7 +93,8 @@ mod tests {
             let keys: Vec<String> = (0..count).map(|index| format!("/{count}/{index:03}")).collect();
             put(store, &keys, "old").await;
             let mut pager = Pager::new(KeyRange::prefix(format!("/{count}/")), PAGE_KEYS);
-            let (mut loaded, mut counted) = (Vec::new(), 0_usize);
+            let mut loaded = Vec::new();
+            let mut counted = 0_usize;
             while let Some(request) = pager.request() {
                 let response = store.range(request).await.unwrap();
                 if counted == 0 {

@@ -142,7 +142,9 @@ mod tests {
 
     #[test]
     fn pages_copy_only_their_objects_and_count_the_rest() {
-        let (table, all, a) = (table(), KeyScope::All, KeyScope::Namespace("a".to_owned()));
+        let table = table();
+        let all = KeyScope::All;
+        let a = KeyScope::Namespace("a".to_owned());
         for (scope, node, start, limit, want) in [
             (&all, None, None, 1, ("a/1", 3)),
             (&all, None, Some("a/2"), 2, ("a/2 a/3", 1)),

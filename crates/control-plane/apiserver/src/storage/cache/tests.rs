@@ -34,7 +34,8 @@ fn object_shares_its_watch_frame_buffer() {
 
 #[test]
 fn events_reflect_selector_transitions() {
-    let (red, blue) = (object("a", 1, "red"), object("a", 2, "blue"));
+    let red = object("a", 1, "red");
+    let blue = object("a", 2, "blue");
     let is_red = |object: &Object| object.attributes.label("color") == Some("red");
     let turned = Event::new(1, 2, Some(blue.clone()), Some(red.clone()));
     assert_eq!(turned.type_for(is_red), Some(EventType::Deleted));
@@ -69,7 +70,8 @@ fn history_grows_and_shrinks_with_the_kind() {
 
 #[test]
 fn history_expires_except_for_the_newest_events() {
-    let (mut ring, start) = (Ring::new(0, usize::MAX), Instant::now());
+    let mut ring = Ring::new(0, usize::MAX);
+    let start = Instant::now();
     let mut push = |revision: i64, now| {
         ring.push(Arc::new(Event::new(revision.unsigned_abs(), revision, None, None)), 0, now);
         ring.oldest_resumable_revision()

@@ -111,7 +111,8 @@ impl Watchers {
         let value = |object: &Option<Arc<Object>>| {
             object.as_ref().and_then(|object| object.attributes.field(self.indexed_field)).map(str::to_owned)
         };
-        let (new, old) = (value(&event.new), value(&event.old));
+        let new = value(&event.new);
+        let old = value(&event.old);
         if let Some(new) = &new {
             offer_keyed(&mut self.fields, new, event);
         }

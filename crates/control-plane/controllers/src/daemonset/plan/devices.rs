@@ -99,7 +99,9 @@ impl<'a> Cx<'a> {
         if !self.is_rolling() || !node_pods.iter().any(needs_pod) {
             return None;
         }
-        let (mut counts, mut proven, mut unproven) = (BTreeMap::<&str, usize>::new(), false, false);
+        let mut counts = BTreeMap::<&str, usize>::new();
+        let mut proven = false;
+        let mut unproven = false;
         let mut is_stalled = false;
         for pod in node_pods.iter().flat_map(|entry| &entry.pods) {
             let earlier = match (self.is_updated(pod), self.is_working(pod, plan)) {

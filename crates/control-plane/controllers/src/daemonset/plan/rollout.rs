@@ -94,7 +94,9 @@ impl<'a> Cx<'a> {
 
     /// Old pods to delete: all unavailable ones, and others within `maxUnavailable`.
     fn replace(&self, node_pods: &[NodePods<'a>], unavailable: usize, plan: &mut Plan) -> Vec<&'a Pod> {
-        let (mut down, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
+        let mut down = 0;
+        let mut broken = Vec::new();
+        let mut healthy = Vec::new();
         for entry in node_pods.iter().filter(|entry| entry.is_ordinary()) {
             match entry.active().next() {
                 None => down += 1,
@@ -116,7 +118,9 @@ impl<'a> Cx<'a> {
 
     /// Nodes that get a surge pod: all whose old pod is unavailable, and others within `maxSurge`.
     fn surge(&self, node_pods: &[NodePods<'a>], surge: usize, plan: &mut Plan) -> Vec<&'a Node> {
-        let (mut surging, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
+        let mut surging = 0;
+        let mut broken = Vec::new();
+        let mut healthy = Vec::new();
         for entry in node_pods.iter().filter(|entry| entry.is_ordinary()) {
             let updated = entry.pods.iter().any(|pod| self.is_updated(pod));
             let Some(old) = entry.active().find(|pod| !self.is_updated(pod)) else { continue };

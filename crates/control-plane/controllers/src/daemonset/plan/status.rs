@@ -18,7 +18,9 @@ pub(super) fn compute(
     plan: &mut Plan,
 ) -> DaemonSetStatus {
     let mut status = DaemonSetStatus::default();
-    let (mut available, mut updated, mut offline) = (0, 0, 0);
+    let mut available = 0;
+    let mut updated = 0;
+    let mut offline = 0;
     for entry in node_pods {
         let active: Vec<_> = entry.active().collect();
         if !entry.fit.is_desired {

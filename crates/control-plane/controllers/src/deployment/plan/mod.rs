@@ -147,7 +147,8 @@ impl PlannedSet {
         } else if self.changed {
             plan.write(Write::update(&self.set));
         }
-        let (was, is) = (self.old_size.unwrap_or(0), self.size());
+        let was = self.old_size.unwrap_or(0);
+        let is = self.size();
         if was != is {
             let direction = if is > was { "up" } else { "down" };
             let message = format!("Scaled {direction} replica set {name} from {was} to {is}");

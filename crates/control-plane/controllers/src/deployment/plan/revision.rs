@@ -102,7 +102,8 @@ fn extend_history(history: &str, revision: i64) -> String {
     let mut numbers: Vec<String> =
         history.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect();
     numbers.push(revision.to_string());
-    let (mut length, mut dropped) = (numbers.iter().map(|number| number.len() + 1).sum::<usize>(), 0);
+    let mut length = numbers.iter().map(|number| number.len() + 1).sum::<usize>();
+    let mut dropped = 0;
     while dropped + 1 < numbers.len() && length > HISTORY_CHARS_MAX {
         length -= numbers[dropped].len() + 1;
         dropped += 1;

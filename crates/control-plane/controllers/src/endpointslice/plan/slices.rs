@@ -42,7 +42,8 @@ pub(super) fn reconcile(snapshot: &Snapshot, service: &Service, backends: &[Back
             None => plan.write(Write::delete(&**slice)),
         }
     }
-    let (trigger, mut to_create) = (trigger_time(snapshot, service, backends), Vec::new());
+    let trigger = trigger_time(snapshot, service, backends);
+    let mut to_create = Vec::new();
     for (group, endpoints) in desired {
         let slices = existing.remove(&group).unwrap_or_default();
         distribute(service, &group, endpoints, &slices, trigger, plan, &mut to_create);

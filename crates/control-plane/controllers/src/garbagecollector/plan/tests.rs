@@ -201,7 +201,8 @@ fn removes_references_only_after_resolving_all_owners() {
     let mut graph = Graph::default();
     graph.observe(&pods(), &owned("child", &[("gone", false), ("unseen", false)]));
     assert!(writes(&decide(&graph, "uid-child", &gone(&["gone"]))).is_empty());
-    let (absent, present) = (gone(&["gone"]), HashSet::from(["uid-unseen".to_owned()]));
+    let absent = gone(&["gone"]);
+    let present = HashSet::from(["uid-unseen".to_owned()]);
     let responses = OwnerLookups { absent: &absent, present: &present };
     assert_eq!(writes(&plan(&graph, "uid-child", responses)), ["patch child"]);
 }

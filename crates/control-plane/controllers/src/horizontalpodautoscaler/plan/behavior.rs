@@ -31,10 +31,8 @@ pub(super) fn normalize(
     now: Timestamp,
 ) -> NormalizedReplicas {
     let behavior = spec.behavior.as_ref();
-    let (up, down) = (
-        behavior.and_then(|behavior| behavior.scale_up.as_ref()),
-        behavior.and_then(|behavior| behavior.scale_down.as_ref()),
-    );
+    let up = behavior.and_then(|behavior| behavior.scale_up.as_ref());
+    let down = behavior.and_then(|behavior| behavior.scale_down.as_ref());
     if history.recommended.is_empty() {
         // Earlier recommendations are unknown after a restart.
         history.recommended.push((now, current));
@@ -74,7 +72,8 @@ fn apply_limits(
     desired: i32,
     now: Timestamp,
 ) -> (i32, (bool, &'static str, &'static str)) {
-    let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+    let min = spec.min_replicas.unwrap_or(1);
+    let max = spec.max_replicas;
     if desired > current {
         let rate_limit = match &spec.behavior {
             None => current.saturating_mul(2).max(SCALE_UP_LIMIT_MIN),

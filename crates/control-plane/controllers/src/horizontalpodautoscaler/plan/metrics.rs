@@ -150,7 +150,9 @@ impl<'a> ReplicaCalculator<'a> {
         if self.pods.is_empty() {
             return Err("no pods returned by selector while calculating replica count".to_owned());
         }
-        let (mut used, mut starting, mut missing) = (ByPod::new(), Vec::new(), Vec::new());
+        let mut used = ByPod::new();
+        let mut starting = Vec::new();
+        let mut missing = Vec::new();
         for pod in self.pods.iter().filter(|pod| !object::is_deleting(&pod.metadata)) {
             let name = object::name(&pod.metadata);
             match (object::phase(pod), samples.get(name)) {
@@ -262,7 +264,8 @@ pub(super) fn propose_replicas(
             resource_replicas(&source.name, Some(&source.container), &source.target, response, calculator);
         let name = resource_name(&source.name, "container resource", &source.target);
         let outcome = outcome.map(|(size, current)| {
-            let (container, name) = (source.container.clone(), source.name.clone());
+            let container = source.container.clone();
+            let name = source.name.clone();
             status.container_resource = Some(ContainerResourceMetricStatus { container, current, name });
             size
         });

@@ -201,7 +201,8 @@ impl Reconcile<'_> {
 
     /// The desired replica count and the reason; `None` leaves the workload unchanged.
     fn desired(&mut self, scale: &Scale, current: i32, observed: i32) -> Option<(i32, String)> {
-        let (min, max) = (self.spec.min_replicas.unwrap_or(1), self.spec.max_replicas);
+        let min = self.spec.min_replicas.unwrap_or(1);
+        let max = self.spec.max_replicas;
         if current == 0 && min != 0 {
             let message = "scaling is disabled since the replica count of the target is zero";
             self.set_condition("ScalingActive", false, "ScalingDisabled", message);
@@ -234,8 +235,9 @@ impl Reconcile<'_> {
     /// The largest proposal. A failed metric prevents scaling down, but not scaling up.
     fn largest_proposal(&mut self, current: i32, observed: i32) -> Option<Proposal> {
         let scope = ReplicaCalculator::new(self.spec, &self.snapshot.pods, current, observed, self.now);
-        let (mut best, mut first, mut unknown): (Option<Proposal>, Option<MetricError>, usize) =
-            (None, None, 0);
+        let mut best: Option<Proposal> = None;
+        let mut first: Option<MetricError> = None;
+        let mut unknown: usize = 0;
         let mut seen: Vec<MetricStatus> = Vec::new();
         let metrics = self.spec.metrics.as_deref().unwrap_or_default();
         for (metric, response) in metrics.iter().zip(&self.snapshot.responses) {

@@ -106,14 +106,16 @@ impl Ledger {
         is_renewal: bool,
         now: Timestamp,
     ) -> u32 {
-        let (at, earlier) = (now.as_second(), self.latest(hosts).map_or(0, |latest| latest.failures));
+        let at = now.as_second();
+        let earlier = self.latest(hosts).map_or(0, |latest| latest.failures);
         self.0.retain(|it| match it.is_issued {
             // A failure outlives the short windows only as the state of a back-off.
             Some(false) if it.hosts == *hosts => it.at + ORDERS.1 > at,
             _ => (it.at + WEEK_S).max(it.retry_at) > at,
         });
         let backoff_s = BACKOFF_S_MIN.saturating_mul(2_i64.saturating_pow(earlier)).min(BACKOFF_S_MAX);
-        let (failures, retry_at) = (earlier.saturating_add(1), at + backoff_s);
+        let failures = earlier.saturating_add(1);
+        let retry_at = at + backoff_s;
         self.0.push(Entry {
             at,
             namespace: namespace.to_owned(),

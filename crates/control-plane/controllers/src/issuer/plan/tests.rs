@@ -20,7 +20,8 @@ fn hosts(text: &str) -> BTreeSet<String> {
 }
 
 fn request(names: &str) -> Request {
-    let (namespace, secret) = ("a".to_owned(), "tls".to_owned());
+    let namespace = "a".to_owned();
+    let secret = "tls".to_owned();
     Request {
         namespace,
         secret,
@@ -79,8 +80,8 @@ fn reissues_after_a_ca_rotation() {
 fn issues_missing_expiring_or_mismatched_certificate() {
     let mut replaced = stored("a b", ACME);
     replaced.data.as_mut().unwrap().insert(CERTIFICATE.into(), ByteString(b"b a".to_vec()));
-    let (new, keep) =
-        (Some(IssuanceDecision::Issue { is_renewal: false }), Some(IssuanceDecision::Keep(at(60 * DAY_S))));
+    let new = Some(IssuanceDecision::Issue { is_renewal: false });
+    let keep = Some(IssuanceDecision::Keep(at(60 * DAY_S)));
     for (case, secret, day, expected) in [
         ("missing", None, 0, new.clone()),
         ("fresh", Some(stored("a b", ACME)), 59, keep.clone()),
@@ -121,7 +122,8 @@ fn order_times(
     names: impl Fn(usize) -> String,
     end: impl Fn(&mut Ledger, Timestamp),
 ) -> Vec<i64> {
-    let (mut ledger, mut now) = (Ledger::default(), at(1));
+    let mut ledger = Ledger::default();
+    let mut now = at(1);
     let order = |index| {
         let hosts = hosts(&names(index));
         now = ledger.delay("a", &hosts, false, now).map_or(now, |delay| delay.until);
@@ -161,7 +163,8 @@ fn orders_respect_rate_limits() {
 
 #[test]
 fn one_namespace_cannot_fill_the_ledger() {
-    let (mut ledger, own) = (Ledger::default(), hosts("shop.example.com"));
+    let mut ledger = Ledger::default();
+    let own = hosts("shop.example.com");
     let fill = |ledger: &mut Ledger, namespace: &str| {
         for order in 0..40 {
             let long =

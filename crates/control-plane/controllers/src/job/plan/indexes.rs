@@ -15,7 +15,8 @@ pub(super) fn parse(text: &str) -> BTreeSet<u32> {
 pub(super) fn ranges(text: &str) -> impl Iterator<Item = RangeInclusive<u32>> {
     text.split(',').map(str::trim).filter_map(|part| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+        let first = first.parse().ok()?;
+        let last = last.parse().ok()?;
         (first <= last && last <= INDEX_MAX).then_some(first..=last)
     })
 }

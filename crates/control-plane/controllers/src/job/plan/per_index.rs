@@ -46,7 +46,8 @@ pub(super) fn is_latest_attempt(spec: &JobSpec, pod: &Pod, pods: &[&Pod]) -> boo
         let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (object::is_active(pod), failure_count(spec, pod), created, pod.metadata.uid.clone())
     };
-    let (index, own) = (index_of(pod), rank(pod));
+    let index = index_of(pod);
+    let own = rank(pod);
     !pods.iter().any(|other| index_of(other) == index && rank(other) > own)
 }
 

@@ -289,7 +289,8 @@ fn max_failed_indexes_fails_job() {
         spec.max_failed_indexes = Some(1);
     });
     let lost = |at: u32| indexed(exited(pod(&many, &format!("p{at}"), "Failed"), 1, 100), at);
-    let (one, two) = (lost(0), lost(4));
+    let one = lost(0);
+    let two = lost(4);
     step(&mut many, vec![one.clone()], 101);
     assert!(conditions(&many).is_empty());
     step(&mut many, vec![released(one), two], 102);

@@ -132,7 +132,9 @@ impl<'a> Allocator<'a> {
                 "loadBalancerIP {requested} is not the address of a Ready node"
             ));
         }
-        let (name, mut ports, mut conflicts) = (full_name(service), ports(service), Vec::new());
+        let name = full_name(service);
+        let mut ports = ports(service);
+        let mut conflicts = Vec::new();
         for port in ports.iter_mut().filter(|port| port.error.is_none()) {
             let holder = self.ports.entry((port.protocol.clone(), port.port)).or_insert_with(|| name.clone());
             if *holder != name {

@@ -326,7 +326,8 @@ mod tests {
             (51, 29, &[100, 200]),
         ];
         for (size, unready, expected) in rows {
-            let (mut zones, nodes) = (Zones::default(), zone("a", size, unready));
+            let mut zones = Zones::default();
+            let nodes = zone("a", size, unready);
             assert_eq!(zones.update_eviction_rates(&nodes, at(100)), DisruptionChange::Steady);
             assert_eq!(admitted(&mut zones, &nodes, 100, 250), expected, "{unready} of {size}");
         }

@@ -29,7 +29,8 @@ pub(super) fn plan(view: &ClaimView, volume: &PersistentVolume, now: Timestamp, 
     if local_path::node_of(volume).is_none() || object::is_deleting(&claim.metadata) {
         return;
     }
-    let (desired, current) = (requested_bytes(claim), capacity_bytes(volume));
+    let desired = requested_bytes(claim);
+    let current = capacity_bytes(volume);
     if desired <= current && desired <= status_capacity_bytes(claim) {
         if is_resizing(claim) {
             plan.add_reason(Reason::ResizeIsNotNeeded);

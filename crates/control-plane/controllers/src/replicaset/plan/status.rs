@@ -24,7 +24,11 @@ pub(super) fn compute(
     let template = spec.template.and_then(|template| template.metadata);
     let template_labels = template.and_then(|meta| meta.labels).unwrap_or_default();
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
-    let (mut replicas, mut labelled, mut ready, mut available, mut terminating) = (0, 0, 0, 0, 0);
+    let mut replicas = 0;
+    let mut labelled = 0;
+    let mut ready = 0;
+    let mut available = 0;
+    let mut terminating = 0;
     for pod in pods {
         if object::is_deleting(&pod.metadata) && !object::is_finished(pod) {
             terminating += 1;

@@ -58,7 +58,8 @@ pub struct WorkloadPlan {
 /// Scales a workload by its load.
 #[must_use]
 pub fn plan_workload(snapshot: &WorkloadSnapshot, now: Timestamp) -> WorkloadPlan {
-    let (workload, mut plan) = (&snapshot.workload, Plan::default());
+    let workload = &snapshot.workload;
+    let mut plan = Plan::default();
     let mut history = History::observe(snapshot, now);
     let mut problems = workload.settings.problems.clone();
     let desired = desired_replicas(snapshot, &history, now, &mut plan);

@@ -57,7 +57,8 @@ pub fn blocked_reason(pod: &Pod) -> Option<String> {
 /// Sets, changes or removes a Service's activation.
 #[must_use]
 pub fn plan_service(snapshot: &ServiceSnapshot) -> Plan {
-    let (service, mut plan) = (&*snapshot.service, Plan::default());
+    let service = &*snapshot.service;
+    let mut plan = Plan::default();
     let blocked = blocked(&snapshot.workloads);
     let activation =
         snapshot.workloads.first().filter(|_| can_activate(service)).map(|(workload, _)| Activation {

@@ -60,7 +60,8 @@ fn warnings(plan: &Plan) -> Vec<String> {
 /// Plans as the driver does: on each load change, after a write and on requeue. Returns the time and replica
 /// count of each rescale.
 fn run(snapshot: &mut WorkloadSnapshot, loads: &[(i64, u64)]) -> Vec<(i64, i32)> {
-    let (mut sizes, mut next) = (Vec::new(), Some(0));
+    let mut sizes = Vec::new();
+    let mut next = Some(0);
     while let Some(now) = next {
         snapshot.concurrency = loads.iter().rfind(|(since, _)| *since <= now).map(|(_, load)| *load);
         let WorkloadPlan { plan, history } = plan_workload(snapshot, at(now));

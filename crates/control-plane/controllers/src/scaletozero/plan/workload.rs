@@ -105,7 +105,8 @@ impl Workload {
     /// Converts a ReplicationController.
     #[must_use]
     pub fn from_replication_controller(controller: &ReplicationController) -> Option<Self> {
-        let (resource, spec) = (ResourceType::of::<ReplicationController>(), controller.spec.as_ref()?);
+        let resource = ResourceType::of::<ReplicationController>();
+        let spec = controller.spec.as_ref()?;
         let workload = Self::new(resource, &controller.metadata, spec.replicas, spec.template.as_ref())?;
         let mut conditions = controller.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let failure = conditions.find(|it| it.type_ == REPLICA_FAILURE && it.status == "True");

@@ -63,7 +63,8 @@ pub fn runtime_config_secret(app: &SpinApp) -> String {
 /// Plans the objects and the status of one SpinApp.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
-    let (app, mut plan) = (&*snapshot.app, Plan::default());
+    let app = &*snapshot.app;
+    let mut plan = Plan::default();
     let deployment = snapshot.deployment.as_deref();
     let is_operators =
         deployment.is_some_and(|it| is_controlled(app, &it.metadata) && !is_ours(app, &it.metadata));

@@ -92,7 +92,8 @@ fn metadata(app: &SpinApp, name: &str, mut annotations: BTreeMap<String, String>
 
 /// `config_secret` is empty if there is no runtime configuration.
 fn pod(name: &str, spec: &Spec, executor: &ExecutorSpec, config_secret: &str) -> Value {
-    let (mut volumes, mut mounts) = (spec.volumes.clone(), spec.volume_mounts.clone());
+    let mut volumes = spec.volumes.clone();
+    let mut mounts = spec.volume_mounts.clone();
     if !config_secret.is_empty() {
         // Not optional: without the file, an application would write to the default stores instead.
         let secret =

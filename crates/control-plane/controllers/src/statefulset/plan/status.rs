@@ -15,8 +15,13 @@ pub(super) fn compute(
     collisions: i32,
     plan: &mut Plan,
 ) -> StatefulSetStatus {
-    let (current, update) = (object::name(&rollout.current.metadata), object::name(&rollout.update.metadata));
-    let (mut replicas, mut ready, mut available, mut on_current, mut on_update) = (0, 0, 0, 0, 0);
+    let current = object::name(&rollout.current.metadata);
+    let update = object::name(&rollout.update.metadata);
+    let mut replicas = 0;
+    let mut ready = 0;
+    let mut available = 0;
+    let mut on_current = 0;
+    let mut on_update = 0;
     for pod in pods {
         replicas += 1;
         ready += i32::from(object::is_ready(pod));

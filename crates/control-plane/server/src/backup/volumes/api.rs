@@ -50,8 +50,8 @@ impl VolumeBackups for VolumeBackupApi {
         Box::pin(async move {
             let _share = self.admit(namespace)?;
             let found = self.find(&self.service.identify(namespace, claim).await?, None).await?;
-            let (mut backups, now): (Vec<Backup>, _) =
-                (found.into_iter().map(|(_, backup)| backup).collect(), Timestamp::now());
+            let mut backups: Vec<Backup> = found.into_iter().map(|(_, backup)| backup).collect();
+            let now = Timestamp::now();
             backups.sort_by_cached_key(|it| std::cmp::Reverse((it.created_at <= now, it.name.clone())));
             backups.dedup();
             Ok(backups)
@@ -61,7 +61,8 @@ impl VolumeBackups for VolumeBackupApi {
     fn create<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Backup, Status>> {
         Box::pin(async move {
             let _share = self.admit(namespace)?;
-            let (id, client) = (self.service.identify(namespace, claim).await?, self.service.client()?);
+            let id = self.service.identify(namespace, claim).await?;
+            let client = self.service.client()?;
             let backup = self.service.back_up(&id, Kind::Manual).await?;
             if let Err(error) = record_backup(&client, namespace, claim, backup.time).await {
                 tracing::warn!(namespace, claim, %error, "failed to record the time of a volume backup");
@@ -98,7 +99,8 @@ impl Mount for VolumeBackupApi {
     }
 
     fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         Box::pin(async move {
             let to_response = |status: Status| {
                 (
@@ -152,7 +154,8 @@ impl VolumeBackupApi {
             .map(|server| tokio::time::timeout(SERVER_TIMEOUT, self.list_on(*server, id)))
             .collect();
         let lists = join_all(lists).await;
-        let (mut found, mut failure) = (Vec::<(Server, Backup)>::new(), None);
+        let mut found = Vec::<(Server, Backup)>::new();
+        let mut failure = None;
         for (server, list) in servers.into_iter().zip(lists) {
             match list
                 .unwrap_or_else(|_| Err(Status::service_unavailable("timed out listing a server's backups")))

@@ -62,7 +62,8 @@ pub(super) async fn record_backup(
     name: &str,
     time: Timestamp,
 ) -> Result<(), Status> {
-    let (claims, mut result) = (Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace), Ok(()));
+    let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace);
+    let mut result = Ok(());
     for _ in 0..ANNOTATE_ATTEMPTS {
         let claim = claims.get(name).await.map_err(unavailable)?;
         if last_backup(&claim)

@@ -63,8 +63,8 @@ impl VolumeScheduler {
         client: kube::Client,
         config: &ServerConfig,
     ) -> Self {
-        let (client, interval) =
-            (Arc::new(client), config.backup_schedule().map(|schedule| schedule.interval));
+        let client = Arc::new(client);
+        let interval = config.backup_schedule().map(|schedule| schedule.interval);
         service.set_client(&client);
         let expires = !config.ephemeral && (config.controllers || interval.is_some());
         Self {
@@ -115,7 +115,8 @@ impl VolumeScheduler {
         interval: Duration,
         events: Recorder,
     ) {
-        let (mut delay, mut backoff) = (START_DELAY, Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY));
+        let mut delay = START_DELAY;
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY);
         loop {
             sleep(delay.min(interval)).await;
             delay = match Box::pin(self.back_up_if_due(&claim, interval)).await {

@@ -101,7 +101,8 @@ impl VolumeBackupService {
         &self,
         operation: impl FnOnce(&VolumeStore) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Status> {
-        let (permit, store) = (self.operations.clone().acquire_owned().await, self.store.clone());
+        let permit = self.operations.clone().acquire_owned().await;
+        let store = self.store.clone();
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             operation(&store)
@@ -133,7 +134,8 @@ impl VolumeBackupService {
 
         // `None` commits the backup.
         let (sender, mut chunks) = mpsc::channel::<Option<Bytes>>(CHUNKS_MAX);
-        let (store, claim) = (self.store.clone(), id.clone());
+        let store = self.store.clone();
+        let claim = id.clone();
         let writer = tokio::task::spawn_blocking(move || {
             let _turns = turns;
             let mut backup = store.create(&claim, kind, time)?;
@@ -176,7 +178,8 @@ async fn open_archive(client: &Client, volume: &Volume) -> anyhow::Result<Body> 
     let path = format!("/api/v1/nodes/{}/proxy/volumes/{}", volume.node, volume.name);
     let request = http::Request::get(path).body(kube::client::Body::from(Vec::new()))?;
     let response = timeout(STALL_TIMEOUT, client.send(request)).await??;
-    let (code, body) = (response.status(), Body::new(response.into_body()));
+    let code = response.status();
+    let body = Body::new(response.into_body());
     if code.is_success() {
         return Ok(body);
     }

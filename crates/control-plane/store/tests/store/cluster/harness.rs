@@ -91,9 +91,10 @@ impl PeerNet for MemoryNet {
             let pair = (self.me, them);
             let mut cuts = self.fabric.cuts.subscribe();
             cuts.wait_for(|cuts| !cuts.contains(&pair)).await.map_err(io::Error::other)?;
-            let ((mine, near), (far, theirs)) = (tokio::io::duplex(1 << 16), tokio::io::duplex(1 << 16));
-            let ((near_read, near_write), (far_read, far_write)) =
-                (tokio::io::split(near), tokio::io::split(far));
+            let (mine, near) = tokio::io::duplex(1 << 16);
+            let (far, theirs) = tokio::io::duplex(1 << 16);
+            let (near_read, near_write) = tokio::io::split(near);
+            let (far_read, far_write) = tokio::io::split(far);
             tokio::spawn(pass(near_read, far_write, pair, self.fabric.cuts.clone()));
             tokio::spawn(pass(far_read, near_write, (them, self.me), self.fabric.cuts.clone()));
             incoming.send(Box::new(theirs)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;

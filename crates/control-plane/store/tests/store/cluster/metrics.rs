@@ -29,11 +29,14 @@ async fn until_positive(member: &Arc<Embedded>, series: &str) {
 #[tokio::test(start_paused = true)]
 async fn metrics_report_quorum_loss_and_forget_removed_peers() {
     let mut cluster = Cluster::start_seeded(5, 1).await;
-    let (leader_id, follower_id) = (cluster.leader().await, cluster.follower().await);
-    let (leader, follower) = (cluster.members[&leader_id].clone(), cluster.members[&follower_id].clone());
+    let leader_id = cluster.leader().await;
+    let follower_id = cluster.follower().await;
+    let leader = cluster.members[&leader_id].clone();
+    let follower = cluster.members[&follower_id].clone();
     let others: Vec<u64> =
         cluster.members.keys().copied().filter(|id| ![leader_id, follower_id].contains(id)).collect();
-    let (gone_id, gone) = (others[0], cluster.members[&others[0]].clone());
+    let gone_id = others[0];
+    let gone = cluster.members[&others[0]].clone();
     for (member, is_leader) in [(&leader, 1.0), (&follower, 0.0)] {
         until_equal(member, QUORUM, 1.0).await;
         until_equal(member, "etcd_server_is_leader", is_leader).await;

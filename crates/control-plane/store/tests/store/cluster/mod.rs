@@ -101,7 +101,8 @@ async fn write_loop(kv: Arc<Embedded>, name: String, stop: Arc<AtomicBool>, coun
 async fn a_clean_stop_of_the_leader_fails_no_write() {
     let mut cluster = Cluster::start(3, Disk::Memory).await;
     let leader = cluster.leader().await;
-    let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let count = Arc::new(AtomicUsize::new(0));
     let followers = cluster.members.iter().filter(|(id, _)| **id != leader);
     let writers: Vec<_> = followers
         .flat_map(|(id, member)| (0..4).map(move |n| (format!("/{id}/{n}"), member.clone())))
@@ -269,8 +270,8 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         behind.ready(harness::TIMEOUT).await.unwrap();
         assert_eq!(behind.status().await.unwrap().revision, revision);
         let range = |serializable| RangeRequest { serializable, ..RangeRequest::new(KeyRange::prefix("/")) };
-        let (here, there) =
-            (behind.range(range(true)).await.unwrap(), writer.range(range(false)).await.unwrap());
+        let here = behind.range(range(true)).await.unwrap();
+        let there = writer.range(range(false)).await.unwrap();
         assert_eq!(here, there);
         let mut stream = behind.watch(watch(revision - 20)).await.unwrap();
         expect_revisions(&mut stream, revision - 20, revision).await;

@@ -44,7 +44,9 @@ async fn a_restore_keeps_the_data_and_fences_off_old_members() {
     get(&cluster.members[&1], "/before").await.unwrap();
     cluster.stop().await;
     let stopped = coracle_store::snapshot_stopped_store(&cluster.dir(1)).await.unwrap();
-    let (bytes, source, dir) = (stopped.bytes, stopped.into_reader(), cluster.dir(1));
+    let bytes = stopped.bytes;
+    let source = stopped.into_reader();
+    let dir = cluster.dir(1);
     std::fs::remove_dir_all(&dir).unwrap();
     let restore = move || snapshot::restore(&dir, source, bytes, &dir, snapshot::RestoreOptions::default());
     tokio::task::spawn_blocking(restore).await.unwrap().unwrap();

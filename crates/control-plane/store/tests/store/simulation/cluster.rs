@@ -38,7 +38,9 @@ pub(crate) async fn assemble(world: &Rc<World>, servers: usize) {
 async fn add(world: &World, by: &Node, node: &Node, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     while Instant::now() < deadline {
-        let (id, host, address) = (node.member.get(), node.host.clone(), node.address());
+        let id = node.member.get();
+        let host = node.host.clone();
+        let address = node.address();
         let added = by.with_store(move |store| {
             Box::pin(
                 async move { store.member_add(Some(id), &host, &address).await.map_err(|e| e.to_string()) },

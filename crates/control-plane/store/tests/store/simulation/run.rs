@@ -138,7 +138,8 @@ fn report(world: &World, trace: String, elapsed: Duration, panics: &[String]) ->
 /// tests.
 fn record_panics() -> Arc<Mutex<Vec<String>>> {
     let panics: Arc<Mutex<Vec<String>>> = Arc::default();
-    let (recorded, thread) = (panics.clone(), std::thread::current().id());
+    let recorded = panics.clone();
+    let thread = std::thread::current().id();
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if std::thread::current().id() == thread {

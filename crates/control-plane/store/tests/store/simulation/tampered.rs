@@ -260,7 +260,8 @@ fn rejects_repeated_revision() {
     assert!(twice.contains(&ViolationKind::RepeatedRevision), "{twice:?}");
     let two = verdict(|history, calls| {
         // The write with an unknown outcome was applied twice.
-        let (seen, clocks) = (history.tick(), vec![19_000]);
+        let seen = history.tick();
+        let clocks = vec![19_000];
         let mut events = history.revisions[&10].events.clone();
         events[0].kv.mod_revision = 11;
         events[0].kv.version += 1;

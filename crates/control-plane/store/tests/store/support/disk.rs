@@ -231,7 +231,8 @@ fn surviving_length(medium: &Medium, pending: &[Change], mode: CrashMode, rng: &
 }
 
 fn put(bytes: &mut Vec<u8>, offset: u64, data: &[u8]) {
-    let (begin, end) = (offset as usize, offset as usize + data.len());
+    let begin = offset as usize;
+    let end = offset as usize + data.len();
     if bytes.len() < end {
         bytes.resize(end, 0);
     }
@@ -360,8 +361,10 @@ mod tests {
     #[test]
     fn power_loss_during_commit() {
         let power = Power::default();
-        let (log, state) = (Disk::new(&power), Disk::new(&power));
-        let (log, state) = (log.open(), state.open());
+        let log = Disk::new(&power);
+        let state = Disk::new(&power);
+        let log = log.open();
+        let state = state.open();
         log.set_len(SECTOR).unwrap();
         power.off_after(1);
         state.set_len(SECTOR).unwrap();

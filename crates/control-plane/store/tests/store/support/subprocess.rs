@@ -27,7 +27,8 @@ pub(crate) fn delegate(name: &str) -> bool {
         return false;
     }
     let output = command(name).env(DELEGATED, "1").output().expect("failed to start the test binary");
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(has_passed(&output), "{stdout}{stderr}");
     true
 }

@@ -39,7 +39,8 @@ impl Cluster {
         let third =
             Server::coracle_with(System::new()?, build, &["server", "--name=server-3"], &join).await?;
 
-        let (mut agent, (flags, gateway)) = (System::new()?, node_flags()?);
+        let mut agent = System::new()?;
+        let (flags, gateway) = node_flags()?;
         let mut command = Command::new(&build.path);
         command.args(["agent", "--node-name", NODE, "--server", &url]).args(flags);
         command.arg("--data-dir").arg(agent.dir().join(DATA_DIR));

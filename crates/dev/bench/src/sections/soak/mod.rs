@@ -171,7 +171,8 @@ impl Run<'_> {
 
 /// Counts the samples at `paths`.
 async fn count_series(server: &Server, paths: &[String]) -> Result<usize> {
-    let (api, mut count) = (server.admin().await?, 0);
+    let api = server.admin().await?;
+    let mut count = 0;
     for path in paths {
         let text = api.text(path).await?;
         count += text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count();

@@ -128,7 +128,8 @@ async fn churn_namespace(cluster: &Cluster, api: &Api, iteration: u64) -> Result
     let name = format!("churn-{iteration}");
     let used = use_namespace(cluster, api, &name, iteration).await;
     // Retried, since a namespace that a fault left behind would look like a leak.
-    let (server, path) = (&cluster.servers[0], format!("/api/v1/namespaces/{name}"));
+    let server = &cluster.servers[0];
+    let path = format!("/api/v1/namespaces/{name}");
     let delete = async || unless_status(StatusCode::NOT_FOUND, server.admin().await?.delete(&path).await);
     server.system.wait_for("namespace deletion", RELAXED, delete).await?;
     let is_deleted = async || {

@@ -119,7 +119,8 @@ async fn start(template: &Template, programs: &Programs) -> Result<Vec<Contender
         (Subject::WASMTIME, wasmtime, hosts::wasmtime, &[SAME_MODULE]),
     ] {
         let Some(program) = program else { continue };
-        let (mut system, address) = (System::new()?, free_address()?);
+        let mut system = System::new()?;
+        let address = free_address()?;
         start(&mut system, program, &project, address)?;
         system.wait_for("the application", RELAXED, async || Http::get_once(address, HOST).await).await?;
         contenders.push(Contender { subject, system, address, comparisons });
@@ -138,7 +139,8 @@ async fn compare(
             results.add(&contender.subject, &format!("{} {what}{comparison}", template.name), unit, value);
         }
     };
-    let (sizes, mut rate) = (round.sizes, None);
+    let sizes = round.sizes;
+    let mut rate = None;
     for contender in round.order(contenders) {
         contender.load(sizes, sizes.ticks(if round.number == 0 { 5.0 } else { 1.0 }), None).await?;
         let samples = contender.load(sizes, sizes.ticks(3.0), None).await?;
@@ -156,7 +158,9 @@ async fn compare(
 
 impl Contender {
     async fn load(&self, sizes: &Sizes, duration: Duration, rate: Option<f64>) -> Result<Samples> {
-        let (address, connections, mut samples) = (self.address, sizes.in_flight, Samples::default());
+        let address = self.address;
+        let connections = sizes.in_flight;
+        let mut samples = Samples::default();
         let load = Load { address, host: HOST, path: "/hello/world", connections, duration, rate };
         load.run(&self.system, &mut samples).await.map(|()| samples)
     }
@@ -166,7 +170,8 @@ impl Contender {
     }
 
     fn coracle(&self, build: &Build, arguments: &[&str]) -> Result<()> {
-        let (dir, mut command) = (self.system.dir(), Command::new(&build.path));
+        let dir = self.system.dir();
+        let mut command = Command::new(&build.path);
         command.args(arguments).current_dir(dir).env("KUBECONFIG", dir.join(DATA_DIR).join("kubeconfig"));
         output(&mut command).map(drop)
     }
@@ -178,7 +183,8 @@ impl Contender {
 
     /// Changes the application. Returns the milliseconds until the new release has responded.
     async fn edit(&self, build: &Build, template: &Template) -> Result<f64> {
-        let (path, started_at) = (self.project().join(template.source), Instant::now());
+        let path = self.project().join(template.source);
+        let started_at = Instant::now();
         fs::write(&path, fs::read_to_string(&path)?.replace("Hello ", "Hello again "))?;
         self.deploy(build).await.map(|()| elapsed_ms(started_at))
     }

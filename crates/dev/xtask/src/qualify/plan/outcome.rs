@@ -83,7 +83,8 @@ impl Counts {
         let mut announcements = lines.filter(|line| line.starts_with("Will run "));
         let Some(announcement) = announcements.next() else { return Self::default() };
         let summary = last_line(output, " Passed");
-        let (passed, failed) = (number_before(&summary, " Passed"), number_before(&summary, " Failed"));
+        let passed = number_before(&summary, " Passed");
+        let failed = number_before(&summary, " Failed");
         Self { passed, failed, skipped: number_before(&announcement, " of ").saturating_sub(passed + failed) }
     }
 }

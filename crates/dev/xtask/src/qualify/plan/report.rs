@@ -48,7 +48,9 @@ test or runs none. The last column shows the commit that the step's tests came f
 /// Summarizes the results in one sentence.
 pub fn verdict(results: &[(&Step, Record)]) -> String {
     let count = |status| results.iter().filter(|(_, record)| record.status == status).count();
-    let (passed, failed, total) = (count(Status::Passed), count(Status::Failed), results.len());
+    let passed = count(Status::Passed);
+    let failed = count(Status::Failed);
+    let total = results.len();
     if passed == total {
         return format!("All {total} steps passed.");
     }

@@ -71,7 +71,8 @@ async fn basic_authentication_follows_its_secret() {
 
 #[tokio::test]
 async fn satisfy_combines_the_checks() {
-    let (allow, deny) = (("allowlist-source-range", "192.0.2.1"), ("denylist-source-range", "192.0.2.1"));
+    let allow = ("allowlist-source-range", "192.0.2.1");
+    let deny = ("denylist-source-range", "192.0.2.1");
     for (satisfy, range, client, credentials, expected) in [
         ("all", allow, "192.0.2.1", PASSWORD, 200),
         ("all", allow, "192.0.2.1", "", 401),
@@ -137,7 +138,8 @@ async fn one_regex_makes_all_paths_of_its_host_case_insensitive_regexes() {
 
 #[tokio::test]
 async fn closed_paths_do_not_fall_through_to_an_open_route() {
-    let (regex, digest) = (("use-regex", "true"), ("auth-type", "digest"));
+    let regex = ("use-regex", "true");
+    let digest = ("auth-type", "digest");
     let routes = [
         ("a/api/(.*)", &[regex][..]),
         ("a/api/(?!public).*", &[regex, ("allowlist-source-range", "192.0.2.1")]),

@@ -15,8 +15,10 @@ async fn start(primary: (&str, &[(&str, &str)]), canary: (&str, &[(&str, &str)])
 
 #[tokio::test]
 async fn header_precedes_cookie_and_cookie_precedes_weight() {
-    let (header, cookie) = (("canary-by-header", "X-Canary"), ("canary-by-cookie", "beta"));
-    let (all, value) = (("canary-weight", "100"), ("canary-by-header-value", "v2"));
+    let header = ("canary-by-header", "X-Canary");
+    let cookie = ("canary-by-cookie", "beta");
+    let all = ("canary-weight", "100");
+    let value = ("canary-by-header-value", "v2");
     let pattern = ("canary-by-header-pattern", "^v[3-4]");
     for (annotations, headers, is_canary) in [
         (&[("canary-weight", "0")][..], "", false),

@@ -147,8 +147,8 @@ async fn reset_upload_never_appears_complete() {
 async fn affinity_cookie_pins_client_to_endpoint() {
     let affinity = Some(CookieAffinity { name: "s".into(), attributes: "; Path=/".into() });
     let gateway = Gateway::with_rule(Rule { affinity, ..rule("two") }).await;
-    let (first, second) =
-        (gateway.get("a", "/", "").await, gateway.get("a", "/", "cookie: s=gone\r\n").await);
+    let first = gateway.get("a", "/", "").await;
+    let second = gateway.get("a", "/", "cookie: s=gone\r\n").await;
     assert_ne!(field(&first, "set-cookie").unwrap(), field(&second, "set-cookie").unwrap());
     let cookie = field(&first, "set-cookie").unwrap().strip_suffix("; Path=/").unwrap();
     for _ in 0..4 {
@@ -192,7 +192,8 @@ async fn accepts_client_address_from_trusted_proxies() {
 #[tokio::test]
 async fn draining_completes_in_flight_requests_and_rejects_new_ones() {
     let gateway = Gateway::with_rule(rule("web")).await;
-    let (mut stream, address) = (gateway.connect().await, gateway.http);
+    let mut stream = gateway.connect().await;
+    let address = gateway.http;
     stream.write_all(b"POST /stream HTTP/1.1\r\nhost: a\r\ncontent-length: 6\r\n\r\none").await.unwrap();
     read_until(&mut stream, "one").await;
     let drained = tokio::spawn(gateway.server.drain());
@@ -204,7 +205,8 @@ async fn draining_completes_in_flight_requests_and_rejects_new_ones() {
 
 #[tokio::test]
 async fn requests_are_counted_logged_and_traced() {
-    let (dir, (collector, spans)) = (tempfile::tempdir().unwrap(), backend().await);
+    let dir = tempfile::tempdir().unwrap();
+    let (collector, spans) = backend().await;
     let log = dir.path().join("access.log");
     let config = coracle_telemetry::Config::from_variables(&|name| match name {
         "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(format!("http://{collector}")),
@@ -223,7 +225,8 @@ async fn requests_are_counted_logged_and_traced() {
     tokio::spawn(
         telemetry.run(gateway.state.network.telemetry_dialer(gateway.http.ip()), Default::default()),
     );
-    let (trace, parent) = ("ab".repeat(16), "cd".repeat(8));
+    let trace = "ab".repeat(16);
+    let parent = "cd".repeat(8);
     let response =
         gateway.get("a", "/p?token=secret", &format!("traceparent: 00-{trace}-{parent}-01\r\n")).await;
 

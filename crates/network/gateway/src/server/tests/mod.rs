@@ -126,7 +126,8 @@ impl Gateway {
             passwords: crate::access::PasswordChecker::default(),
             open_ports: ArcSwap::default(),
         });
-        let (mut server, mut upstreams) = (Server::new(Arc::clone(&gateway), node_ip), Upstreams::default());
+        let mut server = Server::new(Arc::clone(&gateway), node_ip);
+        let mut upstreams = Upstreams::default();
         let table = Table { ingress_routes, ..Table::default() };
         let mut upstream = |port: &ServicePort| {
             upstreams.get(port, || match &*port.namespace {
@@ -270,7 +271,8 @@ async fn read_until(stream: &mut dyn Io, end: &str) -> String {
 /// Serves HTTP/1.1 and HTTP/2.
 async fn backend() -> (SocketAddr, Arc<Seen>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let (address, seen) = (listener.local_addr().unwrap(), Arc::<Seen>::default());
+    let address = listener.local_addr().unwrap();
+    let seen = Arc::<Seen>::default();
     let all = Arc::clone(&seen);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {

@@ -40,7 +40,8 @@ async fn invalid_requests_are_violations() {
 
 #[tokio::test]
 async fn idle_calls_are_limited_by_the_budget() {
-    let ((node, channel), mut calls) = (Node::with_channel(), Vec::new());
+    let (node, channel) = Node::with_channel();
+    let mut calls = Vec::new();
     node.budget.set_limit(Resource::Descriptors, Some(8));
     for _ in 0..30 {
         calls.push(channel.dial().await.unwrap());
@@ -55,7 +56,8 @@ async fn idle_calls_are_limited_by_the_budget() {
 #[tokio::test]
 async fn descriptors_are_discarded_and_a_crash_is_a_reset() {
     let (node, channel) = Node::with_channel();
-    let (mut listener, call) = (node.other.listen(None, 80).unwrap(), channel.dial().await.unwrap());
+    let mut listener = node.other.listen(None, 80).unwrap();
+    let call = channel.dial().await.unwrap();
     let (witness, smuggled) = Channel::pair().unwrap();
     call.send(&(CONNECT, at(&node.other, 80)), &[smuggled.as_fd()]).await.unwrap();
     let socket = Channel::from(call.receive::<()>(99).await.unwrap().1.remove(0));

@@ -27,8 +27,11 @@ struct Node {
 
 impl Node {
     fn with_channel() -> (Self, Channel) {
-        let (fabric, budget, (near, far)) = (fabric(), Budget::default(), Channel::pair().unwrap());
-        let (pod, other) = (attach(&fabric, "pod"), attach(&fabric, "other"));
+        let fabric = fabric();
+        let budget = Budget::default();
+        let (near, far) = Channel::pair().unwrap();
+        let pod = attach(&fabric, "pod");
+        let other = attach(&fabric, "other");
         pod.set_budget(budget.clone());
         let served = tokio::spawn(pod.clone().for_container().serve(near));
         (Self { fabric, pod, other, budget, served }, far.into())

@@ -81,7 +81,8 @@ async fn drain_waits_for_the_guest_to_close_but_not_for_the_client() {
     let (node, worker) = Node::with_worker();
     let mut listener = worker.listen(None, 80).unwrap();
     let client = node.other.connect(at(&worker, 80)).await.unwrap();
-    let (mut guest, mut drained) = (listener.accept().await.unwrap(), pin!(worker.drain()));
+    let mut guest = listener.accept().await.unwrap();
+    let mut drained = pin!(worker.drain());
     guest.write_all(&[1; 66_000]).await.unwrap();
     guest.shutdown().await.unwrap();
     tokio::select! {
@@ -96,7 +97,8 @@ async fn drain_waits_for_the_guest_to_close_but_not_for_the_client() {
 async fn datagrams_are_sent_while_others_are_unread() {
     let (node, worker) = Node::with_worker();
     worker.wait_for_policies().await;
-    let (mut socket, own) = (worker.bind_datagrams(worker.ip(), 53).unwrap(), at(&worker, 53));
+    let mut socket = worker.bind_datagrams(worker.ip(), 53).unwrap();
+    let own = at(&worker, 53);
     let sizes = [0, DATAGRAM_BYTES_MAX, 1, DATAGRAM_BYTES_MAX];
     sizes.iter().for_each(|size| socket.send(vec![1; *size].into(), own).unwrap());
     assert!(matches!(socket.send("x".into(), at(&node.other, 1)), Err(Error::ConnectionRefused(_))));
@@ -119,7 +121,8 @@ async fn sockets_close_when_the_pod_is_detached_or_serving_stops() {
     for detaches in [true, false] {
         let (mut node, worker) = Node::with_worker();
         let mut listener = worker.listen(None, 80).unwrap();
-        let (mut socket, table) = (worker.bind_datagrams(worker.ip(), 0).unwrap(), worker.socket_table());
+        let mut socket = worker.bind_datagrams(worker.ip(), 0).unwrap();
+        let table = worker.socket_table();
         assert_eq!([table.tcp(), table.udp()], [[listener.local_addr()], [socket.local_addr()]]);
         if detaches {
             node.pod.detach()

@@ -80,7 +80,8 @@ async fn closes_and_resets_arrive_after_the_data_in_both_directions() {
 #[tokio::test]
 async fn backpressure_stops_the_guest_and_its_output_outlives_the_container() {
     let (mut node, worker) = Node::with_worker();
-    let ((mut guest, peer), mut written) = (node.connect(&worker).await, 0);
+    let (mut guest, peer) = node.connect(&worker).await;
+    let mut written = 0;
     for _ in 0..200 {
         written += guest.write(&[1; 10_000]).now_or_never().map_or(0, Result::unwrap);
         tokio::task::yield_now().await;

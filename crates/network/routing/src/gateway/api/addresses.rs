@@ -19,7 +19,8 @@ pub(super) struct Assignments<'a>(HashMap<(&'a str, &'a str), IpAddr>);
 
 impl<'a> Assignments<'a> {
     pub(super) fn new(objects: &'a Objects, lookup: &dyn Lookup) -> Self {
-        let (mut candidates, mut named_by_any) = (Vec::new(), HashSet::new());
+        let mut candidates = Vec::new();
+        let mut named_by_any = HashSet::new();
         for (gateway, class) in objects.our_gateways() {
             let named = requested_addresses(gateway);
             named_by_any.extend(named.iter().flatten().flatten().copied());

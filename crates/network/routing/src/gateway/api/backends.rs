@@ -51,7 +51,9 @@ pub(super) fn service_port(
         return Err(Fault::new("InvalidKind", message));
     }
     resolver.check_reference_grant(from, to)?;
-    let (namespace, name, port) = (to.namespace_or(from.namespace), &to.name, to.port.unwrap_or_default());
+    let namespace = to.namespace_or(from.namespace);
+    let name = &to.name;
+    let port = to.port.unwrap_or_default();
     let fault = |reason, problem: &str| Fault::new(reason, format!("Service {namespace}/{name} {problem}"));
     let service =
         resolver.lookup.service(namespace, name).ok_or_else(|| fault("BackendNotFound", "was not found"))?;

@@ -24,13 +24,15 @@ pub fn claims<'a>(objects: &'a Objects, lookup: &dyn Lookup) -> Vec<Claim<'a>> {
         claims.extend(listeners.iter().filter_map(|(host, since)| claim(host, *since, claimant)));
     }
     for route in routes::collect(objects) {
-        let (object, times) = (route.object, ClaimTimes::of(&route.object.metadata));
+        let object = route.object;
+        let times = ClaimTimes::of(&route.object.metadata);
         for reference in &object.spec.parent_refs {
             let mut candidates = parents.iter().zip(&listeners);
             let found =
                 candidates.find(|(parent, _)| parent.matches_reference(reference, object.namespace()));
             let Some((parent, listeners)) = found else { continue };
-            let (own, claimant) = (parent.referrer().namespace, parent.claimant(object.namespace()));
+            let own = parent.referrer().namespace;
+            let claimant = parent.claimant(object.namespace());
             let attached = times.since(&parent_item(own, &reference.name));
             for (spec, (listener_host, since)) in parent.listeners().iter().zip(listeners) {
                 if !resolver.allows_namespace(&spec.allowed_routes.namespaces, own, object.namespace()) {

@@ -67,8 +67,8 @@ pub fn install_or_upgrade(existing: &[ObjectMeta]) -> impl Iterator<Item = Write
             return None;
         }
         let schema = schema::parse(include_str!("definitions.txt"), definition.kind);
-        let (resource, mut object) =
-            (ResourceType::of::<CustomResourceDefinition>(), definition.object(schema));
+        let resource = ResourceType::of::<CustomResourceDefinition>();
+        let mut object = definition.object(schema);
         Some(match old {
             None => Write::Create { resource, namespace: None, object, outcome_events: None },
             Some(old) => {

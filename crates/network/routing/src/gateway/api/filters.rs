@@ -61,7 +61,8 @@ fn header_changes(spec: &HeaderModifier) -> Result<HeaderChanges, Fault> {
 }
 
 fn redirect(spec: &UrlParts) -> Result<Redirect, Fault> {
-    let (scheme, host) = (spec.scheme.clone(), spec.hostname.clone());
+    let scheme = spec.scheme.clone();
+    let host = spec.hostname.clone();
     Ok(Redirect { scheme, host, port: spec.port, path: path_change(&spec.path)?, status: spec.status_code })
 }
 

@@ -81,7 +81,9 @@ fn conflict(
     listener: &ResolvedListener<'_>,
     parents: &[Parent<'_>],
 ) -> Option<Fault> {
-    let (a, b, port) = (&parents[served.parent], &parents[listener.parent], served.spec.port);
+    let a = &parents[served.parent];
+    let b = &parents[listener.parent];
+    let port = served.spec.port;
     if listener.spec.port != port || listener.spec.protocol == "UDP" || !a.shares_address_with(b) {
         return None;
     }

@@ -36,7 +36,8 @@ pub(super) struct Parent<'a> {
 
 /// All parents, the oldest first. A ListenerSet counts as no older than its Gateway, and follows it.
 pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> Vec<Parent<'a>> {
-    let (assignments, mut parents) = (Assignments::new(objects, resolver.lookup), Vec::new());
+    let assignments = Assignments::new(objects, resolver.lookup);
+    let mut parents = Vec::new();
     for (gateway, class) in objects.our_gateways() {
         let parent = Parent::from_gateway(gateway, class, &assignments, resolver);
         let sets = objects
@@ -47,7 +48,8 @@ pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> 
         parents.push(parent);
     }
     parents.sort_by_key(|parent| {
-        let (gateway, set) = (parent.gateway.conflict_rank(), parent.set.map(|set| set.conflict_rank()));
+        let gateway = parent.gateway.conflict_rank();
+        let set = parent.set.map(|set| set.conflict_rank());
         (gateway.0.max(set.and_then(|set| set.0)), gateway, set)
     });
     parents
@@ -67,7 +69,8 @@ impl<'a> Parent<'a> {
         assignments: &Assignments<'_>,
         resolver: &mut Resolver<'_>,
     ) -> Self {
-        let (addresses, range) = (assignments.addresses(gateway, class), addresses::address_pool(class));
+        let addresses = assignments.addresses(gateway, class);
+        let range = addresses::address_pool(class);
         let parameters =
             gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
                 Fault::new("InvalidParameters", "Parameters are not supported: remove parametersRef")

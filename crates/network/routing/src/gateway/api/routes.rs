@@ -230,7 +230,8 @@ impl RuleTranslator<'_, '_, '_> {
                 let filters = self.filters(&backend.filters)?;
                 has_unsupported_filter |= filters.is_none();
                 let target = self.target(&backend.target).filter(|_| filters.is_some());
-                let (weight, filters) = (backend.weight, filters.unwrap_or_default());
+                let weight = backend.weight;
+                let filters = filters.unwrap_or_default();
                 rule.backends.push(Backend { weight, target: target.ok_or(NO_BACKEND), filters });
             }
         }

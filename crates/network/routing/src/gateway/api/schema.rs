@@ -23,7 +23,8 @@ type Types<'a> = HashMap<&'a str, (&'a str, Vec<&'a str>)>;
 /// Returns the schema of the type `name` in `text`.
 pub(super) fn parse(text: &str, name: &str) -> Value {
     let text = expand(text);
-    let (mut types, mut current) = (Types::new(), "");
+    let mut types = Types::new();
+    let mut current = "";
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if !line.starts_with(' ') {
             let (name, rest) = line.split_once(' ').unwrap_or_default();

@@ -398,7 +398,8 @@ fn gateway_is_programmed_with_node_addresses() {
 
 #[test]
 fn gateways_get_stable_unique_addresses_from_class_range() {
-    let (plain, secure) = (listener("l", 443, "HTTP", ""), listener("l", 443, "HTTPS", ""));
+    let plain = listener("l", 443, "HTTP", "");
+    let secure = listener("l", 443, "HTTPS", "");
     let mut world = World::with_gateway(json!({"listeners": [plain]}))
         .gateway("a/kept", json!({"listeners": [secure]}))
         .gateway("a/named", json!({"addresses": [{"value": "10.0.0.3"}], "listeners": [plain]}))
@@ -408,7 +409,8 @@ fn gateways_get_stable_unique_addresses_from_class_range() {
     }
     let mut addresses_in = |range: &str| {
         world.0[0]["metadata"]["annotations"] = json!({"gateway.coracle.dev/address-range": range});
-        let (writes, listening) = (world.writes(0), world.listeners().len());
+        let writes = world.writes(0);
+        let listening = world.listeners().len();
         let reported = |name: &str| match writes[name]["addresses"][0]["value"].as_str() {
             Some(address) => format!("{address}{}", world.faults(name, "")),
             None => world.faults(name, ""),
@@ -539,8 +541,8 @@ fn listeners_and_routes_cannot_take_the_host_of_an_older_ingress() {
     let class = json!({"metadata": {"name": "ours"}, "spec": {"controller": CONTROLLER}});
     let spec = json!({"ingressClassName": "ours", "rules": [{"host": "shop.test"}]});
     let ingress = json!({"metadata": {"namespace": "b"}, "spec": spec});
-    let (ingresses, classes) =
-        ([Arc::new(from_value(ingress).unwrap())], [Arc::new(from_value(class).unwrap())]);
+    let ingresses = [Arc::new(from_value(ingress).unwrap())];
+    let classes = [Arc::new(from_value(class).unwrap())];
     let mut any = listener("any", 80, "HTTP", "");
     any["allowedRoutes"] = json!({"namespaces": {"from": "All"}});
     let route = |hosts: &[&str]| json!({"hostnames": hosts, "rules": [{}]});

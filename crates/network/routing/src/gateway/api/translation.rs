@@ -45,7 +45,8 @@ impl<'a> Translation<'a> {
             Resolver { lookup, validity, grants: &objects.grants, certificates: BTreeSet::new() };
         let parents = parents::collect(objects, &mut resolver);
         let listeners = listeners::collect(&parents, &objects.owners, &mut resolver);
-        let (mut routes, mut policies) = (routes::collect(objects), Policies::new(objects));
+        let mut routes = routes::collect(objects);
+        let mut policies = Policies::new(objects);
         let mut attached = vec![Vec::new(); listeners.len()];
         for (index, route) in routes.iter_mut().enumerate() {
             route.attach(&parents, &listeners, &mut policies, &mut resolver);

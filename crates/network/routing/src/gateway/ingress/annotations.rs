@@ -58,8 +58,8 @@ impl Annotations {
     }
 
     pub(super) fn rewrite(&self) -> Option<Filter> {
-        let (host, path) =
-            (self.upstream_host.clone(), self.rewrite_target.clone().map(PathChange::Template));
+        let host = self.upstream_host.clone();
+        let path = self.rewrite_target.clone().map(PathChange::Template);
         (host.is_some() || path.is_some()).then_some(Filter::Rewrite { host, path })
     }
 

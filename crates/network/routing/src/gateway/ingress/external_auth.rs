@@ -79,7 +79,9 @@ fn fixed_server(authority: &str, has_tls: bool) -> Option<AuthServer> {
         subject_alt_names: Vec::new(),
         client_certificate: None,
     };
-    let (name, namespace, tls) = (name.to_owned(), namespace.to_owned(), has_tls.then_some(tls));
+    let name = name.to_owned();
+    let namespace = namespace.to_owned();
+    let tls = has_tls.then_some(tls);
     Some(AuthServer::Fixed {
         host: host.to_owned(),
         port: Box::new(ServicePort { namespace, name, port, is_http2: false, tls }),

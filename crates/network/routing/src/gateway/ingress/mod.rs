@@ -106,11 +106,14 @@ pub fn table(
     let mut served: Vec<&Ingress> =
         ingresses.iter().map(|it| &**it).filter(|it| is_served(it, classes)).collect();
     served.sort_by_key(|ingress| conflict_rank(ingress));
-    let (canaries, mut hosts) = (canaries(&served), Hosts::default());
+    let canaries = canaries(&served);
+    let mut hosts = Hosts::default();
     for ingress in served.iter().copied().filter(|it| !is_canary(it)) {
         hosts.add(ingress, rule_hosts(ingress), owners);
     }
-    let (mut table, mut routes, mut default_routes) = (Table::default(), Vec::new(), Vec::new());
+    let mut table = Table::default();
+    let mut routes = Vec::new();
+    let mut default_routes = Vec::new();
     for ingress in served {
         let translation = translate_with(ingress, services, &canaries, &hosts);
         routes.extend(translation.routes);
@@ -198,7 +201,8 @@ fn translate_with<'a>(
         Annotations::parse(&ingress.metadata, routes_max(ingress))
     };
     let translation = Translation { problems, ..Translation::default() };
-    let (tls_hosts, patterns) = (tls_hosts(ingress), Patterns::default());
+    let tls_hosts = tls_hosts(ingress);
+    let patterns = Patterns::default();
     let mut translator = Translator {
         ingress,
         services,
@@ -248,9 +252,11 @@ struct Translator<'a> {
 
 impl<'a> Translator<'a> {
     fn add_path(&mut self, host: &'a str, path: &'a HTTPIngressPath, is_excess: bool) {
-        let (key, host, text) =
-            (backend_key(self.namespace(), host, path), host_pattern(host), path_text(path));
-        let (uses_regex, is_closed) = (self.annotations.uses_regex, self.annotations.is_closed);
+        let key = backend_key(self.namespace(), host, path);
+        let host = host_pattern(host);
+        let text = path_text(path);
+        let uses_regex = self.annotations.uses_regex;
+        let is_closed = self.annotations.is_closed;
         let is_protected = self.annotations.access.is_some()
             || self.is_closed(&host)
             || self.service_protection(&path.backend).is_some();
@@ -357,7 +363,8 @@ impl<'a> Translator<'a> {
     }
 
     fn canary(&mut self, key: BackendKey<'a>) -> Option<(Canary, Backend)> {
-        let (canaries, primary) = (self.canaries, self.ingress);
+        let canaries = self.canaries;
+        let primary = self.ingress;
         let &(ref canary, backend, ingress) = canaries.get(&key)?;
         let is_usable = self.usable_canaries.entry(object::name(&ingress.metadata));
         let is_usable = *is_usable.or_insert_with(|| ignored_access_control(ingress, primary).is_none());
@@ -406,7 +413,8 @@ impl<'a> Translator<'a> {
 
     fn service_port(&self, backend: &IngressBackend) -> Result<ServicePort, String> {
         let backend = backend.service.as_ref().ok_or("only Service backends are supported")?;
-        let (namespace, name) = (self.namespace(), &backend.name);
+        let namespace = self.namespace();
+        let name = &backend.name;
         let service =
             (self.services)(namespace, name).ok_or_else(|| format!("Service {name} does not exist"))?;
         let no_spec = Default::default();

@@ -46,7 +46,8 @@ impl Path<'_> {
         &self,
         patterns: &mut Patterns,
     ) -> (Vec<(Precedence, Matcher)>, Option<PatternError>) {
-        let (text, is_exact) = (self.text, self.path_type == "Exact");
+        let text = self.text;
+        let is_exact = self.path_type == "Exact";
         let is_pattern = self.uses_regex && !is_exact;
         let mut matchers = if is_pattern { Vec::new() } else { self.literal_matchers() };
         let mut error = None;
@@ -71,7 +72,8 @@ impl Path<'_> {
     }
 
     fn literal_matchers(&self) -> Vec<(Precedence, Matcher)> {
-        let (text, ignores_case) = (self.text, self.host_uses_regex);
+        let text = self.text;
+        let ignores_case = self.host_uses_regex;
         let starts_with =
             (Precedence::new(text, false), matcher(PathMatch::StartsWith(text.to_owned()), ignores_case));
         // A regex of ingress-nginx is not anchored at its end. An open `Exact` path stays exact nevertheless.
@@ -99,7 +101,8 @@ fn matcher(path: PathMatch, ignores_case: bool) -> Matcher {
 /// The text that every match starts with if `path` is a regex.
 fn literal_prefix(path: &str) -> &str {
     let (literal, rest) = path.split_at(path.find(SPECIAL).unwrap_or(path.len()));
-    let (mut depth, mut characters) = (0_usize, rest.chars());
+    let mut depth = 0_usize;
+    let mut characters = rest.chars();
     while let Some(character) = characters.next() {
         match character {
             '\\' => _ = characters.next(),

@@ -156,7 +156,8 @@ fn reports_ignored_settings() {
 fn unsupported_or_invalid_access_control_fails_closed() {
     const UNSUPPORTED: &str = "UnsupportedAccessControl";
     const INVALID: &str = "InvalidAccessControl";
-    let (basic, url) = (("auth-type", "basic"), ("auth-url", "https://login.test/"));
+    let basic = ("auth-type", "basic");
+    let url = ("auth-url", "https://login.test/");
     let too_many = vec!["10.0.0.1"; 4097].join(",");
     for (annotations, reason) in [
         (&[("auth-tls-secret", "n/ca")][..], UNSUPPORTED),
@@ -299,7 +300,8 @@ fn protected_service_gets_no_requests() {
 
 #[test]
 fn host_wide_annotations_apply_only_from_namespaces_that_may_serve_the_host() {
-    let (mutual_tls, verify) = (("auth-tls-secret", "n/ca"), ("proxy-ssl-verify", "on"));
+    let mutual_tls = ("auth-tls-secret", "n/ca");
+    let verify = ("proxy-ssl-verify", "on");
     for (host, namespace, annotation, protocol, is_closed, ignores_case) in [
         ("a.test", "n", mutual_tls, "HTTP", true, false),
         ("a.test", "n", ("server-snippet", "deny all;"), "HTTP", true, false),
@@ -363,7 +365,8 @@ fn excess_paths_are_closed_if_they_are_protected() {
     paths.push(("Prefix", "/admin"));
     assert_eq!(translate(&ingress("a", &paths, &[]), &services).routes.len(), PATHS_MAX);
     let guarded = translate(&ingress("a", &paths, &[("allowlist-source-range", "10.0.0.0/8")]), &services);
-    let (served, excess) = (&guarded.routes[PATHS_MAX - 1].1, &guarded.routes[PATHS_MAX].1);
+    let served = &guarded.routes[PATHS_MAX - 1].1;
+    let excess = &guarded.routes[PATHS_MAX].1;
     assert!(served.rule.backends[0].target.is_ok());
     assert!(matches!(&excess.matcher.path, PathMatch::Prefix(path) if path == "/admin"));
     assert!(matches!(excess.rule.backends[0].target, Err(NO_BACKEND)));

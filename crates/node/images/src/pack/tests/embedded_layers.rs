@@ -85,7 +85,8 @@ async fn rejects_hostile_and_misplaced_layers() {
         assert_eq!(layers::summarize(Digest::of(&valid), &valid, &mut total, bytes_max).is_ok(), fits);
     }
 
-    let (wasm, spin) = (module(&[valid]), project("source = 'web.wasm'", &[]));
+    let wasm = module(&[valid]);
+    let spin = project("source = 'web.wasm'", &[]);
     assert!(embedded::check_absent(&[COMPONENT, &section(4, &wasm)[..]].concat()).is_err());
     fs::write(spin.path().join("web.wasm"), wasm).unwrap();
     assert!(matches!(pack(&spin).await, Err(PackError::Layers(_))));

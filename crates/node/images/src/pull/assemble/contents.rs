@@ -27,11 +27,14 @@ impl Assembly<'_> {
         staged: &mut Vec<(Digest, PathBuf)>,
     ) -> Result<(Vec<Module>, Option<Unpacker>), PullError> {
         // `sources` are the files of the modules that may have embedded layers.
-        let (mut modules, mut sources, mut files) = (Vec::new(), Vec::new(), Vec::new());
+        let mut modules = Vec::new();
+        let mut sources = Vec::new();
+        let mut files = Vec::new();
         for (index, layer, kind) in ImageFormat::of(self.manifest, self.config, self.purpose)?.layers {
             match kind {
                 LayerKind::Module => {
-                    let (digest, path) = (digest_of(layer)?, &self.paths[index]);
+                    let digest = digest_of(layer)?;
+                    let path = &self.paths[index];
                     if inspect_layer(layer, path)?.has_layers {
                         sources.push((digest, path.clone()));
                     }
@@ -56,12 +59,14 @@ impl Assembly<'_> {
             });
         }
 
-        let (entry_point, mut has_root) = (entry_point(&modules, config), !files.is_empty());
+        let entry_point = entry_point(&modules, config);
+        let mut has_root = !files.is_empty();
         if let Some((whole, path)) = sources.iter().find(|(digest, _)| Some(*digest) == entry_point) {
             let (code, layers) =
                 embedded::split(std::fs::read(path).map_err(DiskError::new("read", path))?.into())?;
             if !layers.is_empty() {
-                let (digest, path) = (Digest::of(&code), self.scratch.join("module"));
+                let digest = Digest::of(&code);
+                let path = self.scratch.join("module");
                 std::fs::write(&path, code).map_err(DiskError::new("write", &path))?;
                 staged.push((digest, path));
                 modules.iter_mut().filter(|it| it.digest == *whole).for_each(|it| it.digest = digest);

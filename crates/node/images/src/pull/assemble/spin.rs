@@ -27,7 +27,8 @@ impl Assembly<'_> {
         root: &Path,
     ) -> Result<(Vec<Module>, Option<Unpacker>), PullError> {
         let components = self.read_components(locked)?;
-        let (mut modules, mut checked) = (Vec::new(), HashSet::new());
+        let mut modules = Vec::new();
+        let mut checked = HashSet::new();
         for component in &components {
             let (layer, path) = self.find_layer(&component.digest).ok_or_else(|| {
                 AppError::Malformed(format!("no layer contains the source of component {:?}", component.id))
@@ -48,7 +49,8 @@ impl Assembly<'_> {
         let Some((_, path)) = self.find_layer(locked.digest().as_ref()) else {
             return Ok(ComponentLayout::list(self.config)?);
         };
-        let (mut json, max) = (Vec::new(), DOCUMENT_BYTES_MAX as u64);
+        let mut json = Vec::new();
+        let max = DOCUMENT_BYTES_MAX as u64;
         unpack::open(path)?.take(max + 1).read_to_end(&mut json).map_err(DiskError::new("read", path))?;
         if json.len() > DOCUMENT_BYTES_MAX {
             return Err(PullError::TooLarge { what: "configuration", bytes: locked.size(), max });

@@ -45,7 +45,8 @@ impl Link {
     /// Downloads as a newly started process would.
     async fn download(&self, base: &Content, allowance: usize) -> Result<(), PullError> {
         self.allowance.store(allowance, Ordering::Relaxed);
-        let (path, progress) = (self.dir.path().join("part"), Progress::default());
+        let path = self.dir.path().join("part");
+        let progress = Progress::default();
         let file = File::options().read(true).write(true).create(true).truncate(false).open(&path).unwrap();
         let blob = Blob { digest: self.content.name, size: self.content.size };
         Download::resume(self, blob, (&path, file), &progress)

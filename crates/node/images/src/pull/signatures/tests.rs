@@ -38,9 +38,11 @@ impl Signer {
 
 #[test]
 fn requires_signature_for_the_image_from_a_trusted_key() {
-    let (signer, other) = (Signer::new(), Signer::new());
+    let signer = Signer::new();
+    let other = Signer::new();
     let keys = PublicKey::from_pem(signer.pem().as_bytes()).unwrap();
-    let (image, else_) = (Digest::of(b"image"), Digest::of(b"another"));
+    let image = Digest::of(b"image");
+    let else_ = Digest::of(b"another");
     let name: Reference = "a.io/x:1".parse().unwrap();
     let check_signatures =
         |found: &[SignedPayload]| verify(found, &keys, Some(&Identity::MatchRepository), &name, image);

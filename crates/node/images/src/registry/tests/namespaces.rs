@@ -31,7 +31,8 @@ fn without_config(host: &str, request: &Request<Incoming>) -> Option<TestRespons
 
 #[tokio::test]
 async fn cached_image_is_private_under_every_name_after_a_restart() {
-    let (dir, (host, _)) = (tempfile::tempdir().unwrap(), serve(|_, _| None).await);
+    let dir = tempfile::tempdir().unwrap();
+    let (host, _) = serve(|_, _| None).await;
     let id = pull_id(&open_puller(dir.path(), &host), PRIVATE).await.unwrap();
     let store = Store::open(Some(dir.path())).unwrap();
     let repositories = ["coracle.local/a/app", "coracle.local/app", "CORACLE.local:443/a/app", "x.io/x"];
@@ -70,7 +71,8 @@ async fn copies_are_independent() {
 
 #[tokio::test]
 async fn another_registry_can_claim_only_shared_content() {
-    let ((host, _), (hostile, _)) = (serve(|_, _| None).await, serve(without_module).await);
+    let (host, _) = serve(|_, _| None).await;
+    let (hostile, _) = serve(without_module).await;
     for (name, is_shared) in [(PRIVATE, false), ("coracle.local/app:v1", true)] {
         let dir = tempfile::tempdir().unwrap();
         let puller = open_puller(dir.path(), &host);
@@ -81,7 +83,8 @@ async fn another_registry_can_claim_only_shared_content() {
 
 #[tokio::test]
 async fn another_registry_cannot_claim_the_blobs_of_an_unfinished_pull() {
-    let ((host, _), (hostile, _)) = (serve(without_module).await, serve(without_config).await);
+    let (host, _) = serve(without_module).await;
+    let (hostile, _) = serve(without_config).await;
     let dir = tempfile::tempdir().unwrap();
     let puller = open_puller(dir.path(), &host);
     assert!(pull_id(&puller, PRIVATE).await.is_err());

@@ -98,9 +98,11 @@ impl<T> types::HostDescriptorWithStore<T> for HasFiles {
             }
         };
         let batches = stream::try_unfold(None, move |names| {
-            let (base, permit) = (base.clone(), permit.clone());
+            let base = base.clone();
+            let permit = permit.clone();
             async move {
-                let (batch, _permit) = (spawn_blocking(move || next_entries(&base, names)).await, permit);
+                let batch = spawn_blocking(move || next_entries(&base, names)).await;
+                let _permit = permit;
                 batch.map_err(convert::error_code)
             }
         });
@@ -220,7 +222,8 @@ impl<T> types::HostDescriptorWithStore<T> for HasFiles {
         open_flags: OpenFlags,
         flags: DescriptorFlags,
     ) -> Outcome<Fd> {
-        let (open_flags, flags) = (convert::open_flags(open_flags), convert::requested_flags(flags));
+        let open_flags = convert::open_flags(open_flags);
+        let flags = convert::requested_flags(flags);
         let permit = with(store, |files| Ok(files.acquire_permit()?))?;
         let opened = in_directory(store, &fd, path.len(), move |base| {
             let opened = base.open(&path, follows(path_flags), open_flags, flags)?;

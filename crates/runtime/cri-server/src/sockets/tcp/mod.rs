@@ -222,7 +222,8 @@ impl Sockets<'_> {
 
     /// Makes `socket` the owner of a connection's two streams.
     fn attach(&mut self, socket: &Resource<Socket>, stream: Stream) -> SocketResult<Streams> {
-        let (local, peer) = (stream.local_addr(), stream.peer_addr());
+        let local = stream.local_addr();
+        let peer = stream.peer_addr();
         let (reader, writer) = split(stream);
         let input: DynInputStream = Box::new(reader.clone());
         let output: DynOutputStream = Box::new(writer.clone());

@@ -93,7 +93,8 @@ impl<T: Send> HostTcpSocketWithStore<T> for HasSockets {
         mut store: Access<'_, T, Self>,
         this: Resource<TcpSocket>,
     ) -> SocketResult<StreamReader<Resource<TcpSocket>>> {
-        let (getter, mut sockets) = (store.getter(), store.get());
+        let getter = store.getter();
+        let mut sockets = store.get();
         let net = sockets.net;
         let socket = sockets.socket(&retag(&this)).map_err(error)?;
         if matches!(socket.state, State::Unbound) {
@@ -132,7 +133,8 @@ fn poll_connected(socket: &mut Socket, cx: &mut Context<'_>) -> Poll<SocketResul
 }
 
 fn connected(stream: Stream) -> State {
-    let (local, peer) = (stream.local_addr(), stream.peer_addr());
+    let local = stream.local_addr();
+    let peer = stream.peer_addr();
     let (reader, writer) = split(stream);
     State::Connected(Connection { local, peer, reader: Some(reader), writer: Some(writer) })
 }

@@ -156,7 +156,8 @@ impl HostUdpSocket for Sockets<'_> {
         local_address: IpSocketAddress,
     ) -> SocketResult<()> {
         self.table.get(&network)?;
-        let (address, net) = (SocketAddr::from(local_address), self.net);
+        let address = SocketAddr::from(local_address);
+        let net = self.net;
         net.wait_for_policies().await;
         let socket = self.table.get_mut(&retag::<_, Socket>(&this))?;
         if socket.is_binding {

@@ -43,8 +43,10 @@ pub(super) enum FrameHeader {
 impl FrameHeader {
     pub(super) fn parse(bytes: [u8; HEADER_BYTES]) -> Self {
         let mut bytes = &bytes[..];
-        let (first, second) = (bytes.get_u32(), bytes.get_u32());
-        let (flags, length) = ((second >> 24) as u8, (second & 0xff_ffff) as usize);
+        let first = bytes.get_u32();
+        let second = bytes.get_u32();
+        let flags = (second >> 24) as u8;
+        let length = (second & 0xff_ffff) as usize;
         match first >> 31 {
             0 => Self::Data { stream: first, is_last: flags & FLAG_FIN != 0, length },
             _ => Self::Control { kind: first as u16, flags, length },

@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn header_blocks_share_compression_state() {
-        let (mut writer, mut reader) = (Writer::new(), Reader::new());
+        let mut writer = Writer::new();
+        let mut reader = Reader::new();
         for headers in [&[("streamtype", "error")][..], &[("streamtype", "data"), ("port", "80")], &[]] {
             let read = reader.read(&writer.write(headers)).unwrap();
             let read: Vec<_> = read.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();

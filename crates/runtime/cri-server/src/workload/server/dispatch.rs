@@ -72,8 +72,8 @@ type Slot = [Option<OwnedSemaphorePermit>; 2];
 
 impl Dispatcher {
     pub(super) fn new(factory: Arc<Factory>) -> Arc<Self> {
-        let (concurrency, backlog) =
-            (factory.settings.concurrency as usize, factory.settings.backlog as usize);
+        let concurrency = factory.settings.concurrency as usize;
+        let backlog = factory.settings.backlog as usize;
         let [admitted, running, probes, local, abandoned] =
             [concurrency + backlog, concurrency, PROBES_MAX, LOCAL_REQUESTS_MAX, concurrency]
                 .map(|permits| Arc::new(Semaphore::new(permits)));
@@ -103,7 +103,8 @@ impl Dispatcher {
         request: Request<WasiBody>,
         source: Source,
     ) -> Response<WasiBody> {
-        let (started_at, mut span) = (Instant::now(), None);
+        let started_at = Instant::now();
+        let mut span = None;
         let response = self.dispatch(request, source, &mut span).await.unwrap_or_else(Kind::response);
         self.factory.workload.account().requests().record(started_at.elapsed());
         traced(response, span)
@@ -116,7 +117,8 @@ impl Dispatcher {
         source: Source,
         span: &mut Option<Span>,
     ) -> Result<Response<WasiBody>, Kind> {
-        let (factory, headers) = (&self.factory, request.headers());
+        let factory = &self.factory;
+        let headers = request.headers();
         if request.uri().authority().is_none() && !headers.contains_key(header::HOST) {
             return Err(factory.report(Kind::InvalidHost.because("missing Host header")));
         }
@@ -156,7 +158,8 @@ impl Dispatcher {
             Instances::Shared(..) => None,
         };
         let deadline = factory.settings.timeout.map(|timeout| Instant::now() + timeout);
-        let ((reply, response), progress) = (oneshot::channel(), watch::Sender::new(Progress::Waiting));
+        let (reply, response) = oneshot::channel();
+        let progress = watch::Sender::new(Progress::Waiting);
         let call = Call { request, scheme, is_urgent, scope, reply, progress: progress.subscribe() };
         let handler = factory.spawn(Arc::clone(self).supervise(index, call, class, slot, reserved, deadline));
         let kind = match response.await {
@@ -195,7 +198,8 @@ impl Dispatcher {
         reserved: Option<Reserved>,
         deadline: Option<Instant>,
     ) -> Result<(), Kind> {
-        let (factory, progress) = (&self.factory, call.progress.clone());
+        let factory = &self.factory;
+        let progress = call.progress.clone();
         // An initialized instance outlasts a late probe. Otherwise, its replacement would be just as late.
         let is_probe = class == Class::Probe && reserved.is_none();
         let handled = match &self.handlers[index] {

@@ -166,7 +166,8 @@ impl Factory {
 
     /// Runs guest code within the container's CPU limit.
     pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> T {
-        let (workload, account) = (&self.workload, self.workload.account());
+        let workload = &self.workload;
+        let account = self.workload.account();
         let work = workload.process().account.scope(work);
         account.cpu().run(workload.host().scheduler(), &workload.process().cpu, work).await
     }
@@ -188,8 +189,8 @@ impl Factory {
         mut reuse: impl FnMut(bool) -> Option<T>,
         adopt: impl FnOnce(Instance) -> T,
     ) -> Result<T, Failure> {
-        let (account, deadline) =
-            (self.workload.account(), is_urgent.then(|| Instant::now() + URGENT_WAIT_MAX));
+        let account = self.workload.account();
+        let deadline = is_urgent.then(|| Instant::now() + URGENT_WAIT_MAX);
         loop {
             let granted = if is_urgent || account.memory_limit().is_none() {
                 reuse(true).map_or_else(|| Granted::New(self.gate.admit()), Granted::Existing)

@@ -148,19 +148,24 @@ impl Server {
     }
 
     async fn serve_connection(&self, stream: Stream) {
-        let (workload, peer) = (&self.factory.workload, self.factory.workload.net.peer(&stream));
+        let workload = &self.factory.workload;
+        let peer = self.factory.workload.net.peer(&stream);
         let address = stream.peer_addr();
-        let (has_request, is_http2) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(false)));
+        let has_request = Arc::new(AtomicBool::new(true));
+        let is_http2 = Arc::new(AtomicBool::new(false));
         // Each request holds a receiver until its response has ended.
         let in_flight = watch::Sender::new(());
-        let (got_request, got_http2, requests) =
-            (Arc::clone(&has_request), Arc::clone(&is_http2), in_flight.clone());
-        let (dispatcher, connections) = (Arc::clone(&self.dispatcher), Arc::clone(&self.connections));
+        let got_request = Arc::clone(&has_request);
+        let got_http2 = Arc::clone(&is_http2);
+        let requests = in_flight.clone();
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let connections = Arc::clone(&self.connections);
         let handler = coracle_http_server::handler(move |request: Request<RequestBody>| {
             let is_http1 = request.version() != Version::HTTP_2;
             got_request.store(true, Ordering::Relaxed);
             got_http2.store(!is_http1, Ordering::Relaxed);
-            let (dispatcher, connections) = (Arc::clone(&dispatcher), Arc::clone(&connections));
+            let dispatcher = Arc::clone(&dispatcher);
+            let connections = Arc::clone(&connections);
             let request_guard = requests.subscribe();
             async move {
                 let mut response =

@@ -188,9 +188,11 @@ fn start(factory: &Arc<Factory>, mut instance: Instance, requests: u32) -> Lease
     let (jobs, queue) = mpsc::unbounded_channel();
     let state = watch::Sender::new(State { active: 1, streaming: 0, remaining: requests - 1 });
     let (failed, failure) = watch::channel(None);
-    let (worker, shared) = (Worker { jobs, state: state.clone(), failure }, Arc::clone(factory));
+    let worker = Worker { jobs, state: state.clone(), failure };
+    let shared = Arc::clone(factory);
     factory.spawn(async move {
-        let (factory, closed) = (shared, CancellationToken::new());
+        let factory = shared;
+        let closed = CancellationToken::new();
         let result = tokio::select! {
             result = factory.run(Box::pin(run(&mut instance, queue, &closed))) => result,
             () = expire(&factory, &state, &closed) => {
@@ -253,7 +255,8 @@ async fn call(
 /// Closes an instance once it is retired and has no requests. Returns when the grace period for its remaining tasks has
 /// passed. It runs outside the event loop, which a guest can block.
 async fn expire(factory: &Factory, state: &watch::Sender<State>, closed: &CancellationToken) {
-    let (mut changes, stop) = (state.subscribe(), &factory.workload.signals().terminate);
+    let mut changes = state.subscribe();
+    let stop = &factory.workload.signals().terminate;
     loop {
         let State { active, remaining, .. } = *changes.borrow_and_update();
         if (active, remaining) == (0, 0) {

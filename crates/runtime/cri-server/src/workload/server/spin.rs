@@ -35,7 +35,8 @@ pub(super) fn route(
     else {
         return Routed::Response(respond(StatusCode::BAD_REQUEST, "invalid Host header\n"));
     };
-    let (router, path) = (&app.app.router, request.uri().path());
+    let router = &app.app.router;
+    let path = request.uri().path();
     let found = match chained {
         Some(component) => router.chain(component, path),
         None if path.starts_with(WELL_KNOWN_PREFIX) => return Routed::Response(well_known(app, path)),

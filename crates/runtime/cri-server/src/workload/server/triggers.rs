@@ -34,7 +34,8 @@ static SESSIONS: Mutex<BTreeMap<[String; 3], Weak<SessionLock>>> = Mutex::new(BT
 
 /// Starts the container's triggers. Their settings are checked even if the pod has disabled them.
 pub(super) fn start(factory: &Arc<Factory>, service: &Arc<dyn LocalService>) -> Result<(), mqtt::Error> {
-    let (workload, settings) = (&factory.workload, &factory.workload.spec().triggers);
+    let workload = &factory.workload;
+    let settings = &factory.workload.spec().triggers;
     let Main::Spin(app) = &workload.main else { return Ok(()) };
     for SpinTrigger { config, component, export, status } in &app.triggers {
         let mut handler = Handler::for_export(&component.program, export.clone());

@@ -12,7 +12,8 @@ use wasip3::sockets::types::{IpAddressFamily, IpSocketAddress, Ipv4SocketAddress
 use wasip3::wit_bindgen::StreamReader;
 use wasip3::{wit_future, wit_stream};
 
-const LOCALHOST: IpSocketAddress = IpSocketAddress::Ipv4(Ipv4SocketAddress { port: 0, address: (127, 0, 0, 1) });
+const LOCALHOST: IpSocketAddress =
+    IpSocketAddress::Ipv4(Ipv4SocketAddress { port: 0, address: (127, 0, 0, 1) });
 
 wasip3::cli::command::export!(Command);
 
@@ -32,7 +33,9 @@ impl Guest for Command {
         print("files\n").await;
         tcp().await;
         udp().await;
-        assert!(!wasip3::sockets::ip_name_lookup::resolve_addresses("localhost".into()).await.unwrap().is_empty());
+        assert!(
+            !wasip3::sockets::ip_name_lookup::resolve_addresses("localhost".into()).await.unwrap().is_empty()
+        );
         print("sockets\n").await;
         Ok(())
     }
@@ -55,13 +58,15 @@ async fn files() {
         root.open_at(PathFlags::empty(), path.into(), flags, DescriptorFlags::READ | DescriptorFlags::WRITE)
     };
     root.create_directory_at("tmp/d".into()).await.unwrap();
-    let (file, content) = (open("tmp/d/f", OpenFlags::CREATE).await.unwrap(), vec![7; 200_000]);
+    let file = open("tmp/d/f", OpenFlags::CREATE).await.unwrap();
+    let content = vec![7; 200_000];
     let (stream, write) = stream_of(content.clone());
     join!(write, file.write_via_stream(stream, 0).into_future()).1.unwrap();
     assert_eq!(file.stat().await.unwrap().size, 200_000);
     assert_eq!(file.read_via_stream(0).0.collect().await, content);
     assert_eq!(std::fs::read("/tmp/d/f").unwrap(), content, "WASI 0.2 sees the same file");
-    let directory = root.open_at(PathFlags::empty(), "tmp/d".into(), OpenFlags::DIRECTORY, DescriptorFlags::READ);
+    let directory =
+        root.open_at(PathFlags::empty(), "tmp/d".into(), OpenFlags::DIRECTORY, DescriptorFlags::READ);
     assert_eq!(directory.await.unwrap().read_directory().0.collect().await[0].name, "f");
     assert!(matches!(open("tmp/absent", OpenFlags::empty()).await, Err(ErrorCode::NoEntry)));
 }
@@ -71,7 +76,8 @@ async fn tcp() {
     listener.bind(LOCALHOST).unwrap();
     let mut connections = listener.listen().unwrap();
     client.connect(listener.get_local_address().unwrap()).await.unwrap();
-    let (server, content) = (connections.next().await.unwrap(), vec![9; 1_000_000]);
+    let server = connections.next().await.unwrap();
+    let content = vec![9; 1_000_000];
     let (stream, write) = stream_of(content.clone());
     let ((), sent, received) = join!(write, client.send(stream).into_future(), server.receive().0.collect());
     assert!(sent.is_ok() && received == content);

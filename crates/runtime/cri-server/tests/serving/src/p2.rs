@@ -4,7 +4,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use wasip2::exports::http::incoming_handler::Guest;
-use wasip2::http::types::{ErrorCode, Fields, IncomingRequest, OutgoingBody, OutgoingResponse, ResponseOutparam};
+use wasip2::http::types::{
+    ErrorCode, Fields, IncomingRequest, OutgoingBody, OutgoingResponse, ResponseOutparam,
+};
 
 use crate::{ERROR, HOLD_MS, allocate, describe, parse};
 
@@ -14,7 +16,8 @@ struct Handler;
 
 impl Guest for Handler {
     fn handle(request: IncomingRequest, out: ResponseOutparam) {
-        let (path, text) = (request.path_with_query().unwrap(), describe(request.scheme()));
+        let path = request.path_with_query().unwrap();
+        let text = describe(request.scheme());
         let (action, argument) = parse(&path);
         let number = argument.parse().unwrap_or(0);
         match action {

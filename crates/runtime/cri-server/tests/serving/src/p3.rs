@@ -16,9 +16,11 @@ struct Handler;
 
 impl Guest for Handler {
     async fn handle(request: Request) -> Result<Response, ErrorCode> {
-        let (path, mut text) = (request.get_path_with_query().unwrap(), describe(request.get_scheme()));
+        let path = request.get_path_with_query().unwrap();
+        let mut text = describe(request.get_scheme());
         let (action, argument) = parse(&path);
-        let (number, is_stream) = (argument.parse().unwrap_or(0), action == "stream");
+        let number = argument.parse().unwrap_or(0);
+        let is_stream = action == "stream";
         match action {
             "sleep" => {
                 println!("start");
@@ -38,7 +40,8 @@ impl Guest for Handler {
             }
             _ => {}
         }
-        let ((mut writer, body), (finish, trailers)) = (wit_stream::new(), wit_future::new(|| Ok(None)));
+        let (mut writer, body) = wit_stream::new();
+        let (finish, trailers) = wit_future::new(|| Ok(None));
         wasip3::spawn(async move {
             if is_stream {
                 writer.write_all(b"first".to_vec()).await;

@@ -122,7 +122,8 @@ fn read(input: &InputStream, length: usize) -> Result<Vec<u8>, String> {
 
 fn connections() -> Checked {
     let ((near, input, output), (far, far_input, far_output)) = pair()?;
-    let (near_local, far_remote) = (told(near.local_address())?, told(far.remote_address())?);
+    let near_local = told(near.local_address())?;
+    let far_remote = told(far.remote_address())?;
     ensure(port_of(near_local) == port_of(far_remote), (near_local, far_remote))?;
     ensure(port_of(told(near.remote_address())?) == port_of(told(far.local_address())?), "the other end")?;
     told(output.blocking_write_and_flush(b"there"))?;
@@ -211,7 +212,8 @@ fn udp() -> Result<(UdpSocket, u16), String> {
 }
 
 fn datagrams() -> Checked {
-    let ((near, near_port), (far, far_port)) = (udp()?, udp()?);
+    let (near, near_port) = udp()?;
+    let (far, far_port) = udp()?;
     let (incoming, _) = told(far.stream(None))?;
     let (_, outgoing) = told(near.stream(None))?;
     let to =
@@ -233,7 +235,9 @@ fn datagrams() -> Checked {
 
 /// A connected socket receives only from its peer, and sends without an address.
 fn connected_datagrams() -> Checked {
-    let ((near, near_port), (far, far_port), (other, _)) = (udp()?, udp()?, udp()?);
+    let (near, near_port) = udp()?;
+    let (far, far_port) = udp()?;
+    let (other, _) = udp()?;
     let (incoming, outgoing) = told(near.stream(Some(v4(LOOPBACK, far_port))))?;
     ensure(port_of(told(near.remote_address())?) == far_port, near.remote_address())?;
     let (far_incoming, far_outgoing) = told(far.stream(None))?;
@@ -254,7 +258,8 @@ fn connected_datagrams() -> Checked {
 }
 
 fn sizes() -> Checked {
-    let ((near, _), (_far, far_port)) = (udp()?, udp()?);
+    let (near, _) = udp()?;
+    let (_far, far_port) = udp()?;
     let (_, outgoing) = told(near.stream(Some(v4(LOOPBACK, far_port))))?;
     told(outgoing.check_send())?;
     let large = OutgoingDatagram { data: vec![0; 70_000], remote_address: None };

@@ -45,7 +45,8 @@ fn is_query(connection: &Connection, sql: &str) -> bool {
 }
 
 fn run_all(connection: &Connection, sql: &str, mut parameters: &[Value]) -> Result<String> {
-    let (mut table, mut affected) = (r#""columns":[],"rows":[]"#.to_owned(), 0);
+    let mut table = r#""columns":[],"rows":[]"#.to_owned();
+    let mut affected = 0;
     let mut batch = Batch::new(connection, sql);
     while let Some(mut statement) = batch.next()? {
         let (own, rest) = parameters

@@ -24,8 +24,9 @@ const FILES_MAX: usize = 4096;
 /// If a file cannot be read or applied, or differs from the applied file of that name.
 pub async fn migrate(context: &Context, name: &str, directory: &str) -> Result<()> {
     let path = configured_path(context, name).await;
-    let (container, name, directory) =
-        (Arc::clone(&context.container), name.to_owned(), directory.to_owned());
+    let container = Arc::clone(&context.container);
+    let name = name.to_owned();
+    let directory = directory.to_owned();
     let stop = StopOnDrop::new(Arc::clone(&container));
     let maintenance = Maintenance { budget: context.budget().clone(), control: Arc::clone(&stop.0) };
     let job = move || -> Result<()> {
@@ -37,7 +38,8 @@ pub async fn migrate(context: &Context, name: &str, directory: &str) -> Result<(
             Err(error) if error.kind() == io::ErrorKind::NotFound && file.is_err() => return Ok(()),
             names => names.map_err(|error| unreadable(&directory, error))?,
         };
-        let (mut migrations, mut memory) = (Vec::new(), container.budget().empty(Resource::Memory));
+        let mut migrations = Vec::new();
+        let mut memory = container.budget().empty(Resource::Memory);
         for name in names {
             let path = format!("{}/{name}", directory.trim_end_matches('/'));
             let sql = read(&*files, &path, &mut memory).map_err(|error| unreadable(&path, error))?;
@@ -76,7 +78,8 @@ fn read(files: &dyn Files, path: &str, memory: &mut Reservation) -> io::Result<S
         return Err(io::Error::other(format!("the file is larger than {} MiB", policy::SQL_BYTES_MAX >> 20)));
     }
     memory.grow(size).map_err(io::Error::other)?;
-    let (mut bytes, mut filled) = (vec![0; size as usize], 0);
+    let mut bytes = vec![0; size as usize];
+    let mut filled = 0;
     while filled < bytes.len() {
         match file.read_at(&mut bytes[filled..], filled as u64)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -139,7 +139,8 @@ async fn guests_read_during_maintenance_and_wait_to_write() {
 
 #[test]
 fn backup_reports_a_corrupt_database() {
-    let (from, to) = (Fixture::new(), Fixture::new());
+    let from = Fixture::new();
+    let to = Fixture::new();
     fs::write(&from.file.path, [7; 4096]).unwrap();
     assert!(matches!(from.maintenance.back_up(&from.file, &to.file), Err(MaintenanceError::Corrupt(_))));
 }

@@ -43,7 +43,8 @@ pub(super) async fn build(dir: &Path, options: &Options) -> Result<Vec<u8>> {
     ensure!(!packages.last().is_some_and(|it| it.is_library()), "invalid --package: expected a main package");
     let overlay = overlay::write(&go, &packages, temporary.path()).await?;
 
-    let (module, log) = (temporary.path().join("module"), temporary.path().join("log"));
+    let module = temporary.path().join("module");
+    let log = temporary.path().join("log");
     // `-trimpath` also keeps the temporary paths out of the keys of Go's build cache.
     let build = go.command("build").args(["-trimpath"]).option("-overlay", &overlay).option("-o", &module);
     let ldflags = options.ldflags.as_ref().map(|flags| format!("-ldflags={flags}"));

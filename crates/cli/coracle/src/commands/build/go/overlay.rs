@@ -27,11 +27,13 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
         files.insert(path.with_file_name("coracle.go"), store(&format!("{name}.wrapper"), content)?);
         files.insert(path, store(name, &renamed)?);
     }
-    let (mut edits, mut directives) = (Vec::new(), Vec::new());
+    let mut edits = Vec::new();
+    let mut directives = Vec::new();
     for &(path, change, content) in PACKAGES {
         let found = packages.iter().find(|it| it.import_path == path && it.dir.is_absolute());
         let Some(package) = found.filter(|it| change.applies_to(&it.go_files)) else { continue };
-        let (mut dir, module) = (package.dir.clone(), &package.module);
+        let mut dir = package.dir.clone();
+        let module = &package.module;
         // Go rejects overlays for its module cache, so the module is replaced with itself, under another path.
         if let Ok(module_dir) = module.dir.strip_prefix(&go.gomodcache)
             && !module.version.is_empty()
@@ -41,7 +43,9 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
             // Old modules have no go.mod in their directory.
             files.insert(alias.join("go.mod"), module.go_mod.clone());
             // `go work edit -replace` would mistake the `@` in the directory's name for a version.
-            let (name, version, quoted) = (&module.path, &module.version, serde_json::to_string(&alias)?);
+            let name = &module.path;
+            let version = &module.version;
+            let quoted = serde_json::to_string(&alias)?;
             edits.push(format!("-dropreplace={name}@{version}"));
             directives.push(format!("replace {name} {version} => {quoted}\n"));
         }

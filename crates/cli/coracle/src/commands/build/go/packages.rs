@@ -97,7 +97,8 @@ pub(super) fn explain_failure(packages: &[Package], log: &str) -> Option<Error> 
     let (main, dependencies) = packages.split_last()?;
     let mut unvisited: HashMap<_, _> = dependencies.iter().map(|it| (&it.import_path, it)).collect();
     let mut queue = VecDeque::from([(main, main.import_path.clone())]);
-    let (mut reports, mut has_external) = (Vec::new(), false);
+    let mut reports = Vec::new();
+    let mut has_external = false;
     while let Some((importer, chain)) = queue.pop_front() {
         for package in importer.imports.iter().filter_map(|path| unvisited.remove(path)) {
             let path = package.import_path.as_str();

@@ -87,7 +87,8 @@ impl Interpreter {
     pub(super) async fn stdlib_layer(&self, project: &Path) -> Result<PathBuf> {
         let inputs = [self.dir.as_os_str().as_encoded_bytes(), TZDATA.as_bytes()];
         let fill = async |dir: &Path| {
-            let (wheels, root) = (temporary_dir(dir)?, temporary_dir(dir)?);
+            let wheels = temporary_dir(dir)?;
+            let root = temporary_dir(dir)?;
             let pip = host_python(project).args([
                 "-m",
                 "pip",
@@ -135,7 +136,8 @@ fn check_version(printed: &str) -> Result<()> {
 
 async fn snapshot(project: &Path, world: &World, dir: &Path) -> Result<()> {
     terminal::note("Preparing the Python interpreter, which later builds reuse");
-    let (sources, environment) = (temporary_dir(dir)?, temporary_dir(dir)?);
+    let sources = temporary_dir(dir)?;
+    let environment = temporary_dir(dir)?;
     create_dir(sources.path().join("coracle_runtime"))?;
     for (name, content) in SOURCES {
         generate(sources.path(), name, content)?;

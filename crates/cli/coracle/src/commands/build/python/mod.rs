@@ -40,7 +40,8 @@ async fn application_layer(
         }
     }
     let entry_point = selection.entry_point.as_deref().unwrap_or_default();
-    let (root, layer) = (work.join("bytecode"), work.join("bytecode.tar.gz"));
+    let root = work.join("bytecode");
+    let layer = work.join("bytecode.tar.gz");
     interpreter.run(&["application", entry_point], sources.path(), &root).await?;
     write_layer(&root, &layer)?;
     Ok(layer)

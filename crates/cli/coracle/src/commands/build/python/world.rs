@@ -43,7 +43,8 @@ impl World {
         let name = resolve.id_of_name(package, &world.name);
         let extended = TEMPLATE.replace("{{world}}", &name).replace("{{version}}", &version);
 
-        let (mut paths, mut text) = (vec![base], extended.clone());
+        let mut paths = vec![base];
+        let mut text = extended.clone();
         for path in sources.paths() {
             let content =
                 std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))?;

@@ -113,7 +113,8 @@ fn find_in_containers(
     pod: &Value,
     find: impl Fn(&Value) -> Vec<String>,
 ) -> Option<(Vec<String>, Vec<String>)> {
-    let (mut names, mut found) = (Vec::new(), BTreeSet::new());
+    let mut names = Vec::new();
+    let mut found = BTreeSet::new();
     for container in containers(spec(pod)) {
         let wrong = find(container);
         if !wrong.is_empty() {
@@ -170,7 +171,8 @@ fn app_armor(pod: &Value, _: LevelVersion) -> Option<String> {
         types.append(&mut old);
     }
     let noun = if types.len() == 1 { "profile" } else { "profiles" };
-    let (offenders, types) = (join_offenders(&offenders)?, quoted(&types));
+    let offenders = join_offenders(&offenders)?;
+    let types = quoted(&types);
     Some(format!("forbidden AppArmor {noun} ({offenders} must not set AppArmor profile type to {types})"))
 }
 
@@ -185,7 +187,8 @@ fn added_capabilities(pod: &Value, standard: LevelVersion) -> Option<String> {
         return None;
     }
     let (names, extra) = find_in_containers(pod, |one| forbidden_capabilities(one, &CAPABILITIES))?;
-    let (offenders, extra) = (noun_list("container", &names), quoted(&extra));
+    let offenders = noun_list("container", &names);
+    let extra = quoted(&extra);
     let detail = format!("{offenders} must not include {extra} in securityContext.capabilities.add");
     Some(format!("non-default capabilities ({detail})"))
 }
@@ -255,7 +258,8 @@ fn unmasked(pod: &Value) -> Option<String> {
         let mask = setting(one, "procMount").and_then(Value::as_str).filter(|mask| *mask != "Default");
         mask.map(str::to_owned).into_iter().collect()
     })?;
-    let (offenders, masks) = (noun_list("container", &names), quoted(&masks));
+    let offenders = noun_list("container", &names);
+    let masks = quoted(&masks);
     Some(format!("procMount ({offenders} must not set securityContext.procMount to {masks})"))
 }
 
@@ -280,7 +284,8 @@ fn selinux(pod: &Value, _: LevelVersion) -> Option<String> {
     }
     let named = ["user", "role"].into_iter().filter(|name| found.iter().any(|one| one == name));
     detail.extend(named.map(|name| format!("{name} may not be set")));
-    let (offenders, detail) = (join_offenders(&offenders)?, detail.join("; "));
+    let offenders = join_offenders(&offenders)?;
+    let detail = detail.join("; ");
     Some(format!("seLinuxOptions ({offenders} set forbidden securityContext.seLinuxOptions: {detail})"))
 }
 
@@ -290,7 +295,8 @@ fn seccomp(pod: &Value, standard: LevelVersion) -> Option<String> {
 
 fn unconfined(pod: &Value) -> Option<String> {
     let (offenders, types) = find_in_pod(pod, |owner| forbidden_profile(owner, "seccompProfile"));
-    let (offenders, types) = (join_offenders(&offenders)?, quoted(&types));
+    let offenders = join_offenders(&offenders)?;
+    let types = quoted(&types);
     Some(format!("seccompProfile ({offenders} must not set securityContext.seccompProfile.type to {types})"))
 }
 
@@ -332,7 +338,8 @@ fn restricted_capabilities(pod: &Value, standard: LevelVersion) -> Option<String
     });
     let adds = find_in_containers(pod, |one| forbidden_capabilities(one, &["NET_BIND_SERVICE"])).map(
         |(names, extra)| {
-            let (offenders, extra) = (noun_list("container", &names), quoted(&extra));
+            let offenders = noun_list("container", &names);
+            let extra = quoted(&extra);
             format!("{offenders} must not include {extra} in securityContext.capabilities.add")
         },
     );
@@ -341,7 +348,8 @@ fn restricted_capabilities(pod: &Value, standard: LevelVersion) -> Option<String
 }
 
 fn volume_types(pod: &Value, _: LevelVersion) -> Option<String> {
-    let (mut names, mut types) = (Vec::new(), BTreeSet::new());
+    let mut names = Vec::new();
+    let mut types = BTreeSet::new();
     for volume in list(pod, "/spec/volumes") {
         let mut sources = volume.as_object().into_iter().flatten().map(|(name, _)| name);
         if let Some(source) =
@@ -356,7 +364,8 @@ fn volume_types(pod: &Value, _: LevelVersion) -> Option<String> {
     }
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let types: Vec<String> = types.into_iter().collect();
-    let (offenders, types) = (noun_list("volume", &names), noun_list("restricted volume type", &types));
+    let offenders = noun_list("volume", &names);
+    let types = noun_list("restricted volume type", &types);
     Some(format!("restricted volume types ({offenders} {verb} {types})"))
 }
 

@@ -87,7 +87,9 @@ fn pod_resources(pod: &Value, field: &str) -> Amounts {
 
 /// The most that the containers need at one time, during initialization or after it.
 fn containers_total(pod: &Value, field: &str) -> Amounts {
-    let (mut sum, mut sidecars, mut peak) = (Amounts::new(), Amounts::new(), Amounts::new());
+    let mut sum = Amounts::new();
+    let mut sidecars = Amounts::new();
+    let mut peak = Amounts::new();
     for container in list(pod, "/spec/containers") {
         add_all(&mut sum, &container_resources(pod, container, field));
     }

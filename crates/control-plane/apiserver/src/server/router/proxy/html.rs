@@ -67,9 +67,11 @@ impl Rewriter {
             AsciiCompatibleEncoding::new(encoding_rs::WINDOWS_1252).expect("Windows-1252 extends ASCII");
         let mut settings =
             Settings::new_send().with_encoding(encoding).with_memory_settings(memory).with_strict(false);
-        let (links, growth) = (Arc::new(links), Arc::new(AtomicUsize::new(0)));
+        let links = Arc::new(links);
+        let growth = Arc::new(AtomicUsize::new(0));
         for &(name, attributes) in LINKS {
-            let (links, growth) = (Arc::clone(&links), Arc::clone(&growth));
+            let links = Arc::clone(&links);
+            let growth = Arc::clone(&growth);
             settings = settings.append_element_content_handler(element!(name, move |element| {
                 for attribute in attributes {
                     if growth.load(Ordering::Relaxed) < GROWTH_BYTES_MAX

@@ -23,7 +23,8 @@ pub(super) struct Activity {
 impl Activity {
     /// Runs a call of the instance.
     pub(super) async fn observe<T>(self: &Arc<Self>, call: impl Future<Output = T>) -> T {
-        let (mut call, waker) = (pin!(call), Waker::from(Arc::clone(self)));
+        let mut call = pin!(call);
+        let waker = Waker::from(Arc::clone(self));
         let output = poll_fn(|cx| {
             self.task.register(cx.waker());
             self.is_suspended.store(false, Ordering::Relaxed);

@@ -125,7 +125,8 @@ impl Pool {
     }
 
     fn enqueue(&self, is_urgent: bool) -> oneshot::Receiver<Result<Pooled, Failure>> {
-        let ((reply, receiver), mut state) = (oneshot::channel(), self.state.lock());
+        let (reply, receiver) = oneshot::channel();
+        let mut state = self.state.lock();
         if let Some((pooled, _)) = state.idle.pop() {
             // The receiver exists.
             let _ = reply.send(Ok(pooled));
@@ -144,8 +145,8 @@ impl Pool {
         if pooled.member.is_some() && pooled.requests_served == 1 {
             pooled.baseline_bytes = bytes;
         }
-        let (account, growth) =
-            (self.factory.workload.account(), bytes.saturating_sub(pooled.baseline_bytes));
+        let account = self.factory.workload.account();
+        let growth = bytes.saturating_sub(pooled.baseline_bytes);
         let is_outgrown = || self.memory().is_outgrown(growth, account.instances());
         if is_outgrown() {
             self.drop_surplus();
@@ -228,8 +229,8 @@ impl Pool {
             // Only a request repeats a failed initialization.
             return state.initializing == 0 && (state.failed_at.is_none() || !state.waiting.is_empty());
         }
-        let (workload, members) =
-            (&self.factory.workload, state.initialized.iter().filter_map(Weak::upgrade));
+        let workload = &self.factory.workload;
+        let members = state.initialized.iter().filter_map(Weak::upgrade);
         let load = Load {
             waiting: state.waiting.len(),
             initializing: state.initializing,
@@ -245,7 +246,8 @@ impl Pool {
     }
 
     async fn add_instance(self: Arc<Self>) {
-        let (factory, started_at) = (&self.factory, Instant::now());
+        let factory = &self.factory;
+        let started_at = Instant::now();
         let created = factory.run(factory.create(&self.handler)).await;
         let mut state = self.state.lock();
         state.initializing -= 1;
