@@ -80,7 +80,7 @@ async fn serving_pod(cluster: &Cluster, app: &Value) -> Result<String> {
 /// The states of the releases of `default/web`, newest first.
 async fn release_states(user: &User) -> Result<Vec<Value>> {
     let list = user.expect(200, "GET default/apps/web/releases", b"").await?;
-    Ok(list["items"].as_array().context("no items")?.iter().map(|it| it["state"].clone()).collect())
+    Ok(list["items"].as_array().context("no items")?.iter().map(|release| release["state"].clone()).collect())
 }
 
 /// The resource versions of all objects that belong to applications.
@@ -89,11 +89,11 @@ async fn versions(cluster: &Cluster) -> Result<Vec<Option<String>>> {
     let deployments = Api::<Deployment>::all(cluster.client()).list(&managed).await?;
     let services = Api::<Service>::all(cluster.client()).list(&managed).await?;
     let ingresses = Api::<Ingress>::all(cluster.client()).list(&managed).await?;
-    let all = deployments.into_iter().map(|it| it.metadata);
+    let all = deployments.into_iter().map(|deployment| deployment.metadata);
     let all = all
-        .chain(services.into_iter().map(|it| it.metadata))
-        .chain(ingresses.into_iter().map(|it| it.metadata));
-    Ok(all.map(|it| it.resource_version).collect())
+        .chain(services.into_iter().map(|service| service.metadata))
+        .chain(ingresses.into_iter().map(|ingress| ingress.metadata));
+    Ok(all.map(|ingress| ingress.resource_version).collect())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,8 +174,9 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     eventually("the failed version's log", || async {
         let logs = admin.expect(200, "GET default/apps/web/logs?tailLines=5", b"").await?;
         ensure!(
-            logs.as_str()
-                .is_some_and(|text| text.lines().any(|it| it.starts_with("[web-") && it.ends_with("bye"))),
+            logs.as_str().is_some_and(|text| text
+                .lines()
+                .any(|line| line.starts_with("[web-") && line.ends_with("bye"))),
             "{logs}"
         );
         Ok(())
@@ -203,7 +204,7 @@ async fn tag(user: &User, app: &Value, tag: &str) -> Result<()> {
 }
 
 fn manifest_path(app: &Value) -> Result<String> {
-    let (_, digest) = app["image"].as_str().and_then(|it| it.split_once('@')).context("no digest")?;
+    let (_, digest) = app["image"].as_str().and_then(|image| image.split_once('@')).context("no digest")?;
     Ok(format!("/v2/default/web/manifests/{digest}"))
 }
 
@@ -284,12 +285,13 @@ async fn release_with_server_errors_fails_and_custom_probes_remain() -> Result<(
 async fn concurrent_changes_do_not_mix() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
-    let put =
-        |it| format!("PUT default/apps/web?image=coracle.local/samples/hello&env=V={it}&host={it}.test");
-    let patch = |it| format!("PATCH default/apps/web?env={it}=1");
+    let put = |name| {
+        format!("PUT default/apps/web?image=coracle.local/samples/hello&env=V={name}&host={name}.test")
+    };
+    let patch = |name| format!("PATCH default/apps/web?env={name}=1");
     for lines in [["a", "b", "c"].map(put), ["A", "B", "C"].map(patch)] {
-        let responses = futures::future::try_join_all(lines.iter().map(|it| admin.send(it, b""))).await?;
-        ensure!(responses.iter().all(|it| it.0 < 300), "{responses:?}");
+        let responses = futures::future::try_join_all(lines.iter().map(|line| admin.send(line, b""))).await?;
+        ensure!(responses.iter().all(|response| response.0 < 300), "{responses:?}");
     }
     ensure!(admin.expect(200, "GET default/apps/web?wait=true", b"").await?["servingRelease"] == 6);
     let deployment = json!(Api::<Deployment>::default_namespaced(cluster.client()).get("web").await?);

@@ -465,7 +465,8 @@ async fn request_bodies_are_limited_per_client() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_floods_do_not_lock_out_users_at_the_same_address() -> Result<()> {
-    let builder = Cluster::start().agents(0).security(|it| it.max_connections_per_client = Some(4));
+    let builder =
+        Cluster::start().agents(0).security(|security| security.max_connections_per_client = Some(4));
     let target = Target::start_with(builder).await?;
     let mut held = Vec::new();
     for _ in 0..10 {
@@ -479,7 +480,9 @@ async fn connection_floods_do_not_lock_out_users_at_the_same_address() -> Result
     for _ in 0..10 {
         silent.push(TcpStream::connect(&target.address).await?);
     }
-    ensure!(silent[0].read_u8().await.is_err_and(|it| it.kind() == std::io::ErrorKind::ConnectionReset));
+    ensure!(
+        silent[0].read_u8().await.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset)
+    );
     for group in [Some("system:masters"), None] {
         let user = target.pki.issue(&CertRequest::client("user", group))?;
         ensure!(target.get(Some(&user), "/apis", &[]).await?.0 == 200, "{group:?}");

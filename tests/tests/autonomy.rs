@@ -82,7 +82,7 @@ async fn offline_node_retains_pods_without_blocking_rollouts() -> Result<()> {
         let own =
             endpoints.find(|one| one.node_name.as_deref() == Some(offline)).and_then(|one| one.conditions);
         ensure!(
-            own.as_ref().is_some_and(|it| (it.ready, it.serving) == (Some(false), Some(true))),
+            own.as_ref().is_some_and(|conditions| (conditions.ready, conditions.serving) == (Some(false), Some(true))),
             "{own:?}"
         );
         Ok(())

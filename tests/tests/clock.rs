@@ -47,7 +47,7 @@ spec:
     let completed = eventually("the Job to complete", || async {
         let all = jobs.list(&ListParams::default()).await?.items;
         ensure!(all.len() == 1, "{} Jobs", all.len());
-        Ok(all[0].status.as_ref().and_then(|it| it.completion_time.clone()).context("not yet")?.0)
+        Ok(all[0].status.as_ref().and_then(|status| status.completion_time.clone()).context("not yet")?.0)
     })
     .await?;
     ensure!(completed > started_at + DAY * 10, "{completed}");
@@ -96,7 +96,7 @@ spec:
         .ready_pod("default", "later")
         .await?
         .status
-        .and_then(|it| it.container_statuses?.pop()?.state?.running?.started_at);
+        .and_then(|status| status.container_statuses?.pop()?.state?.running?.started_at);
     ensure!(started.as_ref().is_some_and(|at| at.0 > Timestamp::now() + DAY * 999), "{started:?}");
     ensure!(secrets.get("shop").await?.data == renewed);
     cluster.stop().await;

@@ -305,8 +305,9 @@ async fn pod_content_never_shares_console_origin() -> Result<()> {
 
     // On the ticket's host, all paths go to the pod, including API paths.
     let own = open(&origin).await?;
-    let at_host =
-        |path: &str| Request::get(path).header("host", own.authority().map_or("", |it| it.as_str()));
+    let at_host = |path: &str| {
+        Request::get(path).header("host", own.authority().map_or("", |authority| authority.as_str()))
+    };
     for path in ["/api/v1/secrets", "/ui/api/config"] {
         let response = anonymous.send(at_host(path).header("impersonate-user", "nobody"), "").await?;
         ensure!(!response.headers().contains_key("content-security-policy"));

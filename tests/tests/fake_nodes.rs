@@ -106,8 +106,9 @@ spec:
     let web = pods.list(&ListParams::default().labels("app=web")).await?.items;
     let mut zones = BTreeMap::<String, usize>::new();
     for pod in &web {
-        let node =
-            nodes.get(pod.spec.as_ref().and_then(|it| it.node_name.as_deref()).context("no node")?).await?;
+        let node = nodes
+            .get(pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).context("no node")?)
+            .await?;
         *zones
             .entry(node.metadata.labels.unwrap_or_default()["topology.kubernetes.io/zone"].clone())
             .or_default() += 1;
@@ -221,7 +222,8 @@ spec:
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_the_kwok_annotation_are_simulated_until_deleted() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
-    let (nodes, path) = (Api::<Node>::all(cluster.client()), "/api/v1/nodes/added");
+    let nodes = Api::<Node>::all(cluster.client());
+    let path = "/api/v1/nodes/added";
     let taints = json!([{"key": "gpu", "effect": "NoSchedule"}]);
     let mut node = json!({
         "metadata": {"name": "plain", "labels": {"kubernetes.io/arch": "s390x"}},

@@ -92,8 +92,11 @@ async fn wait_for_condition(cluster: &Cluster, object: &str, pointer: &str, cond
     eventually(&format!("{object} to report {condition}"), || async {
         let object = get(cluster, format!("{GROUP}/namespaces/default/{object}")).await?;
         let conditions = object.pointer(&format!("/status{pointer}/conditions")).and_then(Value::as_array);
-        let is_current = |it: &Value| it["observedGeneration"] == object["metadata"]["generation"];
-        let is_match = |it: &Value| it["type"] == type_ && it["reason"] == reason && is_current(it);
+        let is_current =
+            |condition: &Value| condition["observedGeneration"] == object["metadata"]["generation"];
+        let is_match = |condition: &Value| {
+            condition["type"] == type_ && condition["reason"] == reason && is_current(condition)
+        };
         ensure!(conditions.is_some_and(|all| all.iter().any(is_match)), "{}", object["status"]);
         Ok(())
     })

@@ -62,13 +62,17 @@ spec:
 async fn start(agents: u16, manifest: &str) -> Result<(Cluster, Vec<[SocketAddr; 2]>)> {
     let cluster = Cluster::start()
         .agents(agents)
-        .gateway(|it| (it.http_port, it.https_port) = (Some(0), Some(0)))
+        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(0), Some(0)))
         .await?;
     cluster.apply(manifest).await?;
     let ingresses: Api<Ingress> = Api::default_namespaced(cluster.client());
     let addresses = eventually("all nodes in the status", || async {
-        let nodes =
-            ingresses.get("hello").await?.status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default();
+        let nodes = ingresses
+            .get("hello")
+            .await?
+            .status
+            .and_then(|status| status.load_balancer?.ingress)
+            .unwrap_or_default();
         ensure!(nodes.len() == usize::from(agents), "{nodes:?}");
         let addresses = nodes.into_iter().map(|node| {
             let ip = node.ip.unwrap_or_default();
@@ -196,7 +200,11 @@ async fn new_certificate_applies_immediately_without_exposing_other_secrets() ->
     let copies: Api<Secret> = Api::namespaced(cluster.client(), "coracle-gateway");
     let copied = copies.list(&ListParams::default()).await?.items;
     ensure!(
-        copied.iter().flat_map(|copy| copy.data.iter().flatten()).map(|it| it.0).eq(["tls.crt", "tls.key"])
+        copied
+            .iter()
+            .flat_map(|copy| copy.data.iter().flatten())
+            .map(|entry| entry.0)
+            .eq(["tls.crt", "tls.key"])
     );
     Api::<Ingress>::default_namespaced(cluster.client()).delete("hello", &DeleteParams::default()).await?;
     eventually("the copy to be removed", || async {
@@ -422,7 +430,7 @@ async fn basic_authentication_copies_only_hashes_and_fails_closed() -> Result<()
         .await?;
         ensure!(get(http, "/").await?.0 == 401);
         let copied =
-            copies.list(&ListParams::default()).await?.items.into_iter().flat_map(|it| it.data).flatten();
+            copies.list(&ListParams::default()).await?.items.into_iter().flat_map(|copy| copy.data).flatten();
         ensure!(copied.map(|(_, value)| value.0).eq([format!("{entry}\n").into_bytes()]));
     }
     Api::<Secret>::default_namespaced(cluster.client()).delete("users", &DeleteParams::default()).await?;
@@ -437,8 +445,12 @@ async fn basic_authentication_copies_only_hashes_and_fails_closed() -> Result<()
 async fn network_policies_apply_to_auth_url() -> Result<()> {
     let (cluster, nodes) = start(1, &application(1, 1, "")).await?;
     cluster.apply(&second_application("kube-public", "sso")).await?;
-    let pod_ip =
-        cluster.ready_pod("kube-public", "sso").await?.status.and_then(|it| it.pod_ip).context("no IP")?;
+    let pod_ip = cluster
+        .ready_pod("kube-public", "sso")
+        .await?
+        .status
+        .and_then(|status| status.pod_ip)
+        .context("no IP")?;
     for url in ["http://sso.kube-public.svc.cluster.local/".to_owned(), format!("http://{pod_ip}:8080/")] {
         annotate(&cluster, "hello", &[("auth-url", &url)]).await?;
         for (range, status) in [("127.0.0.0/8", 200), ("192.0.2.0/24", 500)] {

@@ -35,7 +35,7 @@ async fn has_addresses(cluster: &Cluster, name: &str, expected: &[Ipv4Addr]) -> 
     eventually(&format!("{name} to have the addresses {expected:?}"), || async {
         let ingress = services.get(name).await?.status.and_then(|status| status.load_balancer?.ingress);
         let found: Vec<Ipv4Addr> =
-            ingress.iter().flatten().filter_map(|it| it.ip.as_ref()?.parse().ok()).collect();
+            ingress.iter().flatten().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
         ensure!(found == expected, "found addresses {found:?}");
         Ok(())
     })

@@ -70,7 +70,8 @@ impl Scrape {
         let pairs = labels.split_whitespace().filter_map(|pair| pair.split_once('='));
         let pairs: Vec<_> = pairs.map(|(label, value)| format!("{label}=\"{value}\"")).collect();
         let series = self.0.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-        let matches = |line: &&str| pairs.iter().all(|pair| line.split(['{', ',', '}']).any(|it| it == pair));
+        let matches =
+            |line: &&str| pairs.iter().all(|pair| line.split(['{', ',', '}']).any(|label| label == pair));
         let found: Vec<_> = series.clone().filter(matches).collect();
         ensure!(
             found.len() == 1,

@@ -54,8 +54,9 @@ async fn condition(cluster: &Cluster, name: &str, kind: &str, status: &str, reas
         let app: Value =
             cluster.client().request(Request::get(format!("{APPS}/{name}")).body(Vec::new())?).await?;
         let mut conditions = app["status"]["conditions"].as_array().into_iter().flatten();
-        let found =
-            conditions.find(|it| it["type"] == kind && it["status"] == status && it["reason"] == reason);
+        let found = conditions.find(|condition| {
+            condition["type"] == kind && condition["status"] == status && condition["reason"] == reason
+        });
         Ok(found.with_context(|| app["status"].to_string())?["message"].to_string())
     })
     .await

@@ -45,7 +45,7 @@ async fn outcome(cluster: &Cluster, name: &str, expected: &str) -> Result<String
     let migrations: Api<StorageVersionMigration> = Api::all(cluster.client());
     eventually(&format!("migration {name} to be {expected}"), || async {
         let mut conditions =
-            migrations.get(name).await?.status.and_then(|it| it.conditions).unwrap_or_default();
+            migrations.get(name).await?.status.and_then(|status| status.conditions).unwrap_or_default();
         conditions.retain(|condition| condition.status == "True");
         ensure!(conditions.len() == 1 && conditions[0].type_ == expected, "{conditions:?}");
         Ok(conditions.remove(0).message)

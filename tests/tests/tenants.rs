@@ -74,7 +74,7 @@ async fn wait_for_event(cluster: &Cluster, text: &str) -> Result<()> {
 async fn gateway(cluster: &Cluster) -> Result<SocketAddr> {
     eventually("the gateway's address", || async {
         let status = Api::<Ingress>::namespaced(cluster.client(), "b").get("b").await?.status;
-        let node = status.and_then(|it| it.load_balancer?.ingress?.pop()).context("no address")?;
+        let node = status.and_then(|status| status.load_balancer?.ingress?.pop()).context("no address")?;
         Ok(format!("{}:{}", node.ip.unwrap_or_default(), node.ports.unwrap_or_default()[0].port).parse()?)
     })
     .await
@@ -82,7 +82,9 @@ async fn gateway(cluster: &Cluster) -> Result<SocketAddr> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_and_certificates_stay_with_the_first_namespace() -> Result<()> {
-    let cluster = Cluster::start().gateway(|it| (it.http_port, it.https_port) = (Some(0), Some(0))).await?;
+    let cluster = Cluster::start()
+        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(0), Some(0)))
+        .await?;
     set_up(&cluster).await?;
     cluster.apply(&ingress("a", "own.test", "/")).await?;
     cluster.apply(&ingress("b", "shop.test", "/")).await?;
@@ -114,8 +116,9 @@ async fn hosts_and_certificates_stay_with_the_first_namespace() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_cannot_take_the_gateways_port() -> Result<()> {
     let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();
-    let cluster =
-        Cluster::start().gateway(|it| (it.http_port, it.https_port) = (Some(port), Some(0))).await?;
+    let cluster = Cluster::start()
+        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(port), Some(0)))
+        .await?;
     set_up(&cluster).await?;
     // The gateway has not opened its port yet, as just after a restart.
     let spec = format!("{{type: LoadBalancer, ports: [{{port: {port}}}]}}");

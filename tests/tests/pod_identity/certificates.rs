@@ -22,7 +22,8 @@ async fn decide_next(cluster: &Cluster, decide: impl FnOnce(&[u8]) -> Result<Val
     let requests: Api<PodCertificateRequest> = Api::default_namespaced(cluster.client());
     let request = eventually("a pending request", || async {
         let mut all = requests.list(&ListParams::default()).await?.items.into_iter();
-        all.find(|it| it.status.as_ref().is_none_or(|status| status.conditions.is_none())).context("none")
+        all.find(|request| request.status.as_ref().is_none_or(|status| status.conditions.is_none()))
+            .context("none")
     })
     .await?;
     ensure!(request.spec.unverified_user_annotations.is_some_and(|all| all["example.com/a"] == "b"));

@@ -75,7 +75,7 @@ pub enum State {
 
 impl App {
     pub(crate) fn of(snapshot: &Snapshot) -> Self {
-        let is_deploying = snapshot.history.latest().is_some_and(|it| it.outcome.is_none());
+        let is_deploying = snapshot.history.latest().is_some_and(|record| record.outcome.is_none());
         let (state, message) = match stage(snapshot) {
             Stage::Failed(reason) => (State::Failed, Some(reason)),
             Stage::RegistryOutage(cause) if !is_deploying => (State::Failed, Some(cause)),
@@ -108,14 +108,14 @@ impl App {
             replicas: snapshot.desired_replicas(),
             ready_replicas: snapshot.ready_replicas(),
             options: Options { replicas: None, ..options },
-            release: snapshot.history.latest().map_or(0, |it| it.number),
-            serving_release: snapshot.history.serving().map(|it| it.number),
+            release: snapshot.history.latest().map_or(0, |record| record.number),
+            serving_release: snapshot.history.serving().map(|record| record.number),
             secret_names,
             volume_claim: snapshot.claim_name().map(str::to_owned),
             last_backup: snapshot
                 .claim
                 .as_ref()
-                .and_then(|it| object::annotation(&it.metadata, LAST_BACKUP)?.parse().ok()),
+                .and_then(|claim| object::annotation(&claim.metadata, LAST_BACKUP)?.parse().ok()),
             ..Self::default()
         }
     }

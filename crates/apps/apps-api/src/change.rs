@@ -66,8 +66,9 @@ impl Change {
         };
         let record = &mut draft.record;
         record.spec.options.validate()?;
-        record.number =
-            current.and_then(|it| it.history.latest()).map_or(1, |it| it.number.saturating_add(1));
+        record.number = current
+            .and_then(|snapshot| snapshot.history.latest())
+            .map_or(1, |record| record.number.saturating_add(1));
         record.author.clone_from(&client.user().name);
         record.created_at = Timestamp::now();
         Ok(draft)
@@ -112,7 +113,7 @@ impl Update {
             (false, Some(_)) => "Change secrets",
         };
         let mut base = current.map(Snapshot::base_spec).unwrap_or_default();
-        if current.is_none_or(|it| it.history.latest().is_none()) {
+        if current.is_none_or(|snapshot| snapshot.history.latest().is_none()) {
             base.sources.extend(staged::source(client, id).await?);
         }
         let only_scales = self.only_scales();
@@ -125,7 +126,9 @@ impl Update {
                 options.replicas.or(base.options.replicas.filter(|_| self.replaces_options)).or(Some(1));
         }
         // Scaling must work even if a Secret has since been deleted or given a bad value.
-        if only_scales && current.is_some_and(|it| it.history.base().is_some_and(Record::has_served)) {
+        if only_scales
+            && current.is_some_and(|snapshot| snapshot.history.base().is_some_and(Record::has_served))
+        {
             if options.scale_to_zero.is_some() {
                 check_scaling(&options, upload::declared(&client.privileged(), &base.image).await?)?;
             }
@@ -164,7 +167,7 @@ impl Update {
         let copies = sources::copy(client, id, &mut spec, &base, self.secrets).await?;
         // The variable would hide the secret without any sign.
         if let Some((name, _)) =
-            spec.options.variables().find(|it| spec.secret_names.iter().any(|name| name == it.0))
+            spec.options.variables().find(|variable| spec.secret_names.iter().any(|name| name == variable.0))
         {
             return Err(Status::bad_request(format!(
                 "{name} cannot be both a variable and a secret: unset it first"

@@ -74,7 +74,7 @@ pub(crate) async fn dry_run(client: &Client, id: &AppId, change: Change) -> Resu
 async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change) -> Result<Accepted, Status> {
     // The records must be complete, but a server may have failed before it wrote the last one or its outcome.
     while let Some(unfinished) =
-        lock.operation().await?.filter(|it| matches!(it.phase, Phase::Start | Phase::Revert(_)))
+        lock.operation().await?.filter(|operation| matches!(operation.phase, Phase::Start | Phase::Revert(_)))
     {
         let result = steps::advance(client, id, lock, unfinished, Verdict::Passed).boxed().await;
         result.err().filter(steps::is_transient).map_or(Ok(()), Err)?;
@@ -96,15 +96,17 @@ async fn submit_locked(client: &Client, id: &AppId, lock: &Lock, change: Change)
     if let Some(release) = live.equivalent_release(&draft, &desired, pending.as_ref()) {
         return Ok(Accepted { release, is_new: false, warnings: Vec::new() });
     }
-    let replicas = live.snapshot.as_ref().and_then(|it| it.desired_replicas().max(1).try_into().ok());
-    let previous_replicas = pending.map_or(replicas, |it| it.previous_replicas);
-    let current = live.snapshot.as_ref().map(|it| &*it.deployment);
-    let owner = current.and_then(|it| it.metadata.uid.clone());
+    let replicas =
+        live.snapshot.as_ref().and_then(|snapshot| snapshot.desired_replicas().max(1).try_into().ok());
+    let previous_replicas = pending.map_or(replicas, |operation| operation.previous_replicas);
+    let current = live.snapshot.as_ref().map(|snapshot| &*snapshot.deployment);
+    let owner = current.and_then(|deployment| deployment.metadata.uid.clone());
     for copy in &mut draft.copies {
         copy.1["metadata"]["ownerReferences"] = owner.as_deref().map_or(Value::Null, |uid| id.owners(uid));
         retention::create(client, id, current, &draft.record.spec, copy).await?;
     }
-    let warnings = live.snapshot.as_ref().map(|it| draft.warnings(id, &it.base_spec())).unwrap_or_default();
+    let warnings =
+        live.snapshot.as_ref().map(|snapshot| draft.warnings(id, &snapshot.base_spec())).unwrap_or_default();
     let accepted = Accepted { release: draft.record.number, is_new: owner.is_none(), warnings };
     let Draft { record, needs_digest, .. } = draft;
     let user = client.user().clone();
@@ -139,10 +141,12 @@ impl Live {
             client.list::<ConfigMap>(Some(&id.namespace), &manage::release_selector(id)).await?;
         let snapshot = deployment.map(|deployment| {
             let history = History::new(&records, object::uid(&deployment.metadata));
-            records.retain(|it| !object::is_controlled_by(&it.metadata, object::uid(&deployment.metadata)));
+            records.retain(|record| {
+                !object::is_controlled_by(&record.metadata, object::uid(&deployment.metadata))
+            });
             Snapshot { deployment, ingress, history, ..Snapshot::default() }
         });
-        if snapshot.as_ref().is_some_and(|it| object::is_deleting(&it.deployment.metadata)) {
+        if snapshot.as_ref().is_some_and(|snapshot| object::is_deleting(&snapshot.deployment.metadata)) {
             return Err(Status::failure(
                 409,
                 "Conflict",
@@ -158,7 +162,8 @@ impl Live {
         for stale in self.stale_records.drain(..) {
             client.delete(&named_path::<ConfigMap>(id, object::name(&stale.metadata)), &json!({})).await?;
         }
-        let Some(snapshot) = self.snapshot.as_mut().filter(|it| it.history.serving().is_none()) else {
+        let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.history.serving().is_none())
+        else {
             return Ok(());
         };
         let applied = applied_release(&snapshot.deployment).and_then(|number| snapshot.history.get(number));
@@ -171,7 +176,7 @@ impl Live {
             client.create::<ConfigMap>(id, &object, false).await?;
             steps::mark_served(client, id, &record).await?;
         } else if let Some(record) =
-            applied.filter(|it| it.outcome.is_some() && snapshot.ready_replicas() > 0)
+            applied.filter(|record| record.outcome.is_some() && snapshot.ready_replicas() > 0)
         {
             steps::mark_served(client, id, record).await?;
         }
@@ -187,11 +192,13 @@ impl Live {
         operation: Option<&Operation>,
     ) -> Option<u64> {
         let current = self.snapshot.as_ref()?;
-        let latest =
-            current.history.latest().filter(|it| it.spec == draft.record.spec && !draft.needs_digest)?;
-        let ingress = |it: &Snapshot| it.ingress.as_ref().map(|it| it.spec.clone());
+        let latest = current
+            .history
+            .latest()
+            .filter(|record| record.spec == draft.record.spec && !draft.needs_digest)?;
+        let ingress = |snapshot: &Snapshot| snapshot.ingress.as_ref().map(|ingress| ingress.spec.clone());
         let is_equivalent = match operation {
-            Some(it) => it.record.number == latest.number,
+            Some(operation) => operation.record.number == latest.number,
             None => {
                 latest.has_served()
                     && self.has_service
@@ -201,7 +208,7 @@ impl Live {
                         .spec
                         .options
                         .replicas
-                        .is_none_or(|it| current.desired_replicas() == i32::from(it))
+                        .is_none_or(|replicas| current.desired_replicas() == i32::from(replicas))
             }
         };
         is_equivalent.then_some(latest.number)
@@ -211,9 +218,9 @@ impl Live {
 /// Sends the release's objects as dry runs, and returns the result.
 async fn check(client: &Client, id: &AppId, draft: &Draft, live: &Live) -> Result<Snapshot, Status> {
     let record = &draft.record;
-    let current = live.snapshot.as_ref().map(|it| &*it.deployment);
+    let current = live.snapshot.as_ref().map(|snapshot| &*snapshot.deployment);
     let spec = &record.spec;
-    if current.is_some_and(|it| it.spec.paused == Some(true)) {
+    if current.is_some_and(|deployment| deployment.spec.paused == Some(true)) {
         return Err(Status::failure(409, "Conflict", format!("Deployment {} is paused", id.name)));
     }
     let deployment = client.apply::<Deployment>(id, &objects::deployment(id, record, current), true).await?;
@@ -258,8 +265,8 @@ async fn ensure_claim(
         ));
     }
     let requested =
-        existing.spec.as_ref().and_then(|it| it.resources.as_ref()?.requests.as_ref()?.get("storage"));
-    if requested.and_then(|it| it.0.parse::<Quantity>().ok()) >= size.parse().ok() {
+        existing.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
+    if requested.and_then(|quantity| quantity.0.parse::<Quantity>().ok()) >= size.parse().ok() {
         return Ok(());
     }
     let path = named_path::<PersistentVolumeClaim>(id, &name) + if is_dry_run { "?dryRun=All" } else { "" };

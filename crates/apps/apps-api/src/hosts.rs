@@ -35,19 +35,22 @@ fn check(
 ) -> Result<(), Status> {
     let owners = claims::host_owners(ingresses, classes, Vec::new());
     let conflict = |message| Err(Status::failure(409, HOST_CONFLICT, message));
-    let is_own = |it: &Ingress| namespace(it) == id.namespace && object::name(&it.metadata) == id.name;
+    let is_own =
+        |ingress: &Ingress| namespace(ingress) == id.namespace && object::name(&ingress.metadata) == id.name;
     for host in hosts {
         if let Err(denial) = owners.check(host, Claimant::namespace(&id.namespace)) {
             return conflict(format!("host {host} is not available: {denial}"));
         }
-        let serving = ingresses.iter().filter(|it| {
-            serves_root(it, host)
-                && ingress::is_served(it, classes)
-                && owners.check(host, Claimant::namespace(namespace(it))).is_ok()
+        let serving = ingresses.iter().filter(|ingress| {
+            serves_root(ingress, host)
+                && ingress::is_served(ingress, classes)
+                && owners.check(host, Claimant::namespace(namespace(ingress))).is_ok()
         });
         let serving: Vec<_> = serving.collect();
         // An Ingress that was added later must not block updates of the application.
-        let Some(other) = serving.first().filter(|_| !serving.iter().any(|it| is_own(it))) else { continue };
+        let Some(other) = serving.first().filter(|_| !serving.iter().any(|ingress| is_own(ingress))) else {
+            continue;
+        };
         return conflict(match namespace(other) == id.namespace {
             true => format!(
                 "host {host} is already used by Ingress {}/{}",

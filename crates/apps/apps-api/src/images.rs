@@ -174,7 +174,12 @@ impl Collector {
 
     async fn next_due(&self) -> (String, usize) {
         loop {
-            let first = self.pending.lock().iter().min_by_key(|it| it.1.0).map(|it| (it.0.clone(), it.1.0));
+            let first = self
+                .pending
+                .lock()
+                .iter()
+                .min_by_key(|entry| entry.1.0)
+                .map(|entry| (entry.0.clone(), entry.1.0));
             match first {
                 Some((repository, due)) if due <= Instant::now() => {
                     let pass = self.pending.lock().remove(&repository).map_or(0, |(_, pass)| pass);
@@ -288,10 +293,15 @@ fn remove_used(value: &Value, repository: &str, tags: &mut BTreeSet<String>) {
         Value::Array(items) => items.iter().for_each(|item| remove_used(item, repository, tags)),
         // A status may name any repository that has the same content.
         Value::Object(fields) => {
-            fields.iter().filter(|it| it.0 != "status").for_each(|it| remove_used(it.1, repository, tags));
+            fields
+                .iter()
+                .filter(|field| field.0 != "status")
+                .for_each(|field| remove_used(field.1, repository, tags));
         }
         Value::String(text) if text.starts_with(repository) => {
-            if let Some(image) = text.parse::<Reference>().ok().filter(|it| it.repository() == repository) {
+            if let Some(image) =
+                text.parse::<Reference>().ok().filter(|image| image.repository() == repository)
+            {
                 tags.remove(image.tag().unwrap_or_default());
                 tags.remove(&image.digest().as_ref().map(upload_tag).unwrap_or_default());
             }

@@ -272,7 +272,7 @@ mod tests {
             value: Option<Bytes>,
         ) -> BoxFuture<'a, Result<bool, Status>> {
             let mut key = self.key.lock().unwrap();
-            let is_current = key.as_ref().map_or(0, |it| it.1) == revision;
+            let is_current = key.as_ref().map_or(0, |key| key.1) == revision;
             if is_current {
                 *key = value.map(|value| (value, revision + 1));
             }

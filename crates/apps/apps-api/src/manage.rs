@@ -76,14 +76,14 @@ pub(crate) async fn list(caller: &Caller<'_>, namespace: &str) -> Result<Vec<App
                 .remove(name)
                 .into_iter()
                 .flatten()
-                .find(|it| object::name(&it.metadata) == name),
+                .find(|ingress| object::name(&ingress.metadata) == name),
             replica_sets: replica_sets.remove(name).unwrap_or_default(),
             pods: pods.remove(name).unwrap_or_default(),
             deployment: Arc::clone(&deployment),
             ..Snapshot::default()
         };
         snapshot.claim =
-            claims.iter().find(|it| it.metadata.name.as_deref() == snapshot.claim_name()).cloned();
+            claims.iter().find(|claim| claim.metadata.name.as_deref() == snapshot.claim_name()).cloned();
         App::of(&snapshot)
     };
     Ok(deployments.into_iter().map(describe).collect())
@@ -110,12 +110,13 @@ pub(crate) async fn authorize_deletion(
 pub(crate) async fn delete(client: &Client, id: &AppId, deletes_data: bool) -> Result<bool, Status> {
     // The data of an unrelated workload with the same name must not be deleted.
     let deployment = client.get::<Deployment>(id).await?;
-    if deployment.as_ref().is_some_and(|it| !is_managed(&it.metadata)) {
+    if deployment.as_ref().is_some_and(|deployment| !is_managed(&deployment.metadata)) {
         return Err(not_found(id));
     }
     let had_issuer = match &deployment {
-        Some(it) => {
-            applied_options(it).issuer.is_some() || history(&client.privileged(), id, it).await?.has_issuer()
+        Some(deployment) => {
+            applied_options(deployment).issuer.is_some()
+                || history(&client.privileged(), id, deployment).await?.has_issuer()
         }
         None => false,
     };
@@ -141,7 +142,10 @@ async fn delete_certificate(client: &Client, id: &AppId) -> Result<(), Status> {
     let path = named_path::<Secret>(id, &name);
     let Some(secret) = system.read::<Secret>(&path).await?.filter(is_issued) else { return Ok(()) };
     let ingresses = system.list::<Ingress>(Some(&id.namespace), "").await?;
-    if ingresses.iter().any(|it| object::name(&it.metadata) != id.name && uses_secret(it, &name)) {
+    if ingresses
+        .iter()
+        .any(|ingress| object::name(&ingress.metadata) != id.name && uses_secret(ingress, &name))
+    {
         return Ok(());
     }
     match client.delete(&path, &json!({"preconditions": {"uid": secret.metadata.uid}})).await {
@@ -160,8 +164,8 @@ fn uses_secret(ingress: &Ingress, name: &str) -> bool {
     ingress
         .spec
         .iter()
-        .flat_map(|it| it.tls.iter().flatten())
-        .any(|it| it.secret_name.as_deref() == Some(name))
+        .flat_map(|spec| spec.tls.iter().flatten())
+        .any(|tls| tls.secret_name.as_deref() == Some(name))
 }
 
 async fn delete_managed<K>(client: &Client, id: &AppId, name: &str) -> Result<bool, Status>
@@ -181,7 +185,7 @@ where
     Ok(client
         .read::<K>(&named_path::<K>(id, name))
         .await?
-        .filter(|it| is_managed(it.metadata()))
+        .filter(|object| is_managed(object.metadata()))
         .map(Arc::new))
 }
 

@@ -69,7 +69,7 @@ pub(crate) fn deployment(id: &AppId, record: &Record, live: Option<&Deployment>)
     let options = &record.spec.options;
     let mut deployment = id.object::<Deployment>(&id.name, None);
     // An idle application is started, so that its rollout shows whether its pods become ready.
-    let current = live.and_then(|it| it.spec.replicas).unwrap_or(0).max(1);
+    let current = live.and_then(|deployment| deployment.spec.replicas).unwrap_or(0).max(1);
     deployment["spec"] = json!({
         "replicas": options.replicas.map_or(current, i32::from),
         "selector": {"matchLabels": {NAME_LABEL: id.name}},
@@ -123,7 +123,9 @@ fn template(id: &AppId, Record { spec, created_at, .. }: &Record, live: Option<&
         pod["containers"][0]["readinessProbe"] = json!({});
     }
     // A claim that was mounted with kubectl already has the application's data.
-    if options.volume_size().is_some() && live.and_then(data_volume).is_none_or(|it| it.name == VOLUME) {
+    if options.volume_size().is_some()
+        && live.and_then(data_volume).is_none_or(|volume| volume.name == VOLUME)
+    {
         pod["volumes"] = json!([{"name": VOLUME, "persistentVolumeClaim": {"claimName": id.claim_name()}}]);
         pod["containers"][0]["volumeMounts"] = json!([{"name": VOLUME, "mountPath": DATA_PATH}]);
     }
@@ -136,14 +138,15 @@ fn tolerations(options: &Options, live: Option<&Deployment>) -> Vec<Value> {
     let own = LOST_NODE_TAINTS.map(
         |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS}),
     );
-    let pod = live.and_then(|it| it.spec.template.spec.as_ref());
-    let existing = pod.into_iter().flat_map(|it| it.tolerations.iter().flatten()).map(|it| json!(it));
-    let others: Vec<_> = existing.filter(|it| !own.contains(it)).collect();
-    let mut volumes = pod.into_iter().flat_map(|it| it.volumes.iter().flatten());
+    let pod = live.and_then(|deployment| deployment.spec.template.spec.as_ref());
+    let existing =
+        pod.into_iter().flat_map(|pod| pod.tolerations.iter().flatten()).map(|toleration| json!(toleration));
+    let others: Vec<_> = existing.filter(|toleration| !own.contains(toleration)).collect();
+    let mut volumes = pod.into_iter().flat_map(|pod| pod.volumes.iter().flatten());
     let is_stateless = options.volume_size().is_none()
         && options.key_value_store.as_deref() != Some("node")
-        && !volumes.any(|it| it.name != VOLUME && it.persistent_volume_claim.is_some());
-    let own = own.iter().filter(|own| is_stateless && !others.iter().any(|it| it["key"] == own["key"]));
+        && !volumes.any(|volume| volume.name != VOLUME && volume.persistent_volume_claim.is_some());
+    let own = own.iter().filter(|own| is_stateless && !others.iter().any(|other| other["key"] == own["key"]));
     own.chain(&others).cloned().collect()
 }
 
@@ -161,7 +164,7 @@ fn container(id: &AppId, spec: &Spec) -> Value {
     let port = port.to_string();
     let fallback = (options.spa == Some(true)).then_some(("STATIC_FALLBACK", "/index.html"));
     let defaults = [("PORT", port.as_str())].into_iter().chain(fallback);
-    let defaults = defaults.filter(|default| !options.variables().any(|it| it.0 == default.0));
+    let defaults = defaults.filter(|default| !options.variables().any(|variable| variable.0 == default.0));
     // The kubelet would expand `$(NAME)` and `$$`.
     let escape = |text: &str| text.replace('$', "$$");
     let env = defaults
@@ -205,7 +208,7 @@ pub(crate) fn trial_pod(id: &AppId, record: &Record, desired: &Deployment, needs
         pod["metadata"]["annotations"][ACCEPT_CLIENT_ERRORS] = "true".into();
     }
     let mut containers = pod["spec"]["containers"].as_array_mut().into_iter().flatten();
-    if let Some(container) = containers.find(|it| it["name"] == id.name) {
+    if let Some(container) = containers.find(|container| container["name"] == id.name) {
         container["readinessProbe"] =
             http_probe(id, &record.spec, options.health_path.as_deref().unwrap_or("/"));
         container["readinessProbe"]["periodSeconds"] = 1.into();
@@ -256,7 +259,7 @@ pub(crate) fn transitional_ingress(id: &AppId, spec: &Spec, serving: &Spec) -> V
     let hosts = spec.hosts(&id.name);
     let mut both = spec.clone();
     both.options.hosts.clone_from(&hosts);
-    both.options.hosts.extend(serving.hosts(&id.name).into_iter().filter(|it| !hosts.contains(it)));
+    both.options.hosts.extend(serving.hosts(&id.name).into_iter().filter(|host| !hosts.contains(host)));
     let mut ingress = ingress(id, &both);
     // Another issuer may be unable to sign the previous hosts.
     if serving.options.issuer != spec.options.issuer {

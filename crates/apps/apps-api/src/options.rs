@@ -215,12 +215,12 @@ impl Options {
         let at_least =
             |min: &'static str| move |text: &str| text.parse::<Quantity>().ok() >= min.parse().ok();
         let within = |range: RangeInclusive<_>| {
-            move |text: &str| parse_duration(text).is_ok_and(|it| range.contains(&it))
+            move |text: &str| parse_duration(text).is_ok_and(|duration| range.contains(&duration))
         };
         for (name, count) in [("port", self.port), ("replicas", self.replicas)] {
-            check(name, count.map(|it| it.to_string()).as_slice(), COUNT, |text| text != "0")?;
+            check(name, count.map(|count| count.to_string()).as_slice(), COUNT, |text| text != "0")?;
         }
-        if let Some(count) = self.requests_per_instance.filter(|it| !REQUEST_COUNTS.contains(it)) {
+        if let Some(count) = self.requests_per_instance.filter(|count| !REQUEST_COUNTS.contains(count)) {
             return Err(invalid("requestsPerInstance", &count.to_string(), REQUEST_COUNT));
         }
         check("host", &self.hosts, "a lowercase DNS name without scheme, port or path", |text| {
@@ -228,7 +228,7 @@ impl Options {
         })?;
         check("env", &self.env, "NAME=VALUE", |text| {
             text.split_once('=').is_some_and(|(name, value)| {
-                !name.is_empty() && name.bytes().all(|it| it.is_ascii_graphic()) && !value.contains('\0')
+                !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic()) && !value.contains('\0')
             })
         })?;
         check("secret", &self.secrets, "the name of a Secret", is_name)?;
@@ -258,15 +258,15 @@ impl Options {
         })?;
         check("sqlite", self.sqlite.as_slice(), "a database label such as default", |text| {
             (1..=63).contains(&text.len())
-                && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+                && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
         })?;
         check("migrations", self.migrations.as_slice(), "a directory within the project", |text| {
-            !text.is_empty() && text.split('/').all(|it| it != "..")
+            !text.is_empty() && text.split('/').all(|segment| segment != "..")
         })?;
         check("keyValueStore", self.key_value_store.as_slice(), "cluster or node", |text| {
             text == "cluster" || text == "node"
         })?;
-        self.schedules.iter().try_for_each(|it| schedules::validate(it))?;
+        self.schedules.iter().try_for_each(|schedule| schedules::validate(schedule))?;
         self.validate_lists()
     }
 
@@ -282,7 +282,7 @@ impl Options {
                 return Err(invalid(name, excess, format!("at most {max} values")));
             }
             let mut seen = BTreeSet::new();
-            if let Some(key) = items.iter().map(|it| item_key(name, it)).find(|key| !seen.insert(*key)) {
+            if let Some(key) = items.iter().map(|item| item_key(name, item)).find(|key| !seen.insert(*key)) {
                 return Err(Status::bad_request(format!("invalid {name} {key:?}: set twice")));
             }
         }
@@ -296,10 +296,13 @@ impl Options {
         let key = |name: &str, item: &Value| item_key(name, item.as_str().unwrap_or_default()).to_owned();
         let mut merged = fields(self);
         for text in unset {
-            let (name, item) = text.split_once(':').map_or((text.as_str(), None), |it| (it.0, Some(it.1)));
+            let (name, item) =
+                text.split_once(':').map_or((text.as_str(), None), |parts| (parts.0, Some(parts.1)));
             match (merged.get_mut(name), item) {
                 _ if !NAMES.contains(&name) => return Err(invalid("unset", text, "the name of an option")),
-                (Some(Value::Array(items)), Some(item)) => items.retain(|it| key(name, it) != item),
+                (Some(Value::Array(items)), Some(item)) => {
+                    items.retain(|existing| key(name, existing) != item)
+                }
                 (Some(_), Some(_)) => return Err(invalid("unset", text, format!("{name} without a value"))),
                 _ => drop(merged.remove(name)),
             }
@@ -311,7 +314,7 @@ impl Options {
             match (merged.get_mut(&name), value) {
                 (Some(Value::Array(items)), Value::Array(added)) if name != "arg" => {
                     let positions: BTreeMap<_, _> =
-                        items.iter().map(|it| key(&name, it)).zip(0_usize..).collect();
+                        items.iter().map(|item| key(&name, item)).zip(0_usize..).collect();
                     for item in added {
                         match positions.get(&key(&name, &item)) {
                             Some(at) => items[*at] = item,
@@ -324,7 +327,7 @@ impl Options {
         }
         let mut merged: Self = serde_json::from_value(merged.into()).map_err(Status::internal)?;
         // The application still needs its data after the option that implied the volume is removed.
-        if merged.volume_size().is_none() && !unset.iter().any(|it| it == "volume") {
+        if merged.volume_size().is_none() && !unset.iter().any(|option| option == "volume") {
             merged.volume = self.volume_size().map(str::to_owned);
         }
         merged.validate().map(|()| merged)
@@ -339,7 +342,7 @@ impl Options {
         let default =
             if self.migrations.is_some() { MIGRATING_HEALTH_TIMEOUT } else { HEALTH_TIMEOUT_DEFAULT };
         let timeout = self.health_timeout.as_ref().and_then(|text| parse_duration(text).ok());
-        timeout.filter(|it| HEALTH_TIMEOUTS.contains(it)).unwrap_or(default)
+        timeout.filter(|timeout| HEALTH_TIMEOUTS.contains(timeout)).unwrap_or(default)
     }
 
     /// The size of the volume, if the application has one.
@@ -356,12 +359,12 @@ fn check(
     expected: &str,
     is_valid: impl Fn(&str) -> bool,
 ) -> Result<(), Status> {
-    values.iter().find(|it| !is_valid(it)).map_or(Ok(()), |text| Err(invalid(name, text, expected)))
+    values.iter().find(|text| !is_valid(text)).map_or(Ok(()), |text| Err(invalid(name, text, expected)))
 }
 
 /// The part that identifies an item within its option: the name of a variable, or else the whole item.
 fn item_key<'a>(option: &str, item: &'a str) -> &'a str {
-    item.split_once('=').filter(|_| option == "env").map_or(item, |it| it.0)
+    item.split_once('=').filter(|_| option == "env").map_or(item, |parts| parts.0)
 }
 
 #[cfg(test)]

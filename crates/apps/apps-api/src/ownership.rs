@@ -46,19 +46,19 @@ async fn update(client: &Client, path: &str, applied: &Value) -> Result<(), Stat
 
 /// Returns the new `managedFields`; `None` if no other manager has a field of `applied`.
 fn transfer(entries: &Value, applied: &Value) -> Option<Vec<Value>> {
-    let is_own = |it: &Value| it["manager"] == MANAGED_BY.1 && it["operation"] == "Apply";
+    let is_own = |entry: &Value| entry["manager"] == MANAGED_BY.1 && entry["operation"] == "Apply";
     let (mut own, mut entries): (Vec<_>, Vec<_>) = entries.as_array()?.iter().cloned().partition(is_own);
     let mut own = own.pop().unwrap_or_else(|| {
         json!({"manager": MANAGED_BY.1, "operation": "Apply", "apiVersion": applied["apiVersion"],
             "fieldsType": "FieldsV1", "fieldsV1": {}})
     });
     let mut is_changed = false;
-    for entry in entries.iter_mut().filter(|it| it["subresource"].is_null()) {
+    for entry in entries.iter_mut().filter(|entry| entry["subresource"].is_null()) {
         let taken = extract(&mut entry["fieldsV1"], applied, "");
         is_changed |= !taken.is_empty();
         insert(&mut own["fieldsV1"], &taken.into());
     }
-    entries.retain(|it| !is_leaf(&it["fieldsV1"]));
+    entries.retain(|entry| !is_leaf(&entry["fieldsV1"]));
     entries.push(own);
     is_changed.then_some(entries)
 }
@@ -91,7 +91,9 @@ fn select<'a>(value: &'a Value, key: &str) -> Option<&'a Value> {
     }
     let fields: Map<String, Value> = serde_json::from_str(key.strip_prefix("k:")?).ok()?;
     let mut items = value.as_array()?.iter();
-    items.find(|item| fields.iter().all(|(name, expected)| item.get(name).is_none_or(|it| it == expected)))
+    items.find(|item| {
+        fields.iter().all(|(name, expected)| item.get(name).is_none_or(|actual| actual == expected))
+    })
 }
 
 fn insert(set: &mut Value, added: &Value) {

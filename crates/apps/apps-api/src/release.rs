@@ -143,7 +143,7 @@ impl Spec {
 
     /// The hosts of the application with this name.
     pub(crate) fn hosts(&self, name: &str) -> Vec<String> {
-        let hosts = [&self.options.hosts, &self.default_hosts].into_iter().find(|it| !it.is_empty());
+        let hosts = [&self.options.hosts, &self.default_hosts].into_iter().find(|hosts| !hosts.is_empty());
         hosts.cloned().unwrap_or_else(|| vec![format!("{name}.localhost")])
     }
 
@@ -163,7 +163,7 @@ impl Record {
     pub(crate) fn decode(object: &ConfigMap) -> Option<Self> {
         let mut record: Self = serde_json::from_str(object.data.as_ref()?.get(RECORD_KEY)?).ok()?;
         record.outcome =
-            object::annotation(&object.metadata, OUTCOME).and_then(|it| serde_json::from_str(it).ok());
+            object::annotation(&object.metadata, OUTCOME).and_then(|text| serde_json::from_str(text).ok());
         if let Some(Outcome::Served { image, .. }) = &record.outcome {
             record.spec.image.clone_from(image);
         }
@@ -194,14 +194,14 @@ impl Outcome {
 impl History {
     /// Decodes the records that belong to the Deployment with this UID.
     pub(crate) fn new(objects: &[Arc<ConfigMap>], owner: &str) -> Self {
-        let owned = objects.iter().filter(|it| object::is_controlled_by(&it.metadata, owner));
-        let mut records: Vec<_> = owned.filter_map(|it| Record::decode(it)).collect();
-        records.sort_by_key(|it| std::cmp::Reverse(it.number));
+        let owned = objects.iter().filter(|object| object::is_controlled_by(&object.metadata, owner));
+        let mut records: Vec<_> = owned.filter_map(|object| Record::decode(object)).collect();
+        records.sort_by_key(|record| std::cmp::Reverse(record.number));
         Self(records)
     }
 
     pub(crate) fn get(&self, number: u64) -> Option<&Record> {
-        self.0.iter().find(|it| it.number == number)
+        self.0.iter().find(|record| record.number == number)
     }
 
     pub(crate) fn latest(&self) -> Option<&Record> {
@@ -209,52 +209,60 @@ impl History {
     }
 
     pub(crate) fn serving(&self) -> Option<&Record> {
-        self.0.iter().find(|it| it.has_served())
+        self.0.iter().find(|record| record.has_served())
     }
 
     /// Whether any release has requested a certificate.
     pub(crate) fn has_issuer(&self) -> bool {
-        self.0.iter().any(|it| it.spec.options.issuer.is_some())
+        self.0.iter().any(|record| record.spec.options.issuer.is_some())
     }
 
     pub(crate) fn pending(&self) -> impl Iterator<Item = &Record> {
-        self.0.iter().filter(|it| it.outcome.is_none())
+        self.0.iter().filter(|record| record.outcome.is_none())
     }
 
     /// The release that a partial change builds on. This is a failed release only if none has served.
     pub(crate) fn base(&self) -> Option<&Record> {
-        self.latest().filter(|it| it.outcome.is_none()).or(self.serving()).or(self.latest())
+        self.latest().filter(|record| record.outcome.is_none()).or(self.serving()).or(self.latest())
     }
 
     /// The release that a rollback returns to by default: the last one that served before the latest one.
     pub(crate) fn previous(&self) -> Option<&Record> {
         let (latest, earlier) = self.0.split_first()?;
-        earlier.iter().find(|it| it.has_served() && (it.spec != latest.spec || !latest.has_served()))
+        earlier
+            .iter()
+            .find(|record| record.has_served() && (record.spec != latest.spec || !latest.has_served()))
     }
 
     /// Splits the releases into those to retain and those to delete.
     pub(crate) fn partition(&self) -> (Vec<&Record>, Vec<&Record>) {
         let mut served = 0..SERVED_MAX;
         let mut unserved = 0..UNSERVED_MAX;
-        self.0.iter().partition(|it| if it.has_served() { served.next() } else { unserved.next() }.is_some())
+        self.0
+            .iter()
+            .partition(|record| if record.has_served() { served.next() } else { unserved.next() }.is_some())
     }
 
     /// The releases that can be deleted early, least useful first. The latest one determines the next number.
     pub(crate) fn expendable(&self, applied: Option<u64>) -> Vec<&Record> {
-        let needed = [applied, self.serving().map(|it| it.number)];
+        let needed = [applied, self.serving().map(|record| record.number)];
         let mut records: Vec<_> =
-            self.0.iter().skip(1).filter(|it| !needed.contains(&Some(it.number))).collect();
-        records.sort_by_key(|it| (it.has_served(), it.number));
+            self.0.iter().skip(1).filter(|record| !needed.contains(&Some(record.number))).collect();
+        records.sort_by_key(|record| (record.has_served(), record.number));
         records
     }
 
     /// The sources of all releases other than these.
     pub(crate) fn sources_without(&self, excluded: &[&Record]) -> Vec<&EnvSource> {
-        self.0.iter().filter(|it| !excluded.contains(it)).flat_map(|it| &it.spec.sources).collect()
+        self.0
+            .iter()
+            .filter(|record| !excluded.contains(record))
+            .flat_map(|record| &record.spec.sources)
+            .collect()
     }
 
     pub(crate) fn describe(&self) -> Vec<Release> {
-        let serving = self.serving().map(|it| it.number);
+        let serving = self.serving().map(|record| record.number);
         let describe = |record: &Record| {
             let Record { number, spec, description, author, created_at, outcome } = record.clone();
             let (state, served_at, message) = match outcome {
@@ -316,7 +324,8 @@ mod tests {
             ("a+ b+ c- b+", 4, Some(1)),
         ] {
             let history = history(text);
-            let numbers = [history.base(), history.previous()].map(|it| it.map(|it| it.number));
+            let numbers =
+                [history.base(), history.previous()].map(|record| record.map(|record| record.number));
             assert_eq!(numbers, [Some(base), previous], "{text}");
         }
     }
@@ -324,7 +333,10 @@ mod tests {
     #[test]
     fn a_quota_never_displaces_the_serving_applied_or_latest_release() {
         let history = history("a+ b+ c- d+ e+ f-");
-        assert_eq!(history.expendable(Some(2)).iter().map(|it| it.number).collect::<Vec<_>>(), [3, 1, 4]);
+        assert_eq!(
+            history.expendable(Some(2)).iter().map(|record| record.number).collect::<Vec<_>>(),
+            [3, 1, 4]
+        );
     }
 
     #[test]
@@ -339,6 +351,6 @@ mod tests {
     #[test]
     fn failed_releases_do_not_displace_those_that_served() {
         let history = history(&["a+ ".repeat(11), "b- ".repeat(5)].concat());
-        assert_eq!(history.partition().1.iter().map(|it| it.number).collect::<Vec<_>>(), [13, 12, 1]);
+        assert_eq!(history.partition().1.iter().map(|record| record.number).collect::<Vec<_>>(), [13, 12, 1]);
     }
 }

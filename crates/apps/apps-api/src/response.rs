@@ -18,7 +18,9 @@ pub(crate) fn encode(code: StatusCode, value: &Value) -> Response<Body> {
 pub(crate) fn failure(status: &Status) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = encode(code, &json!(status));
-    if let Some(seconds) = status.details.as_ref().map(|it| it.retry_after_seconds).filter(|it| *it > 0) {
+    if let Some(seconds) =
+        status.details.as_ref().map(|details| details.retry_after_seconds).filter(|seconds| *seconds > 0)
+    {
         response.headers_mut().insert(RETRY_AFTER, seconds.into());
     }
     response

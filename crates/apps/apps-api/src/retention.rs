@@ -25,7 +25,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 pub(crate) async fn prune(client: &Client, id: &AppId, live: &Deployment) -> Result<(), Status> {
     let history = manage::history(client, id, live).await?;
     let (_, mut expired) = history.partition();
-    expired.retain(|it| Some(it.number) != applied_release(live));
+    expired.retain(|record| Some(record.number) != applied_release(live));
     delete(client, id, live, &history, &expired, &[]).await
 }
 
@@ -62,7 +62,8 @@ pub(crate) async fn check(
     object: &(SourceKind, Value),
 ) -> Result<(), Status> {
     let result = sources::create(client, id, object, true).await;
-    let available = live.map_or(0, |it| it.history.expendable(applied_release(&it.deployment)).len());
+    let available =
+        live.map_or(0, |snapshot| snapshot.history.expendable(applied_release(&snapshot.deployment)).len());
     if shortage(&result).is_some_and(|count| count <= available) { Ok(()) } else { result }
 }
 

@@ -96,13 +96,13 @@ pub(crate) fn certificate_stage(snapshot: &Snapshot, record: &Record) -> Stage {
         let annotation = |key| object::annotation(&secret.metadata, key);
         // A certificate that the user has provided is never replaced.
         annotation("cert-manager.io/alt-names").is_none_or(|names| {
-            hosts.iter().all(|host| names.split(',').any(|it| it == host))
+            hosts.iter().all(|host| names.split(',').any(|name| name == host))
                 && annotation("cert-manager.io/issuer-name") == record.spec.options.issuer.map(Issuer::as_str)
         })
     });
-    let failures = snapshot.ingress_events.iter().filter(|it| {
-        ISSUANCE_FAILURES.contains(&it.reason.as_deref().unwrap_or_default())
-            && it.last_timestamp.as_ref().is_none_or(|time| time.0.as_second() >= since.as_second())
+    let failures = snapshot.ingress_events.iter().filter(|event| {
+        ISSUANCE_FAILURES.contains(&event.reason.as_deref().unwrap_or_default())
+            && event.last_timestamp.as_ref().is_none_or(|time| time.0.as_second() >= since.as_second())
     });
     match failures.max_by_key(|event| &event.last_timestamp) {
         _ if is_issued => Stage::Done,
@@ -124,8 +124,10 @@ fn is_rolled_out(snapshot: &Snapshot) -> bool {
 /// Whether the Service still sends requests to pods of an earlier revision.
 fn has_outdated_endpoints(snapshot: &Snapshot) -> bool {
     let endpoints = snapshot.endpoint_slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-    let ready = endpoints.filter(|it| it.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true));
-    let pods = ready.filter_map(|it| it.target_ref.as_ref()?.name.as_deref());
+    let ready = endpoints.filter(|endpoint| {
+        endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
+    });
+    let pods = ready.filter_map(|endpoint| endpoint.target_ref.as_ref()?.name.as_deref());
     let outdated: Vec<_> = snapshot
         .revisions()
         .filter(|set| !snapshot.is_current(set))
@@ -141,9 +143,9 @@ fn rollout_blocker(snapshot: &Snapshot) -> Stage {
     if let Some(failure) = failure_stage(&unready) {
         return failure;
     }
-    let message = |it: &DeploymentCondition| it.message.clone().unwrap_or_default();
+    let message = |condition: &DeploymentCondition| condition.message.clone().unwrap_or_default();
     if let Some(failure) =
-        condition(snapshot, "ReplicaFailure").filter(|it| it.status.as_deref() == Some("True"))
+        condition(snapshot, "ReplicaFailure").filter(|condition| condition.status.as_deref() == Some("True"))
     {
         return Stage::Stuck(format!("a pod to be created: {}", message(failure)));
     }
@@ -151,9 +153,9 @@ fn rollout_blocker(snapshot: &Snapshot) -> Stage {
     let stage = first.map_or_else(|| Stage::Waiting("a pod".to_owned()), |pod| pod_blocker(pod));
     // On a slow node, compiling a large module can outlast the progress deadline.
     let mut reasons = unready.iter().flat_map(|pod| containers(pod)).filter_map(waiting_reason);
-    let is_compiling = reasons.any(|it| it.0 == reason::COMPILING);
-    let is_overdue =
-        condition(snapshot, "Progressing").is_some_and(|it| it.status.as_deref() == Some("False"));
+    let is_compiling = reasons.any(|waiting| waiting.0 == reason::COMPILING);
+    let is_overdue = condition(snapshot, "Progressing")
+        .is_some_and(|condition| condition.status.as_deref() == Some("False"));
     // A new application may wait for a node to join, but an update must not stay half complete.
     let lacks_node = applied_release(&snapshot.deployment) > Some(1)
         && first.is_some_and(|pod| has_condition(pod, "PodScheduled", "False"));
@@ -171,7 +173,7 @@ fn condition<'a>(snapshot: &'a Snapshot, kind: &str) -> Option<&'a DeploymentCon
         .conditions
         .as_ref()?
         .iter()
-        .find(|it| it.type_.as_deref() == Some(kind))
+        .find(|condition| condition.type_.as_deref() == Some(kind))
 }
 
 /// Distinguishes a registry outage, such as the loss of one server, from a defect of the release.
@@ -199,7 +201,7 @@ pub fn pod_failure(pod: &Pod) -> Option<String> {
 }
 
 fn container_failure(pod: &Pod, container: &ContainerStatus) -> Option<String> {
-    let (reason, message) = waiting_reason(container).filter(|it| FATAL_REASONS.contains(&it.0))?;
+    let (reason, message) = waiting_reason(container).filter(|waiting| FATAL_REASONS.contains(&waiting.0))?;
     let advice = if reason == reason::VOLUME_MISSING {
         "; to restore a stored backup, run `coracle app restore`"
     } else {
@@ -209,11 +211,13 @@ fn container_failure(pod: &Pod, container: &ContainerStatus) -> Option<String> {
 }
 
 fn has_condition(pod: &Pod, kind: &str, status: &str) -> bool {
-    object::pod_condition(pod, kind).is_some_and(|it| it.status == status)
+    object::pod_condition(pod, kind).is_some_and(|condition| condition.status == status)
 }
 
 fn pod_blocker(pod: &Pod) -> Stage {
-    if let Some(unscheduled) = object::pod_condition(pod, "PodScheduled").filter(|it| it.status == "False") {
+    if let Some(unscheduled) =
+        object::pod_condition(pod, "PodScheduled").filter(|condition| condition.status == "False")
+    {
         return Stage::Waiting(format!("a node: {}", unscheduled.message.as_deref().unwrap_or_default()));
     }
     match containers(pod).find_map(waiting_reason) {
@@ -274,7 +278,7 @@ mod tests {
         Snapshot {
             deployment: parse(json!({"metadata": {"name": "a", "uid": "a"}, "spec": spec("a-new")})),
             replica_sets: ["a-old", "a-new"]
-                .map(|it| parse(json!({"metadata": owned(it, "a"), "spec": spec(it)})))
+                .map(|name| parse(json!({"metadata": owned(name, "a"), "spec": spec(name)})))
                 .into(),
             pods: vec![parse(json!({"metadata": owned("pod", set), "status": pod_status}))],
             ..Snapshot::default()

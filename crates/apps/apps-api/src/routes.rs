@@ -253,7 +253,7 @@ impl Routes {
         change: Change,
         timeout: Option<Duration>,
     ) -> Result<Response<Body>, Status> {
-        let has_data_files = matches!(&change, Change::Update(update) if update.package.as_ref().is_some_and(|it| it.has_directory(DATA_PATH)));
+        let has_data_files = matches!(&change, Change::Update(update) if update.package.as_ref().is_some_and(|package| package.has_directory(DATA_PATH)));
         let accepted = deploy::submit(caller, &self.journal, id, change).await?;
         let mut app =
             wait::finish(caller, id, self.read(caller, id).await?, Some(accepted.release), timeout).await?;
@@ -342,7 +342,7 @@ async fn wait_parameters(
 }
 
 fn release(query: &mut Query) -> Result<Option<u64>, Status> {
-    query.one("release", "the number of a release", |text| text.parse().ok().filter(|it| *it > 0))
+    query.one("release", "the number of a release", |text| text.parse().ok().filter(|number| *number > 0))
 }
 
 /// Whether a body is not empty. Without a declared length, this waits for the first bytes and then puts them back.
@@ -351,7 +351,7 @@ async fn has_content(body: &mut Body) -> Result<bool, Status> {
         return Ok(length > 0);
     }
     let mut chunks =
-        std::mem::take(body).into_data_stream().try_filter(|it| std::future::ready(!it.is_empty()));
+        std::mem::take(body).into_data_stream().try_filter(|chunk| std::future::ready(!chunk.is_empty()));
     let first = tokio::time::timeout(FIRST_BYTES_TIMEOUT, chunks.next()).await;
     let first = first.map_err(|_| Status::failure(408, "Timeout", "timed out receiving the request"))?;
     let has_content = first.is_some();

@@ -48,12 +48,13 @@ async fn dispatch(system: &Client, journal: &Journal, collector: &Collector) -> 
     let mut changes = journal.watch().await?;
     let mut running = HashMap::<AppId, (Operation, AbortOnDropHandle<()>)>::new();
     while let Some((id, operation)) = changes.next().await {
-        let previous = running.get(&id).map(|it| &it.0);
+        let previous = running.get(&id).map(|entry| &entry.0);
         if previous == operation.as_ref() {
             continue;
         }
-        if previous.is_some_and(|it| Some(it.record.number) != operation.as_ref().map(|it| it.record.number))
-        {
+        if previous.is_some_and(|previous| {
+            Some(previous.record.number) != operation.as_ref().map(|operation| operation.record.number)
+        }) {
             collector.notify(&id);
         }
         running.remove(&id);
@@ -147,9 +148,9 @@ async fn observe(
 
 /// Adds the digest that the pod's node reports to `image`. The tag remains, because image rules can match it.
 fn pinned_image(id: &AppId, image: &str, pod: &Pod) -> Option<String> {
-    let status = rollout::containers(pod).find(|it| it.name == id.name)?;
+    let status = rollout::containers(pod).find(|container| container.name == id.name)?;
     let digest: Digest = status.image_id.rsplit('@').next()?.parse().ok()?;
-    let tagged = image.parse::<Reference>().ok().filter(|it| it.digest().is_none())?;
+    let tagged = image.parse::<Reference>().ok().filter(|reference| reference.digest().is_none())?;
     // The spelling also remains, because nodes record the access to an image under it.
     let tag = format!(":{}", tagged.tag()?);
     Some(format!("{}{tag}@{digest}", image.strip_suffix(tag.as_str()).unwrap_or(image)))
@@ -160,7 +161,8 @@ async fn health_failure(system: &Client, id: &AppId, pod: &str) -> Result<String
     let events = collection_path::<Event>(Some(&id.namespace));
     let path = format!("{events}?fieldSelector=involvedObject.name%3D{pod},reason%3DUnhealthy");
     let events = system.read::<ObjectList<Event>>(&path).await?.into_iter().flatten();
-    let latest = events.max_by_key(|it| (it.last_timestamp.clone(), object::name(&it.metadata).to_owned()));
-    let cause = latest.and_then(|it| it.message).unwrap_or_else(|| "no response".to_owned());
+    let latest =
+        events.max_by_key(|event| (event.last_timestamp.clone(), object::name(&event.metadata).to_owned()));
+    let cause = latest.and_then(|event| event.message).unwrap_or_else(|| "no response".to_owned());
     Ok(format!("pod {pod} failed its health check: {}", cause.trim_start_matches("Readiness probe failed: ")))
 }

@@ -54,9 +54,9 @@ impl Snapshot {
     /// The spec that a partial change builds on.
     pub(crate) fn base_spec(&self) -> Spec {
         let base = self.history.base();
-        let mut spec = base.map_or_else(|| self.applied_spec(), |it| it.spec.clone());
+        let mut spec = base.map_or_else(|| self.applied_spec(), |record| record.spec.clone());
         // An autoscaler or `kubectl scale` may have changed the number of pods since the release was applied.
-        let is_applied = base.is_none_or(|it| Some(it.number) == applied_release(&self.deployment));
+        let is_applied = base.is_none_or(|record| Some(record.number) == applied_release(&self.deployment));
         if is_applied && spec.options.scale_to_zero.is_none() && self.desired_replicas() > 0 {
             spec.options.replicas = Some(self.desired_replicas().try_into().unwrap_or(u16::MAX));
         }
@@ -65,7 +65,7 @@ impl Snapshot {
 
     /// The spec according to the Deployment, for when it has no record.
     pub(crate) fn applied_spec(&self) -> Spec {
-        let image = self.container().and_then(|it| it.image.as_deref());
+        let image = self.container().and_then(|container| container.image.as_deref());
         Spec::new(image.unwrap_or_default(), applied_options(&self.deployment))
     }
 
@@ -83,13 +83,15 @@ impl Snapshot {
         self.replica_sets
             .iter()
             .map(Arc::as_ref)
-            .filter(move |it| object::is_controlled_by(&it.metadata, uid))
+            .filter(move |replica_set| object::is_controlled_by(&replica_set.metadata, uid))
     }
 
     /// Whether a revision has the Deployment's pod template.
     pub(crate) fn is_current(&self, set: &ReplicaSet) -> bool {
         let mut template = set.spec.template.clone();
-        if let Some(labels) = template.as_mut().and_then(|it| it.metadata.as_mut()?.labels.as_mut()) {
+        if let Some(labels) =
+            template.as_mut().and_then(|template| template.metadata.as_mut()?.labels.as_mut())
+        {
             labels.remove(HASH_LABEL);
         }
         template.as_ref() == Some(self.template())
@@ -121,27 +123,27 @@ pub(crate) fn applied_release(deployment: &Deployment) -> Option<u64> {
 /// The name under which nodes retain the logs of a Deployment's pods.
 pub(crate) fn log_group(deployment: &Deployment) -> Option<&str> {
     let group = object::annotation(deployment.spec.template.metadata.as_ref()?, RETAIN_LOGS_AS);
-    group.filter(|it| dns1123_label(it).is_empty())
+    group.filter(|group| dns1123_label(group).is_empty())
 }
 
 /// The volume that is mounted at [`DATA_PATH`], if it is a claim.
 pub(crate) fn data_volume(deployment: &Deployment) -> Option<&Volume> {
     let mount =
-        container(deployment)?.volume_mounts.iter().flatten().find(|it| it.mount_path == DATA_PATH)?;
+        container(deployment)?.volume_mounts.iter().flatten().find(|mount| mount.mount_path == DATA_PATH)?;
     let mut volumes = deployment.spec.template.spec.as_ref()?.volumes.iter().flatten();
-    volumes.find(|it| it.name == mount.name && it.persistent_volume_claim.is_some())
+    volumes.find(|volume| volume.name == mount.name && volume.persistent_volume_claim.is_some())
 }
 
 /// Whether another tool has replaced the default readiness probe.
 pub(crate) fn has_custom_probe(deployment: &Deployment) -> bool {
-    let probe = container(deployment).and_then(|it| it.readiness_probe.as_ref());
-    probe.is_some_and(|it| it.tcp_socket.is_none()) && applied_options(deployment).health_path.is_none()
+    let probe = container(deployment).and_then(|container| container.readiness_probe.as_ref());
+    probe.is_some_and(|probe| probe.tcp_socket.is_none()) && applied_options(deployment).health_path.is_none()
 }
 
 /// The options that were last applied to a Deployment.
 pub(crate) fn applied_options(deployment: &Deployment) -> Options {
     let text = object::annotation(&deployment.metadata, OPTIONS);
-    text.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
+    text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
 fn container(deployment: &Deployment) -> Option<&Container> {

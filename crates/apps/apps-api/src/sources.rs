@@ -63,8 +63,10 @@ pub(crate) async fn copy(
 
     let mut objects = Vec::new();
     for (kind, original, data) in desired {
-        let previous =
-            base.sources.iter().find(|it| it.kind == kind && it.original == original && is_copy(it));
+        let previous = base
+            .sources
+            .iter()
+            .find(|source| source.kind == kind && source.original == original && is_copy(source));
         if let Some(previous) = previous
             && previous.name != id.staged_name()
             && read(client, id, previous).await?.as_ref() == Some(&data)
@@ -130,12 +132,12 @@ async fn secret_variables(
     base: &Spec,
     changes: SecretChanges,
 ) -> Result<Data, Status> {
-    let mut data = match base.sources.iter().find(|it| it.original.is_none()) {
+    let mut data = match base.sources.iter().find(|source| source.original.is_none()) {
         Some(source) => read(client, id, source).await?.unwrap_or_default(),
         None => Data::new(),
     };
     if let Some(name) =
-        base.secret_names.iter().find(|it| !data.contains_key(*it) && !changes.contains_key(*it))
+        base.secret_names.iter().find(|name| !data.contains_key(*name) && !changes.contains_key(*name))
     {
         let message =
             format!("the Secret with the value of {name} was deleted: set or unset all secret variables");
@@ -158,8 +160,9 @@ pub(crate) fn apply_changes(data: &mut Data, changes: SecretChanges) {
 /// Reads the data of a source; `None` if it does not exist.
 async fn read(client: &Client, id: &AppId, source: &EnvSource) -> Result<Option<Data>, Status> {
     let object = client.read::<Value>(&path(id, source)?).await?;
-    let object = object.filter(|it| !is_copy(source) || it["metadata"]["labels"][NAME_LABEL] == id.name);
-    Ok(object.map(|it| it["data"].as_object().cloned().unwrap_or_default()))
+    let object =
+        object.filter(|object| !is_copy(source) || object["metadata"]["labels"][NAME_LABEL] == id.name);
+    Ok(object.map(|object| object["data"].as_object().cloned().unwrap_or_default()))
 }
 
 fn is_copy(source: &EnvSource) -> bool {

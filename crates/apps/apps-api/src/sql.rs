@@ -162,7 +162,7 @@ async fn send(
         let Some(volume) = volumes.iter().find(|volume| volume.name == mount.name) else { continue };
         if mount.mount_path == runtime_config::PATH {
             let file = runtime_config::read(&privileged, id, &snapshot).await?;
-            command.config = Some(file.and_then(|it| String::from_utf8(it).ok()).ok_or_else(|| {
+            command.config = Some(file.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| {
                 conflict(format!(
                     "failed to read {}: expected a key of a Secret or ConfigMap",
                     mount.mount_path

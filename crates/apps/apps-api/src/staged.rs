@@ -22,11 +22,11 @@ pub(crate) async fn update(
     }
     let name = id.staged_name();
     let existing = client.read::<Secret>(&path(id)).await?;
-    if existing.as_ref().is_some_and(|it| !is_managed(&it.metadata)) {
+    if existing.as_ref().is_some_and(|secret| !is_managed(&secret.metadata)) {
         let message = format!("Secret {name} already exists and is not part of an application");
         return Err(Status::failure(409, NAME_CONFLICT, message));
     }
-    let mut data = json!(existing.and_then(|it| it.data)).as_object().cloned().unwrap_or_default();
+    let mut data = json!(existing.and_then(|secret| secret.data)).as_object().cloned().unwrap_or_default();
     sources::apply_changes(&mut data, changes);
     let names: Vec<_> = data.keys().cloned().collect();
     if names.is_empty() {
@@ -43,8 +43,8 @@ pub(crate) async fn update(
 pub(crate) async fn names(client: &Client, id: &AppId) -> Result<Option<Vec<String>>, Status> {
     let secret = client.privileged().read::<Secret>(&path(id)).await?;
     Ok(secret
-        .filter(|it| is_managed(&it.metadata))
-        .map(|it| it.data.unwrap_or_default().into_keys().collect()))
+        .filter(|secret| is_managed(&secret.metadata))
+        .map(|secret| secret.data.unwrap_or_default().into_keys().collect()))
 }
 
 /// The Secret with the staged variables, if there are any.

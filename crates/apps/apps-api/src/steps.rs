@@ -93,8 +93,8 @@ impl Step<'_> {
             true => Some(self.create_application().await?),
             false => self.client.privileged().get::<Deployment>(self.id).await?.map(Arc::new),
         };
-        let is_owner = |it: &Arc<Deployment>| {
-            it.metadata.uid == self.operation.owner && !object::is_deleting(&it.metadata)
+        let is_owner = |deployment: &Arc<Deployment>| {
+            deployment.metadata.uid == self.operation.owner && !object::is_deleting(&deployment.metadata)
         };
         let Some(live) = live.filter(is_owner) else { return Ok(None) };
         match (self.operation.phase.clone(), verdict) {
@@ -163,7 +163,10 @@ impl Step<'_> {
 
     /// Marks other pending releases as superseded, and returns whether there were any.
     async fn supersede(&self, client: &Client, history: &History) -> Result<bool, Status> {
-        let others = history.pending().map(|it| it.number).filter(|it| *it != self.operation.record.number);
+        let others = history
+            .pending()
+            .map(|record| record.number)
+            .filter(|number| *number != self.operation.record.number);
         let others: Vec<_> = others.collect();
         for number in &others {
             mark(client, self.id, *number, &Outcome::Superseded).await?;
@@ -188,8 +191,11 @@ impl Step<'_> {
             return self.finish(live).await.map(|()| None);
         }
         let history = manage::history(&self.client, self.id, live).await?;
-        let ingress =
-            objects::transitional_ingress(self.id, spec, history.serving().map_or(spec, |it| &it.spec));
+        let ingress = objects::transitional_ingress(
+            self.id,
+            spec,
+            history.serving().map_or(spec, |record| &record.spec),
+        );
         self.client.apply::<Ingress>(self.id, &ingress, false).await.map(|_| Some(Phase::Certificate))
     }
 
@@ -207,7 +213,8 @@ impl Step<'_> {
         let number = self.operation.record.number;
         let history = manage::history(&system, self.id, live).await?;
         self.delete_trials(&system).await?;
-        if let Some(serving) = history.serving().filter(|it| Some(it.number) != applied_release(live)) {
+        if let Some(serving) = history.serving().filter(|record| Some(record.number) != applied_release(live))
+        {
             match self.restore(serving, live).await {
                 Err(status) if may_retry && is_transient(&status) => return Err(status),
                 Err(status) => {
@@ -217,7 +224,7 @@ impl Step<'_> {
             }
         }
         self.supersede(&system, &history).await?;
-        if history.get(number).is_some_and(|it| it.outcome.is_none()) {
+        if history.get(number).is_some_and(|record| record.outcome.is_none()) {
             mark(&system, self.id, number, &Outcome::Failed { message }).await?;
         }
         self.prune(live).await;
@@ -258,7 +265,7 @@ impl Step<'_> {
         // An application without schedules needs no permission for CronJobs.
         for existing in client.privileged().list::<CronJob>(Some(&id.namespace), &id.selector()).await? {
             let name = object::name(&existing.metadata);
-            let is_desired = desired.iter().any(|it| it["metadata"]["name"] == name);
+            let is_desired = desired.iter().any(|object| object["metadata"]["name"] == name);
             // Those from `kubectl apply` have no owner.
             let is_applied = is_managed(&existing.metadata) && existing.metadata.owner_references.is_none();
             if !is_desired && (is_applied || object::is_controlled_by(&existing.metadata, owner)) {

@@ -170,7 +170,7 @@ impl Uploads {
                 }
             }
             AppKind::Spin(spin) => {
-                declared.sqlite = spin.components.iter().any(|it| !it.databases.is_empty());
+                declared.sqlite = spin.components.iter().any(|component| !component.databases.is_empty());
                 declared.event_triggers = !spin.events.is_empty();
                 declared.http_triggers = !spin.router.routes().is_empty();
             }
@@ -241,8 +241,9 @@ pub(crate) async fn declared(client: &Client, image: &str) -> Result<Declared, S
     if image.domain() != CLUSTER_REGISTRY || !image.path().contains('/') || is_builtin {
         return Ok(Declared::default());
     }
-    let version =
-        image.digest().map_or_else(|| image.tag().unwrap_or("latest").to_owned(), |it| it.to_string());
+    let version = image
+        .digest()
+        .map_or_else(|| image.tag().unwrap_or("latest").to_owned(), |digest| digest.to_string());
     let request = Request::get(format!("/v2/{}/manifests/{version}", image.path()));
     let document = match client.send(request, Body::empty()).await {
         // The image may have been loaded on the nodes.

@@ -93,7 +93,7 @@ struct Gateway {
 fn first_gateway(ingress: &Ingress) -> Option<Gateway> {
     ingress.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?.iter().find_map(|node| {
         let port = |index: usize| {
-            let open = node.ports.as_ref()?.get(index).filter(|it| it.error.is_none())?;
+            let open = node.ports.as_ref()?.get(index).filter(|port| port.error.is_none())?;
             u16::try_from(open.port).ok()
         };
         let pair = |first: usize| Some([port(first)?, port(first + 1)?]);

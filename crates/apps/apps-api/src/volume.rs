@@ -24,7 +24,7 @@ impl AppVolume {
             |what: &str| conflict(format!("PersistentVolumeClaim {:?} {what}", name(&claim.metadata)));
         let unbound = || problem("is not bound to a volume");
         let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
-        let wanted = wanted.filter(|it| !it.is_empty()).ok_or_else(unbound)?;
+        let wanted = wanted.filter(|name| !name.is_empty()).ok_or_else(unbound)?;
         let volume: PersistentVolume = read(client, None, wanted).await?.ok_or_else(unbound)?;
         // A claim can name any volume, including that of another namespace.
         let owner = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());

@@ -70,7 +70,7 @@ pub(crate) async fn finish(
         Ok(None) => Err(Status::service_unavailable("the server is shutting down; the rollout continues")),
         Err(_) => {
             let pending = App::of(&manage::get(caller, id).await?).message;
-            let pending = pending.filter(|it| it.starts_with("waiting"));
+            let pending = pending.filter(|message| message.starts_with("waiting"));
             let pending = pending.as_deref().unwrap_or("waiting for the gateway to route requests");
             Err(Status::failure(504, ROLLOUT_TIMEOUT, format!("timed out {pending}")))
         }
@@ -82,7 +82,7 @@ async fn until_served(client: &Client, id: &AppId, number: u64) -> Result<(), St
     let mut watcher = Watcher::start(client, id, &[Kind::Deployment, Kind::Release(number)]).await?;
     loop {
         check_exists(&watcher.snapshot)?;
-        match watcher.snapshot.history.get(number).map(|it| &it.outcome) {
+        match watcher.snapshot.history.get(number).map(|record| &record.outcome) {
             Some(None) => watcher.changed().await?,
             Some(Some(Outcome::Served { .. })) => return Ok(()),
             Some(Some(Outcome::Failed { message })) => {

@@ -92,15 +92,16 @@ impl Watcher {
             Stage::Unhealthy(pod) => (Some(health_timeout), Some(pod.clone())),
             _ => (None, None),
         };
-        let running = self.deadline.take().filter(|it| Some(it.timeout) == timeout && it.pod == pod);
+        let running =
+            self.deadline.take().filter(|deadline| Some(deadline.timeout) == timeout && deadline.pod == pod);
         self.deadline =
             timeout.map(|timeout| running.unwrap_or(Deadline { at: Instant::now() + timeout, timeout, pod }));
-        self.deadline.as_ref().is_some_and(|it| it.at <= Instant::now())
+        self.deadline.as_ref().is_some_and(|deadline| deadline.at <= Instant::now())
     }
 
     /// Waits until the snapshot changes or the stage is overdue. This is cancel safe.
     pub(crate) async fn changed(&mut self) -> Result<(), Status> {
-        let deadline = self.deadline.as_ref().map(|it| it.at);
+        let deadline = self.deadline.as_ref().map(|deadline| deadline.at);
         let updates = tokio::select! {
             next = self.updates.next() => next.ok_or_else(closed)?,
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => Vec::new(),
@@ -120,32 +121,34 @@ fn watch_kind(source: &(kube::Client, &str), id: &AppId, kind: Kind) -> BoxStrea
     let named = |name: &str| Config::default().fields(&format!("metadata.name={name}"));
     let labeled = |selector: &str| Config::default().labels(selector);
     match kind {
-        Kind::Deployment => watch::<Deployment>(source, named(&id.name), |it, mut all| {
-            it.deployment = all.pop().unwrap_or_default();
+        Kind::Deployment => watch::<Deployment>(source, named(&id.name), |snapshot, mut all| {
+            snapshot.deployment = all.pop().unwrap_or_default();
         }),
         Kind::Release(number) => watch::<ConfigMap>(
             source,
             named(&id.record_name(number)).labels(&release_selector(id)),
-            |it, all| {
-                it.history = History::new(&all, object::uid(&it.deployment.metadata));
+            |snapshot, all| {
+                snapshot.history = History::new(&all, object::uid(&snapshot.deployment.metadata));
             },
         ),
-        Kind::Ingress => watch::<Ingress>(source, named(&id.name), |it, mut all| it.ingress = all.pop()),
-        Kind::ReplicaSets => {
-            watch::<ReplicaSet>(source, labeled(&id.selector()), |it, all| it.replica_sets = all)
+        Kind::Ingress => {
+            watch::<Ingress>(source, named(&id.name), |snapshot, mut all| snapshot.ingress = all.pop())
         }
-        Kind::Pods => watch::<Pod>(source, labeled(&id.selector()), |it, all| it.pods = all),
+        Kind::ReplicaSets => {
+            watch::<ReplicaSet>(source, labeled(&id.selector()), |snapshot, all| snapshot.replica_sets = all)
+        }
+        Kind::Pods => watch::<Pod>(source, labeled(&id.selector()), |snapshot, all| snapshot.pods = all),
         Kind::EndpointSlices => {
             let config = labeled(&format!("kubernetes.io/service-name={}", id.name));
-            watch::<EndpointSlice>(source, config, |it, all| it.endpoint_slices = all)
+            watch::<EndpointSlice>(source, config, |snapshot, all| snapshot.endpoint_slices = all)
         }
-        Kind::Certificate => {
-            watch::<Secret>(source, named(&id.secret_name()), |it, mut all| it.certificate = all.pop())
-        }
+        Kind::Certificate => watch::<Secret>(source, named(&id.secret_name()), |snapshot, mut all| {
+            snapshot.certificate = all.pop()
+        }),
         Kind::IngressEvents => {
             let config = Config::default()
                 .fields(&format!("involvedObject.kind=Ingress,involvedObject.name={}", id.name));
-            watch::<Event>(source, config, |it, all| it.ingress_events = all)
+            watch::<Event>(source, config, |snapshot, all| snapshot.ingress_events = all)
         }
     }
 }
@@ -175,7 +178,10 @@ where
         writer.apply_watcher_event(&event);
         let is_complete = !matches!(event, watcher::Event::Init | watcher::Event::InitApply(_));
         let objects = is_complete.then(|| store.state());
-        ready(objects.map(|all| -> Update { Ok(Box::new(move |it: &mut Snapshot| assign(it, all))) }))
+        ready(
+            objects
+                .map(|all| -> Update { Ok(Box::new(move |snapshot: &mut Snapshot| assign(snapshot, all))) }),
+        )
     });
     updates.boxed()
 }

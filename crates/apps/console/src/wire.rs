@@ -72,7 +72,12 @@ pub(crate) fn header<'a>(parts: &'a Parts, name: &str) -> Option<&'a str> {
 
 /// The request's authority, from the URI or the `Host` header.
 pub(crate) fn authority(parts: &Parts) -> &str {
-    parts.uri.authority().map(|it| it.as_str()).or_else(|| header(parts, "host")).unwrap_or_default()
+    parts
+        .uri
+        .authority()
+        .map(|authority| authority.as_str())
+        .or_else(|| header(parts, "host"))
+        .unwrap_or_default()
 }
 
 /// Returns a query parameter; `None` if it is missing or empty.

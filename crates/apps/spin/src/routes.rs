@@ -123,8 +123,11 @@ impl Router {
             Some("") => slash.to_owned(),
             Some(rest) => format!("/{rest}{slash}"),
         };
-        let parameters: Vec<(String, String)> =
-            captures.params().iter().map(|it| (parameter_header(it.name()), it.value().to_owned())).collect();
+        let parameters: Vec<(String, String)> = captures
+            .params()
+            .iter()
+            .map(|parameter| (parameter_header(parameter.name()), parameter.value().to_owned()))
+            .collect();
         let pattern = route.pattern.as_deref()?;
         Some(Match { target: &route.target, base: &self.base, pattern, path_info, parameters })
     }

@@ -120,8 +120,10 @@ impl Cluster {
         let files = ClusterFiles { dir: dir.path().to_owned(), images: images.clone() };
         let controls =
             config.ephemeral.then(|| TestControls::new(files, origin, config.fake_nodes)).transpose()?;
-        let (clock, power_states) =
-            controls.as_ref().map(|it| (it.clock.clone(), it.power_states.clone())).unwrap_or_default();
+        let (clock, power_states) = controls
+            .as_ref()
+            .map(|controls| (controls.clock.clone(), controls.power_states.clone()))
+            .unwrap_or_default();
         let images = puller(images, dir.path());
         // Boxed, since callers would otherwise exceed the compiler's limit on the nesting of futures.
         let servers = Box::pin(start_servers(&config, &dir, controls, progress)).await?;

@@ -133,7 +133,8 @@ async fn forward_udp(listener: Arc<UdpSocket>, target: SocketAddr) {
         };
         let _ = session.socket.send(&buffer[..length]).await;
         if sessions.len() >= SESSIONS_MAX
-            && let Some(oldest) = sessions.iter().min_by_key(|(_, it)| it.used_at).map(|(client, _)| *client)
+            && let Some(oldest) =
+                sessions.iter().min_by_key(|(_, session)| session.used_at).map(|(client, _)| *client)
         {
             sessions.remove(&oldest);
         }

@@ -58,9 +58,10 @@ impl Controller for SimulatedIngress {
         for class in classes {
             let name = class.spec.as_ref().and_then(|spec| spec.controller.as_deref());
             let mut controllers = pods.iter().filter_map(|pod| nginx_container(pod));
-            let controller =
-                controllers.find(|it| name == flag(it, "controller-class").or(Some("k8s.io/ingress-nginx")));
-            let value = controller.map(|it| match flag(it, WATCH_WITHOUT_CLASS) {
+            let controller = controllers.find(|container| {
+                name == flag(container, "controller-class").or(Some("k8s.io/ingress-nginx"))
+            });
+            let value = controller.map(|container| match flag(container, WATCH_WITHOUT_CLASS) {
                 Some("true") => WATCH_WITHOUT_CLASS,
                 _ => "true",
             });
@@ -89,9 +90,11 @@ pub(crate) async fn forward_ports(network: Fabric, informers: Informers, rules: 
             continue;
         };
         for (port, name) in INGRESS_PORTS.into_iter().zip(["http-port", "https-port"]) {
-            let pod_port = flag(container, name).and_then(|it| it.parse().ok()).unwrap_or(port);
+            let pod_port = flag(container, name).and_then(|text| text.parse().ok()).unwrap_or(port);
             // Listening fails if an earlier change has opened the port, or the sandbox has stopped.
-            for listener in network.pod_networks(uid).iter().filter_map(|it| it.listen(None, pod_port).ok()) {
+            for listener in
+                network.pod_networks(uid).iter().filter_map(|network| network.listen(None, pod_port).ok())
+            {
                 ports.spawn(forward(listener, informers.get(), node_name.clone(), port));
             }
         }
@@ -123,7 +126,8 @@ async fn forward(mut listener: Listener, nodes: Informer<Node>, node_name: Strin
 fn ready_pods(informers: &Informers, rules: ImageRules) -> Informer<Pod> {
     informers.get::<Pod>().filtered(move |pod| {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let rule = nginx_container(pod).and_then(|it| rules.find(namespace, it.image.as_deref()?));
+        let rule =
+            nginx_container(pod).and_then(|container| rules.find(namespace, container.image.as_deref()?));
         is_ready(pod) && rule.is_some_and(|rule| rule.simulation().is_some())
     })
 }

@@ -72,9 +72,9 @@ impl SimulatedServiceTracker {
         let deployments = self.deployments.list_in(namespace);
         let stateful_sets = self.stateful_sets.list_in(namespace);
         let daemon_sets = self.daemon_sets.list_in(namespace);
-        let templates = (deployments.iter().map(|it| &it.spec.template))
-            .chain(stateful_sets.iter().map(|it| &it.spec.template))
-            .chain(daemon_sets.iter().map(|it| &it.spec.template));
+        let templates = (deployments.iter().map(|deployment| &deployment.spec.template))
+            .chain(stateful_sets.iter().map(|set| &set.spec.template))
+            .chain(daemon_sets.iter().map(|set| &set.spec.template));
         let live = pods.iter().filter(|pod| !is_finished(pod));
         let backends: Vec<Backend<'_>> = (live.filter_map(|pod| Some((&pod.metadata, pod.spec.as_ref()?))))
             .chain(templates.filter_map(template_backend))
@@ -125,7 +125,7 @@ fn port_skips(
             .all(|(key, value)| meta.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value))
     };
     let selected: Vec<&PodSpec> =
-        backends.iter().filter(|(meta, _)| is_selected(meta)).map(|it| it.1).collect();
+        backends.iter().filter(|(meta, _)| is_selected(meta)).map(|backend| backend.1).collect();
     let both = |a: Skips, b: Skips| Skips {
         webhooks: a.webhooks && b.webhooks,
         api_services: a.api_services && b.api_services,
@@ -139,8 +139,11 @@ fn port_skips(
 
 /// The containers that may serve a Service port: those that declare its target, or else all that keep running.
 fn servers_of<'a>(pod: &'a PodSpec, port: &ServicePort) -> Vec<&'a Container> {
-    let sidecars =
-        pod.init_containers.iter().flatten().filter(|it| it.restart_policy.as_deref() == Some("Always"));
+    let sidecars = pod
+        .init_containers
+        .iter()
+        .flatten()
+        .filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let all: Vec<&Container> = pod.containers.iter().chain(sidecars).collect();
     let declares = |container: &&Container| {
         container.ports.iter().flatten().any(|declared| match &port.target_port {
@@ -169,7 +172,8 @@ mod tests {
         };
         let templates: Vec<PodTemplateSpec> = pods.iter().map(template).collect();
         let backends: Vec<_> = templates.iter().filter_map(template_backend).collect();
-        let rule_skips = |it: &Container| Skips { webhooks: it.name == "simulated", api_services: false };
+        let rule_skips =
+            |container: &Container| Skips { webhooks: container.name == "simulated", api_services: false };
         let ports = port_skips(&serde_json::from_value(service).unwrap(), &backends, &rule_skips)?;
         Some(ports.into_iter().map(|(port, _)| port).collect())
     }

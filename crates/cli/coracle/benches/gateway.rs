@@ -141,7 +141,8 @@ fn load(url: &str, cpu_s: impl Fn() -> f64) -> [f64; 2] {
         text.split(" requests in").next().unwrap().rsplit(' ').next().unwrap().parse().unwrap();
     let p99 = text.lines().find_map(|line| line.trim().strip_prefix("99%")).unwrap().trim();
     let (number, unit) = p99.split_at(p99.find(char::is_alphabetic).unwrap());
-    let ms_per_unit = [("us", 1e-3), ("ms", 1.0), ("s", 1e3)].into_iter().find(|it| it.0 == unit).unwrap().1;
+    let ms_per_unit =
+        [("us", 1e-3), ("ms", 1.0), ("s", 1e3)].into_iter().find(|scale| scale.0 == unit).unwrap().1;
     [cpu_s * 1e6 / requests, number.parse::<f64>().unwrap() * ms_per_unit]
 }
 
@@ -298,7 +299,7 @@ struct Nginx(Child);
 impl Nginx {
     fn start(dir: &Path, name: &str, workers: usize, http: &str) -> Self {
         let paths: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-            .map(|it| format!("{it}_temp_path .;"))
+            .map(|kind| format!("{kind}_temp_path .;"))
             .concat();
         let config = format!(
             "daemon off; user root; pid {name}.pid; worker_processes {workers}; events {{ worker_connections 4096; }}

@@ -145,7 +145,8 @@ async fn load_config_inner(
     options: &KubeConfigOptions,
 ) -> Result<kube::Config, kube::config::KubeconfigError> {
     let clusters = kubeconfig.clusters.iter().filter_map(|named| named.cluster.as_ref());
-    let configured: Vec<http::Uri> = clusters.filter_map(|it| it.proxy_url.as_ref()?.parse().ok()).collect();
+    let configured: Vec<http::Uri> =
+        clusters.filter_map(|cluster| cluster.proxy_url.as_ref()?.parse().ok()).collect();
     let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, options).await?;
     let host = config.cluster_url.host().unwrap_or_default().trim_matches(['[', ']']);
     if host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback()) {

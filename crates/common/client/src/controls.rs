@@ -183,7 +183,8 @@ impl Controls {
             Ok(response) => Ok(serde_json::from_str(&response)?),
             // A 404 for a missing object names it; without a name, the endpoint itself is missing.
             Err(kube::Error::Api(status))
-                if status.code == 404 && status.details.as_ref().is_none_or(|it| it.name.is_empty()) =>
+                if status.code == 404
+                    && status.details.as_ref().is_none_or(|details| details.name.is_empty()) =>
             {
                 Err(Error::NotEphemeral)
             }

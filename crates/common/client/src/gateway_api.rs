@@ -231,10 +231,9 @@ impl Lookup for GatewayApi {
     }
 
     fn is_node_address(&self, address: IpAddr) -> bool {
-        self.nodes
-            .list()
-            .iter()
-            .any(|node| addresses(node).iter().any(|it| it.address.parse() == Ok(address)))
+        self.nodes.list().iter().any(|node| {
+            addresses(node).iter().any(|node_address| node_address.address.parse() == Ok(address))
+        })
     }
 }
 
@@ -262,7 +261,9 @@ async fn synced_or_absent<K: Object>(client: &kube::Client, informer: &Informer<
     let resource = informer.resource();
     while tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await.is_err() {
         match client.list_api_group_resources(&format!("{GROUP}/{}", resource.version)).await {
-            Ok(served) if served.resources.iter().all(|it| it.name != resource.plural) => return,
+            Ok(served) if served.resources.iter().all(|candidate| candidate.name != resource.plural) => {
+                return;
+            }
             Err(kube::Error::Api(status)) if status.code == 404 => return,
             _ => {}
         }

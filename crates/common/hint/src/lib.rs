@@ -99,7 +99,8 @@ fn links<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn 
 }
 
 fn as_hints<'a>(link: &'a (dyn Error + 'static)) -> Option<&'a Hints> {
-    link.downcast_ref::<Hints>().or_else(|| link.downcast_ref::<Attachment>().map(|it| &it.hints))
+    link.downcast_ref::<Hints>()
+        .or_else(|| link.downcast_ref::<Attachment>().map(|attachment| &attachment.hints))
 }
 
 fn attach(error: anyhow::Error, hints: Hints) -> anyhow::Error {

@@ -42,7 +42,11 @@ pub fn exceeded(spec: &PodSpec) -> Option<String> {
         ("containers", containers().count(), CONTAINERS_MAX),
         ("volumes", len(spec.volumes.as_deref()), VOLUMES_MAX),
         ("volume mounts", containers().map(mounts).sum(), MOUNTS_MAX),
-        ("projected volume sources", projected.map(|it| len(it.sources.as_deref())).sum(), PROJECTIONS_MAX),
+        (
+            "projected volume sources",
+            projected.map(|volume| len(volume.sources.as_deref())).sum(),
+            PROJECTIONS_MAX,
+        ),
         ("image pull secrets", len(spec.image_pull_secrets.as_deref()), PULL_SECRETS_MAX),
         ("bytes of host aliases", decoded_size(&spec.host_aliases), HOST_ALIASES_BYTES_MAX),
         ("resources in a container", containers().filter_map(resources).max().unwrap_or(0), RESOURCES_MAX),

@@ -80,7 +80,7 @@ impl Activation {
         let is_agent = |part: &String| {
             let part = part.as_bytes();
             !part.is_empty()
-                && user_agent.as_bytes().windows(part.len()).any(|it| it.eq_ignore_ascii_case(part))
+                && user_agent.as_bytes().windows(part.len()).any(|window| window.eq_ignore_ascii_case(part))
         };
         self.ignored_paths.iter().any(is_path) || self.ignored_user_agents.iter().any(is_agent)
     }

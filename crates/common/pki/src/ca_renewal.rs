@@ -118,8 +118,11 @@ fn is_same_ca(one: &str, other: &str) -> bool {
     let identity = |ca: &str| {
         let first = tls::split_bundle(ca).next().filter(|first| is_signed_by(first, first))?;
         let parts = tls::inspect(first, |cert| {
-            let mut extensions: Vec<_> =
-                cert.extensions().iter().map(|it| (it.oid.to_id_string(), it.value.to_vec())).collect();
+            let mut extensions: Vec<_> = cert
+                .extensions()
+                .iter()
+                .map(|extension| (extension.oid.to_id_string(), extension.value.to_vec()))
+                .collect();
             extensions.sort();
             (cert.public_key().raw.to_vec(), cert.subject().as_raw().to_vec(), extensions)
         });

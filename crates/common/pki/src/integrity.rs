@@ -12,8 +12,10 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 pub fn is_intact_ca(ca_pem: &str) -> bool {
     let is_intact = |der: &CertificateDer<'_>| {
         X509Certificate::from_der(der).is_ok_and(|(_, ca)| {
-            let names_issuer =
-                ca.extensions().iter().any(|it| it.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER);
+            let names_issuer = ca
+                .extensions()
+                .iter()
+                .any(|extension| extension.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER);
             ca.verify_signature(None).is_ok() || names_issuer
         })
     };

@@ -123,7 +123,7 @@ impl Rotation {
         let retired = self.successors.iter().filter(|_| !self.is_overlapping());
         let retired: Vec<_> = retired.flat_map(|successor| fingerprints(&successor.old)).collect();
         tls::split_bundle(bundle)
-            .filter(|ca| !tls::fingerprint(ca).is_ok_and(|it| retired.contains(&it)))
+            .filter(|ca| !tls::fingerprint(ca).is_ok_and(|fingerprint| retired.contains(&fingerprint)))
             .collect()
     }
 

@@ -116,8 +116,9 @@ pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     } else if metadata.is_dir() {
         fs::create_dir(to)?;
         fs::set_permissions(to, fs::Permissions::from_mode(mode | 0o700))?;
-        fs::read_dir(from)?
-            .try_for_each(|entry| entry.and_then(|it| copy_tree(&it.path(), &to.join(it.file_name()))))
+        fs::read_dir(from)?.try_for_each(|entry| {
+            entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name())))
+        })
     } else if metadata.len() >= LINKED_BYTES_MIN && fs::hard_link(from, to).is_ok() {
         Ok(())
     } else {

@@ -64,7 +64,8 @@ fn remove_abandoned(base: &Path, uid: u32) {
 /// Returns the directory's lock if it is certain that the directory is abandoned.
 fn lock_if_abandoned(dir: &Path, uid: u32) -> Option<File> {
     // No other user can have placed anything in a private directory.
-    let is_private = |it: &fs::Metadata| it.is_dir() && it.uid() == uid && it.mode() & 0o077 == 0;
+    let is_private =
+        |metadata: &fs::Metadata| metadata.is_dir() && metadata.uid() == uid && metadata.mode() & 0o077 == 0;
     dir.symlink_metadata().ok().filter(is_private)?;
     let found = fs::read_to_string(dir.join(MARKER)).ok()?;
     let lock = File::open(dir.join(LOCK)).ok()?;

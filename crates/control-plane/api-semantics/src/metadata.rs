@@ -130,7 +130,8 @@ pub(crate) fn validate_update(resource: &Resource, new: &Value, old: &Value, err
             errors.push(FieldError::forbidden(METADATA.child("finalizers"), detail));
         }
     }
-    let (metadata, stored) = (at(new, "metadata"), at(old, "metadata"));
+    let metadata = at(new, "metadata");
+    let stored = at(old, "metadata");
     let namespace = resource.is_namespaced().then_some("namespace");
     for name in ["name"].into_iter().chain(namespace).chain(["uid"]) {
         let new = text(metadata, name);

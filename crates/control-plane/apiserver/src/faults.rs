@@ -82,8 +82,9 @@ impl Faults {
     /// Closes matching watches with 410 and returns their number.
     pub fn expire_watches(&self, matching: &RequestMatch) -> usize {
         let mut watches = self.0.watches.lock();
-        let expired = watches
-            .extract_if(.., |it| matching.matches(&it.plural, None, it.namespace.as_deref(), &it.user));
+        let expired = watches.extract_if(.., |watch| {
+            matching.matches(&watch.plural, None, watch.namespace.as_deref(), &watch.user)
+        });
         expired.filter_map(|watch| watch.expire.send(()).ok()).count()
     }
 

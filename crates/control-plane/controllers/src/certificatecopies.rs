@@ -49,7 +49,7 @@ pub(crate) fn driver(
     let for_classes = ingresses.clone();
     let for_passwords = ingresses.clone();
     let queue_secrets = |ingress: &Ingress, queue: &Queue<Reference>| {
-        tls_secrets(ingress).chain(password_secret(ingress)).for_each(|it| queue.add(it))
+        tls_secrets(ingress).chain(password_secret(ingress)).for_each(|reference| queue.add(reference))
     };
     Driver::new(client.clone(), controller)
         .depends_on(&namespaces)
@@ -66,7 +66,10 @@ pub(crate) fn driver(
         .watch(&all_secrets, move |change, queue| {
             let key = ObjectKey::of(&**change.object());
             let users = for_passwords.by_index(BY_PASSWORDS, &key.to_string());
-            users.iter().filter_map(|ingress| password_secret(ingress)).for_each(|it| queue.add(it));
+            users
+                .iter()
+                .filter_map(|ingress| password_secret(ingress))
+                .for_each(|reference| queue.add(reference));
             let original = copies::original(change.object()).filter(|_| key.namespace == NAMESPACE);
             queue.add(original.unwrap_or_else(|| reference(ReferenceKind::Secret, key)));
         })
@@ -82,12 +85,12 @@ pub(crate) async fn watch_desired(
     queue: Queue<Reference>,
 ) {
     loop {
-        desired.borrow_and_update().iter().flatten().for_each(|it| queue.add(it.clone()));
+        desired.borrow_and_update().iter().flatten().for_each(|reference| queue.add(reference.clone()));
         secrets
             .list_in(NAMESPACE)
             .iter()
             .filter_map(|copy| copies::original(copy))
-            .for_each(|it| queue.add(it));
+            .for_each(|reference| queue.add(reference));
         if desired.changed().await.is_err() {
             return;
         }
@@ -137,15 +140,16 @@ impl Controller for Copies {
         let name = &reference.name;
         let material = match reference.kind {
             ReferenceKind::Secret => {
-                self.secrets.get(namespace, name).map(|it| copies::tls_data_from_secret(&it))
+                self.secrets.get(namespace, name).map(|secret| copies::tls_data_from_secret(&secret))
             }
             ReferenceKind::PasswordFile | ReferenceKind::PasswordMap => self
                 .secrets
                 .get(namespace, name)
-                .and_then(|it| copies::passwords_from_secret(&it, reference.kind)),
-            ReferenceKind::ConfigMap => {
-                self.config_maps.get(namespace, name).map(|it| copies::ca_from_config_map(&it))
-            }
+                .and_then(|secret| copies::passwords_from_secret(&secret, reference.kind)),
+            ReferenceKind::ConfigMap => self
+                .config_maps
+                .get(namespace, name)
+                .map(|config_map| copies::ca_from_config_map(&config_map)),
         };
         let namespace = self.namespaces.get(None, NAMESPACE);
         Ok(Some(Snapshot { reference: reference.clone(), is_referenced, material, copy, namespace }))

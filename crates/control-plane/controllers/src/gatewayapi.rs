@@ -93,11 +93,12 @@ impl Stages {
         let mut existing = Vec::new();
         for name in definitions::names() {
             let definition = api.get_metadata_opt(&name).await.map_err(|error| api_message(&error))?;
-            existing.extend(definition.map(|it| it.metadata));
+            existing.extend(definition.map(|definition| definition.metadata));
         }
         let executor = Executor::new(self.client.clone(), Recorder::new(self.client.clone(), NAME, ""));
-        let apply =
-            async |actions| executor.apply(actions).await.failure.map_or(Ok(()), |it| Err(it.message()));
+        let apply = async |actions| {
+            executor.apply(actions).await.failure.map_or(Ok(()), |failure| Err(failure.message()))
+        };
         for write in definitions::install_or_upgrade(&existing) {
             apply(vec![Action::Write(write)]).await?;
         }

@@ -109,8 +109,9 @@ async fn run_route_controllers(mut manager: Manager, mut desired: DesiredCertifi
     let client = manager.client.clone();
     let informers = manager.informers.clone();
     let mut ingresses = informers.get::<Ingress>().subscribe();
-    let is_gateways =
-        |it: &Namespace| it.metadata.name.as_deref() == Some(coracle_routing::gateway::NAMESPACE);
+    let is_gateways = |namespace: &Namespace| {
+        namespace.metadata.name.as_deref() == Some(coracle_routing::gateway::NAMESPACE)
+    };
     let mut namespaces = informers.get::<Namespace>().filtered(is_gateways).subscribe();
     tokio::select! {
         Some(_) = ingresses.next() => {}

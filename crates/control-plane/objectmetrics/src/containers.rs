@@ -145,7 +145,7 @@ macro_rules! describe_containers {
                     let container = text(&status["name"]);
                     let key = [namespace, name, uid, container];
                     if let Some(spec) = specs.get(container) {
-                        let [image, image_id, id] = ["image", "imageID", "containerID"].map(|it| text(&status[it]));
+                        let [image, image_id, id] = ["image", "imageID", "containerID"].map(|field| text(&status[field]));
                         let requested = text(&spec["image"]);
                         let info = [
                             namespace, name, uid, container, requested, image, image_id, id

@@ -85,7 +85,10 @@ impl Describe for PodMetrics {
         }
         self.created.set_some(key, created(pod));
         self.start_time.set_some(key, time(&status["startTime"]));
-        self.completion_time.set_some(key, terminations(pod).filter_map(|it| time(&it["finishedAt"])).max());
+        self.completion_time.set_some(
+            key,
+            terminations(pod).filter_map(|termination| time(&termination["finishedAt"])).max(),
+        );
         self.deletion_time.set_some(key, time(&pod["metadata"]["deletionTimestamp"]));
         self.describe_state(pod);
     }

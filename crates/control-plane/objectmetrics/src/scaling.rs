@@ -51,7 +51,7 @@ impl Describe for AutoscalerMetrics {
         let spec = &autoscaler["spec"];
         let status = &autoscaler["status"];
         let [version, kind, target] =
-            ["apiVersion", "kind", "name"].map(|it| text(&spec["scaleTargetRef"][it]));
+            ["apiVersion", "kind", "name"].map(|field| text(&spec["scaleTargetRef"][field]));
         self.info.set([namespace, name, version, kind, target], 1);
         self.min.set_some(key, spec["minReplicas"].as_i64());
         self.max.set(key, count(&spec["maxReplicas"]));

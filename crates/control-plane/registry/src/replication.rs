@@ -58,7 +58,7 @@ impl Service {
                     }
                     (result, _) => {
                         tracing::debug!(
-                            why = result.err().map(|it| it.message),
+                            why = result.err().map(|error| error.message),
                             "failed to fetch all image blobs"
                         );
                         sleep(CATCH_UP_RETRY).await;
@@ -241,7 +241,7 @@ async fn read_first_byte(
     let Ok(request) = request.body(coracle_http_client::full("")) else { return false };
     let response = coracle_http_client::Client::direct(server.tls.clone()).send(request).await;
     // An empty blob has no first byte.
-    response.is_ok_and(|it| {
-        matches!(it.status(), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
+    response.is_ok_and(|response| {
+        matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
     })
 }

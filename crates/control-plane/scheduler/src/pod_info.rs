@@ -83,13 +83,13 @@ impl PodInfo {
             let node = &all.node_affinity;
             let near = &all.pod_affinity;
             let away = &all.pod_anti_affinity;
-            node.as_ref().is_some_and(|it| it.preferred_during_scheduling_ignored_during_execution.is_some())
-                || near
-                    .as_ref()
-                    .is_some_and(|it| it.preferred_during_scheduling_ignored_during_execution.is_some())
-                || away
-                    .as_ref()
-                    .is_some_and(|it| it.preferred_during_scheduling_ignored_during_execution.is_some())
+            node.as_ref().is_some_and(|affinity| {
+                affinity.preferred_during_scheduling_ignored_during_execution.is_some()
+            }) || near.as_ref().is_some_and(|affinity| {
+                affinity.preferred_during_scheduling_ignored_during_execution.is_some()
+            }) || away.as_ref().is_some_and(|affinity| {
+                affinity.preferred_during_scheduling_ignored_during_execution.is_some()
+            })
         };
         constraints.any(|one| one.when_unsatisfiable == "ScheduleAnyway")
             || spec.affinity.as_ref().is_some_and(prefers)

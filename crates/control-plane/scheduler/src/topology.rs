@@ -167,7 +167,7 @@ impl EligibleNodes {
             && self
                 .affinity
                 .as_ref()
-                .is_none_or(|spec| node.node().is_some_and(|it| matches_required(spec, it)))
+                .is_none_or(|spec| node.node().is_some_and(|node| matches_required(spec, node)))
             && self.tolerations.as_ref().is_none_or(is_tolerated)
     }
 }
@@ -251,8 +251,9 @@ impl Topology {
             let Some(domain) = node.label(&term.topology_key) else { continue };
             let selector = PodSelector::from_term(term, pod);
             let all = &mut self.anti_affinities;
-            let known =
-                all.iter().position(|it| it.selector == selector && it.topology_key == term.topology_key);
+            let known = all
+                .iter()
+                .position(|known| known.selector == selector && known.topology_key == term.topology_key);
             let at = known.unwrap_or_else(|| {
                 all.push(AntiAffinity {
                     selector,

@@ -21,7 +21,7 @@ impl JournalStore for AppsJournal {
         Box::pin(async move {
             let request = RangeRequest::new(KeyRange::Key(format!("{PREFIX}{key}").into()));
             let mut found = self.0.range(request).await.map_err(unavailable)?;
-            Ok(found.kvs.pop().map(|it| (it.value, it.mod_revision)))
+            Ok(found.kvs.pop().map(|entry| (entry.value, entry.mod_revision)))
         })
     }
 

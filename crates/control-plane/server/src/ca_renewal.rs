@@ -40,5 +40,5 @@ pub(crate) async fn apply(kv: &dyn Kv, pki: &Pki, pki_dir: &Path) -> Result<bool
 pub(crate) async fn read(kv: &dyn Kv) -> Result<(RenewedCas, i64)> {
     let found = kv.range(RangeRequest::new(KeyRange::Key(KEY.into()))).await;
     let stored = found.context("failed to read the renewed CA certificates")?.kvs.pop();
-    Ok(stored.map(|it| (RenewedCas::from_pem(&it.value), it.mod_revision)).unwrap_or_default())
+    Ok(stored.map(|entry| (RenewedCas::from_pem(&entry.value), entry.mod_revision)).unwrap_or_default())
 }

@@ -131,7 +131,9 @@ impl CaRotationApi {
     async fn pending_servers(&self, rotation: &Rotation) -> Result<Vec<String>> {
         let kv = self.store.kv();
         let servers: Vec<_> = match self.store.embedded() {
-            Some(store) => store.members().into_iter().map(|it| (format!("{:x}", it.id), it.name)).collect(),
+            Some(store) => {
+                store.members().into_iter().map(|member| (format!("{:x}", member.id), member.name)).collect()
+            }
             None => claim_owners(&*kv).await?.into_iter().map(|id| (id.clone(), id)).collect(),
         };
         let stages = kv.range(RangeRequest::new(KeyRange::prefix(SERVERS_PREFIX))).await?.kvs;

@@ -82,7 +82,9 @@ impl Authorizer<'_> {
     fn is_for_node(&self, namespace: Option<&str>, name: &str) -> bool {
         let path = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
         let is_in_repository = |image: &str| {
-            image.parse::<Reference>().is_ok_and(|it| it.domain() == CLUSTER_REGISTRY && it.path() == path)
+            image
+                .parse::<Reference>()
+                .is_ok_and(|reference| reference.domain() == CLUSTER_REGISTRY && reference.path() == path)
         };
         let user = self.0.user();
         // Certificates not bound to a Node were issued on a server; its in-process nodes pull with one of

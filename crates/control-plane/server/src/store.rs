@@ -73,7 +73,7 @@ impl Store {
             return Err(OpenError::Corrupt { path, reason: "the directory is missing".into() }.into());
         }
         config.peers = membership.peers.take();
-        let address = config.peers.as_ref().map(|it| it.address.clone());
+        let address = config.peers.as_ref().map(|peers| peers.address.clone());
         let must_be_member = config.must_exist;
         let store = match Embedded::open(config).await {
             Err(OpenError::Removed { .. }) => return Err(removed_error(&server.dir)),

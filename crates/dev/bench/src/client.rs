@@ -174,7 +174,7 @@ impl Api {
             return Err(Rejected { status: head.status, message }).with_context(failed);
         }
         let received = head.headers.get(CONTENT_TYPE);
-        let is_expected = received.is_some_and(|it| it.as_bytes().starts_with(media_type.as_bytes()));
+        let is_expected = received.is_some_and(|header| header.as_bytes().starts_with(media_type.as_bytes()));
         ensure!(format.is_none() || is_expected, "{}: expected {media_type}, got {received:?}", failed());
         Ok(body)
     }
@@ -198,7 +198,9 @@ impl std::error::Error for Rejected {}
 /// Turns a rejection with the given status into `None`.
 pub fn unless_status<T>(status: StatusCode, result: Result<T>) -> Result<Option<T>> {
     match result {
-        Err(error) if error.downcast_ref::<Rejected>().is_some_and(|it| it.status == status) => Ok(None),
+        Err(error) if error.downcast_ref::<Rejected>().is_some_and(|rejected| rejected.status == status) => {
+            Ok(None)
+        }
         result => result.map(Some),
     }
 }

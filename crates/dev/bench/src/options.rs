@@ -48,7 +48,8 @@ impl Options {
         if !self.sections.is_empty() {
             return self.sections.clone();
         }
-        let is_default = |it: &Section| *it != Section::Templates && (self.quick || *it != Section::Soak);
+        let is_default =
+            |section: &Section| *section != Section::Templates && (self.quick || *section != Section::Soak);
         Section::value_variants().iter().copied().filter(is_default).collect()
     }
 

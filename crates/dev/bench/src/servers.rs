@@ -282,7 +282,8 @@ pub async fn start_nginx(
         ),
         None => (String::new(), "return 200 'Hello';"),
     };
-    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path tmp;"));
+    let paths =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
     let config = format!(
         "daemon off; pid nginx.pid; worker_processes auto; events {{}}
          http {{ access_log off; {unlimited} {} {upstream}

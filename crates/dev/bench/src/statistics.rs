@@ -75,7 +75,7 @@ mod tests {
     fn trend_finds_leaks_but_not_sawtooths_or_spikes() {
         let rise = |value: &dyn Fn(u32) -> u32| {
             trend(&(0..120).map(|time| f64::from(value(time))).collect::<Vec<_>>())
-                .map_or(f64::NAN, |it| it.rise)
+                .map_or(f64::NAN, |trend| trend.rise)
         };
         for period in [7, 20, 33, 40, 52] {
             for phase in 0..period {

@@ -140,8 +140,10 @@ fn find_cycles(uses: &Uses, directories: &BTreeSet<String>) -> Vec<String> {
         uses.keys().map(|from| (from, reachable(uses, from))).collect();
     let mut groups = BTreeSet::new();
     for (module, others) in &reached {
-        let mutual =
-            others.iter().copied().filter(|other| reached.get(other).is_some_and(|it| it.contains(module)));
+        let mutual = others
+            .iter()
+            .copied()
+            .filter(|other| reached.get(other).is_some_and(|modules| modules.contains(module)));
         let group: BTreeSet<&str> = mutual.map(String::as_str).collect();
         if group.len() > 1 && group.iter().any(|one| directories.contains(*one)) {
             groups.insert(group.into_iter().collect::<Vec<_>>().join(", "));

@@ -50,7 +50,7 @@ impl Error {
     /// Converts a problem document (RFC 7807).
     pub(crate) fn from_problem(problem: &Problem, retry_after: Option<Duration>) -> Self {
         let short = |text: Option<&str>| text.unwrap_or_default().chars().take(DETAIL_CHARS_MAX).collect();
-        let kind = short(problem.r#type.as_deref().and_then(|it| it.rsplit(':').next()));
+        let kind = short(problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()));
         Self::Refused { kind, detail: short(problem.detail.as_deref()), retry_after }
     }
 }

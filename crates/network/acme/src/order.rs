@@ -96,8 +96,9 @@ impl Order {
             let host = authorization.identifier().to_string().trim_start_matches("*.").to_owned();
             let authorization_url = authorization.url().to_owned();
             let types = if authorization.wildcard { &[ChallengeType::Dns01] } else { preferred };
-            let is_offered =
-                |type_: &&ChallengeType| authorization.challenges.iter().any(|it| it.r#type == **type_);
+            let is_offered = |type_: &&ChallengeType| {
+                authorization.challenges.iter().any(|challenge| challenge.r#type == **type_)
+            };
             let type_ = types.iter().find(is_offered).cloned();
             let Some(offer) = type_.and_then(|type_| authorization.challenge(type_)) else {
                 return Err(Error::Protocol(format!("no supported challenge type offered for {host}")));
@@ -124,8 +125,11 @@ impl Order {
     async fn validate_inner(&mut self, challenges: &[Challenge]) -> Result<(), Error> {
         let mut authorizations = self.0.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
-            let published = challenges.iter().find(|it| it.authorization_url == authorization.url());
-            if let Some(mut challenge) = published.and_then(|it| authorization.challenge(it.type_.clone())) {
+            let published =
+                challenges.iter().find(|challenge| challenge.authorization_url == authorization.url());
+            if let Some(mut challenge) =
+                published.and_then(|challenge| authorization.challenge(challenge.type_.clone()))
+            {
                 challenge.set_ready().await?;
             }
         }
@@ -156,7 +160,7 @@ impl Order {
         let mut authorizations = self.0.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             let challenges = &authorization.refresh().await?.challenges;
-            if let Some(problem) = challenges.iter().find_map(|it| it.error.as_ref()) {
+            if let Some(problem) = challenges.iter().find_map(|challenge| challenge.error.as_ref()) {
                 return Ok(Some(Error::from_problem(problem, None)));
             }
         }

@@ -122,7 +122,7 @@ mod tests {
             let error = Error::from(instant_acme::Error::Other(error.into()));
             assert_eq!(error.to_string(), message);
             let Error::Refused { retry_after, .. } = error else { panic!("{error}") };
-            assert_eq!(retry_after.map(|it| it.as_secs().min(1_000_000)), least_s);
+            assert_eq!(retry_after.map(|delay| delay.as_secs().min(1_000_000)), least_s);
         }
     }
 }

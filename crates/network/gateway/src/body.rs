@@ -84,7 +84,7 @@ impl Upload {
     pub(crate) fn state(&self) -> UploadState {
         let known = [UploadState::AwaitingClient, UploadState::TooLarge, UploadState::Broken];
         let state = self.state.load(Ordering::Relaxed);
-        known.into_iter().find(|it| *it as u8 == state).unwrap_or(UploadState::Sent)
+        known.into_iter().find(|candidate| *candidate as u8 == state).unwrap_or(UploadState::Sent)
     }
 
     fn set(&self, state: UploadState) {
@@ -205,7 +205,9 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
-            Self::Client(body) => body.received.as_ref().is_none_or(|it| it.incoming.is_end_stream()),
+            Self::Client(body) => {
+                body.received.as_ref().is_none_or(|received| received.incoming.is_end_stream())
+            }
             Self::Mirror(_) => false,
         }
     }
@@ -214,7 +216,7 @@ impl Body for RequestBody {
         match self {
             Self::Empty => SizeHint::with_exact(0),
             Self::Client(body) => {
-                body.received.as_ref().map(|it| it.incoming.size_hint()).unwrap_or_default()
+                body.received.as_ref().map(|received| received.incoming.size_hint()).unwrap_or_default()
             }
             Self::Mirror(_) => SizeHint::new(),
         }

@@ -92,7 +92,9 @@ impl Certificates {
     pub(crate) fn root_store(&self, references: &[Reference]) -> RootCertStore {
         let mut roots = RootCertStore::empty();
         let copies = self.copies.read();
-        for pem in references.iter().filter_map(|it| bytes(&copies.get(it)?.secret, AUTHORITIES)) {
+        for pem in
+            references.iter().filter_map(|reference| bytes(&copies.get(reference)?.secret, AUTHORITIES))
+        {
             roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).filter_map(Result::ok));
         }
         roots

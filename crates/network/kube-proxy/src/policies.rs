@@ -190,8 +190,10 @@ impl Members {
     /// The pods of a node, and their possible peers.
     fn needed_by(&self, node: &str, policies: &Informer<NetworkPolicy>) -> HashSet<Selection> {
         let all = self.namespaces.list();
-        let namespaces: Vec<_> =
-            all.iter().map(|it| (object::name(&it.metadata), it.metadata.labels.as_ref())).collect();
+        let namespaces: Vec<_> = all
+            .iter()
+            .map(|namespace| (object::name(&namespace.metadata), namespace.metadata.labels.as_ref()))
+            .collect();
         let mut wanted = HashSet::from([pods_of(node)]);
         for member in self.pods.list().iter().filter(|member| member.pod.node == node) {
             for policy in policies.list_in(&member.pod.namespace) {

@@ -54,14 +54,15 @@ impl View {
             let ready = selector.add_endpoints(service, pods, node);
             let mut checks = health_checks.values_mut();
             if let Some(check) =
-                checks.find(|it| it.namespace == service.namespace && it.service == service.name)
+                checks.find(|check| check.namespace == service.namespace && check.service == service.name)
             {
                 check.local_endpoints = ready;
             }
         }
         routing.prefer_local(node);
         routing.enforce_namespace_shares();
-        let rules = local.policies.as_ref().map(|it| it.rules(pods, node)).or_else(|| self.rules.clone());
+        let rules =
+            local.policies.as_ref().map(|policies| policies.rules(pods, node)).or_else(|| self.rules.clone());
         Some(Self { routing, rules, address: self.address, health_checks, local: None })
     }
 

@@ -45,7 +45,13 @@ pub(crate) fn service(service: &Service) -> wire::Service {
         namespace: service.namespace.clone(),
         name: service.name.clone(),
         cluster_ips: service.cluster_ips.iter().map(ToString::to_string).collect(),
-        ports: service.ports.iter().map(|it| port(it, balanced.contains(&(it.protocol, it.port)))).collect(),
+        ports: service
+            .ports
+            .iter()
+            .map(|service_port| {
+                port(service_port, balanced.contains(&(service_port.protocol, service_port.port)))
+            })
+            .collect(),
         external_local: service.external_local,
         internal_local: service.internal_local,
         affinity_timeout_s: service.affinity_timeout_s,

@@ -210,7 +210,7 @@ impl Names {
 
     pub(crate) fn has_endpoints(&self, namespace: &str, service: &str) -> bool {
         self.service(namespace, service)
-            .is_some_and(|it| it.ports.iter().any(|port| !port.endpoints.is_empty()))
+            .is_some_and(|service| service.ports.iter().any(|port| !port.endpoints.is_empty()))
     }
 
     fn service(&self, namespace: &str, service: &str) -> Option<&ServiceNames> {

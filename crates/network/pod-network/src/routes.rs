@@ -121,7 +121,7 @@ impl Routes {
         for (protocol, route) in &activated.ports {
             let mut ports = service.ports.iter();
             if let Some(port) =
-                ports.find(|it| it.protocol() == *protocol && it.port == u32::from(route.id.port))
+                ports.find(|port| port.protocol() == *protocol && port.port == u32::from(route.id.port))
             {
                 route.endpoints.store(Arc::new(endpoints(service, port, node)?));
             }
@@ -298,7 +298,7 @@ impl Routes {
             return Ok(());
         };
         let source_ranges: Vec<IpNet> =
-            balancer.source_ranges.iter().map(|it| parse_cidr(it)).collect::<Result<_, _>>()?;
+            balancer.source_ranges.iter().map(|range| parse_cidr(range)).collect::<Result<_, _>>()?;
         let is_here = ips(&balancer.node_addresses)?.contains(&node_address);
         let mut virtual_ips = ips(&balancer.virtual_addresses)?;
         virtual_ips.retain(|address| !self.is_service_ip(address) && self.node_by_pod_ip(address).is_none());

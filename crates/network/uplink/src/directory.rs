@@ -90,7 +90,8 @@ pub(crate) async fn serve(
     let mut delay = Duration::ZERO;
     loop {
         let (update, nodes) = {
-            let now = published.wait_for(|it| it.is_complete).await.map_err(io::Error::other)?;
+            let now =
+                published.wait_for(|directory| directory.is_complete).await.map_err(io::Error::other)?;
             (now.encode_update(&mut digests), now.len())
         };
         stream.write_all(update.as_bytes()).await?;

@@ -106,7 +106,10 @@ pub(crate) fn check_version(dir: &Path) -> Result<(), OpenError> {
         disk::create_once(&path, &own)?;
         return Ok(());
     };
-    match serde_json::from_slice::<VersionFile>(&bytes).ok().filter(|it| it.oldest_reader <= it.format) {
+    match serde_json::from_slice::<VersionFile>(&bytes)
+        .ok()
+        .filter(|version| version.oldest_reader <= version.format)
+    {
         Some(version) if version.oldest_reader > FORMAT => {
             return Err(OpenError::Newer { path, format: version.format });
         }

@@ -88,7 +88,9 @@ pub(crate) fn load_service_variables(
     uid: &str,
     container: &str,
 ) -> Option<Vec<(String, String)>> {
-    read_environment(config, uid, container).map(|saved| saved.services).filter(|it| !it.is_empty())
+    read_environment(config, uid, container)
+        .map(|saved| saved.services)
+        .filter(|services| !services.is_empty())
 }
 
 /// Checkpoints the handler of a pod's RuntimeClass.

@@ -333,7 +333,10 @@ fn memory_limit_sum(spec: &PodSpec) -> Option<i64> {
             _ => largest = largest.max(limit(container)?),
         }
     }
-    let regular = spec.containers.iter().try_fold(0_i64, |sum, it| Some(sum.saturating_add(limit(it)?)))?;
+    let regular = spec
+        .containers
+        .iter()
+        .try_fold(0_i64, |sum, container| Some(sum.saturating_add(limit(container)?)))?;
     Some(sidecars.saturating_add(largest.max(regular)))
 }
 

@@ -118,9 +118,11 @@ mod tests {
 
     #[test]
     fn only_character_devices_are_allocatable() {
-        let devices =
-            ["a=/dev/null,readonly,shares=3", "b=/dev/unplugged", "c=/"].map(|it| it.parse().unwrap());
-        let amounts = |all: BTreeMap<String, Quantity>| all.into_values().map(|it| it.0).collect::<Vec<_>>();
+        let devices = ["a=/dev/null,readonly,shares=3", "b=/dev/unplugged", "c=/"]
+            .map(|device| device.parse().unwrap());
+        let amounts = |all: BTreeMap<String, Quantity>| {
+            all.into_values().map(|quantity| quantity.0).collect::<Vec<_>>()
+        };
         assert_eq!(amounts(capacity(&devices)), ["3", "1", "1"]);
         assert_eq!(amounts(allocatable(&devices)), ["3", "0", "0"]);
         for wrong in ["a", "=/dev/null", "../a=/dev/null", "a=null", "a=/dev/null,shares=0", "a=/dev/null,ro"]

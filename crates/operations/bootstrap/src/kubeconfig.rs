@@ -58,17 +58,19 @@ impl CurrentContext {
     /// # Errors
     /// If the context does not exist, or has no server URL.
     pub fn of(config: kube::config::Kubeconfig, path: &Path) -> Result<Self, Error> {
-        let current =
-            config.contexts.into_iter().find(|it| Some(&it.name) == config.current_context.as_ref());
-        let context = current.and_then(|it| it.context);
+        let current = config
+            .contexts
+            .into_iter()
+            .find(|context| Some(&context.name) == config.current_context.as_ref());
+        let context = current.and_then(|context| context.context);
         let context = context.ok_or_else(|| Error::NoContext(path.to_owned()))?;
-        let cluster = config.clusters.into_iter().find(|it| it.name == context.cluster);
-        let cluster = cluster.and_then(|it| it.cluster).unwrap_or_default();
-        let user = config.auth_infos.into_iter().find(|it| Some(&it.name) == context.user.as_ref());
+        let cluster = config.clusters.into_iter().find(|cluster| cluster.name == context.cluster);
+        let cluster = cluster.and_then(|cluster| cluster.cluster).unwrap_or_default();
+        let user = config.auth_infos.into_iter().find(|user| Some(&user.name) == context.user.as_ref());
         Ok(Self {
             server: cluster.server.clone().ok_or_else(|| Error::NoServer(path.to_owned()))?,
             cluster,
-            user: user.and_then(|it| it.auth_info).unwrap_or_default(),
+            user: user.and_then(|user| user.auth_info).unwrap_or_default(),
         })
     }
 

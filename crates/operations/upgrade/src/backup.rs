@@ -14,7 +14,8 @@ const VERSION: &str = "VERSION";
 
 /// Takes a new backup, which replaces the old one only once it is complete.
 pub(crate) fn save(releases: &Releases) -> io::Result<()> {
-    let (data, fresh) = (releases.data_dir(), releases.path("data-before.new"));
+    let data = releases.data_dir();
+    let fresh = releases.path("data-before.new");
     remove(&fresh)?;
     fs::create_dir_all(&fresh)?;
     for dir in versioned_dirs(data)? {

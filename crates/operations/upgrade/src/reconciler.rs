@@ -237,8 +237,12 @@ impl Upgrader<'_> {
         let mut healthy_since = Instant::now();
         let mut recorded = None;
         loop {
-            let is_ordered =
-                self.observed.borrow().order.as_ref().is_some_and(|it| it.installs(&trial.program.version));
+            let is_ordered = self
+                .observed
+                .borrow()
+                .order
+                .as_ref()
+                .is_some_and(|order| order.installs(&trial.program.version));
             if !trial.is_local && !is_ordered {
                 self.update_trial(|trial| trial.problem = Some(WITHDRAWN.to_owned()))?;
                 bail!(WITHDRAWN);

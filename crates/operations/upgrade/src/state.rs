@@ -192,7 +192,7 @@ impl Releases {
     /// Removes releases that `state` does not reference, including partial downloads.
     pub(crate) fn prune(&self, state: &State) {
         let programs =
-            [Some(&state.current), state.previous.as_ref(), state.trial.as_ref().map(|it| &it.program)];
+            [Some(&state.current), state.previous.as_ref(), state.trial.as_ref().map(|trial| &trial.program)];
         let kept: Vec<&str> = programs.into_iter().filter_map(|program| program?.digest.as_deref()).collect();
         for entry in fs::read_dir(self.path("")).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();

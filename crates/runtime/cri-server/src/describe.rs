@@ -118,9 +118,12 @@ mod tests {
             let mut module = ModuleInfo::of(b"\0asm\x01\0\0\0").unwrap();
             (module.facts.imports, module.facts.exports) = (vec![import.into()], vec![export.into()]);
             let description = describe(&module);
-            let granted =
-                description["capabilities"].as_array().unwrap().iter().find(|it| it["imports"][0] == import);
-            assert_eq!(granted.and_then(|it| it["id"].as_str()), expected, "{import}");
+            let granted = description["capabilities"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|capability| capability["imports"][0] == import);
+            assert_eq!(granted.and_then(|capability| capability["id"].as_str()), expected, "{import}");
             assert_eq!(description["canServe"], can_serve, "{import}");
         }
     }

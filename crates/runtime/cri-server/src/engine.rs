@@ -230,7 +230,7 @@ fn without_oversized_names(wasm: &[u8]) -> wasmparser::Result<Cow<'_, [u8]>> {
         // Like wasmtime, accept a malformed section and read it up to the error.
         let is_oversized = subsections.map_while(Result::ok).any(|subsection| {
             let Name::Function(names) = subsection else { return false };
-            names.into_iter().map_while(Result::ok).any(|it| it.name.len() > FUNCTION_NAME_BYTES_MAX)
+            names.into_iter().map_while(Result::ok).any(|naming| naming.name.len() > FUNCTION_NAME_BYTES_MAX)
         });
         if is_oversized {
             // The section's own name directly precedes its data.

@@ -52,7 +52,8 @@ impl GoModule {
             match payload.ok()? {
                 Payload::ImportSection(imports) => {
                     let imports = imports.into_imports().map_while(Result::ok);
-                    functions.extend(imports.filter(|it| matches!(it.ty, TypeRef::Func(_))).map(|_| 0..0));
+                    functions
+                        .extend(imports.filter(|import| matches!(import.ty, TypeRef::Func(_))).map(|_| 0..0));
                 }
                 Payload::ElementSection(segments) => elements = segments.into_iter().next(),
                 Payload::CodeSectionEntry(body) => functions.push(body.range()),
@@ -140,10 +141,10 @@ mod tests {
         let patched = without_signal_loop(&wasm);
         let bodies = GoModule::read(&wasm).unwrap().bodies;
         let changed: Vec<_> =
-            bodies.into_iter().filter(|it| wasm[it.clone()] != patched[it.clone()]).collect();
+            bodies.into_iter().filter(|body| wasm[body.clone()] != patched[body.clone()]).collect();
         assert_eq!(changed.len(), 2);
         let mut restored = patched.to_vec();
-        changed.into_iter().for_each(|it| restored[it.clone()].copy_from_slice(&wasm[it]));
+        changed.into_iter().for_each(|body| restored[body.clone()].copy_from_slice(&wasm[body]));
         assert!(restored == wasm);
     }
 

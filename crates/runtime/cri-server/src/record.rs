@@ -424,7 +424,10 @@ fn has_current_format(dir: &Path) -> Result<bool, StateError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(io_error(&path)(error)),
     };
-    match serde_json::from_slice::<VersionFile>(&bytes).ok().filter(|it| it.oldest_reader <= it.format) {
+    match serde_json::from_slice::<VersionFile>(&bytes)
+        .ok()
+        .filter(|version| version.oldest_reader <= version.format)
+    {
         Some(version) if version.oldest_reader > FORMAT => Err(StateError::Newer(path)),
         Some(version) if version.format < FORMAT => Err(StateError::Older(path)),
         Some(version) => Ok(version.format == FORMAT),

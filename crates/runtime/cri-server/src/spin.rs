@@ -114,7 +114,11 @@ impl SpinApp {
         let components = app.components.iter().zip(programs).map(prepare).collect::<Result<Vec<_>, _>>()?;
         let mut triggers = Vec::new();
         for config in app.event_triggers(|name| variable(spec, name).map(str::to_owned))? {
-            let found = app.components.iter().zip(&components).find(|(it, _)| it.id == config.component);
+            let found = app
+                .components
+                .iter()
+                .zip(&components)
+                .find(|(component, _)| component.id == config.component);
             let (_, component) = found.ok_or_else(|| SpinError::Missing(config.component.clone()))?;
             let (export, name) = match config.source {
                 EventSource::Mqtt(_) => (&component.program.mqtt, MQTT_FUNCTION),

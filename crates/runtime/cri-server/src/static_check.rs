@@ -38,11 +38,12 @@ pub(crate) fn check(wasm: &[u8]) -> Result<(), ProgramError> {
         return if has_start { Ok(()) } else { Err(ProgramError::NoEntryPoint) };
     }
     let is_needed = |name: &&String| {
-        types.component_item_for_import(name).is_some_and(|it| !has_only_types(types, &it.ty))
+        types.component_item_for_import(name).is_some_and(|import| !has_only_types(types, &import.ty))
     };
     report.imports.iter().filter(is_needed).try_for_each(|name| imports::check_interface(name))?;
-    let is_entry_point =
-        |name: &str| ENTRY_POINTS.iter().any(|it| name.starts_with(it)) && !name.contains("-rc-");
+    let is_entry_point = |name: &str| {
+        ENTRY_POINTS.iter().any(|entry_point| name.starts_with(entry_point)) && !name.contains("-rc-")
+    };
     if exports().any(|name| is_entry_point(name) || OLDER_EXPORTS.contains(&name)) {
         Ok(())
     } else {
@@ -55,7 +56,7 @@ fn has_only_types(types: TypesRef<'_>, item: &ComponentEntityType) -> bool {
     match item {
         ComponentEntityType::Type { .. } => true,
         ComponentEntityType::Instance(id) => {
-            types[*id].exports.values().all(|it| has_only_types(types, &it.ty))
+            types[*id].exports.values().all(|export| has_only_types(types, &export.ty))
         }
         _ => false,
     }

@@ -64,10 +64,10 @@ impl Usage {
             warm_starts: account.warm_starts(),
             requests: std::array::from_fn(|_| buckets.next().map_or(0, |(_, count)| count)),
             failed_requests: account.requests().failed(),
-            program: origin.map(|it| ProgramLoad {
-                module: it.module,
-                is_cached: it.is_cached,
-                time: it.load_time,
+            program: origin.map(|origin| ProgramLoad {
+                module: origin.module,
+                is_cached: origin.is_cached,
+                time: origin.load_time,
             }),
         }
     }

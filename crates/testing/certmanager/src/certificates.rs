@@ -50,7 +50,11 @@ pub(crate) fn driver(client: &kube::Client, caches: &Caches) -> Driver<Certifica
     let for_certificates = caches.clone();
     let for_secrets = caches.clone();
     let on_issuer = move |_: &Delta<DynamicObject>, queue: &Queue<ObjectKey>| {
-        for_issuers.certificates.list().iter().for_each(|it| queue.add(ObjectKey::of(&**it)));
+        for_issuers
+            .certificates
+            .list()
+            .iter()
+            .for_each(|certificate| queue.add(ObjectKey::of(&**certificate)));
     };
     Driver::new(client.clone(), Certificates(caches.clone()))
         .workers(2)
@@ -59,17 +63,18 @@ pub(crate) fn driver(client: &kube::Client, caches: &Caches) -> Driver<Certifica
         .watch(&caches.certificates, move |change, queue| {
             for version in change.old().into_iter().chain([change.object()]) {
                 let sharing = sharing_secret(&for_certificates, version);
-                sharing.iter().for_each(|it| queue.add(ObjectKey::of(&**it)));
+                sharing.iter().for_each(|certificate| queue.add(ObjectKey::of(&**certificate)));
             }
         })
         .watch(&caches.secrets, move |change, queue| {
             let secret = &change.object().metadata;
-            for it in for_secrets.certificates.list() {
+            for certificate in for_secrets.certificates.list() {
                 // One that is not ready may be waiting for the Secret of its CA.
-                if !is_ready(&it)
-                    || (it.metadata.namespace == secret.namespace && secret_name(&it) == name(secret))
+                if !is_ready(&certificate)
+                    || (certificate.metadata.namespace == secret.namespace
+                        && secret_name(&certificate) == name(secret))
                 {
-                    queue.add(ObjectKey::of(&*it));
+                    queue.add(ObjectKey::of(&*certificate));
                 }
             }
         })
@@ -113,7 +118,11 @@ impl Certificates {
     /// Lets only the oldest Certificate write a Secret. Two would replace each other's certificates forever.
     fn check_oldest(&self, certificate: &DynamicObject) -> Result<(), NotReady> {
         let sharing = sharing_secret(&self.0, certificate);
-        let oldest = sharing.iter().map(|it| &it.metadata).min_by_key(|it| &it.creation_timestamp).map(name);
+        let oldest = sharing
+            .iter()
+            .map(|certificate| &certificate.metadata)
+            .min_by_key(|metadata| &metadata.creation_timestamp)
+            .map(name);
         match oldest.filter(|oldest| *oldest != name(&certificate.metadata)) {
             Some(other) => {
                 Err(NotReady::new("SecretInUse", format!("Certificate {other} has the same secretName")))
@@ -132,7 +141,8 @@ impl Controller for Certificates {
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
-        let Some(certificate) = self.0.certificates.get_key(key).filter(|it| !is_deleting(&it.metadata))
+        let Some(certificate) =
+            self.0.certificates.get_key(key).filter(|certificate| !is_deleting(&certificate.metadata))
         else {
             return Ok(None);
         };

@@ -121,12 +121,14 @@ impl Injector {
     fn ca(&self, target: &ObjectMeta) -> Result<Vec<u8>, String> {
         let Caches { certificates, secrets, .. } = &self.caches;
         let secret = if let Some(key) = source(target, FROM_CERTIFICATE)? {
-            certificates.get_key(&key).and_then(|it| secrets.get(key.namespace(), secret_name(&it)))
+            certificates
+                .get_key(&key)
+                .and_then(|certificate| secrets.get(key.namespace(), secret_name(&certificate)))
         } else if let Some(key) = source(target, FROM_SECRET)? {
             let secret = secrets.get_key(&key);
             if secret
                 .as_ref()
-                .is_some_and(|it| annotation(&it.metadata, ALLOW_DIRECT_INJECTION) != Some("true"))
+                .is_some_and(|secret| annotation(&secret.metadata, ALLOW_DIRECT_INJECTION) != Some("true"))
             {
                 return Err(format!("Secret {key} lacks the annotation {ALLOW_DIRECT_INJECTION}=true"));
             }
@@ -157,7 +159,11 @@ impl Controller for Injector {
     }
 
     async fn snapshot(&self, TargetKey(kind, key): &TargetKey) -> Result<Option<Snapshot>, SnapshotError> {
-        let target = self.targets.iter().find(|(it, _)| it == kind).and_then(|(_, all)| all.get_key(key));
+        let target = self
+            .targets
+            .iter()
+            .find(|(target_kind, _)| target_kind == kind)
+            .and_then(|(_, all)| all.get_key(key));
         Ok(target.map(|target| Snapshot { kind: *kind, ca: self.ca(&target.metadata), target }))
     }
 
@@ -203,7 +209,9 @@ impl Target {
         }
         let webhooks = self.webhooks.as_array().into_iter().flatten().enumerate();
         webhooks
-            .map(|(at, it)| (format!("/webhooks/{at}/clientConfig"), &it["clientConfig"]["caBundle"]))
+            .map(|(at, webhook)| {
+                (format!("/webhooks/{at}/clientConfig"), &webhook["clientConfig"]["caBundle"])
+            })
             .collect()
     }
 }

@@ -61,7 +61,8 @@ impl Authority {
             return Err(AuthorityError::Mismatch);
         }
         let is_intermediate = |der: &&Vec<u8>| {
-            parse_x509_certificate(der).is_ok_and(|(_, it)| it.subject().as_raw() != it.issuer().as_raw())
+            parse_x509_certificate(der)
+                .is_ok_and(|(_, certificate)| certificate.subject().as_raw() != certificate.issuer().as_raw())
         };
         let intermediates = blocks.iter().filter(is_intermediate);
         Ok(Self {
@@ -115,7 +116,7 @@ impl Bundle {
         let (_, certificate) = parse_x509_certificate(blocks.first()?).ok()?;
         let period = certificate.validity();
         let [start, end] =
-            [period.not_before, period.not_after].map(|it| Timestamp::from_second(it.timestamp()));
+            [period.not_before, period.not_after].map(|time| Timestamp::from_second(time.timestamp()));
         start.ok().zip(end.ok())
     }
 }

@@ -44,7 +44,11 @@ impl Layout {
             argv.push(name(path));
         }
         // The dot follows a mount's link. `-h` would also follow the links within the volume.
-        argv.extend(directories().filter(|it| it.starts_with(path)).map(|it| name(it) + "/."));
+        argv.extend(
+            directories()
+                .filter(|directory| directory.starts_with(path))
+                .map(|directory| name(directory) + "/."),
+        );
         Some(argv)
     }
 }

@@ -34,7 +34,12 @@ pub(super) fn sockets_below(ancestor: Pid) -> HashSet<u64> {
     let mut unvisited = vec![ancestor];
     let mut visited = HashSet::new();
     while let Some(pid) = unvisited.pop() {
-        unvisited.extend(parents.iter().filter(|it| it.1 == pid && visited.insert(it.0)).map(|it| it.0));
+        unvisited.extend(
+            parents
+                .iter()
+                .filter(|process| process.1 == pid && visited.insert(process.0))
+                .map(|process| process.0),
+        );
         let descriptors = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).into_iter().flatten();
         inodes.extend(descriptors.filter_map(|entry| {
             let target = fs::read_link(entry.ok()?.path()).ok()?;
@@ -47,7 +52,7 @@ pub(super) fn sockets_below(ancestor: Pid) -> HashSet<u64> {
 /// Lists the children of a process.
 #[cfg(target_os = "linux")]
 pub(super) fn children(parent: Pid) -> impl Iterator<Item = Pid> {
-    parents().into_iter().filter(move |it| it.1 == parent).map(|it| it.0)
+    parents().into_iter().filter(move |process| process.1 == parent).map(|process| process.0)
 }
 
 /// Lists all processes, each with its parent.
@@ -97,7 +102,8 @@ mod tests {
         ] {
             let line =
                 format!(" 0: {local} 00000000:0000 {state} 00000000:00000000 00:00000000 0 1000 0 42 1 0");
-            let expected = expected.map(|it| ListeningSocket { address: it.parse().unwrap(), inode: 42 });
+            let expected =
+                expected.map(|address| ListeningSocket { address: address.parse().unwrap(), inode: 42 });
             assert_eq!(parse_listener(&line), expected);
         }
     }

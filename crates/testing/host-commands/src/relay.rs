@@ -54,7 +54,8 @@ pub(super) async fn forward_ports(supervisor: Pid, net: &PodNet, io: &ProcessIo)
             task.abort();
             let _ = task.await;
         }
-        for ListeningSocket { address, inode } in sockets.iter().filter(|it| held.contains(&it.inode)) {
+        for ListeningSocket { address, inode } in sockets.iter().filter(|socket| held.contains(&socket.inode))
+        {
             if let Entry::Vacant(entry) = forwards.entry(address.port()) {
                 entry.insert((*inode, forward(*address, net, io)));
             }

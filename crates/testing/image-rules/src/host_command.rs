@@ -97,8 +97,9 @@ fn is_normalized(path: &str) -> bool {
 }
 
 fn find_in_path(name: &str) -> Option<PathBuf> {
-    let is_executable =
-        |path: &PathBuf| path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
+    let is_executable = |path: &PathBuf| {
+        path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
+    };
     let directories = env::var_os("PATH")?;
     env::split_paths(&directories)
         .filter(|dir| dir.is_absolute())

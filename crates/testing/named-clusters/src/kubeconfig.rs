@@ -97,12 +97,14 @@ impl Entries {
 
     /// A cluster is recognized by its CA, since users edit the server's address.
     fn is_in(&self, config: &Value) -> bool {
-        let identity = |it: &Value| [it["name"].clone(), it["cluster"]["certificate-authority-data"].clone()];
+        let identity = |cluster: &Value| {
+            [cluster["name"].clone(), cluster["cluster"]["certificate-authority-data"].clone()]
+        };
         config["clusters"]
             .as_array()
             .into_iter()
             .flatten()
-            .any(|it| identity(it) == identity(&self.0["clusters"][0]))
+            .any(|cluster| identity(cluster) == identity(&self.0["clusters"][0]))
     }
 
     fn others<'a>(&'a self, list: &'a Value) -> impl Iterator<Item = &'a Value> {
@@ -245,11 +247,11 @@ mod tests {
         let all: Vec<_> = (0..16).map(|index| entries(&format!("c{index}"), "ca")).collect();
         let for_all = |edit: fn(&Entries, &Path) -> Result<()>| {
             std::thread::scope(|scope| {
-                all.iter().for_each(|it| drop(scope.spawn(|| edit(it, &link).unwrap())))
+                all.iter().for_each(|entries| drop(scope.spawn(|| edit(entries, &link).unwrap())))
             });
         };
         for_all(Entries::add_to);
-        assert!(all.iter().all(|it| it.is_in(&read(&file).unwrap())));
+        assert!(all.iter().all(|entries| entries.is_in(&read(&file).unwrap())));
         for_all(Entries::remove_from);
         assert_eq!(read(&file).unwrap(), original);
         assert!(link.is_symlink() && file.metadata().unwrap().mode() & 0o777 == 0o640);

@@ -135,8 +135,9 @@ impl Named {
     /// `None` if the cluster has not become ready.
     pub fn record(&self) -> Result<Option<Record>> {
         let path = self.dir.join(RECORD);
-        let read =
-            || anyhow::Ok(if_exists(fs::read(&path))?.map(|it| serde_json::from_slice(&it)).transpose()?);
+        let read = || {
+            anyhow::Ok(if_exists(fs::read(&path))?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
+        };
         read().with_context(|| format!("failed to read {}", path.display()))
     }
 
@@ -162,7 +163,8 @@ impl Named {
         let (mut child, log) = self.spawn(new)?;
         let created = launch::wait_until_ready(&mut child, &log).and_then(|ready| {
             let rules = launch::value_of(&new.flags, "--image-rules").map(OsString::from);
-            let rules = rules.or_else(|| std::env::var_os("CORACLE_IMAGE_RULES")).filter(|it| !it.is_empty());
+            let rules =
+                rules.or_else(|| std::env::var_os("CORACLE_IMAGE_RULES")).filter(|path| !path.is_empty());
             let mut record = Record {
                 context: new.context.clone(),
                 entries: Entries::read(&ready.kubeconfig, &new.context)?,
@@ -324,7 +326,7 @@ impl Named {
 fn unexport(record: &Record, kubeconfig: Option<&Path>) -> Result<()> {
     let current = kubeconfig::paths(kubeconfig);
     let outcomes: Vec<_> =
-        record.exported_to.iter().chain(&current).map(|it| record.entries.remove_from(it)).collect();
+        record.exported_to.iter().chain(&current).map(|path| record.entries.remove_from(path)).collect();
     outcomes.into_iter().collect()
 }
 

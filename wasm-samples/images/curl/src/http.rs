@@ -35,8 +35,8 @@ impl Head {
             if parsed.parse(&raw).map_err(|error| (8, format!("Weird server reply: {error}")))?.is_complete()
             {
                 let headers = parsed.headers.iter();
-                let headers =
-                    headers.map(|it| (it.name.to_owned(), String::from_utf8_lossy(it.value).into()));
+                let headers = headers
+                    .map(|header| (header.name.to_owned(), String::from_utf8_lossy(header.value).into()));
                 return Ok(Self { status: parsed.code.unwrap_or_default(), headers: headers.collect(), raw });
             }
         }

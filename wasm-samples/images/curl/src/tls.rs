@@ -29,7 +29,7 @@ pub fn handshake(
     let name = ServerName::try_from(host.to_owned()).map_err(connect_failed)?;
     let mut session = ClientConnection::new(Arc::new(config(options)?), name).map_err(connect_failed)?;
     session.complete_io(&mut socket).map_err(|error| {
-        match error.get_ref().and_then(|it| it.downcast_ref()) {
+        match error.get_ref().and_then(|source| source.downcast_ref()) {
             Some(Error::InvalidCertificate(reason)) => (60, format!("SSL certificate problem: {reason}")),
             _ if error.kind() == io::ErrorKind::TimedOut => (28, "SSL connection timeout".to_owned()),
             _ => connect_failed(error),

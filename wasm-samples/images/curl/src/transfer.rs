@@ -75,7 +75,7 @@ impl Transfer {
                 self.head = Head::read(&mut input)?;
                 trace(options, '<', &String::from_utf8_lossy(&self.head.raw));
                 let included = (options.include_headers || options.head_only).then_some(&mut output);
-                dump.iter_mut().chain(included).try_for_each(|it| it.write(&self.head.raw))?;
+                dump.iter_mut().chain(included).try_for_each(|output| output.write(&self.head.raw))?;
                 if self.head.status >= 200 || self.head.status == 101 {
                     break;
                 }
@@ -115,8 +115,11 @@ impl Transfer {
         let port = url.port;
         let setup = deadline.min(Deadline::after(options.connect_timeout.or(Some(CONNECT_TIMEOUT))));
         let mut failure = (6, format!("Could not resolve host: {host}"));
-        let given = options.resolve.iter().find(|it| [host, "*"].contains(&it.0.as_str()) && it.1 == port);
-        let addresses = match given.map_or_else(|| lookup(host, setup), |it| Ok(vec![it.2])) {
+        let given = options
+            .resolve
+            .iter()
+            .find(|mapping| [host, "*"].contains(&mapping.0.as_str()) && mapping.1 == port);
+        let addresses = match given.map_or_else(|| lookup(host, setup), |mapping| Ok(vec![mapping.2])) {
             Ok(addresses) => addresses,
             Err(ErrorCode::Timeout) => return Err((28, "Resolving timed out".to_owned())),
             Err(_) => return Err(failure),

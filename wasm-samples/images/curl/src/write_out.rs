@@ -15,7 +15,7 @@ pub fn expand(mut format: &str, transfer: &Transfer) -> Result<String, Failure> 
         } else if let Some((name, rest)) = braced("%header{") {
             text += transfer.head.header(name).unwrap_or_default();
             rest
-        } else if let Some((escape, character)) = ESCAPES.iter().find(|it| format.starts_with(it.0)) {
+        } else if let Some((escape, character)) = ESCAPES.iter().find(|escape| format.starts_with(escape.0)) {
             text.push(*character);
             &format[escape.len()..]
         } else {

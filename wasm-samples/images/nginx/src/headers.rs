@@ -16,7 +16,7 @@ impl Headers<'_> {
             self.get("accept-encoding")?.split(',').find_map(|item| {
                 let (name, weight) = item.split_once(';').unwrap_or((item, ""));
                 let weight = weight.split_once('=').map(|(_, value)| value.trim());
-                let is_zero = weight.is_some_and(|it| it.trim_matches(['0', '.']).is_empty());
+                let is_zero = weight.is_some_and(|weight| weight.trim_matches(['0', '.']).is_empty());
                 name.trim().eq_ignore_ascii_case(wanted).then_some(!is_zero)
             })
         };

@@ -252,7 +252,7 @@ impl Session {
         let metadata = &pod.metadata;
         let name = object::name(&pod.metadata);
         let is_earlier = object::annotation(metadata, RETAIN_LOGS_AS)
-            .is_some_and(|it| it != self.sources.group)
+            .is_some_and(|group| group != self.sources.group)
             && metadata.creation_timestamp <= self.deployment.metadata.creation_timestamp;
         let is_wanted = self.request.pod.as_deref().is_none_or(|wanted| wanted == name);
         let node = pod.spec.as_ref()?.node_name.clone()?;

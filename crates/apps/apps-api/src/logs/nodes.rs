@@ -74,7 +74,8 @@ async fn record(client: &Client, pod: &Pod) -> Result<(), Status> {
     }
     let id = AppId::new(namespace, object::label(&pod.metadata, NAME_LABEL).unwrap_or_default())?;
     let owner = client.get::<Deployment>(&id).await?;
-    let Some(owner) = owner.filter(|it| log_group(it) == Some(group) && !object::is_deleting(&it.metadata))
+    let Some(owner) =
+        owner.filter(|owner| log_group(owner) == Some(group) && !object::is_deleting(&owner.metadata))
     else {
         return Ok(());
     };

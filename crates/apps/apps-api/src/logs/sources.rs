@@ -144,7 +144,7 @@ impl Sources {
         let node = self.privileged.read::<Value>(&format!("/api/v1/nodes/{name}")).await?;
         let Some(node) = node else { return Ok(None) };
         let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-        if conditions.any(|it| it["type"] == "Ready" && it["status"] == "Unknown") {
+        if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown") {
             return Err(Status::service_unavailable("the node is offline"));
         }
         Ok(Some(node))

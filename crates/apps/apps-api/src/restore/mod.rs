@@ -124,7 +124,7 @@ struct Source {
 impl Source {
     /// Decides by the media type, so that an empty upload is not mistaken for a request for the latest backup.
     async fn of(backup: Option<String>, headers: &HeaderMap, body: Body) -> Result<Self, Status> {
-        if headers.get(CONTENT_TYPE).is_none_or(|it| it != ARCHIVE_TYPE) {
+        if headers.get(CONTENT_TYPE).is_none_or(|content_type| content_type != ARCHIVE_TYPE) {
             axum::body::to_bytes(body, 0)
                 .await
                 .map_err(|_| Status::unsupported_media_type(&[ARCHIVE_TYPE]))?;
@@ -169,7 +169,7 @@ impl Restore {
         let new = object::name(&volume.metadata);
         switch::run(client, admin, id, new, switch::SWITCH_TIMEOUT).await?;
         volumes::prune(admin, &claim, node).await?;
-        let previous_volume = Some(volume_of(&claim).to_owned()).filter(|it| !it.is_empty());
+        let previous_volume = Some(volume_of(&claim).to_owned()).filter(|name| !name.is_empty());
         Ok(Restored { backup, node: node.to_owned(), volume: new.to_owned(), previous_volume })
     }
 
@@ -194,10 +194,10 @@ impl Restore {
         if let (None, Some(body)) = (&wanted, &mut source.upload) {
             return Ok((None, std::mem::take(body)));
         }
-        let last_backup = object::annotation(&claim.metadata, LAST_BACKUP).and_then(|it| it.parse().ok());
+        let last_backup = object::annotation(&claim.metadata, LAST_BACKUP).and_then(|time| time.parse().ok());
         let claim = object::name(&claim.metadata);
         let all = self.backups.list(&self.id.namespace, claim).await?;
-        let found = all.into_iter().find(|it| wanted.as_ref().is_none_or(|name| *name == it.name));
+        let found = all.into_iter().find(|backup| wanted.as_ref().is_none_or(|name| *name == backup.name));
         let backup = found.ok_or_else(|| match &wanted {
             Some(name) => Status::not_found("", "backups", name),
             None => {
@@ -262,8 +262,10 @@ async fn serving_stage(snapshot: &Snapshot, node: &str) -> Stage {
     if !pods.iter().any(|pod| object::is_ready(pod)) {
         return failure_stage(&pods).unwrap_or_else(|| Stage::Waiting("a pod".to_owned()));
     }
-    let host =
-        snapshot.ingress.as_ref().and_then(|it| it.spec.as_ref()?.rules.as_ref()?.first()?.host.as_ref());
+    let host = snapshot
+        .ingress
+        .as_ref()
+        .and_then(|ingress| ingress.spec.as_ref()?.rules.as_ref()?.first()?.host.as_ref());
     match snapshot.ingress.as_deref().and_then(urls::gateway).zip(host) {
         Some(((address, _), host)) if probe(address, host).await == Route::Missing => {
             Stage::Waiting("the gateway".to_owned())

@@ -61,7 +61,9 @@ pub(super) fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
 
 /// The namespace and name of the claim that a volume is, was or will be bound to.
 pub(super) fn owner(volume: &PersistentVolume) -> (&str, &str) {
-    claim_ref(volume).and_then(|it| it.namespace.as_deref().zip(it.name.as_deref())).unwrap_or_default()
+    claim_ref(volume)
+        .and_then(|claim| claim.namespace.as_deref().zip(claim.name.as_deref()))
+        .unwrap_or_default()
 }
 
 /// A claim's namespace and name.
@@ -70,7 +72,7 @@ pub(super) fn key(claim: &PersistentVolumeClaim) -> (&str, &str) {
 }
 
 pub(super) fn reclaim_policy(volume: &PersistentVolume) -> &str {
-    volume.spec.as_ref().and_then(|it| it.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
+    volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
 }
 
 pub(super) fn mounts(pod: &Pod, claim: &str) -> bool {
@@ -106,14 +108,16 @@ pub(super) fn rank(nodes: &mut [Arc<Node>], current: Option<&str>, volumes: &[Ar
 
 /// Why the application's pods cannot run on a node.
 pub(super) fn node_problem(node: &Node, pod: &PodSpec) -> Option<&'static str> {
-    let mut conditions = node.status.iter().flat_map(|it| it.conditions.iter().flatten());
-    let taints = node.spec.iter().flat_map(|it| it.taints.iter().flatten());
-    let mut taints = taints.filter(|it| it.effect != "PreferNoSchedule");
-    if !conditions.any(|it| it.type_ == "Ready" && it.status == "True") {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let mut taints = taints.filter(|taint| taint.effect != "PreferNoSchedule");
+    if !conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True") {
         Some("is not ready")
-    } else if node.spec.as_ref().is_some_and(|it| it.unschedulable == Some(true)) {
+    } else if node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)) {
         Some("is cordoned")
-    } else if taints.any(|taint| !pod.tolerations.iter().flatten().any(|it| tolerates(it, taint))) {
+    } else if taints
+        .any(|taint| !pod.tolerations.iter().flatten().any(|toleration| tolerates(toleration, taint)))
+    {
         Some("has a taint that the application does not tolerate")
     } else if !matches_required(pod, node) || (pod.node_name.is_some() && pod.node_name != node.metadata.name)
     {
@@ -145,14 +149,17 @@ pub(super) fn surplus<'a>(
     node: &str,
     now: Timestamp,
 ) -> Vec<&'a PersistentVolume> {
-    let all = || volumes.iter().map(Arc::as_ref).filter(|it| !object::is_deleting(&it.metadata));
-    let is_bound =
-        |it: &PersistentVolume| it.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Bound");
-    let created = |it: &PersistentVolume| it.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+    let all = || volumes.iter().map(Arc::as_ref).filter(|volume| !object::is_deleting(&volume.metadata));
+    let is_bound = |volume: &PersistentVolume| {
+        volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
+    };
+    let created =
+        |volume: &PersistentVolume| volume.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
     // A smaller claim with the same name must not keep large copies alive.
     let has_successor = |old: &PersistentVolume| {
-        let mut live = all().filter(|it| is_bound(it) || matches!(state(it), None | Some(SWITCHING)));
-        live.any(|it| owner(it) == owner(old) && capacity_bytes(it) >= capacity_bytes(old))
+        let mut live =
+            all().filter(|volume| is_bound(volume) || matches!(state(volume), None | Some(SWITCHING)));
+        live.any(|volume| owner(volume) == owner(old) && capacity_bytes(volume) >= capacity_bytes(old))
     };
     let mut surplus = Vec::new();
     let mut replaced = Vec::new();
@@ -169,13 +176,13 @@ pub(super) fn surplus<'a>(
         }
     }
     let excess = replaced.len().saturating_sub(REPLACED_MAX);
-    replaced.retain(|it| object::name(&it.metadata) != volume_of(claim));
+    replaced.retain(|volume| object::name(&volume.metadata) != volume_of(claim));
     // Trying one backup after another must not displace the original data, which has the latest writes.
-    replaced.sort_by_key(|it| {
+    replaced.sort_by_key(|volume| {
         let until =
-            object::annotation(&it.metadata, REPLACED_AT).and_then(|time| time.parse::<Timestamp>().ok());
-        let used_s = until.unwrap_or(now).as_second() - created(it).as_second();
-        (used_s.min(USE_MAX_S), local_path::node_of(it) != Some(node), created(it))
+            object::annotation(&volume.metadata, REPLACED_AT).and_then(|time| time.parse::<Timestamp>().ok());
+        let used_s = until.unwrap_or(now).as_second() - created(volume).as_second();
+        (used_s.min(USE_MAX_S), local_path::node_of(volume) != Some(node), created(volume))
     });
     surplus.extend(replaced.into_iter().take(excess));
     surplus
@@ -258,7 +265,7 @@ mod tests {
             json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": {"volumeName": "previous"}});
         let claim = PersistentVolumeClaim::from_value(&claim).unwrap();
         let surplus = surplus(&volumes, &claim, "b", Timestamp::UNIX_EPOCH);
-        let names: Vec<_> = surplus.iter().map(|it| object::name(&it.metadata)).collect();
+        let names: Vec<_> = surplus.iter().map(|volume| object::name(&volume.metadata)).collect();
         assert_eq!(names, ["abandoned", "of-deleted-claim", "of-larger-claim", "first"]);
     }
 }

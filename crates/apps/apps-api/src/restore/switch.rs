@@ -51,8 +51,9 @@ pub(super) async fn resume_volume(
     }
     let name = object::name(&volume.metadata);
     let current = read::<PersistentVolumeClaim>(client, Some(id.namespace()), plan::owner(volume).1).await?;
-    let is_untouched =
-        current.is_some_and(|it| !object::is_deleting(&it.metadata) && !["", name].contains(&volume_of(&it)));
+    let is_untouched = current.is_some_and(|claim| {
+        !object::is_deleting(&claim.metadata) && !["", name].contains(&volume_of(&claim))
+    });
     if is_untouched && !is_claimed(volume) {
         volumes::discard(admin, volume).await
     } else {
@@ -72,7 +73,7 @@ pub(super) async fn check(
         Err(status) if status.code != 409 => return Err(status),
         _ => return Ok(()),
     }
-    let class = volume.spec.as_ref().and_then(|it| it.storage_class_name.as_deref()).unwrap_or_default();
+    let class = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref()).unwrap_or_default();
     for quota in admin.list::<ResourceQuota>(Some(id.namespace()), "").await? {
         if let Some(resource) = plan::exceeded_resource(&quota, class) {
             let quota = object::name(&quota.metadata);
@@ -126,7 +127,7 @@ pub(super) async fn scheduled_pods(
 /// Takes the next step, and returns whether the switch is complete.
 async fn step(client: &Client, admin: &Client, id: &AppId, name: &str) -> Result<bool, Status> {
     let volume = read::<PersistentVolume>(admin, None, name).await?;
-    let volume = volume.filter(|it| !object::is_deleting(&it.metadata));
+    let volume = volume.filter(|volume| !object::is_deleting(&volume.metadata));
     let volume = volume.ok_or_else(|| conflict(format!("PersistentVolume {name} was deleted")))?;
     let claim = plan::owner(&volume).1;
     if is_claimed(&volume) {
@@ -162,7 +163,7 @@ async fn create_claim(
 }
 
 fn is_claimed(volume: &PersistentVolume) -> bool {
-    plan::claim_ref(volume).is_some_and(|it| it.uid.is_some())
+    plan::claim_ref(volume).is_some_and(|claim| claim.uid.is_some())
 }
 
 fn is_about_to_bind(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {

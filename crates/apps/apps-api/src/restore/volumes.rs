@@ -46,7 +46,8 @@ pub(super) async fn labeled(
     claim: &str,
 ) -> Result<Vec<Arc<PersistentVolume>>, Status> {
     let mut volumes = admin.list::<PersistentVolume>(None, STATE).await?;
-    volumes.retain(|it| plan::owner(it) == (namespace, claim) && !object::is_deleting(&it.metadata));
+    volumes
+        .retain(|volume| plan::owner(volume) == (namespace, claim) && !object::is_deleting(&volume.metadata));
     Ok(volumes)
 }
 
@@ -59,13 +60,13 @@ pub(super) async fn place(
 ) -> Result<PersistentVolume, Status> {
     let (namespace, name) = plan::key(claim);
     let class = read::<StorageClass>(admin, None, class_of(claim)).await?;
-    let class = class.filter(|it| it.provisioner == local_path::PROVISIONER);
+    let class = class.filter(|class| class.provisioner == local_path::PROVISIONER);
     let mut class = class
         .ok_or_else(|| conflict(format!("PersistentVolumeClaim {name:?} does not use local-path storage")))?;
-    let mut volumes = admin.find::<PersistentVolume>(|it| local_path::node_of(it).is_some()).await?;
+    let mut volumes = admin.find::<PersistentVolume>(|volume| local_path::node_of(volume).is_some()).await?;
     let unfinished = volumes
         .iter()
-        .filter(|it| plan::owner(it).0 == namespace && plan::state(it) == Some(SWITCHING))
+        .filter(|volume| plan::owner(volume).0 == namespace && plan::state(volume) == Some(SWITCHING))
         .count();
     if unfinished >= SWITCHING_MAX {
         return Err(conflict(format!(
@@ -74,15 +75,15 @@ pub(super) async fn place(
     }
     let current = volumes
         .iter()
-        .find(|it| object::name(&it.metadata) == volume_of(claim) && is_prebound(it, claim))
+        .find(|volume| object::name(&volume.metadata) == volume_of(claim) && is_prebound(volume, claim))
         .cloned();
-    if let Some(current) = current.as_deref().filter(|it| plan::state(it).is_none()) {
+    if let Some(current) = current.as_deref().filter(|volume| plan::state(volume).is_none()) {
         class.reclaim_policy = Some(plan::reclaim_policy(current).to_owned());
     }
     // The reservation of a lost volume must not block its replacement. The node checks the actual free space.
-    volumes.retain(|it| plan::owner(it) != (namespace, name));
+    volumes.retain(|volume| plan::owner(volume) != (namespace, name));
     let mut nodes =
-        admin.find::<Node>(|it| wanted.is_none_or(|name| name == object::name(&it.metadata))).await?;
+        admin.find::<Node>(|node| wanted.is_none_or(|name| name == object::name(&node.metadata))).await?;
     plan::rank(&mut nodes, current.as_deref().and_then(local_path::node_of), &volumes);
     let mut problems = Vec::new();
     let mut unresponsive = 0;
@@ -168,10 +169,11 @@ pub(super) async fn fill(
 /// Makes a claim's volume outlive the claim. One that an administrator already retains is never pruned.
 pub(super) async fn retain(admin: &Client, claim: &PersistentVolumeClaim) -> Result<(), Status> {
     let volume = read::<PersistentVolume>(admin, None, volume_of(claim)).await?;
-    let is_managed =
-        |it: &PersistentVolume| plan::reclaim_policy(it) != "Retain" || plan::state(it) == Some(REPLACED);
+    let is_managed = |volume: &PersistentVolume| {
+        plan::reclaim_policy(volume) != "Retain" || plan::state(volume) == Some(REPLACED)
+    };
     // A claim can name any volume, including that of another namespace.
-    let Some(volume) = volume.filter(|it| is_prebound(it, claim) && is_managed(it)) else {
+    let Some(volume) = volume.filter(|volume| is_prebound(volume, claim) && is_managed(volume)) else {
         return Ok(());
     };
     let change = json!({
@@ -193,7 +195,8 @@ pub(super) async fn finish(admin: &Client, volume: &PersistentVolume) -> Result<
 
 /// Deletes the [`plan::surplus`] of a claim's namespace.
 pub(super) async fn prune(admin: &Client, claim: &PersistentVolumeClaim, node: &str) -> Result<(), Status> {
-    let volumes = admin.find::<PersistentVolume>(|it| plan::owner(it).0 == plan::key(claim).0).await?;
+    let volumes =
+        admin.find::<PersistentVolume>(|volume| plan::owner(volume).0 == plan::key(claim).0).await?;
     for volume in plan::surplus(&volumes, claim, node, Timestamp::now()) {
         discard(admin, volume).await?;
     }

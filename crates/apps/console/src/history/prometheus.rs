@@ -120,7 +120,8 @@ fn queries(kind: SeriesKind, view: &View, window_s: i64) -> Vec<String> {
         SeriesKind::Route => ("ingress", "namespace,ingress,kind,service", ""),
     };
     // Both were validated as names, so they need no escaping.
-    let mut matchers = view.name.as_ref().map_or(format!("{name}!=\"\""), |it| format!("{name}=\"{it}\""));
+    let mut matchers =
+        view.name.as_ref().map_or(format!("{name}!=\"\""), |wanted| format!("{name}=\"{wanted}\""));
     if let Some(namespace) = view.namespace.as_ref().filter(|_| kind != SeriesKind::Node) {
         matchers += &format!(",namespace=\"{namespace}\"");
     }

@@ -162,10 +162,20 @@ impl App {
         Ok(Self {
             name: self.name.clone(),
             version: self.version.clone(),
-            components: self.components.iter().filter(|it| ids.contains(&it.id.as_str())).cloned().collect(),
+            components: self
+                .components
+                .iter()
+                .filter(|component| ids.contains(&component.id.as_str()))
+                .cloned()
+                .collect(),
             variables: self.variables.clone(),
             router: Router::new(self.router.base(), routes.cloned().collect())?,
-            events: self.events.iter().filter(|it| ids.contains(&it.component.as_str())).cloned().collect(),
+            events: self
+                .events
+                .iter()
+                .filter(|event| ids.contains(&event.component.as_str()))
+                .cloned()
+                .collect(),
         })
     }
 

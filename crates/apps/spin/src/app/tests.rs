@@ -132,8 +132,14 @@ fn layout_matches_the_application_and_skips_its_settings() {
     locked["triggers"][0]["trigger_config"]["route"] = json!(7);
     locked["components"][0]["config"] = json!(7);
     let layouts = ComponentLayout::list(locked.to_string().as_bytes()).unwrap();
-    let found: Vec<_> = layouts.into_iter().map(|it| (it.files_dir, it.id, it.digest, it.files)).collect();
-    let expected = app.components.into_iter().map(|it| (it.files_dir(), it.id, it.digest, it.files));
+    let found: Vec<_> = layouts
+        .into_iter()
+        .map(|layout| (layout.files_dir, layout.id, layout.digest, layout.files))
+        .collect();
+    let expected = app
+        .components
+        .into_iter()
+        .map(|component| (component.files_dir(), component.id, component.digest, component.files));
     assert_eq!(found, expected.collect::<Vec<_>>());
 }
 

@@ -58,14 +58,16 @@ impl ComponentPods {
         serves_metrics: bool,
         has_kindnet: bool,
     ) -> Self {
-        let components = COMPONENTS.into_iter().filter(|it| serves_metrics || *it != METRICS);
-        let components = components.filter(|it| has_kindnet || *it != NETWORK);
+        let components = COMPONENTS.into_iter().filter(|component| serves_metrics || *component != METRICS);
+        let components = components.filter(|component| has_kindnet || *component != NETWORK);
         let is_named = |node: &String| node.contains("control-plane");
         let has_named = node_names.iter().any(is_named);
         let mut desired = HashMap::new();
         for (index, node) in node_names.iter().enumerate() {
             let is_control_plane = if has_named { is_named(node) } else { index == 0 };
-            for component in components.clone().filter(|it| is_control_plane || it.node_app.is_some()) {
+            for component in
+                components.clone().filter(|component| is_control_plane || component.node_app.is_some())
+            {
                 desired
                     .insert(ObjectKey::new(NAMESPACE, pod_name(component, node)), (component, node.clone()));
             }
@@ -121,12 +123,14 @@ impl ComponentPods {
         let mut readyz = hyper::Request::new(Vec::new());
         *readyz.uri_mut() = hyper::Uri::from_static("/readyz");
         if let Err(error) = coracle_client::send(&self.client, readyz).await {
-            problems.extend([API_SERVER, METRICS].map(|it| (it.name, api_message(&error))));
+            problems.extend([API_SERVER, METRICS].map(|component| (component.name, api_message(&error))));
         }
         let statuses = Api::<ComponentStatus>::all(self.client.clone()).list(&ListParams::default()).await;
         for (component, status_name) in STATUS_NAMES {
             let problem = match &statuses {
-                Ok(list) => list.iter().find(|it| name(&it.metadata) == status_name).and_then(problem_of),
+                Ok(list) => {
+                    list.iter().find(|status| name(&status.metadata) == status_name).and_then(problem_of)
+                }
                 Err(error) => Some(format!("failed to check health: {}", api_message(error))),
             };
             problems.extend(problem.map(|problem| (component.name, problem)));

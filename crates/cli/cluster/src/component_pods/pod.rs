@@ -111,7 +111,8 @@ fn update_status(
     let ready = if problem.is_none() { "True" } else { "False" };
     let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let ip = addresses.find(|address| address.type_ == "InternalIP").map(|address| &address.address)?;
-    if pod_condition(pod, "Ready").is_some_and(|it| it.status == ready && it.message == *problem)
+    if pod_condition(pod, "Ready")
+        .is_some_and(|condition| condition.status == ready && condition.message == *problem)
         && pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()) == Some(ip)
     {
         return None;

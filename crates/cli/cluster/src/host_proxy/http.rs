@@ -131,7 +131,7 @@ fn record_hop<B>(request: &mut Request<B>) -> bool {
     let hop = HeaderValue::from(BuildHasherDefault::<DefaultHasher>::default().hash_one(request.uri()));
     let lists = request.headers().get_all(HOPS).iter().filter_map(|value| value.to_str().ok());
     let earlier: Vec<&str> = lists.flat_map(|list| list.split(',')).take(HOPS_MAX).collect();
-    let is_new = earlier.len() < HOPS_MAX && earlier.iter().all(|it| hop != it.trim());
+    let is_new = earlier.len() < HOPS_MAX && earlier.iter().all(|earlier_hop| hop != earlier_hop.trim());
     request.headers_mut().append(HOPS, hop);
     is_new
 }
@@ -144,7 +144,7 @@ async fn forward(mut request: Request<Incoming>, server: Stream) -> hyper::Resul
         *request.uri_mut() = path.clone().into();
     }
     remove_hop_by_hop(request.headers_mut());
-    if let Some(host) = uri.authority().and_then(|it| HeaderValue::from_str(it.as_str()).ok()) {
+    if let Some(host) = uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
         request.headers_mut().entry(header::HOST).or_insert(host);
     }
     let mut builder = hyper::client::conn::http1::Builder::new();

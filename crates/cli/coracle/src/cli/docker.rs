@@ -125,7 +125,7 @@ pub(super) fn normalize(arguments: &mut Vec<OsString>) -> Result<()> {
     {
         arguments.remove(1);
     }
-    let command = arguments.get(1).and_then(|it| it.to_str()).unwrap_or_default();
+    let command = arguments.get(1).and_then(|argument| argument.to_str()).unwrap_or_default();
     ensure!(
         !is_docker || COMMANDS.contains(&command) || matches!(command, "version" | "--version"),
         "unsupported command {command:?}: docker is a link to Coracle, which supports only {}",

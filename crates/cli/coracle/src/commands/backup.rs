@@ -138,11 +138,18 @@ fn list(location: &Location, volumes: bool) -> Result<()> {
         for claim in ClaimId::all_in(location)? {
             let directory = claim.directory_in(location);
             let backups = claim.backups_in(location)?;
-            archives.extend(backups.iter().map(|it| (it.time, it.bytes, directory.join(&it.name))));
+            archives.extend(
+                backups.iter().map(|backup| (backup.time, backup.bytes, directory.join(&backup.name))),
+            );
         }
         archives.sort_by_key(|(time, ..)| *time);
     } else {
-        archives.extend(location.list()?.iter().map(|it| (it.modified, it.bytes, location.join(&it.name))));
+        archives.extend(
+            location
+                .list()?
+                .iter()
+                .map(|archive| (archive.modified, archive.bytes, location.join(&archive.name))),
+        );
     }
     if archives.is_empty() {
         terminal::note(format!("no backups found in {location}"));

@@ -74,9 +74,10 @@ fn plural(name: &str) -> String {
     let (resource, subresource) = name.split_at(name.find('/').unwrap_or(name.len()));
     let resource = resource.split('.').next().unwrap_or_default().to_ascii_lowercase();
     let mut builtin = coracle_api::resource::builtin().iter();
-    let resolved =
-        builtin.find(|it| it.singular == resource || it.short_names.iter().any(|short| *short == resource));
-    format!("{}{subresource}", resolved.map_or(&*resource, |it| &it.plural))
+    let resolved = builtin.find(|candidate| {
+        candidate.singular == resource || candidate.short_names.iter().any(|short| *short == resource)
+    });
+    format!("{}{subresource}", resolved.map_or(&*resource, |resolved| &resolved.plural))
 }
 
 #[cfg(test)]

@@ -112,7 +112,9 @@ impl Dump {
         let mut written = None;
         loop {
             let mut page = self.get_json(&Request::new(path).list(&params)?.uri().to_string()).await?;
-            for object in page["items"].as_array_mut().into_iter().flatten().filter(|it| it.is_object()) {
+            for object in
+                page["items"].as_array_mut().into_iter().flatten().filter(|object| object.is_object())
+            {
                 (object["apiVersion"], object["kind"]) = (version.into(), resource["kind"].clone());
                 object["metadata"].as_object_mut().map(|metadata| metadata.remove("managedFields"));
                 match path {

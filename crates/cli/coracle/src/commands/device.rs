@@ -32,26 +32,26 @@ pub(super) async fn run(DeviceArgs { dir, namespace, command }: DeviceArgs) -> R
     }
     let mut all: Vec<(&Path, &ContainerStatus)> = nodes
         .iter()
-        .flat_map(|(socket, node)| node.containers.iter().map(move |it| (socket.as_path(), it)))
-        .filter(|(_, it)| namespace.as_ref().is_none_or(|namespace| *namespace == it.namespace))
+        .flat_map(|(socket, node)| node.containers.iter().map(move |container| (socket.as_path(), container)))
+        .filter(|(_, container)| namespace.as_ref().is_none_or(|namespace| *namespace == container.namespace))
         .collect();
-    all.sort_by_key(|&(_, it)| (&it.namespace, &it.pod));
+    all.sort_by_key(|&(_, container)| (&container.namespace, &container.pod));
     match command {
         DeviceCommand::Pods { output: format } => {
-            let items: Vec<_> = all.iter().map(|&(_, it)| it).collect();
-            let rows = items.iter().map(|it| {
-                let ready = it.ready.to_string();
-                let restarts = it.restarts.to_string();
+            let items: Vec<_> = all.iter().map(|&(_, container)| container).collect();
+            let rows = items.iter().map(|container| {
+                let ready = container.ready.to_string();
+                let restarts = container.restarts.to_string();
                 Vec::from(
                     [
-                        &it.namespace,
-                        &it.pod,
-                        &it.container,
+                        &container.namespace,
+                        &container.pod,
+                        &container.container,
                         &ready,
-                        &it.state,
+                        &container.state,
                         &restarts,
-                        &it.image,
-                        &it.reason,
+                        &container.image,
+                        &container.reason,
                     ]
                     .map(String::clone),
                 )
@@ -69,10 +69,10 @@ pub(super) async fn run(DeviceArgs { dir, namespace, command }: DeviceArgs) -> R
         }
         DeviceCommand::Stores { output: format } => {
             let items: Vec<_> =
-                stores(&nodes, namespace.as_deref()).await?.into_iter().map(|(_, it)| it).collect();
-            let rows = items
-                .iter()
-                .map(|it| vec![it.namespace.clone(), it.application.clone(), it.bytes.to_string()]);
+                stores(&nodes, namespace.as_deref()).await?.into_iter().map(|(_, store)| store).collect();
+            let rows = items.iter().map(|store| {
+                vec![store.namespace.clone(), store.application.clone(), store.bytes.to_string()]
+            });
             let table = output::table(&["NAMESPACE", "APPLICATION", "BYTES"], rows);
             output::print(format, &serde_json::json!({"items": items}), &table)
         }
@@ -141,19 +141,19 @@ async fn stores<'a>(
     for (socket, _) in nodes {
         let body = send(socket, Method::GET, "/stores").await.context("failed to list key-value stores")?;
         let listed: Vec<StoreUsage> = serde_json::from_slice(&read_body(body, RESPONSE_BYTES_MAX).await?)?;
-        all.extend(listed.into_iter().map(|it| (socket.as_path(), it)));
+        all.extend(listed.into_iter().map(|store| (socket.as_path(), store)));
     }
-    all.retain(|(_, it)| namespace.is_none_or(|namespace| namespace == it.namespace));
+    all.retain(|(_, store)| namespace.is_none_or(|namespace| namespace == store.namespace));
     Ok(all)
 }
 
 async fn delete_stores(mut all: Vec<(&Path, StoreUsage)>, application: &str) -> Result<()> {
-    all.retain(|(_, it)| it.application == application);
+    all.retain(|(_, store)| store.application == application);
     let Some((_, StoreUsage { namespace, .. })) = all.first() else {
         let error = anyhow!("application {application:?} has no stores on this machine");
         bail!(error.hint("list the applications with `coracle device stores`"))
     };
-    if all.iter().any(|(_, it)| it.namespace != *namespace) {
+    if all.iter().any(|(_, store)| store.namespace != *namespace) {
         bail!("application {application:?} has stores in several namespaces; specify --namespace");
     }
     let mut sockets: Vec<&Path> = all.iter().map(|(socket, _)| *socket).collect();
@@ -172,12 +172,13 @@ async fn delete_stores(mut all: Vec<(&Path, StoreUsage)>, application: &str) -> 
 /// Returns the socket of a container's node, and `NAMESPACE/POD/CONTAINER`.
 fn select<'a>(all: &[(&'a Path, &ContainerStatus)], target: &DeviceContainer) -> Result<(&'a Path, String)> {
     let DeviceContainer { pod, container } = target;
-    let mut found = all.iter().filter(|(_, it)| {
-        it.pod == *pod && container.as_ref().map_or(!it.init, |name| *name == it.container)
+    let mut found = all.iter().filter(|(_, candidate)| {
+        candidate.pod == *pod
+            && container.as_ref().map_or(!candidate.init, |name| *name == candidate.container)
     });
     let error = match (found.next(), found.next(), container) {
-        (Some(&(socket, it)), None, _) => {
-            return Ok((socket, format!("{}/{pod}/{}", it.namespace, it.container)));
+        (Some(&(socket, found)), None, _) => {
+            return Ok((socket, format!("{}/{pod}/{}", found.namespace, found.container)));
         }
         (Some(_), Some(_), _) => {
             anyhow!("several containers match pod {pod:?}; specify --container or --namespace")

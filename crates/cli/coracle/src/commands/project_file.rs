@@ -81,7 +81,7 @@ impl ProjectFile {
     /// Reads the file in `dir`, an absolute path, or in its closest parent that has one. The search ends at the root of
     /// a Git repository, and before a directory with another owner, such as `/tmp`.
     pub(super) fn nearest(dir: &Path) -> Result<Option<Self>> {
-        let owner = |dir: &Path| dir.metadata().map(|it| it.uid()).ok();
+        let owner = |dir: &Path| dir.metadata().map(|metadata| metadata.uid()).ok();
         for parent in dir.ancestors().take_while(|parent| owner(parent) == owner(dir)) {
             let path = parent.join(FILE_NAME);
             let context = || format!("failed to read {}", path.display());
@@ -134,7 +134,7 @@ impl ProjectFile {
         let schedules: Option<Vec<_>> = self
             .schedules
             .as_ref()
-            .map(|all| all.iter().map(|it| format!("{} {}", it.cron, it.path)).collect());
+            .map(|all| all.iter().map(|schedule| format!("{} {}", schedule.cron, schedule.path)).collect());
         let parameters = [
             ("host", json!(self.hosts)),
             ("port", json!(self.port)),

@@ -61,7 +61,8 @@ async fn send(client: &kube::Client, change: Option<RotationRequest>) -> Result<
 /// Fails if a node still depends on the old CA. Pending servers are reported first, by the server.
 async fn check_nodes(client: &kube::Client) -> Result<()> {
     let status = send(client, None).await?;
-    let Some(status) = status.filter(|it| it.is_overlapping && it.pending_servers.is_empty()) else {
+    let Some(status) = status.filter(|status| status.is_overlapping && status.pending_servers.is_empty())
+    else {
         return Ok(());
     };
     let nodes = pending_nodes(client, &status).await?;

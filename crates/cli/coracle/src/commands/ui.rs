@@ -94,8 +94,9 @@ fn show(url: &str, open: bool) -> Result<()> {
         return Ok(());
     }
     let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-    let mut browser =
-        Command::new(std::env::var_os("BROWSER").filter(|it| !it.is_empty()).unwrap_or(opener.into()));
+    let mut browser = Command::new(
+        std::env::var_os("BROWSER").filter(|browser| !browser.is_empty()).unwrap_or(opener.into()),
+    );
     // Use a separate process group, so that Ctrl-C does not kill the browser.
     browser
         .arg(write_redirect_page(url)?)

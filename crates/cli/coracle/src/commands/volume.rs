@@ -186,7 +186,8 @@ fn is_blocked(pod: &Pod) -> bool {
     let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
     let states: Vec<_> = containers.filter_map(|container| container.state.as_ref()).collect();
     let mut reasons = states.iter().filter_map(|state| state.waiting.as_ref()?.reason.as_deref());
-    reasons.any(|it| it == reason::VOLUME_MISSING) && states.iter().all(|state| state.running.is_none())
+    reasons.any(|reason| reason == reason::VOLUME_MISSING)
+        && states.iter().all(|state| state.running.is_none())
 }
 
 fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {

@@ -24,7 +24,10 @@ async fn node_with_a_39_bit_address_space_runs_every_pod_that_it_offers() -> Res
     });
     testbed.apply(&deployment.to_string()).await?;
     let path = "/apis/apps/v1/namespaces/default/deployments/echo";
-    testbed.until(path, |it| it["status"]["readyReplicas"] == pods).await.with_context(|| agent.output())?;
+    testbed
+        .until(path, |workload| workload["status"]["readyReplicas"] == pods)
+        .await
+        .with_context(|| agent.output())?;
     let all = testbed.until("/api/v1/namespaces/default/pods", |_| true).await?;
     ensure!(!all.to_string().contains("terminated"), "a container has crashed");
     Ok(())

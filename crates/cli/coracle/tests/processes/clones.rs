@@ -27,7 +27,7 @@ async fn rejected_agent_keeps_running_and_connects_when_the_other_stops() -> Res
     let events = "/api/v1/events?fieldSelector=reason=DuplicateNode,involvedObject.name=edge";
     testbed
         .until(events, |list| {
-            list["items"][0]["message"].as_str().is_some_and(|it| it.contains("--node-name"))
+            list["items"][0]["message"].as_str().is_some_and(|message| message.contains("--node-name"))
         })
         .await?;
     testbed.apply(POD).await?;

@@ -113,7 +113,7 @@ async fn cli_injects_and_clears_faults() {
         up(temp.path(), &["--fake-nodes", "2", "--fake-nodes-config", config.to_str().unwrap()]);
     let nodes = get(&data, "/api/v1/nodes").await.unwrap();
     let pools: Vec<_> =
-        nodes["items"].as_array().unwrap().iter().map(|it| &it["metadata"]["labels"]["pool"]).collect();
+        nodes["items"].as_array().unwrap().iter().map(|node| &node["metadata"]["labels"]["pool"]).collect();
     assert_eq!(pools, ["blue", "blue"]);
 
     let fault = |arguments: &[&str]| output(&data, &[&["fault", &kubeconfig(&data)], arguments].concat());

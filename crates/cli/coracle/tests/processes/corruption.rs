@@ -75,7 +75,7 @@ impl DiskImage {
     /// Every damage to the largest file of each kind. Names that differ only in digests or UIDs are one kind.
     fn cases(&self) -> Vec<(PathBuf, Damage)> {
         let mut files = self.owned_files();
-        files.sort_by_key(|file| self.copy.join(file).metadata().map_or(0, |it| it.len()));
+        files.sort_by_key(|file| self.copy.join(file).metadata().map_or(0, |metadata| metadata.len()));
         let kind = |file: &Path| -> String {
             let is_id =
                 |word: &&str| word.len() >= 32 && word.bytes().filter(u8::is_ascii_hexdigit).count() >= 32;
@@ -195,14 +195,14 @@ async fn offline_agent_recovers_or_names_the_corrupt_file() -> Result<()> {
     sweep(&image, async |path, damage| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let checkpoints = ["pod.json", "environment-", "routing.json", "gateway.json"];
-        if damage == Damage::Remove && checkpoints.iter().any(|it| name.starts_with(it)) {
+        if damage == Damage::Remove && checkpoints.iter().any(|checkpoint| name.starts_with(checkpoint)) {
             // It looks like one that was never written. The other sweep checks that a server rebuilds it.
             return Ok("not applicable");
         }
         let agent = Process::try_start(&mut appliance.agent_command())?;
         let is_reported = |line: &str| {
             line.contains(&*path.to_string_lossy())
-                && ["connect the node", "pulled again"].iter().any(|it| line.contains(it))
+                && ["connect the node", "pulled again"].iter().any(|phrase| line.contains(phrase))
         };
         let outcome = eventually("recovery or a report", || async {
             match appliance.reader_version() {

@@ -52,7 +52,7 @@ async fn servers_renew_expiring_cas_without_invalidating_credentials() {
     let print_cas =
         format!("{FOR_EACH_CA}; do openssl x509 -in $ca.crt -checkend 283824000; cat $ca.crt; done");
     let cas = SERVERS.map(|server| machines.run(server, &print_cas));
-    assert!(cas.iter().all(|it| *it == cas[0]), "{cas:?}");
+    assert!(cas.iter().all(|ca| *ca == cas[0]), "{cas:?}");
 
     // The second line of the PEM includes the serial number.
     let renewed = machines.run("server-1", &format!("sed -n 2p {PKI}/ca.crt"));

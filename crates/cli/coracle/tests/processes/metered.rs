@@ -93,7 +93,10 @@ async fn device_loads_services_on_first_use() -> Result<()> {
     eventually("only the used Services to be saved", || async {
         ensure!(fs::read_to_string(dir.join("used-services.json"))?.contains("busy"));
         let routes = fs::read_to_string(dir.join("routing.json"))?;
-        ensure!(["busy-host", "headless-host", "selecting"].iter().all(|it| routes.contains(it)), "{routes}");
+        ensure!(
+            ["busy-host", "headless-host", "selecting"].iter().all(|name| routes.contains(name)),
+            "{routes}"
+        );
         ensure!(routes.contains("standby-host"), "a Service in a variable is missing: {routes}");
         ensure!(!routes.contains("idle-host") && !routes.contains("unrelated"), "{routes}");
         Ok(())

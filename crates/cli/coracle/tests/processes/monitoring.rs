@@ -101,7 +101,9 @@ async fn alerts_fire_and_clear_in_a_real_prometheus() {
 
 /// Starts three servers and two agents. As behind NAT, the agents accept no connections.
 async fn start_cluster() -> Option<Machines> {
-    let (_, _, unshare) = (tool("prometheus")?, tool("promtool")?, tool("unshare")?);
+    tool("prometheus")?;
+    tool("promtool")?;
+    let unshare = tool("unshare")?;
     if !Command::new(unshare).args(["-Urm", "true"]).status().is_ok_and(|status| status.success()) {
         skip("unshare", "this user cannot create mount namespaces");
         return None;

@@ -68,7 +68,7 @@ fn operates_an_application_without_kubectl() {
     assert_eq!(cluster.get(&format!("{}?env,API_KEY", status["url"].as_str().unwrap())), "example");
     let logs = cluster.run("coracle app logs -o json");
     let mut records = logs.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    assert!(records.any(|it| it["message"] == "broken" && it["time"].is_string()), "{logs}");
+    assert!(records.any(|record| record["message"] == "broken" && record["time"].is_string()), "{logs}");
 
     std::fs::write(cluster.path("app.wasm"), EITHER).unwrap();
     cluster.run("coracle run --replace --replicas 1");

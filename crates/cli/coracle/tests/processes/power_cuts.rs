@@ -200,7 +200,9 @@ impl Sweep {
             (self.acknowledged_version..=self.sent_version).contains(&stored),
             "the server has version {stored}"
         );
-        testbed.until(&format!("{NAMESPACE}/secrets/password"), |it| it["data"]["a"].is_string()).await?;
+        testbed
+            .until(&format!("{NAMESPACE}/secrets/password"), |secret| secret["data"]["a"].is_string())
+            .await?;
 
         // A new pod shows that the agent is connected, and that the last image is intact.
         let image = self.pushed_tag.take().map_or("coracle.local/samples/cli".to_owned(), tiny_image);

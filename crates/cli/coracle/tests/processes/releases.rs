@@ -122,7 +122,7 @@ impl Site {
         let expected = match action {
             Action::Deploy | Action::ChangeSettings => Some(step),
             Action::RollBack => {
-                self.served.iter().copied().rfind(|it| self.has_failed_last || *it != current)
+                self.served.iter().copied().rfind(|release| self.has_failed_last || *release != current)
             }
             _ => None,
         };

@@ -95,7 +95,7 @@ async fn start(workload: &Value, pod: &Value) -> Result<(Cluster, Vec<[SocketAdd
     let nodes = eventually("both gateways to serve all guests", || async {
         let status = Api::<Ingress>::default_namespaced(cluster.client.clone()).get("p3").await?.status;
         let mut nodes = Vec::new();
-        for node in status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default() {
+        for node in status.and_then(|status| status.load_balancer?.ingress).unwrap_or_default() {
             let ip = node.ip.unwrap_or_default();
             let ports = node.ports.unwrap_or_default();
             nodes.push([

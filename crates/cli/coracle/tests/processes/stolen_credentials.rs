@@ -191,8 +191,9 @@ async fn spare_key(testbed: &Testbed, node: &kube::Client) -> Result<Credential>
         send_json(node, "POST", REQUESTS, &json!({"metadata": {"name": "spare"}, "spec": spec})).await?.0
             == 201
     );
-    let signed =
-        testbed.until(&format!("{REQUESTS}/spare"), |it| it["status"]["certificate"].is_string()).await?;
+    let signed = testbed
+        .until(&format!("{REQUESTS}/spare"), |request| request["status"]["certificate"].is_string())
+        .await?;
     let cert_pem = base64.decode(signed["status"]["certificate"].as_str().context("no certificate")?)?;
     Ok(Credential { cert_pem: String::from_utf8(cert_pem)?, key_pem })
 }

@@ -86,10 +86,10 @@ fn upgrade<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
 }
 
 async fn reports(testbed: &Testbed, path: &str, text: &str) -> Result<()> {
-    let has = |it: &Value| {
-        it["metadata"]["annotations"]["upgrade.coracle.dev/report"]
+    let has = |object: &Value| {
+        object["metadata"]["annotations"]["upgrade.coracle.dev/report"]
             .as_str()
-            .is_some_and(|it| it.contains(text))
+            .is_some_and(|report| report.contains(text))
     };
     testbed.until(path, has).await.map(drop)
 }

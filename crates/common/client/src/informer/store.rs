@@ -106,7 +106,8 @@ impl Index {
         if self.subscribers.is_empty() {
             return;
         }
-        let mut buckets: Vec<String> = old.into_iter().chain(new).flat_map(|it| (self.keys)(&**it)).collect();
+        let mut buckets: Vec<String> =
+            old.into_iter().chain(new).flat_map(|object| (self.keys)(&**object)).collect();
         buckets.sort_unstable();
         buckets.dedup();
         for bucket in buckets {
@@ -230,7 +231,8 @@ impl Store {
 
     /// Whether a later version of the object is cached.
     pub(super) fn has_newer(&self, key: &ObjectKey, meta: &ObjectMeta) -> bool {
-        self.get(&key.namespace, &key.name).is_some_and(|it| revision_of(it.metadata()) > revision_of(meta))
+        self.get(&key.namespace, &key.name)
+            .is_some_and(|cached| revision_of(cached.metadata()) > revision_of(meta))
     }
 
     pub(super) fn remove(&self, key: &ObjectKey) {
@@ -360,7 +362,9 @@ impl Store {
         if state.closed {
             pending.close();
         }
-        let Some(index) = state.indexes.iter_mut().find(|it| it.name == index) else { return pending };
+        let Some(index) = state.indexes.iter_mut().find(|candidate| candidate.name == index) else {
+            return pending;
+        };
         for (key, object) in index.buckets.get(bucket).into_iter().flatten() {
             pending.push(Arc::new(key.clone()), None, Some(Arc::clone(object)));
         }
@@ -593,7 +597,11 @@ mod tests {
             }),
         );
         let revisions = |bucket: &str| -> Vec<u64> {
-            store.by_index("label", bucket).iter().filter_map(|it| revision_of(it.metadata())).collect()
+            store
+                .by_index("label", bucket)
+                .iter()
+                .filter_map(|object| revision_of(object.metadata()))
+                .collect()
         };
         for (revision, value) in [(2, "x"), (3, "x"), (4, "y")] {
             let mut labeled = object("a", revision);

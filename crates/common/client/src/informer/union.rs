@@ -122,7 +122,7 @@ impl Selections {
 /// Whether `synced` has the selection itself, its whole namespace, or everything.
 pub(super) fn covers(synced: &HashSet<Selection>, selection: &Selection) -> bool {
     let namespace = Selection { namespace: selection.namespace.clone(), ..Selection::default() };
-    [selection, &namespace, &Selection::default()].into_iter().any(|it| synced.contains(it))
+    [selection, &namespace, &Selection::default()].into_iter().any(|selection| synced.contains(selection))
 }
 
 impl State {
@@ -158,11 +158,14 @@ impl State {
     /// Stops the watches that are no longer wanted, if all others have synced.
     fn finish_transition(&mut self) {
         if self.wanted.iter().all(|selection| self.has_synced(selection)) {
-            let stopped: Vec<_> = self.watches.extract_if(|it, _| !self.wanted.contains(it)).collect();
+            let stopped: Vec<_> =
+                self.watches.extract_if(|selection, _| !self.wanted.contains(selection)).collect();
             stopped.iter().flat_map(|(_, watch)| &watch.keys).for_each(|key| self.release(key));
             self.store.mark_synced();
         }
-        self.synced.send_replace(self.watches.keys().filter(|it| self.has_synced(it)).cloned().collect());
+        self.synced.send_replace(
+            self.watches.keys().filter(|selection| self.has_synced(selection)).cloned().collect(),
+        );
     }
 
     fn has_synced(&self, selection: &Selection) -> bool {
@@ -209,7 +212,7 @@ mod tests {
             store: Arc::new(Store::new(decode::<ConfigMap>)),
             synced: tokio::sync::watch::Sender::default(),
             wanted: both.iter().cloned().collect(),
-            watches: both.iter().map(|it| (it.clone(), Watch::default())).collect(),
+            watches: both.iter().map(|selection| (selection.clone(), Watch::default())).collect(),
         };
         list(&mut state, &both[0], &["a", "b"]);
         assert!(!state.store.has_synced());

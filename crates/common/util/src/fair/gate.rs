@@ -192,7 +192,8 @@ impl Gate {
     pub(super) fn start_buffering(&self, ticket: &Ticket) {
         let path = self.0.pool.state.lock().ledger.path(ticket.id()).cloned();
         let (Some(path), Some(max)) = (path, self.0.limits.buffering) else { return };
-        let (mut ledger, mut closed) = (self.0.buffering.lock(), Vec::new());
+        let mut ledger = self.0.buffering.lock();
+        let mut closed = Vec::new();
         if ledger.count(&path) >= self.0.limits.buffering_per_client
             && let Some((_, id)) = ledger.idlest(&path)
         {
@@ -308,7 +309,7 @@ mod tests {
         for _ in 0..10 {
             flood.push(connect(&other, "flood").await);
         }
-        assert_eq!(flood.iter().filter(|it| is_open(it)).count(), 2);
+        assert_eq!(flood.iter().filter(|connection| is_open(connection)).count(), 2);
         assert!(is_open(&connect(&api, "user").await) && admins.iter().all(is_open));
         drop((admins, flood));
         let state = api.0.pool.state.lock();
@@ -329,7 +330,7 @@ mod tests {
             far.as_mut().unwrap().read_exact(&mut bytes).await.unwrap();
             all.push((near, far));
         }
-        assert!(all.iter().filter(|it| is_open(it)).count() == 3 && is_open(&all[0]));
+        assert!(all.iter().filter(|connection| is_open(connection)).count() == 3 && is_open(&all[0]));
     }
 
     #[tokio::test]
@@ -343,7 +344,10 @@ mod tests {
             far.as_mut().unwrap().read_exact(&mut bytes).await.unwrap();
             all.push((near, far));
         }
-        assert!(all.iter().filter(|it| is_open(it)).count() <= 3 * BUFFERING_BURST && is_open(&all[0]));
+        assert!(
+            all.iter().filter(|connection| is_open(connection)).count() <= 3 * BUFFERING_BURST
+                && is_open(&all[0])
+        );
         let before = gate.0.buffering.lock().count(&[]);
         all[0].1.as_mut().unwrap().write_all(b"response").await.unwrap();
         assert_eq!(gate.0.buffering.lock().count(&[]), before - 1);

@@ -130,12 +130,18 @@ pub(super) fn register(context: &mut Context<'_>) {
         })
     });
     context.add_function("check", check);
-    context.add_function("allowed", |this: This<Value>| read_decision(&this, |it| it.is_allowed.into()));
-    context.add_function("reason", |this: This<Value>| read_decision(&this, |it| it.reason.as_str().into()));
-    context.add_function("errored", |this: This<Value>| {
-        read_decision(&this, |it| (!it.error.is_empty()).into())
+    context.add_function("allowed", |this: This<Value>| {
+        read_decision(&this, |decision| decision.is_allowed.into())
     });
-    context.add_function("error", |this: This<Value>| read_decision(&this, |it| it.error.as_str().into()));
+    context.add_function("reason", |this: This<Value>| {
+        read_decision(&this, |decision| decision.reason.as_str().into())
+    });
+    context.add_function("errored", |this: This<Value>| {
+        read_decision(&this, |decision| (!decision.error.is_empty()).into())
+    });
+    context.add_function("error", |this: This<Value>| {
+        read_decision(&this, |decision| decision.error.as_str().into())
+    });
 }
 
 /// Returns a copy of the check with further attributes set from the call's arguments.

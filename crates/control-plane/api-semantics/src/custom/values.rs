@@ -209,8 +209,8 @@ fn length_or_pattern(text: &str, rules: &Rules, path: &FieldPath<'_>, value: &Va
         return Some(invalid_in_body(path, value, format!("should be at least {min} chars long")));
     }
     // CRD validation rejects invalid patterns. If one is stored anyway, it matches nothing.
-    let misses =
-        !rules.pattern.is_empty() && !pattern::cached(&rules.pattern).is_ok_and(|it| it.is_match(text));
+    let misses = !rules.pattern.is_empty()
+        && !pattern::cached(&rules.pattern).is_ok_and(|pattern| pattern.is_match(text));
     misses.then(|| invalid_in_body(path, value, format!("should match '{}'", rules.pattern)))
 }
 

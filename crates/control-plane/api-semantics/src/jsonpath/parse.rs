@@ -60,7 +60,10 @@ impl<'a> Parser<'a> {
                 '+' | '-' | '0'..='9' => steps.push(self.number()?),
                 first if is_word(first) => {
                     let word = self.take(self.rest.find(TERMINATORS)?);
-                    steps.push(word.parse::<bool>().map_or(Step::Identifier, |it| Step::Literal(it.into())));
+                    steps.push(
+                        word.parse::<bool>()
+                            .map_or(Step::Identifier, |boolean| Step::Literal(boolean.into())),
+                    );
                 }
                 _ => return None,
             }

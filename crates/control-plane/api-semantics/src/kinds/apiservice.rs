@@ -28,7 +28,8 @@ impl Kind for ApiService {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         let group = text(spec, "group");
         let version = text(spec, "version");
         let name = text(object, "metadata.name");

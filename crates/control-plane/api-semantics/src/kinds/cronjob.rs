@@ -22,7 +22,8 @@ impl Kind for CronJob {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         let schedule = check::required(spec, "schedule", &path, errors);
         if let (false, Err(error)) = (schedule.is_empty(), Schedule::parse(schedule)) {
             errors.push(FieldError::invalid(path.child("schedule"), schedule, error.to_string()));

@@ -43,7 +43,8 @@ impl Kind for CsiDriver {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         if !has(spec, "attachRequired") {
             errors.push(FieldError::required(path.child("attachedRequired"), ""));
         }
@@ -231,9 +232,11 @@ impl Kind for VolumeAttachment {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         naming::validate_csi_driver(text(spec, "attacher"), &path.child("attacher"), errors);
-        let (source, at_source) = (at(spec, "source"), path.child("source"));
+        let source = at(spec, "source");
+        let at_source = path.child("source");
         let at_volume = at_source.child("persistentVolumeName");
         let volume = text(source, "persistentVolumeName");
         let is_named = has(source, "persistentVolumeName");
@@ -263,7 +266,8 @@ impl Kind for VolumeAttachment {
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
-        let (status, path) = (at(new, "status"), FieldPath::new("status"));
+        let status = at(new, "status");
+        let path = FieldPath::new("status");
         let metadata = entries(status, "attachmentMetadata");
         let size: usize = metadata.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
         if size > METADATA_BYTES_MAX {

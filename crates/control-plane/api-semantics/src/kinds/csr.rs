@@ -73,7 +73,8 @@ impl Kind for CertificateSigningRequest {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         if let Err(detail) = verify_request(text(spec, "request")) {
             errors.push(FieldError::invalid(path.child("request"), at(spec, "request").clone(), detail));
         }

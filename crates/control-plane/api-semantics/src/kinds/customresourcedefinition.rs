@@ -150,8 +150,10 @@ fn metadata_name(object: &Value, errors: &mut FieldErrors) {
 
 /// Validates the spec; `old` is the stored definition.
 fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
-    let (spec, path) = (at(definition, "spec"), FieldPath::new("spec"));
-    let (group, at_group) = (text(spec, "group"), path.child("group"));
+    let spec = at(definition, "spec");
+    let path = FieldPath::new("spec");
+    let group = text(spec, "group");
+    let at_group = path.child("group");
     let messages = names::dns1123_subdomain(group);
     if group.is_empty() {
         errors.push(FieldError::required(at_group, ""));
@@ -163,7 +165,8 @@ fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     check::required_one_of(spec, "scope", &["Cluster", "Namespaced"], &path, errors);
     let versions = Versions::new(definition, old);
     versions.validate_each(&path, errors);
-    let (names, at_names) = (at(spec, "names"), path.child("names"));
+    let names = at(spec, "names");
+    let at_names = path.child("names");
     for name in ["plural", "singular", "kind", "listKind"] {
         check::required(names, name, &at_names, errors);
     }

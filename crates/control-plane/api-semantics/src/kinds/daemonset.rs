@@ -58,7 +58,8 @@ impl Kind for DaemonSet {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         let label_selector = at(spec, "selector");
         let at_selector = path.child("selector");
         selector::validate(label_selector, &at_selector, errors);

@@ -46,7 +46,8 @@ impl Kind for Deployment {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         check::not_negative(spec, "replicas", &path, errors);
         if selector::validate_for_workload(spec, "deployment", "invalid label selector", &path, errors) {
             let template = at(spec, "template");
@@ -68,7 +69,8 @@ impl Kind for Deployment {
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        let (status, path) = (at(new, "status"), FieldPath::new("status"));
+        let status = at(new, "status");
+        let path = FieldPath::new("status");
         counts::not_negative(status, &COUNTS, &path, errors);
         let parts = ["updatedReplicas", "readyReplicas", "availableReplicas"];
         counts::within_replicas(status, &parts, &path, errors);

@@ -91,7 +91,8 @@ fn address_type_and_ports(object: &Value, errors: &mut FieldErrors) {
 }
 
 fn endpoints(object: &Value, errors: &mut FieldErrors) {
-    let (endpoints, path) = (list(object, "endpoints"), FieldPath::new("endpoints"));
+    let endpoints = list(object, "endpoints");
+    let path = FieldPath::new("endpoints");
     if endpoints.len() > ENDPOINTS_MAX {
         errors.push(FieldError::too_many(path, endpoints.len(), ENDPOINTS_MAX));
         return;

@@ -22,7 +22,8 @@ pub(super) struct FlowSchema;
 
 impl Kind for FlowSchema {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         precedence(meta::name(object), spec, &path.child("matchingPrecedence"), errors);
         if has(spec, "distinguisherMethod") {
             let method = text(spec, "distinguisherMethod.type");
@@ -83,7 +84,8 @@ fn precedence(name: &str, spec: &Value, path: &FieldPath<'_>, errors: &mut Field
 }
 
 fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (subjects, at_subjects) = (list(rule, "subjects"), path.child("subjects"));
+    let subjects = list(rule, "subjects");
+    let at_subjects = path.child("subjects");
     if subjects.is_empty() {
         errors.push(FieldError::required(at_subjects, "subjects must contain at least one value"));
     }
@@ -203,7 +205,8 @@ fn resource_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     wildcard_list(list(rule, "apiGroups"), missing, "api groups", &path.child("apiGroups"), errors);
     let missing = "resource rules must supply at least one resource";
     wildcard_list(list(rule, "resources"), missing, "resources", &path.child("resources"), errors);
-    let (namespaces, at_namespaces) = (list(rule, "namespaces"), path.child("namespaces"));
+    let namespaces = list(rule, "namespaces");
+    let at_namespaces = path.child("namespaces");
     if namespaces.is_empty() && flag(rule, "clusterScope") {
         return;
     }

@@ -19,7 +19,8 @@ pub(super) struct Ingress;
 
 impl Kind for Ingress {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         let rules = list(spec, "rules");
         if rules.is_empty() && !has(spec, "defaultBackend") {
             let detail = "either `defaultBackend` or `rules` must be specified";
@@ -201,7 +202,8 @@ fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !name.is_empty() {
         check::report_invalid(name, names::dns1123_label(name), &at_service.child("name"), errors);
     }
-    let (port, number) = (text(service, "port.name"), int(service, "port.number").unwrap_or_default());
+    let port = text(service, "port.name");
+    let number = int(service, "port.number").unwrap_or_default();
     let at_port = at_service.child("port");
     match (port.is_empty(), number) {
         (true, 0) => errors.push(FieldError::required(path, "port name or number is required")),

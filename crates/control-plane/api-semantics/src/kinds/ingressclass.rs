@@ -14,8 +14,10 @@ pub(super) struct IngressClass;
 
 impl Kind for IngressClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        let (controller, at_controller) = (text(spec, "controller"), path.child("controller"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
+        let controller = text(spec, "controller");
+        let at_controller = path.child("controller");
         if controller.len() > CONTROLLER_BYTES_MAX {
             errors.push(FieldError::too_long(at_controller, CONTROLLER_BYTES_MAX));
         }

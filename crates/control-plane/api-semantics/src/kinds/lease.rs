@@ -24,7 +24,8 @@ impl Kind for Lease {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         check::positive(spec, "leaseDurationSeconds", &path, errors);
         check::not_negative(spec, "leaseTransitions", &path, errors);
     }

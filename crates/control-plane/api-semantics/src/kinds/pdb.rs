@@ -11,7 +11,8 @@ pub(super) struct PodDisruptionBudget;
 
 impl Kind for PodDisruptionBudget {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         if has(spec, "minAvailable") && has(spec, "maxUnavailable") {
             let shown = json!({
                 "MinAvailable": at(spec, "minAvailable"),
@@ -32,7 +33,8 @@ impl Kind for PodDisruptionBudget {
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
-        let (status, path) = (at(new, "status"), FieldPath::new("status"));
+        let status = at(new, "status");
+        let path = FieldPath::new("status");
         counts::validate_conditions(list(status, "conditions"), &path.child("conditions"), errors);
         let numbers = ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
         counts::not_negative(status, &numbers, &path, errors);

@@ -32,7 +32,8 @@ impl Kind for PersistentVolume {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         validate_access_modes(spec, &path, errors);
         capacity(spec, &path, errors);
         check::one_of(spec, "persistentVolumeReclaimPolicy", &["Delete", "Recycle", "Retain"], &path, errors);

@@ -131,7 +131,8 @@ pub(super) fn validate_template(source: &Value, path: &FieldPath<'_>, errors: &m
         errors.push(FieldError::required(path, ""));
         return;
     }
-    let (metadata, at_metadata) = (at(template, "metadata"), path.child("metadata"));
+    let metadata = at(template, "metadata");
+    let at_metadata = path.child("metadata");
     metadata::validate_annotations(metadata, &at_metadata, errors);
     metadata::validate_labels(metadata, &at_metadata, errors);
     for name in NOT_IN_TEMPLATES.into_iter().filter(|name| has(metadata, name)) {

@@ -53,7 +53,8 @@ pub(super) static MUTATING: Policy = Policy { mutating: true };
 
 impl Kind for Policy {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         common(spec, self.mutating, &path, errors);
         let known = DeclaredVariables::policy(spec, variable_name, &path, errors);
         if self.mutating {
@@ -64,7 +65,8 @@ impl Kind for Policy {
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
-        let (status, path) = (at(new, "status"), FieldPath::new("status"));
+        let status = at(new, "status");
+        let path = FieldPath::new("status");
         let checking = path.child("typeChecking");
         let at_warnings = checking.child("expressionWarnings");
         for (i, warning) in list(status, "typeChecking.expressionWarnings").iter().enumerate() {
@@ -233,7 +235,8 @@ fn validation(
         let detail = "must be non-empty if specified";
         errors.push(FieldError::invalid(path.child("messageExpression"), computed, detail));
     }
-    let (message, at_message) = (text(validation, "message"), path.child("message"));
+    let message = text(validation, "message");
+    let at_message = path.child("message");
     let has_breaks = |text: &str| text.contains(['\n', '\r']);
     if !message.is_empty() && message.trim().is_empty() {
         errors.push(FieldError::invalid(at_message, message, "must be non-empty if specified"));

@@ -23,7 +23,8 @@ pub(super) static MUTATING: Binding = Binding { mutating: true };
 
 impl Kind for Binding {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         let policy = check::required(spec, "policyName", &path, errors);
         if !policy.is_empty() {
             check::report_invalid(

@@ -20,7 +20,8 @@ pub(super) struct PriorityLevel;
 
 impl Kind for PriorityLevel {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         if meta::annotation(object, ZERO_SHARES).is_some() {
             let detail = format!("annotation '{ZERO_SHARES}' is forbidden");
             errors.push(FieldError::forbidden("metadata.annotations", detail));
@@ -97,7 +98,8 @@ fn limited(level: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     shares(level, path, errors);
     let response = at(level, "limitResponse");
     let at_response = path.child("limitResponse");
-    let (queuing, at_queuing) = (at(response, "queuing"), at_response.child("queuing"));
+    let queuing = at(response, "queuing");
+    let at_queuing = at_response.child("queuing");
     match (text(response, "type"), queuing.is_null()) {
         ("Reject", true) => {}
         ("Reject", false) => {

@@ -27,7 +27,8 @@ impl Kind for ReplicaSet {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         check::not_negative(spec, "replicas", &path, errors);
         check::not_negative(spec, "minReadySeconds", &path, errors);
         if selector::validate_for_workload(spec, "deployment", "invalid label selector", &path, errors) {
@@ -41,7 +42,8 @@ impl Kind for ReplicaSet {
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
-        let (status, path) = (at(new, "status"), FieldPath::new("status"));
+        let status = at(new, "status");
+        let path = FieldPath::new("status");
         counts::not_negative(status, &COUNTS, &path, errors);
         let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
         counts::within_replicas(status, &parts, &path, errors);
@@ -87,7 +89,8 @@ impl Kind for ReplicationController {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         check::not_negative(spec, "minReadySeconds", &path, errors);
         let match_labels = map(spec, "selector").filter(|selector| !selector.is_empty());
         if match_labels.is_none() {

@@ -100,7 +100,8 @@ impl Kind for StatefulSet {
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        let (status, path) = (at(new, "status"), FieldPath::new("status"));
+        let status = at(new, "status");
+        let path = FieldPath::new("status");
         counts::not_negative(status, &COUNTS, &path, errors);
         let parts = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
         counts::within_replicas(status, &parts, &path, errors);

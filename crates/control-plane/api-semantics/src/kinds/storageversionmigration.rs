@@ -69,5 +69,7 @@ impl Kind for StorageVersionMigration {
 }
 
 fn is_true(migration: &Value, kind: &str) -> bool {
-    list(migration, CONDITIONS).iter().any(|it| text(it, "type") == kind && text(it, "status") == "True")
+    list(migration, CONDITIONS)
+        .iter()
+        .any(|condition| text(condition, "type") == kind && text(condition, "status") == "True")
 }

@@ -12,8 +12,10 @@ pub(super) fn cells(object: &Value, _now: Timestamp) -> Vec<Value> {
         (plural, "") => plural.to_owned(),
         (plural, group) => format!("{plural}.{group}"),
     };
-    let holding = list(object, "status.conditions").iter().filter(|it| text(it, "status") == "True");
-    let status =
-        holding.map(|it| text(it, "type")).rfind(|it| ["Running", "Succeeded", "Failed"].contains(it));
+    let holding =
+        list(object, "status.conditions").iter().filter(|condition| text(condition, "status") == "True");
+    let status = holding
+        .map(|condition| text(condition, "type"))
+        .rfind(|kind| ["Running", "Succeeded", "Failed"].contains(kind));
     vec![json!(meta::name(object)), json!(resource), json!(status.unwrap_or("Unknown"))]
 }

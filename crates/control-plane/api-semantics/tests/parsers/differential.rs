@@ -90,9 +90,10 @@ fn regular_expressions_match_go() {
     let patterns = known.into_iter().map(str::to_owned).chain(generate(&tokens, 6));
     let cases = patterns.map(|pattern| [pattern].into_iter().chain(texts.map(str::to_owned)).collect());
     compare("regexp", cases, |case| match Pattern::new(&case[0]) {
-        Ok(it) => {
-            case[1..].iter().map(|text| json!([it.is_match(text), it.find(text, usize::MAX)])).collect()
-        }
+        Ok(pattern) => case[1..]
+            .iter()
+            .map(|text| json!([pattern.is_match(text), pattern.find(text, usize::MAX)]))
+            .collect(),
         Err(error) => json!(error.to_string()),
     });
 }

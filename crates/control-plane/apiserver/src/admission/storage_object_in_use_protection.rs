@@ -23,7 +23,7 @@ impl Plugin for StorageObjectInUseProtection {
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let finalizers = get_or_insert(object, "metadata", json!({}))
-                .and_then(|it| get_or_insert(it, "finalizers", json!([])));
+                .and_then(|metadata| get_or_insert(metadata, "finalizers", json!([])));
             if let (Some(Value::Array(finalizers)), Some(name)) = (finalizers, finalizer(attributes))
                 && !finalizers.iter().any(|one| one == name)
             {

@@ -45,7 +45,7 @@ async fn delete_one_by_one(registry: &Registry, kind: &KindSettings, namespace: 
     let index = registry.resources();
     let Some(row) = index.find_storage_version(kind.group, kind.plural) else { return Ok(()) };
     let objects = registry.0.lister.list_latest_in(kind.group, kind.plural, namespace).await?;
-    for object in objects.iter().filter(|it| preserved_name(kind, namespace) != Some(it.name())) {
+    for object in objects.iter().filter(|object| preserved_name(kind, namespace) != Some(object.name())) {
         let key = row.key(namespace, object.name())?;
         let mut found = storage::get(&*registry.0.storage.kv, key.bytes()).await?;
         for _ in 0..ATTEMPTS_MAX {

@@ -101,7 +101,8 @@ impl ObjectUpdate for SetScale<'_> {
         if !errors.is_empty() {
             return Err(Status::invalid("autoscaling", "Scale", self.name, errors));
         }
-        let (uid, own) = (meta::uid(&desired), meta::uid(stored));
+        let uid = meta::uid(&desired);
+        let own = meta::uid(stored);
         if !uid.is_empty() && uid != own {
             let subresource = if matches!(self.request, ScaleWrite::Replace(_)) { "" } else { "/scale" };
             return Err(failure::uid_mismatch(self.row, subresource, self.name, uid, own));

@@ -52,7 +52,8 @@ impl Outbox {
     /// Waits until a chunk has been unsent for [`SEND_TIMEOUT`].
     pub(crate) async fn overdue(&self) {
         loop {
-            let (oldest, now) = (self.0.lock().deadlines.values().next().copied(), Instant::now());
+            let oldest = self.0.lock().deadlines.values().next().copied();
+            let now = Instant::now();
             if oldest.is_some_and(|deadline| deadline <= now) {
                 return;
             }

@@ -210,9 +210,11 @@ impl Encryption {
         let request = coracle_store::RangeRequest::new(range);
         let found = kv.range(coracle_store::RangeRequest { limit: SAMPLE_MAX, ..request }).await?;
         let keys = self.keyring("", "secrets");
-        let mut encrypted = found.kvs.iter().filter(|it| super::Stored::key_id(&it.value) != 0).peekable();
+        let mut encrypted =
+            found.kvs.iter().filter(|entry| super::Stored::key_id(&entry.value) != 0).peekable();
         Ok(encrypted.peek().is_some()
-            && encrypted.all(|it| super::Stored::decode(&it.value, keys.as_deref(), &it.key).is_err()))
+            && encrypted
+                .all(|entry| super::Stored::decode(&entry.value, keys.as_deref(), &entry.key).is_err()))
     }
 
     /// The keys of a kind, if it is encrypted.

@@ -31,7 +31,7 @@ pub fn plan(Snapshot { ca_pem, bundles }: &Snapshot) -> Plan {
     let spec =
         ClusterTrustBundleSpec { signer_name: Some(SIGNER.to_owned()), trust_bundle: ca_pem.to_string() };
     let (current, others): (Vec<_>, Vec<_>) =
-        bundles.iter().partition(|it| object::name(&it.metadata) == name);
+        bundles.iter().partition(|bundle| object::name(&bundle.metadata) == name);
     let mut plan = Plan::default();
     match current.first() {
         Some(current) if current.spec == spec => {}
@@ -43,7 +43,7 @@ pub fn plan(Snapshot { ca_pem, bundles }: &Snapshot) -> Plan {
             plan.write(Write::create(&ClusterTrustBundle { metadata, spec }));
         }
     }
-    for other in others.into_iter().filter(|it| !object::is_deleting(&it.metadata)) {
+    for other in others.into_iter().filter(|bundle| !object::is_deleting(&bundle.metadata)) {
         plan.write(Write::delete(&**other));
     }
     plan
@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn publishes_new_ca_before_deleting_the_old_bundle() {
         let writes = |ca_pem: &str, bundles: &[&ClusterTrustBundle]| {
-            let bundles = bundles.iter().map(|it| Arc::new((*it).clone())).collect();
+            let bundles = bundles.iter().map(|bundle| Arc::new((*bundle).clone())).collect();
             plan(&Snapshot { ca_pem: ca_pem.into(), bundles }).writes().cloned().collect::<Vec<_>>()
         };
         let verbs = |writes: Vec<Write>| writes.iter().map(Write::verb).collect::<Vec<_>>();

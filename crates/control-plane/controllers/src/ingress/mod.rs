@@ -52,10 +52,13 @@ pub(crate) fn informer(informers: &Informers) -> Informer<Ingress> {
         service_names(ingress).map(|name| format!("{namespace}/{name}")).collect()
     });
     ingresses.add_index(BY_SECRET, |ingress| {
-        tls_secrets(ingress).map(|it| format!("{}/{}", it.namespace, it.name)).collect()
+        tls_secrets(ingress).map(|secret| format!("{}/{}", secret.namespace, secret.name)).collect()
     });
     ingresses.add_index(BY_PASSWORDS, |ingress| {
-        password_secret(ingress).iter().map(|it| format!("{}/{}", it.namespace, it.name)).collect()
+        password_secret(ingress)
+            .iter()
+            .map(|secret| format!("{}/{}", secret.namespace, secret.name))
+            .collect()
     });
     ingresses.add_index(BY_CLAIM, plan::route_keys);
     ingresses
@@ -92,7 +95,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Ing
             if let Delta::Deleted(primary) = change {
                 for key in plan::route_keys(primary) {
                     let others = for_canaries.by_index(BY_CLAIM, &key);
-                    enqueue_all(others.into_iter().filter(|it| is_canary(it)).collect(), queue);
+                    enqueue_all(others.into_iter().filter(|other| is_canary(other)).collect(), queue);
                 }
             }
         })
@@ -171,7 +174,8 @@ impl Controller for Ingresses {
                 .filter_map(|name| self.services.get(key.namespace(), name))
                 .collect(),
             unusable_secrets: tls_secrets(&ingress).filter_map(unusable).collect(),
-            passwords: password_secret(&ingress).and_then(|it| self.secrets.get(key.namespace(), &it.name)),
+            passwords: password_secret(&ingress)
+                .and_then(|secret| self.secrets.get(key.namespace(), &secret.name)),
             conflicting: plan::route_keys(&ingress)
                 .iter()
                 .flat_map(|claim| self.ingresses.by_index(BY_CLAIM, claim))

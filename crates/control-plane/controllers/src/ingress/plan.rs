@@ -81,7 +81,9 @@ pub fn plan_class(classes: &[Arc<IngressClass>], has_gateway: bool, wants_defaul
     let mut plan = Plan::default();
     if has_gateway && !classes.iter().any(|class| object::name(&class.metadata) == CLASS) {
         let is_default = wants_default
-            && !classes.iter().any(|it| object::annotation(&it.metadata, IS_DEFAULT_CLASS) == Some("true"));
+            && !classes
+                .iter()
+                .any(|class| object::annotation(&class.metadata, IS_DEFAULT_CLASS) == Some("true"));
         let annotations = Some([(IS_DEFAULT_CLASS.to_owned(), is_default.to_string())].into());
         plan.write(Write::create(&IngressClass {
             metadata: ObjectMeta { name: Some(CLASS.to_owned()), annotations, ..ObjectMeta::default() },
@@ -121,8 +123,9 @@ fn addresses(nodes: &[GatewayNode]) -> Vec<IngressLoadBalancerIngress> {
 
 fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
     let ingress = &*snapshot.ingress;
-    let service =
-        |_: &str, name: &str| snapshot.services.iter().find(|it| object::name(&it.metadata) == name).cloned();
+    let service = |_: &str, name: &str| {
+        snapshot.services.iter().find(|service| object::name(&service.metadata) == name).cloned()
+    };
     let translated = ingress::translate(ingress, &service).problems.into_iter();
     let mut problems: Vec<_> = translated.map(|problem| (problem.reason, problem.message)).collect();
     for (name, error) in &snapshot.unusable_secrets {
@@ -133,9 +136,11 @@ fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
     }
     problems.extend(password_problem(snapshot));
     let mut seen = BTreeSet::new();
-    let others =
-        snapshot.conflicting.iter().filter(|it| seen.insert((&it.metadata.namespace, &it.metadata.name)));
-    let others = others.map(|it| &**it).filter(|other| ingress::is_served(other, &snapshot.classes));
+    let others = snapshot
+        .conflicting
+        .iter()
+        .filter(|other| seen.insert((&other.metadata.namespace, &other.metadata.name)));
+    let others = others.map(|other| &**other).filter(|other| ingress::is_served(other, &snapshot.classes));
     if ingress::is_canary(ingress) {
         let local = others.filter(|other| other.metadata.namespace == ingress.metadata.namespace);
         let (canaries, primaries): (Vec<_>, Vec<_>) = local.partition(|other| ingress::is_canary(other));

@@ -154,9 +154,11 @@ impl IssuerLoop {
         };
         let mut requests =
             plan::requests(&informers.get().list(), &informers.get().list(), &objects, self.has_acme);
-        requests.retain(|it| (it.issuer == Ok(Issuer::Acme)) == matches!(self.backend, Backend::Acme(_)));
+        requests.retain(|request| {
+            (request.issuer == Ok(Issuer::Acme)) == matches!(self.backend, Backend::Acme(_))
+        });
         self.warned.retain(|key, _| {
-            requests.iter().any(|it| it.secret == key.name && it.namespace == key.namespace)
+            requests.iter().any(|request| request.secret == key.name && request.namespace == key.namespace)
         });
         self.unsaved.retain(|_, (request, _)| requests.contains(request));
         requests

@@ -129,7 +129,11 @@ impl CustomKinds {
         let is_listed = |definition: &Definition| {
             state.watched.get(object::name(&definition.metadata)).is_some_and(|watched| watched.is_listed)
         };
-        let must_wait = self.definitions.list().iter().any(|it| it.scalable().is_some() && !is_listed(it));
+        let must_wait = self
+            .definitions
+            .list()
+            .iter()
+            .any(|definition| definition.scalable().is_some() && !is_listed(definition));
         if must_wait {
             state.deferred.insert(service.clone());
         }

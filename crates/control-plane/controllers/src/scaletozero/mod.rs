@@ -72,7 +72,9 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
     let claims = informers.get::<PersistentVolumeClaim>();
     let volumes = informers.get::<PersistentVolume>();
     nodes.add_index(AUTONOMOUS, |node| Vec::from_iter(is_autonomous(node).then(|| AUTONOMOUS.to_owned())));
-    services.add_index(ACTIVATED, |it| Vec::from_iter(has_activation(it).then(|| ACTIVATED.to_owned())));
+    services.add_index(ACTIVATED, |service| {
+        Vec::from_iter(has_activation(service).then(|| ACTIVATED.to_owned()))
+    });
     selectors::index_by_selector(&services);
     selectors::index_by_label(&pods);
     owners::index_by_controller(&sets);
@@ -188,7 +190,9 @@ fn on_claim(
 ) {
     if nodes.bucket_len(AUTONOMOUS, AUTONOMOUS) > 0 {
         let namespace = change.object().metadata.namespace.as_deref().unwrap_or_default();
-        for service in workloads.services().list_in(namespace).iter().filter(|it| has_activation(it)) {
+        for service in
+            workloads.services().list_in(namespace).iter().filter(|service| has_activation(service))
+        {
             enqueue_selected(workloads, service, queue);
         }
     }
@@ -337,7 +341,7 @@ impl Controller for ScaleToZero {
     async fn snapshot(&self, key: &Key) -> Result<Option<Snapshot>, SnapshotError> {
         Ok(match key {
             Key::Workload(target) => {
-                self.workload_snapshot(target).map(|it| Snapshot::Workload(Box::new(it)))
+                self.workload_snapshot(target).map(|snapshot| Snapshot::Workload(Box::new(snapshot)))
             }
             Key::Service(key) => self.service_snapshot(key).map(Snapshot::Service),
             Key::Report(name) => self.report_snapshot(name).map(Snapshot::Report),

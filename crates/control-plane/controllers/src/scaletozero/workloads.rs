@@ -82,7 +82,7 @@ impl Workloads {
         let indexed = read.clone();
         let workloads = self.clone();
         informer.add_index(BY_POD_LABEL, move |object| {
-            indexed(object).map(|it| buckets(&it)).unwrap_or_default()
+            indexed(object).map(|workload| buckets(&workload)).unwrap_or_default()
         });
         self.kinds.write().insert(resource, Box::new((informer.clone(), read.clone())));
         move |change, queue| {
@@ -116,7 +116,7 @@ impl Workloads {
         let kinds = self.kinds.read();
         kinds
             .iter()
-            .filter(|(it, _)| it.kind == kind)
+            .filter(|(watched, _)| watched.kind == kind)
             .filter_map(|(_, source)| source.get(namespace, name))
             .collect()
     }

@@ -45,13 +45,14 @@ struct Installation {
 
 /// Starts and stops the controller as SpinKube is installed and removed. Runs until it is dropped.
 pub(crate) async fn run(client: kube::Client, informers: Informers, metrics: Registry, clock: Clock) {
-    let is_spinkube = |it: &Definition| [APPS, EXECUTORS].contains(&object::name(&it.metadata));
+    let is_spinkube =
+        |definition: &Definition| [APPS, EXECUTORS].contains(&object::name(&definition.metadata));
     let definitions = informers.get::<Definition>().filtered(is_spinkube);
     if definitions.subscribe().next().await.is_none() {
         return;
     }
-    let is_operators = |it: &MutatingWebhookConfiguration| {
-        it.webhooks.iter().flatten().any(|it| it.name == OPERATOR_WEBHOOK)
+    let is_operators = |configuration: &MutatingWebhookConfiguration| {
+        configuration.webhooks.iter().flatten().any(|webhook| webhook.name == OPERATOR_WEBHOOK)
     };
     let webhooks = informers.get::<MutatingWebhookConfiguration>().filtered(is_operators);
     tokio::join!(definitions.synced(), webhooks.synced());
@@ -165,7 +166,7 @@ impl SpinApps {
             Source::ConfigMap(name) => self
                 .read::<ConfigMap>(namespace, name)
                 .await?
-                .map(|it| (it.metadata, it.data.unwrap_or_default())),
+                .map(|config_map| (config_map.metadata, config_map.data.unwrap_or_default())),
         };
         Ok(found.map(|(metadata, values)| SourceData {
             version: metadata.resource_version.unwrap_or_default(),

@@ -66,7 +66,10 @@ pub(crate) async fn run(client: kube::Client, informers: Informers, clock: Clock
     let mut started: HashSet<String> = HashSet::new();
     loop {
         let all = migrations.list();
-        started.retain(|uid| all.iter().any(|it| object::uid(&it.metadata) == uid && !plan::is_finished(it)));
+        started.retain(|uid| {
+            all.iter()
+                .any(|migration| object::uid(&migration.metadata) == uid && !plan::is_finished(migration))
+        });
         for migration in plan::runnable(&all) {
             let resource = plan::resource_of(migration);
             if !busy.contains(&resource) && started.insert(object::uid(&migration.metadata).to_owned()) {
@@ -151,8 +154,9 @@ impl Task<'_> {
 
     async fn reload(&mut self) -> Result<(), Interruption> {
         let current = self.migrations().get_opt(self.name()).await?;
-        let current =
-            current.filter(|it| it.metadata.uid == self.migration.metadata.uid && !plan::is_finished(it));
+        let current = current.filter(|migration| {
+            migration.metadata.uid == self.migration.metadata.uid && !plan::is_finished(migration)
+        });
         self.migration = current.ok_or(Interruption::Canceled)?;
         Ok(())
     }
@@ -164,8 +168,12 @@ impl Task<'_> {
         served.find(|resource| resource.group == group && resource.plural == plural).ok_or_else(|| {
             let cause = "resource does not exist in discovery, or has no stored objects".to_owned();
             let created = self.migration.metadata.creation_timestamp.as_ref();
-            let is_new = created.is_some_and(|it| object::after(it.0, DISCOVERY_GRACE_S) > self.clock.now());
-            let is_unavailable = discovered.failures.keys().any(|it| it.split('/').next() == Some(&group));
+            let is_new =
+                created.is_some_and(|created| object::after(created.0, DISCOVERY_GRACE_S) > self.clock.now());
+            let is_unavailable = discovered
+                .failures
+                .keys()
+                .any(|group_version| group_version.split('/').next() == Some(&group));
             if is_new || is_unavailable {
                 Interruption::Transient(cause)
             } else {
@@ -198,7 +206,8 @@ impl Task<'_> {
         match api.patch_metadata(name, &params, &Patch::Merge(json!({}))).await {
             // Deleted since it was listed. A 404 without a name means that the resource is no longer served.
             Err(kube::Error::Api(status))
-                if status.code == 404 && status.details.as_ref().is_some_and(|it| it.name == name) =>
+                if status.code == 404
+                    && status.details.as_ref().is_some_and(|details| details.name == name) =>
             {
                 Ok(())
             }

@@ -29,10 +29,10 @@ pub fn resource_of(migration: &StorageVersionMigration) -> (String, String) {
 #[must_use]
 pub fn runnable(all: &[Arc<StorageVersionMigration>]) -> Vec<&StorageVersionMigration> {
     let mut pending: Vec<&StorageVersionMigration> =
-        all.iter().map(|it| &**it).filter(|it| !is_finished(it)).collect();
-    pending.sort_by_key(|it| {
-        let created = it.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        (start_version(it).is_none(), created, it.metadata.name.clone())
+        all.iter().map(|migration| &**migration).filter(|migration| !is_finished(migration)).collect();
+    pending.sort_by_key(|migration| {
+        let created = migration.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        (start_version(migration).is_none(), created, migration.metadata.name.clone())
     });
     let mut first = BTreeMap::new();
     for migration in pending {
@@ -46,7 +46,9 @@ pub fn runnable(all: &[Arc<StorageVersionMigration>]) -> Vec<&StorageVersionMigr
 pub fn is_finished(migration: &StorageVersionMigration) -> bool {
     let mut conditions = migration.status.iter().flat_map(|status| status.conditions.iter().flatten());
     object::is_deleting(&migration.metadata)
-        || conditions.any(|it| it.status == "True" && matches!(it.type_.as_str(), "Succeeded" | "Failed"))
+        || conditions.any(|condition| {
+            condition.status == "True" && matches!(condition.type_.as_str(), "Succeeded" | "Failed")
+        })
 }
 
 /// The resourceVersion at which a migration started.
@@ -104,7 +106,8 @@ pub fn definition_started(definition: &Value, name: &str, now: Timestamp) -> Val
 /// The merge patch for the status of a CRD whose migration has ended; `None` if it is not marked as migrating.
 #[must_use]
 pub fn definition_finished(definition: &Value, has_succeeded: bool, now: Timestamp) -> Option<Value> {
-    let started = conditions_of(definition).find(|it| it["type"] == MIGRATING && it["status"] == "True")?;
+    let started = conditions_of(definition)
+        .find(|condition| condition["type"] == MIGRATING && condition["status"] == "True")?;
     let is_complete = has_succeeded && started["observedGeneration"] == definition["metadata"]["generation"];
     let (reason, message) = match (has_succeeded, is_complete) {
         (false, _) => ("MigrationFailed", "The migration has failed"),
@@ -117,7 +120,8 @@ pub fn definition_finished(definition: &Value, has_succeeded: bool, now: Timesta
     };
     let mut patch = definition_patch(definition, "False", reason, message, now);
     if is_complete {
-        let storage = definition["spec"]["versions"].as_array()?.iter().find(|it| it["storage"] == true)?;
+        let storage =
+            definition["spec"]["versions"].as_array()?.iter().find(|version| version["storage"] == true)?;
         patch["status"]["storedVersions"] = json!([storage["name"]]);
     }
     Some(patch)
@@ -127,7 +131,7 @@ fn definition_patch(definition: &Value, status: &str, reason: &str, message: &st
     let metadata = &definition["metadata"];
     let condition = json!({"type": MIGRATING, "status": status, "reason": reason, "message": message,
         "lastTransitionTime": Time(now), "observedGeneration": metadata["generation"]});
-    let others = conditions_of(definition).filter(|it| it["type"] != MIGRATING);
+    let others = conditions_of(definition).filter(|condition| condition["type"] != MIGRATING);
     let conditions: Vec<&Value> = others.chain([&condition]).collect();
     json!({"metadata": {"resourceVersion": metadata["resourceVersion"]}, "status": {"conditions": conditions}})
 }
@@ -159,7 +163,8 @@ mod tests {
         let all =
             [migration("a", "pods"), started, finished, migration("e", "secrets"), migration("d", "secrets")];
         let all = all.map(Arc::new);
-        let names: Vec<&str> = runnable(&all).iter().map(|it| object::name(&it.metadata)).collect();
+        let names: Vec<&str> =
+            runnable(&all).iter().map(|migration| object::name(&migration.metadata)).collect();
         assert_eq!(names, ["b", "d"]);
     }
 

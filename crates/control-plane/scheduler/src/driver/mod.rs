@@ -391,7 +391,7 @@ impl Scheduler {
         let result = self.observer.algorithm(|observe| {
             let selector = self.default_spread.selector(pod).map(Box::new);
             let with_selector =
-                selector.map(|it| PodInfo { default_spread: Some(it), ..PodInfo::clone(pod) });
+                selector.map(|selector| PodInfo { default_spread: Some(selector), ..PodInfo::clone(pod) });
             let pod = with_selector.as_ref().unwrap_or(pod);
             schedule_observed(&self.framework, &self.cluster, pod, &mut self.next_start_index, tie, observe)
         });

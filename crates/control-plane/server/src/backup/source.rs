@@ -101,7 +101,7 @@ async fn stopped_server_contents_inner(dir: &Path) -> Result<Contents> {
     let store = dir.join("store");
     // Only a server with an external etcd has a record without a peer address.
     let is_external =
-        !store.exists() && MemberRecord::load(dir)?.is_some_and(|it| it.peer_address.is_empty());
+        !store.exists() && MemberRecord::load(dir)?.is_some_and(|record| record.peer_address.is_empty());
     let snapshot = if is_external { None } else { Some(snapshot_stopped_store(&store).await?) };
     let dir = dir.to_owned();
     Ok(spawn_blocking(move || Contents::new(&dir, keys, snapshot)).await??)

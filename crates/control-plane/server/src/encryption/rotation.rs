@@ -80,7 +80,8 @@ impl KeyManager {
         loop {
             let mut offline = Vec::new();
             let mut behind = Vec::new();
-            for health in self.store.member_health().await.into_iter().filter(|it| it.member.is_voter) {
+            for health in self.store.member_health().await.into_iter().filter(|health| health.member.is_voter)
+            {
                 if !health.is_reachable {
                     offline.push(health.member.name);
                 } else if loaded_generation(&*self.store, health.member.id).await?.unwrap_or(0) < generation {

@@ -118,7 +118,7 @@ impl Snapshot {
             let size = key.len() + value.len();
             // Use half the limit, to leave room for per-operation overhead.
             if bytes + size > REQUEST_BYTES_MAX / 2
-                || requests.last().is_none_or(|it| it.success.len() == TXN_OPS_MAX)
+                || requests.last().is_none_or(|request| request.success.len() == TXN_OPS_MAX)
             {
                 requests.push(TxnRequest::default());
                 bytes = 0;

@@ -159,7 +159,8 @@ impl Rewriter {
             FRAME_HEADER_BYTES + usize::from(has(PADDED)) + if has(PRIORITY) { PRIORITY_BYTES } else { 0 };
         let Some(end) = frame.len().checked_sub(padding).filter(|end| begin <= *end) else { return };
         let Some((at, length)) = self.find_authority(&frame[begin..end]) else { return };
-        let (at, after) = (begin + at, begin + at + length);
+        let at = begin + at;
+        let after = at + length;
         let rest = frame.split_off(after);
         frame.truncate(at);
         frame.put_slice(&REPLACEMENT);

@@ -400,7 +400,8 @@ impl Wal {
     /// the ring and the live records fit again.
     pub(super) fn shrink(&mut self) -> Result<(), Fault> {
         let small = Ring { start: RINGS_BEGIN, bytes: self.first_ring_bytes };
-        let (ring, from) = (self.shared.index.read().ring, self.live_start());
+        let ring = self.shared.index.read().ring;
+        let from = self.live_start();
         if small.end() <= ring.start && self.head - from.0 <= small.bytes / 2 {
             self.move_to(ring, small, from)?;
             self.backend().set_len(small.end()).map_err(io_fault)?;
@@ -430,7 +431,8 @@ impl Wal {
     /// Advances the tail past purged records to shorten the next replay, and records the end of the log, so
     /// that corruption of the last commit is not mistaken for a torn write. A failure loses no data.
     pub(super) fn close(&mut self) {
-        let (ring, from) = (self.shared.index.read().ring, self.live_start());
+        let ring = self.shared.index.read().ring;
+        let from = self.live_start();
         if self.attempted.is_some() {
             // A header may already point to another ring.
             return;
@@ -517,7 +519,8 @@ impl Batch<'_> {
 impl Wal {
     fn write(&mut self, records: &[u8]) -> Result<(), Fault> {
         self.reserve(records.len() as u64)?;
-        let (ring, from) = (self.shared.index.read().ring, self.live_start());
+        let ring = self.shared.index.read().ring;
+        let from = self.live_start();
         let frees = from.0 - self.tail >= ring.bytes / RECLAIM_DIVISOR;
         if frees {
             self.write_header(ring, from)?;

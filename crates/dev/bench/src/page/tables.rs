@@ -90,8 +90,9 @@ fn soak(soak: &Soak) -> String {
         );
     }
     let rows = soak.series.iter().map(|series| {
-        let values =
-            series.trend().map(|it| [it.level, it.rise, series.resource.tolerance(it.level)].map(number));
+        let values = series
+            .trend()
+            .map(|trend| [trend.level, trend.rise, series.resource.tolerance(trend.level)].map(number));
         let result = if series.is_flat() { "Flat" } else { "**Not flat**" };
         let names = [series.process.clone(), series.resource.label().to_owned()];
         names.into_iter().chain(values.unwrap_or_default()).chain([result.to_owned()]).collect()

@@ -37,7 +37,10 @@ impl Load {
         let mut connections = try_join_all((0..self.connections).map(connect)).await?;
         system.lap()?;
         let started_at = Instant::now();
-        let clients = connections.iter_mut().enumerate().map(|(index, it)| self.send(it, index, started_at));
+        let clients = connections
+            .iter_mut()
+            .enumerate()
+            .map(|(index, connection)| self.send(connection, index, started_at));
         samples.latencies_ms.extend(try_join_all(clients).await?.concat());
         samples.seconds += started_at.elapsed().as_secs_f64();
         samples.cpu_seconds += system.lap()?;

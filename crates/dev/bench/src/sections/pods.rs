@@ -115,7 +115,7 @@ async fn start_pods(api: &Api, app: &str, count: usize, in_flight: usize) -> Res
             Some(created) = creates.next() => drop(created?),
             event = watch.next() => {
                 let Event { object: Pod { metadata, status } } = serde_json::from_slice(&event?)?;
-                if status.conditions.iter().any(|it| it.r#type == "Ready" && it.status == "True") {
+                if status.conditions.iter().any(|condition| condition.r#type == "Ready" && condition.status == "True") {
                     latencies.extend(starting.remove(&metadata.name).map(elapsed_ms));
                 }
             }

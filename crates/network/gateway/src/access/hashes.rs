@@ -14,7 +14,7 @@ pub(super) fn verify(password: &[u8], hash: &str) -> bool {
         Some(Hash::Bcrypt(hash)) => bcrypt::verify(password, hash).unwrap_or(false),
         Some(Hash::ShaCrypt(hash)) => ShaCrypt::SHA512.verify_password(password, hash).is_ok(),
         Some(Hash::LegacyCrypt(hash)) => crypt3_rs::unix::crypt(password, hash)
-            .is_ok_and(|it| equal(it.as_str().as_bytes(), hash.as_bytes())),
+            .is_ok_and(|computed| equal(computed.as_str().as_bytes(), hash.as_bytes())),
         Some(Hash::Sha1(encoded)) => {
             let decoded = STANDARD.decode(encoded).unwrap_or_default();
             decoded.split_at_checked(SHA1_OUTPUT_LEN).is_some_and(|(expected, salt)| {

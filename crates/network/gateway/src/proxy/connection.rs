@@ -133,7 +133,8 @@ impl Connection {
         while self.gateway.settings.trusts(address) {
             let Some(hop) = hops.next() else { break };
             let text = str::from_utf8(hop).ok()?.trim();
-            let hop = text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|it| it.ip()));
+            let hop =
+                text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
             address = hop.ok()?.to_canonical();
         }
         Some(address)

@@ -173,12 +173,13 @@ impl Exchange {
         let filters = self
             .backend()
             .into_iter()
-            .flat_map(|it| &it.filters)
-            .chain(self.rule.iter().flat_map(|it| &it.filters));
+            .flat_map(|backend| &backend.filters)
+            .chain(self.rule.iter().flat_map(|rule| &rule.filters));
         filters.for_each(|filter| filter.on_response(&mut head.headers, self.origin.as_ref()));
         if let Some(admission) = &mut self.admission {
             let sets_cookies = admission.always_sets_cookies || self.status < 400;
-            let cookies = admission.cookies.drain(..).filter(|_| sets_cookies).map(|it| (SET_COOKIE, it));
+            let cookies =
+                admission.cookies.drain(..).filter(|_| sets_cookies).map(|cookie| (SET_COOKIE, cookie));
             for (name, value) in admission.headers.drain(..).chain(cookies) {
                 head.headers.append(name, value);
             }

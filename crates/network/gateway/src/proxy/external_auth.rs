@@ -106,7 +106,7 @@ impl AuthRequest<'_> {
         let route = self.router.route(self.listener, host, head)?;
         let rule = &route.rule;
         let authenticates =
-            rule.access.as_ref().is_some_and(|it| it.basic.is_some() || it.external.is_some());
+            rule.access.as_ref().is_some_and(|access| access.basic.is_some() || access.external.is_some());
         if authenticates || rule.source.namespace != self.rule.source.namespace {
             return None;
         }

@@ -152,7 +152,10 @@ impl<'a> Forwarder<'a> {
                 Ok(pending) => return Ok(pending),
                 Err(_) if end == idle_deadline && uploaded() != before => {}
                 Err(_)
-                    if self.upload.as_ref().is_some_and(|it| it.state() == UploadState::AwaitingClient) =>
+                    if self
+                        .upload
+                        .as_ref()
+                        .is_some_and(|upload| upload.state() == UploadState::AwaitingClient) =>
                 {
                     return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "timed out reading request body"));
                 }

@@ -50,8 +50,9 @@ impl Guard<'_> {
         let client = client.ok_or(Refusal::bad_request("invalid X-Forwarded-For header"))?;
         let users =
             access.basic.as_ref().map(|basic| connection.gateway.certificates.passwords(&basic.secret));
-        let users =
-            users.map(|it| it.ok_or(Refusal::misconfigured(StatusCode::SERVICE_UNAVAILABLE))).transpose()?;
+        let users = users
+            .map(|users| users.ok_or(Refusal::misconfigured(StatusCode::SERVICE_UNAVAILABLE)))
+            .transpose()?;
         if let Some(limits) = &access.limits {
             admission.slot =
                 connection.gateway.rate_limiter.admit(&rule.source, limits, client, Instant::now())?;

@@ -45,7 +45,9 @@ fn has_content_length(raw: &[u8]) -> bool {
 }
 
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
-    let subtype = headers.get(CONTENT_TYPE).and_then(|it| it.as_bytes().strip_prefix(b"application/grpc"));
+    let subtype = headers
+        .get(CONTENT_TYPE)
+        .and_then(|content_type| content_type.as_bytes().strip_prefix(b"application/grpc"));
     // gRPC-Web reports errors differently.
     subtype.is_some_and(|rest| !rest.starts_with(b"-"))
 }
@@ -63,9 +65,12 @@ pub(super) fn prepare_request(
     target: &RequestHost,
 ) -> Option<OnUpgrade> {
     let headers = &mut head.headers;
-    let is_h2c = |it: &HeaderValue| it.as_bytes().windows(3).any(|part| part.eq_ignore_ascii_case(b"h2c"));
-    let protocol =
-        headers.get(UPGRADE).filter(|it| !is_h2c(it) && has_token(headers, &CONNECTION, "upgrade")).cloned();
+    let is_h2c =
+        |protocol: &HeaderValue| protocol.as_bytes().windows(3).any(|part| part.eq_ignore_ascii_case(b"h2c"));
+    let protocol = headers
+        .get(UPGRADE)
+        .filter(|protocol| !is_h2c(protocol) && has_token(headers, &CONNECTION, "upgrade"))
+        .cloned();
     let wants_trailers = has_token(headers, &TE, "trailers");
     // hyper responds to `Expect` when the body is first read. CGI turns `Proxy` into the variable `HTTP_PROXY`.
     // A trusted proxy sets the forwarding headers, but may pass on a client's aliases of them.
@@ -126,7 +131,8 @@ pub(super) fn set_affinity_cookie(headers: &mut HeaderMap, cookie: &CookieAffini
 
 /// Removes the headers with this lower-case name, including those that a backend could mistake for it.
 pub(super) fn remove_all_spellings(headers: &mut HeaderMap, name: &str) {
-    let found: SmallVec<[HeaderName; 2]> = headers.keys().filter(|it| is_named(it, name)).cloned().collect();
+    let found: SmallVec<[HeaderName; 2]> =
+        headers.keys().filter(|header| is_named(header, name)).cloned().collect();
     for name in found {
         headers.remove(name);
     }

@@ -33,7 +33,8 @@ impl Canary {
         primary: Option<&Endpoints>,
         canary: &Endpoints,
     ) -> bool {
-        let has_session = |all: &Endpoints| session.is_some_and(|id| all.usable.iter().any(|it| it.id == id));
+        let has_session =
+            |all: &Endpoints| session.is_some_and(|id| all.usable.iter().any(|endpoint| endpoint.id == id));
         if !canary.can_serve() || primary.is_some_and(has_session) {
             return false;
         }

@@ -53,9 +53,9 @@ impl Cors {
             (ACCESS_CONTROL_ALLOW_HEADERS, &self.headers, ACCESS_CONTROL_REQUEST_HEADERS),
         ] {
             // Echo the requested value, since `*` is not a wildcard for requests with credentials.
-            let value = allowed
-                .as_ref()
-                .and_then(|it| if it == "*" { request.headers.get(requested) } else { Some(it) });
+            let value = allowed.as_ref().and_then(|allowed| {
+                if allowed == "*" { request.headers.get(requested) } else { Some(allowed) }
+            });
             response.headers_mut().extend(value.map(|value| (name, value.clone())));
         }
         response.headers_mut().insert(ACCESS_CONTROL_MAX_AGE, self.max_age_s.into());
@@ -84,7 +84,7 @@ impl Cors {
         self.origins.iter().any(|pattern| match pattern.split_once('*') {
             Some(("", "")) => true,
             Some((start, end)) => {
-                origin.strip_prefix(start).and_then(|it| it.strip_suffix(end)).is_some_and(is_labels)
+                origin.strip_prefix(start).and_then(|rest| rest.strip_suffix(end)).is_some_and(is_labels)
             }
             None => pattern == origin,
         })

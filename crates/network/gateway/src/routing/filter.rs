@@ -135,8 +135,9 @@ impl Filter {
 impl HeaderChanges {
     /// Invalid header names and values are skipped.
     fn new(changes: &table::HeaderChanges) -> Self {
-        let name =
-            |name: &String| name.parse::<HeaderName>().ok().filter(|it| !FRAMING.contains(&it.as_str()));
+        let name = |name: &String| {
+            name.parse::<HeaderName>().ok().filter(|header| !FRAMING.contains(&header.as_str()))
+        };
         let pair = |(key, value): &(String, String)| Some((name(key)?, value.parse().ok()?));
         Self {
             set: changes.set.iter().filter_map(pair).collect(),

@@ -53,10 +53,14 @@ impl Matcher {
     pub(super) fn new(matcher: &table::Matcher, regexes: &mut Regexes) -> Option<Self> {
         let regex = if let PathMatch::Regex(text) = &matcher.path { Some(regexes.get(text)?) } else { None };
         let mut value = |value: &ValueMatch| Value::new(value, regexes);
-        let headers = matcher.headers.iter().map(|(name, it)| Some((name.parse().ok()?, value(it)?)));
+        let headers =
+            matcher.headers.iter().map(|(name, expected)| Some((name.parse().ok()?, value(expected)?)));
         let headers = headers.collect::<Option<_>>()?;
-        let query =
-            matcher.query.iter().map(|(name, it)| Some((name.clone(), value(it)?))).collect::<Option<_>>()?;
+        let query = matcher
+            .query
+            .iter()
+            .map(|(name, expected)| Some((name.clone(), value(expected)?)))
+            .collect::<Option<_>>()?;
         let method = matcher.method.as_deref().map(str::parse).transpose().ok()?;
         Some(Self {
             path: matcher.path.clone(),
@@ -128,7 +132,7 @@ impl Matcher {
                 Some(number) => {
                     let capture = captures.as_ref().and_then(|all| all.get(number as usize));
                     expanded.extend([
-                        capture.and_then(|it| path.get(it.range())).unwrap_or_default(),
+                        capture.and_then(|capture| path.get(capture.range())).unwrap_or_default(),
                         &piece[1..],
                     ]);
                 }

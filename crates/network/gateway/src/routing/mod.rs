@@ -205,7 +205,7 @@ impl Router {
         let (Some(ingresses), listener) = (&self.ingresses, self.listener(name)) else { return false };
         let is_unnamed = |pattern: &_| {
             self.listeners.get(*pattern).is_none()
-                && listener.is_none_or(|it| it.routes.get(*pattern).is_none())
+                && listener.is_none_or(|listener| listener.routes.get(*pattern).is_none())
         };
         patterns(name).take_while(is_unnamed).any(|pattern| ingresses.routes.get(pattern).is_some())
     }
@@ -261,7 +261,7 @@ mod tests {
         let routers =
             compile(&table, &mut Regexes::default(), &mut |_| unreachable!("there are no backends"));
         let found =
-            ["shop.test", "both.test", "other.test"].map(|it| routers[&(None, 443)].is_ingress_host(it));
+            ["shop.test", "both.test", "other.test"].map(|host| routers[&(None, 443)].is_ingress_host(host));
         assert_eq!(found, [true, false, false]);
     }
 }

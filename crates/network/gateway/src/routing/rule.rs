@@ -87,8 +87,9 @@ impl Rule {
     pub(crate) fn backend_for(&self, headers: &HeaderMap, session: Option<u64>) -> Result<usize, Refusal> {
         let Some(canary) = &self.canary else { return self.pick_backend() };
         let endpoints = |index: usize| Some(self.backends.get(index)?.target.as_ref().ok()?.endpoints());
-        let is_selected =
-            endpoints(1).is_some_and(|it| canary.selects(headers, session, endpoints(0).as_deref(), &it));
+        let is_selected = endpoints(1).is_some_and(|canary_endpoints| {
+            canary.selects(headers, session, endpoints(0).as_deref(), &canary_endpoints)
+        });
         if is_selected { Ok(1) } else { self.pick_backend() }
     }
 

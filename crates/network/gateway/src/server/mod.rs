@@ -171,10 +171,11 @@ impl Server {
         let address = address.unwrap_or(self.address);
         let settings = &self.gateway.settings;
         let bind = |port| self.bind_checked(SocketAddr::new(address, port), &workers);
-        let configured =
-            [(80, settings.http_port), (443, settings.https_port)].into_iter().find(|it| it.0 == number);
-        let fallback = FALLBACK_PORTS.into_iter().find(|it| it.0 == number);
-        let listener = match (configured.and_then(|it| it.1), fallback) {
+        let configured = [(80, settings.http_port), (443, settings.https_port)]
+            .into_iter()
+            .find(|mapping| mapping.0 == number);
+        let fallback = FALLBACK_PORTS.into_iter().find(|mapping| mapping.0 == number);
+        let listener = match (configured.and_then(|mapping| mapping.1), fallback) {
             // The node announces one port for all its addresses, so reuse the first one chosen.
             (Some(0), _) => {
                 let chosen = self.open.values().find(|(port, _)| port.number == number);
@@ -218,7 +219,8 @@ impl Server {
     ) {
         let bound_port = listener.local_addr().map_or(bind.1, |address| address.port());
         let local = self.listen_on_localhost(bind, &workers);
-        let localhost_port = local.as_ref().and_then(|it| it.local_addr().ok()).map(|address| address.port());
+        let localhost_port =
+            local.as_ref().and_then(|listener| listener.local_addr().ok()).map(|address| address.port());
         let port = Arc::new(Port {
             number: bind.1,
             bound_port,
@@ -243,7 +245,8 @@ impl Server {
             workers: workers.handles(),
             stop,
         });
-        let accepting = join_all(local.into_iter().chain([listener]).map(|it| Arc::clone(&acceptor).run(it)));
+        let accepting =
+            join_all(local.into_iter().chain([listener]).map(|listener| Arc::clone(&acceptor).run(listener)));
         self.acceptors.insert(bind, workers.in_runtime(|| tokio::spawn(accepting.map(drop))));
     }
 }

@@ -53,10 +53,14 @@ impl Terminator {
             return Ok(Handshake::Challenge);
         }
         let router = connection.port.router.load_full();
-        let listener =
-            router.listener(&server_name).filter(|it| !it.is_stream || !router.is_ingress_host(&server_name));
-        let stream = listener.filter(|it| it.is_stream).and_then(|it| it.stream_rule(&server_name)).cloned();
-        let listener = listener.filter(|it| !it.is_stream || stream.is_some());
+        let listener = router
+            .listener(&server_name)
+            .filter(|listener| !listener.is_stream || !router.is_ingress_host(&server_name));
+        let stream = listener
+            .filter(|listener| listener.is_stream)
+            .and_then(|listener| listener.stream_rule(&server_name))
+            .cloned();
+        let listener = listener.filter(|listener| !listener.is_stream || stream.is_some());
         let tls = listener.and_then(|listener| listener.tls.as_ref());
         match (&stream, tls) {
             (Some(rule), None) => return Ok(Handshake::Stream(rewind(io, raw.freeze()), Arc::clone(rule))),
@@ -99,7 +103,8 @@ impl Terminator {
             .flat_map(|tls| &tls.certificates)
             .filter_map(|reference| certificates.certified_key(reference));
         let valid = || own.clone().find(|key| is_valid_for(key, name));
-        let of_ingress = || router.ingress_certificates(name).find_map(|it| certificates.certified_key(it));
+        let of_ingress =
+            || router.ingress_certificates(name).find_map(|reference| certificates.certified_key(reference));
         let found = match router.has_ingress_certificate(name) {
             true => of_ingress().or_else(valid),
             false => valid().or_else(of_ingress),

@@ -38,7 +38,9 @@ impl SavedRoutes {
 
     /// `None` if the file is corrupt or has another format.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice::<Self>(sealed::verify(bytes).ok()?).ok().filter(|it| it.format == FORMAT)
+        serde_json::from_slice::<Self>(sealed::verify(bytes).ok()?)
+            .ok()
+            .filter(|checkpoint| checkpoint.format == FORMAT)
     }
 
     pub(super) fn has_routes(&self) -> bool {

@@ -295,7 +295,7 @@ impl Sync {
 
     fn build(&mut self, server: &mut Server) {
         let node = self.informers.get::<Node>().get(None, &self.node_name);
-        let autonomous = node.is_some_and(|it| is_autonomous(&it));
+        let autonomous = node.is_some_and(|node| is_autonomous(&node));
         self.services.use_informers(autonomous);
         let ingresses = self.ingresses.list();
         let classes = self.classes.list();

@@ -75,7 +75,9 @@ impl Services {
     pub(super) fn use_informers(&mut self, is_autonomous: bool) {
         if self.stores.saved.take().is_some() || self.stores.is_autonomous != is_autonomous {
             self.stores.is_autonomous = is_autonomous;
-            self.upstreams.all().for_each(|it| it.set_endpoints(self.stores.endpoints(&it.port)));
+            self.upstreams
+                .all()
+                .for_each(|upstream| upstream.set_endpoints(self.stores.endpoints(&upstream.port)));
         }
     }
 
@@ -88,7 +90,10 @@ impl Services {
     }
 
     pub(super) fn backends(&self) -> Backends {
-        self.upstreams.all().map(|it| (backend::key(&it.port), self.stores.backend(&it.port))).collect()
+        self.upstreams
+            .all()
+            .map(|upstream| (backend::key(&upstream.port), self.stores.backend(&upstream.port)))
+            .collect()
     }
 
     pub(super) fn prune(&mut self) {

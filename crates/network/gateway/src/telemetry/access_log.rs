@@ -47,7 +47,7 @@ impl AccessLog {
             "duration_ms": outcome.duration.as_micros() as f64 / 1000.0,
             "bytes_received": outcome.bytes_received,
             "bytes_sent": outcome.bytes_sent,
-            "route": outcome.source.map(|it| format!("{}/{}/{}", it.kind, it.namespace, it.name)),
+            "route": outcome.source.map(|source| format!("{}/{}/{}", source.kind, source.namespace, source.name)),
             "service": Some(outcome.service).filter(|name| !name.is_empty()),
             "endpoint": outcome.endpoint.map(|(host, port)| format!("{host}:{port}")),
             "error": outcome.error,

@@ -65,7 +65,9 @@ impl Endpoints {
         let all = port.iter().flat_map(|port| &port.endpoints);
         let eligible = all.filter(|endpoint| !service.internal_local || endpoint.node == node_name);
         let has_ready = eligible.clone().any(|endpoint| endpoint.ready);
-        let usable = eligible.filter(|it| if has_ready { it.ready } else { it.serving && it.terminating });
+        let usable = eligible.filter(|endpoint| {
+            if has_ready { endpoint.ready } else { endpoint.serving && endpoint.terminating }
+        });
         let usable = match &*service.external_name {
             "" => usable
                 .map(|endpoint| Endpoint::new(endpoint.address.to_string(), endpoint.port, &endpoint.node))
@@ -91,7 +93,8 @@ impl Endpoints {
     }
 
     pub(super) fn inherit_health(&mut self, previous: &Self) {
-        let previous: HashMap<u64, &Arc<Endpoint>> = previous.usable.iter().map(|it| (it.id, it)).collect();
+        let previous: HashMap<u64, &Arc<Endpoint>> =
+            previous.usable.iter().map(|endpoint| (endpoint.id, endpoint)).collect();
         for endpoint in &mut self.usable {
             if let Some(known) = previous.get(&endpoint.id) {
                 *endpoint = Arc::clone(known);
@@ -105,7 +108,8 @@ impl Endpoints {
         cursor: impl FnOnce() -> usize,
     ) -> Option<&Arc<Endpoint>> {
         let healthy = self.usable.iter().filter(|endpoint| endpoint.ejected_for().is_none());
-        if let Some(own) = affinity.session.and_then(|id| healthy.clone().find(|it| it.id == id)) {
+        if let Some(own) = affinity.session.and_then(|id| healthy.clone().find(|endpoint| endpoint.id == id))
+        {
             return Some(own);
         }
         if self.has_client_affinity {
@@ -132,11 +136,12 @@ impl Endpoints {
     /// since a node's endpoints fail together.
     pub(super) fn pick_for_retry(&self, failures: &Failures, cursor: usize) -> Option<&Arc<Endpoint>> {
         let (before, after) = self.usable.split_at(cursor.checked_rem(self.usable.len())?);
-        let candidates = after.iter().chain(before).filter(|it| !failures.has_refused(it));
+        let candidates = after.iter().chain(before).filter(|endpoint| !failures.has_refused(endpoint));
         candidates.min_by_key(|endpoint| {
             let failed = || failures.refused.iter().chain(&failures.broken);
-            let on_failed_node = !endpoint.node.is_empty() && failed().any(|it| it.node == endpoint.node);
-            (endpoint.ejected_for().is_some(), on_failed_node, failed().any(|it| it.id == endpoint.id))
+            let on_failed_node =
+                !endpoint.node.is_empty() && failed().any(|other| other.node == endpoint.node);
+            (endpoint.ejected_for().is_some(), on_failed_node, failed().any(|other| other.id == endpoint.id))
         })
     }
 }
@@ -165,7 +170,7 @@ pub(crate) struct Failures {
 
 impl Failures {
     pub(super) fn has_refused(&self, endpoint: &Endpoint) -> bool {
-        self.refused.iter().any(|it| it.id == endpoint.id)
+        self.refused.iter().any(|refused| refused.id == endpoint.id)
     }
 }
 
@@ -254,8 +259,9 @@ mod tests {
 
     fn picked(endpoints: &Endpoints, session: Option<u64>) -> Vec<&str> {
         let affinity = AffinityKey { client: [192, 0, 2, 1].into(), session };
-        let hosts =
-            (0..6).filter_map(|cursor| endpoints.pick(affinity, || cursor)).map(|it| it.host.as_str());
+        let hosts = (0..6)
+            .filter_map(|cursor| endpoints.pick(affinity, || cursor))
+            .map(|endpoint| endpoint.host.as_str());
         hosts.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -290,7 +296,10 @@ mod tests {
         for (refused, broken, expected) in table {
             let failures = Failures { refused: at(refused), broken: at(broken) };
             for cursor in 0..nodes.len() {
-                assert_eq!(endpoints.pick_for_retry(&failures, cursor).map(|it| &*it.host), expected);
+                assert_eq!(
+                    endpoints.pick_for_retry(&failures, cursor).map(|endpoint| &*endpoint.host),
+                    expected
+                );
             }
         }
     }

@@ -67,7 +67,7 @@ impl Upstreams {
     pub(crate) fn get(&mut self, port: &ServicePort, endpoints: impl FnOnce() -> Endpoints) -> Arc<Upstream> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let known = self.by_service.entry(ObjectKey::new(&*port.namespace, &*port.name)).or_default();
-        if let Some(found) = known.iter().filter_map(Weak::upgrade).find(|it| it.port == *port) {
+        if let Some(found) = known.iter().filter_map(Weak::upgrade).find(|upstream| upstream.port == *port) {
             return found;
         }
         let upstream = Arc::new(Upstream {

@@ -69,7 +69,7 @@ impl Pool {
     pub(crate) fn take(&self, key: PoolKey) -> Option<Sender> {
         let mut state = self.state.lock();
         let idle = state.idle.get_mut(&key)?;
-        let index = idle.iter().rposition(|it| it.sender.is_ready())?;
+        let index = idle.iter().rposition(|connection| connection.sender.is_ready())?;
         if let Some(shared) = idle[index].sender.clone_if_multiplexed() {
             idle[index].is_stale = false;
             return Some(shared);
@@ -98,7 +98,7 @@ async fn sweep(pool: Weak<Pool>) {
         let Some(pool) = pool.upgrade() else { return };
         let mut state = pool.state.lock();
         state.idle.retain(|_, idle| {
-            idle.retain_mut(|it| !std::mem::replace(&mut it.is_stale, true));
+            idle.retain_mut(|connection| !std::mem::replace(&mut connection.is_stale, true));
             !idle.is_empty()
         });
         if state.idle.is_empty() {

@@ -54,7 +54,8 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
     /// A client that the port does not admit is refused immediately and not counted as load.
     pub(super) fn new(fabric: &'a Fabric, route: &PortRoute, call: ServiceConnection, find: F) -> Self {
         let activation = route.activation.as_ref().filter(|_| route.admits(call.client));
-        let activation = activation.map(|it| (it.load.track_connection(), Instant::now() + it.timeout));
+        let activation = activation
+            .map(|activation| (activation.load.track_connection(), Instant::now() + activation.timeout));
         let is_loading =
             route.admits(call.client) && fabric.record_use(&route.id.namespace, &route.id.service);
         let loading = is_loading.then(|| Box::new(route.id.clone()));

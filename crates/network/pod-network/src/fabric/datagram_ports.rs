@@ -89,7 +89,8 @@ async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, namespace: String, t
 fn evict(clients: &mut HashMap<SocketAddr, SessionHandle>) {
     let mut counts: HashMap<IpAddr, usize> = HashMap::new();
     clients.keys().for_each(|client| *counts.entry(client.ip()).or_default() += 1);
-    let evicted = clients.iter().max_by_key(|(client, it)| (counts.get(&client.ip()), Reverse(it.last_used)));
+    let evicted =
+        clients.iter().max_by_key(|(client, flow)| (counts.get(&client.ip()), Reverse(flow.last_used)));
     if let Some(client) = evicted.map(|(client, _)| *client) {
         clients.remove(&client);
     }

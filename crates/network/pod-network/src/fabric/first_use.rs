@@ -69,6 +69,6 @@ impl Fabric {
     /// Like [`Self::record_lookup`], for a DNS message.
     pub(super) fn record_query(&self, message: &[u8]) -> bool {
         self.inner.usage.get().is_some()
-            && dns::queried_name(message).is_some_and(|it| self.record_lookup(&it))
+            && dns::queried_name(message).is_some_and(|name| self.record_lookup(&name))
     }
 }

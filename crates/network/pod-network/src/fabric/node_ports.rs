@@ -136,7 +136,7 @@ impl NodePorts {
                 }
                 Entry::Vacant(free) => self
                     .open_port(fabric, socket, &route.id.namespace, fallback)
-                    .map(|it| free.insert(it).fallback),
+                    .map(|opened| free.insert(opened).fallback),
             };
             if protocol == Protocol::Tcp && !is_load_balancer {
                 states.insert(at.port(), opened.clone().err());

@@ -244,7 +244,7 @@ mod tests {
         let (near, far) = tokio::io::duplex(64 << 10);
         let stop = CancellationToken::new();
         let (streams, mut accepted) = mpsc::channel(1);
-        let _far = Link::start(far, Mode::Server, move |it| streams.try_send(it).unwrap(), &stop);
+        let _far = Link::start(far, Mode::Server, move |stream| streams.try_send(stream).unwrap(), &stop);
         // The first ping waits for the other side and sets the round-trip estimate.
         tokio::time::sleep(Duration::from_millis(300)).await;
         let near = Link::start(near, Mode::Client, drop, &stop);

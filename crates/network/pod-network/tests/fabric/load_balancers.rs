@@ -78,7 +78,7 @@ async fn pods_reach_virtual_address_not_assigned_to_host() {
     };
     let problems = sync(&fabric, &server, port, balancer);
     assert!(
-        matches!(&problems[..], [it] if it.is_load_balancer && it.message.contains("192.0.2.1")),
+        matches!(&problems[..], [problem] if problem.is_load_balancer && problem.message.contains("192.0.2.1")),
         "{problems:?}"
     );
     assert!(is_answered("127.0.0.1", "127.0.9.1", port).await);
@@ -94,7 +94,10 @@ async fn port_in_use_is_reported_and_retried() {
     let port = taken.local_addr().unwrap().port();
     let balancer = LoadBalancer { node_addresses: texts("127.0.0.1"), ..Default::default() };
     let problems = sync(&fabric, &server, port, balancer.clone());
-    assert!(matches!(&problems[..], [it] if it.is_load_balancer && it.fallback_port == 0), "{problems:?}");
+    assert!(
+        matches!(&problems[..], [problem] if problem.is_load_balancer && problem.fallback_port == 0),
+        "{problems:?}"
+    );
     drop(taken);
     assert_eq!(sync(&fabric, &server, port, balancer), []);
     assert!(is_answered("127.0.0.1", "127.0.0.1", port).await);

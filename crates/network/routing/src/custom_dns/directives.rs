@@ -68,8 +68,9 @@ impl<'a> Translator<'a> {
             return self.report(server, "expected a server block");
         }
         let addresses = server.words.iter().map(|word| word.trim_end_matches(','));
-        let zones: Vec<String> =
-            addresses.map(|it| bare(it.trim_start_matches("dns://").trim_end_matches(":53"))).collect();
+        let zones: Vec<String> = addresses
+            .map(|address| bare(address.trim_start_matches("dns://").trim_end_matches(":53")))
+            .collect();
         if zones.iter().any(|zone| zone.contains(':')) {
             return self.report(server, "only DNS on port 53 is supported");
         }

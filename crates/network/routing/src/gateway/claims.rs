@@ -70,7 +70,7 @@ fn names(ingress: &Ingress) -> BTreeSet<String> {
     let hosts = || spec.rules.iter().flatten().map(|rule| rule.host.as_deref().unwrap_or_default());
     let served = hosts().take(HOSTS_MAX).chain(ingress::paths(ingress).map(|(host, _)| host));
     let mut names: BTreeSet<String> =
-        served.filter(|it| !it.is_empty()).map(str::to_ascii_lowercase).collect();
+        served.filter(|host| !host.is_empty()).map(str::to_ascii_lowercase).collect();
     if annotation(&ingress.metadata, REDIRECTS_WWW) == Some("true") {
         let other =
             |name: &String| name.strip_prefix("www.").map_or_else(|| format!("www.{name}"), str::to_owned);
@@ -82,7 +82,7 @@ fn names(ingress: &Ingress) -> BTreeSet<String> {
     names.extend(spec.default_backend.as_ref().map(|_| path_name("/")));
     let serves_all_hosts = hosts().next().is_none() || hosts().any(str::is_empty);
     let tls_hosts = spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());
-    for host in tls_hosts.filter(|it| !it.is_empty()).take(HOSTS_MAX) {
+    for host in tls_hosts.filter(|host| !host.is_empty()).take(HOSTS_MAX) {
         let prefix = if host.starts_with("*.") { CERTIFICATE } else { "" };
         names.insert(format!("{prefix}{}", host.to_ascii_lowercase()));
     }

@@ -73,7 +73,9 @@ impl<'a> Hash<'a> {
             }
             ["", "5" | "6", first, _] => {
                 let rounds = first.strip_prefix("rounds=");
-                rounds.is_none_or(|it| is_within(it, SHA_CRYPT_ROUNDS_MAX)).then_some(Self::ShaCrypt(text))
+                rounds
+                    .is_none_or(|rounds| is_within(rounds, SHA_CRYPT_ROUNDS_MAX))
+                    .then_some(Self::ShaCrypt(text))
             }
             ["", "apr1" | "1", _, _] => text.is_ascii().then_some(Self::LegacyCrypt(text)),
             _ => (text.len() == DES_BYTES && text.bytes().all(is_crypt_digit))
@@ -133,7 +135,7 @@ mod tests {
     fn read(kind: ReferenceKind, data: &[(&str, &str)]) -> Result<(String, usize), PasswordsError> {
         let data = data.iter().map(|(key, value)| ((*key).to_owned(), ByteString(value.as_bytes().into())));
         let secret = Secret { data: Some(data.collect()), ..Secret::default() };
-        Passwords::from_secret(&secret, kind).map(|it| (it.to_file(), it.ignored))
+        Passwords::from_secret(&secret, kind).map(|passwords| (passwords.to_file(), passwords.ignored))
     }
 
     #[test]

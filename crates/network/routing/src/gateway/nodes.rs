@@ -34,9 +34,13 @@ impl GatewayNode {
     pub fn of(node: &Node) -> Option<Self> {
         let ports = OpenPorts::parse(node.metadata.annotations.as_ref()?.get(PORTS)?);
         let status = node.status.as_ref()?;
-        status.conditions.iter().flatten().find(|it| it.type_ == "Ready" && it.status == "True")?;
+        status
+            .conditions
+            .iter()
+            .flatten()
+            .find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
         let address = ["ExternalIP", "InternalIP"].into_iter().find_map(|type_| {
-            status.addresses.iter().flatten().find(|it| it.type_ == type_)?.address.parse().ok()
+            status.addresses.iter().flatten().find(|address| address.type_ == type_)?.address.parse().ok()
         })?;
         Some(Self { address, ports })
     }

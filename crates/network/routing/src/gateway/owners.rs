@@ -99,7 +99,8 @@ impl HostOwners {
             for rule in value(DOMAIN_NAMESPACES).split([';', '\n']) {
                 // An incomplete rule permits no namespace.
                 let (domains, namespaces) = rule.split_once('=').unwrap_or((rule, ""));
-                words(domains).for_each(|it| all.restricted.entry(it).or_default().extend(words(namespaces)));
+                words(domains)
+                    .for_each(|domain| all.restricted.entry(domain).or_default().extend(words(namespaces)));
             }
         }
         claims.sort();
@@ -184,7 +185,9 @@ impl HostOwners {
     }
 
     fn is_allowed(&self, name: &str, namespace: &str) -> bool {
-        domains(name).find_map(|domain| self.restricted.get(domain)).is_none_or(|it| it.contains(namespace))
+        domains(name)
+            .find_map(|domain| self.restricted.get(domain))
+            .is_none_or(|namespaces| namespaces.contains(namespace))
     }
 }
 
@@ -225,7 +228,9 @@ fn domains(name: &str) -> impl Iterator<Item = &str> {
 
 /// The domains or namespaces in a list. `*.example.com` means the same as `example.com`.
 fn words(list: &str) -> impl Iterator<Item = String> {
-    let words = list.split(|it: char| it == ',' || it.is_whitespace()).filter(|word| !word.is_empty());
+    let words = list
+        .split(|character: char| character == ',' || character.is_whitespace())
+        .filter(|word| !word.is_empty());
     words.map(|word| word.strip_prefix("*.").unwrap_or(word).to_ascii_lowercase())
 }
 

@@ -70,7 +70,9 @@ impl<'a> Variables<'a> {
 /// Splits what follows a `$` into the variable's name and the text after it.
 fn split_name(piece: &str) -> (&str, &str) {
     let braced = piece.strip_prefix('{').and_then(|rest| rest.split_once('}'));
-    let end = piece.find(|it: char| !it.is_ascii_alphanumeric() && it != '_').unwrap_or(piece.len());
+    let end = piece
+        .find(|character: char| !character.is_ascii_alphanumeric() && character != '_')
+        .unwrap_or(piece.len());
     braced.unwrap_or_else(|| piece.split_at(end))
 }
 
@@ -90,7 +92,11 @@ mod tests {
             ("/a\r\nb", None),
             (&"$host".repeat(VARIABLES_MAX + 1), None),
         ] {
-            assert_eq!(Template::parse(text).map(|it| it.expand(&variables)).as_deref(), expected, "{text}");
+            assert_eq!(
+                Template::parse(text).map(|template| template.expand(&variables)).as_deref(),
+                expected,
+                "{text}"
+            );
         }
     }
 }

@@ -26,7 +26,11 @@ impl LocalPod {
         (!matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))).then(|| Self {
             object: Arc::clone(object),
             address: status.pod_ip.as_deref().filter(|_| has_sandbox).and_then(|ip| ip.parse().ok()),
-            is_ready: status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True"),
+            is_ready: status
+                .conditions
+                .iter()
+                .flatten()
+                .any(|condition| condition.type_ == "Ready" && condition.status == "True"),
         })
     }
 

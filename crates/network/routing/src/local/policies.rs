@@ -35,17 +35,21 @@ impl PolicyInputs {
     ) -> Self {
         let peers: HashSet<_> = rules.peers.iter().flat_map(|peers| &peers.addresses).collect();
         let pods = pods.iter().copied();
-        let pods = pods.filter(|pod| pod.node == node || pod.addresses.iter().any(|it| peers.contains(it)));
+        let pods = pods
+            .filter(|pod| pod.node == node || pod.addresses.iter().any(|address| peers.contains(address)));
         let used: HashSet<_> = pods.clone().map(|pod| pod.namespace.as_str()).collect();
         Self {
             policies: policies
                 .iter()
-                .map(|it| NetworkPolicy { metadata: reduced(&it.metadata), spec: it.spec.clone() })
+                .map(|policy| NetworkPolicy {
+                    metadata: reduced(&policy.metadata),
+                    spec: policy.spec.clone(),
+                })
                 .collect(),
             namespaces: namespaces
                 .iter()
-                .filter(|it| used.contains(object::name(&it.metadata)))
-                .map(|it| Namespace { metadata: reduced(&it.metadata), ..Namespace::default() })
+                .filter(|namespace| used.contains(object::name(&namespace.metadata)))
+                .map(|namespace| Namespace { metadata: reduced(&namespace.metadata), ..Namespace::default() })
                 .collect(),
             pods: pods.cloned().collect(),
         }

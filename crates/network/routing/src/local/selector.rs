@@ -29,7 +29,7 @@ impl Selector {
         let labels = spec.selector.clone().filter(|labels| !labels.is_empty())?;
         let ports = spec.ports.iter().flatten().take(limits::PORTS_MAX);
         let target_ports =
-            ports.filter_map(|it| Some((it.name.clone().unwrap_or_default(), it.target_port.clone()?)));
+            ports.filter_map(|port| Some((port.name.clone().unwrap_or_default(), port.target_port.clone()?)));
         for port in &mut routed.ports {
             port.endpoints.retain(|endpoint| endpoint.node != node);
         }
@@ -61,8 +61,8 @@ impl Selector {
             }
         }
         for port in &mut service.ports {
-            port.endpoints.sort_by_key(|it| (it.address, it.port, !it.ready));
-            port.endpoints.dedup_by_key(|it| (it.address, it.port));
+            port.endpoints.sort_by_key(|endpoint| (endpoint.address, endpoint.port, !endpoint.ready));
+            port.endpoints.dedup_by_key(|endpoint| (endpoint.address, endpoint.port));
         }
         selected.iter().filter(|(_, endpoint)| endpoint.ready).count()
     }
@@ -73,7 +73,8 @@ impl Selector {
         let is_selected = meta.namespace.as_ref() == Some(&service.namespace)
             && self.labels.iter().all(|(key, value)| object::label(meta, key) == Some(value.as_str()));
         let address = pod.address.filter(|_| is_selected)?;
-        let in_subdomain = pod.object.spec.as_ref().filter(|it| it.subdomain.as_ref() == Some(&service.name));
+        let in_subdomain =
+            pod.object.spec.as_ref().filter(|spec| spec.subdomain.as_ref() == Some(&service.name));
         let terminating = object::is_deleting(meta);
         Some(Endpoint {
             address,

@@ -58,8 +58,9 @@ fn local_pods_replace_reported_endpoints() {
         let selector = Selector::extract(&service, &mut routed, "here").unwrap();
         selector.add_endpoints(&mut routed, &running(namespace, app, "10.1.0.7", ready), "here");
         routed.prefer_local("here");
-        let usable = routed.ports.iter().flat_map(|port| &port.endpoints).filter(|it| it.ready);
-        let usable: Vec<_> = usable.map(|it| format!("{}:{}", it.address, it.port)).collect();
+        let usable = routed.ports.iter().flat_map(|port| &port.endpoints).filter(|endpoint| endpoint.ready);
+        let usable: Vec<_> =
+            usable.map(|endpoint| format!("{}:{}", endpoint.address, endpoint.port)).collect();
         assert_eq!(usable.join(" "), expected, "{cluster_ip} {target} {namespace}/{app} {ready}");
     }
 }

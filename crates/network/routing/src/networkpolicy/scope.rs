@@ -32,7 +32,7 @@ pub fn peer_scopes(
     for rule in spec.egress.iter().flatten() {
         let to = rule.to.as_deref().unwrap_or_default();
         let has_named_port =
-            rule.ports.iter().flatten().any(|it| matches!(it.port, Some(IntOrString::String(_))));
+            rule.ports.iter().flatten().any(|port| matches!(port.port, Some(IntOrString::String(_))));
         // The name is resolved against every pod with a matching address.
         if has_named_port && (to.is_empty() || to.iter().any(|peer| peer.ip_block.is_some())) {
             scopes.insert(PeerScope::default());
@@ -40,7 +40,8 @@ pub fn peer_scopes(
         peers.extend(to);
     }
     for peer in peers.into_iter().filter(|peer| peer.ip_block.is_none()) {
-        let labels = peer.pod_selector.as_ref().and_then(|it| it.match_labels.clone()).unwrap_or_default();
+        let labels =
+            peer.pod_selector.as_ref().and_then(|selector| selector.match_labels.clone()).unwrap_or_default();
         let within: Vec<Option<&str>> = match &peer.namespace_selector {
             None => vec![policy.metadata.namespace.as_deref()],
             Some(selector) if namespaces.iter().all(|(_, labels)| selects(selector, *labels)) => vec![None],
@@ -85,7 +86,7 @@ mod tests {
             let text = format!(r#"{{"metadata": {{"namespace": "own"}}, "spec": {{{spec}}}}}"#);
             let scopes = peer_scopes(&NetworkPolicy::from_json(&text).unwrap(), &labels, &namespaces);
             assert_eq!(
-                scopes.first().map(|it| (it.namespace.as_deref(), it.labels.len())),
+                scopes.first().map(|scope| (scope.namespace.as_deref(), scope.labels.len())),
                 expected,
                 "{spec}"
             );

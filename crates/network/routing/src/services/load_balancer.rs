@@ -121,7 +121,7 @@ mod tests {
                 json!({"annotations": {SOURCE_RANGES: annotated}}),
                 json!({"loadBalancerSourceRanges": listed}),
             );
-            assert_eq!(found.map(|it| format!("{:?}", it.source_ranges)).as_deref(), expected);
+            assert_eq!(found.map(|balancer| format!("{:?}", balancer.source_ranges)).as_deref(), expected);
         }
     }
 }

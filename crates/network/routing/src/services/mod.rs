@@ -320,7 +320,7 @@ fn service(object: &core::Service, slices: &Slices<'_>, only_port: Option<u16>) 
     let routed = ports
         .iter()
         .take(limits::PORTS_MAX)
-        .filter(|it| only_port.is_none_or(|only| it.port == i32::from(only)));
+        .filter(|port| only_port.is_none_or(|only| port.port == i32::from(only)));
     service.ports = routed.filter_map(|port| service_port(port, slices, endpoints_max)).collect();
     // Pods that have none of the ports still get DNS records.
     if service.cluster_ips.is_empty() && service.ports.iter().all(|port| port.endpoints.is_empty()) {

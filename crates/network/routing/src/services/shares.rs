@@ -30,7 +30,8 @@ fn update_bytes(service: &Service) -> usize {
     let endpoints = service.ports.iter().flat_map(|port| &port.endpoints);
     let ranges = service.load_balancer.as_ref().map_or(0, |balancer| balancer.source_ranges.len());
     let entries = service.ports.len() * (1 + service.external_ips.len()) + ranges;
-    entries * ENTRY_BYTES + endpoints.map(|it| ENTRY_BYTES + it.node.len() + it.hostname.len()).sum::<usize>()
+    entries * ENTRY_BYTES
+        + endpoints.map(|endpoint| ENTRY_BYTES + endpoint.node.len() + endpoint.hostname.len()).sum::<usize>()
 }
 
 #[cfg(test)]

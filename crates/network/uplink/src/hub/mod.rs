@@ -205,7 +205,9 @@ impl Hub {
     pub async fn wait_for_remote_node(&self) {
         let mut nodes = self.0.nodes.subscribe();
         // `self` keeps the sender alive.
-        let _ = nodes.wait_for(|nodes| nodes.values().any(|it| matches!(it, Attached::Remote(_)))).await;
+        let _ = nodes
+            .wait_for(|nodes| nodes.values().any(|attached| matches!(attached, Attached::Remote(_))))
+            .await;
     }
 
     /// The nodes whose kubelet is connected to this server, with a heartbeat no older than `within`. A
@@ -214,7 +216,7 @@ impl Hub {
     pub fn connected_kubelets(&self, within: Duration) -> Vec<String> {
         let nodes = self.0.nodes.borrow();
         let heard = nodes.iter().filter_map(|((node, port), attached)| match attached {
-            Attached::Remote(it) if *port == Port::Kubelet && it.since_heartbeat() <= within => {
+            Attached::Remote(remote) if *port == Port::Kubelet && remote.since_heartbeat() <= within => {
                 Some(node.clone())
             }
             _ => None,
@@ -246,7 +248,7 @@ impl Hub {
         self.0.nodes.send_modify(|nodes| {
             for port in ports {
                 let earlier = nodes.insert((node.to_owned(), *port), Attached::Remote(attachment.clone()));
-                if let Some(Attached::Remote(earlier)) = earlier.filter(|it| !it.is(attachment)) {
+                if let Some(Attached::Remote(earlier)) = earlier.filter(|attached| !attached.is(attachment)) {
                     earlier.close();
                 }
             }
@@ -254,7 +256,11 @@ impl Hub {
     }
 
     fn holds_network_port(&self, node: &str, attachment: &Arc<Attachment>) -> bool {
-        self.0.nodes.borrow().get(&(node.to_owned(), Port::Network)).is_some_and(|it| it.is(attachment))
+        self.0
+            .nodes
+            .borrow()
+            .get(&(node.to_owned(), Port::Network))
+            .is_some_and(|attached| attached.is(attachment))
     }
 
     fn unregister(&self, node: &str, attachment: &Arc<Attachment>) {

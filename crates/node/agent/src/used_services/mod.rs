@@ -177,7 +177,11 @@ impl UsedServices {
         for service in self.usage.requested(MISSING_MAX) {
             let selection = preload::requested(&service);
             // Search domains turn `example.com` into a Service in the namespace `com`.
-            if selection.namespace.as_ref().is_some_and(|it| self.namespaces.get(None, it).is_none()) {
+            if selection
+                .namespace
+                .as_ref()
+                .is_some_and(|namespace| self.namespaces.get(None, namespace).is_none())
+            {
                 self.usage.resolve(&service, false);
                 continue;
             }
@@ -199,7 +203,7 @@ impl UsedServices {
                 self.services
                     .list()
                     .iter()
-                    .any(|it| it.spec.as_ref().is_some_and(|spec| spec.cluster_ip == address))
+                    .any(|service| service.spec.as_ref().is_some_and(|spec| spec.cluster_ip == address))
             }
         }
     }

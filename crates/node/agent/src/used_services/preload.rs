@@ -37,7 +37,7 @@ pub(super) fn definitions(pods: &[Arc<Pod>], more: Vec<Selection>) -> HashSet<Se
         }
     }
     let mut counts: HashMap<&str, usize> = HashMap::new();
-    for namespace in all.iter().filter_map(|it| it.namespace.as_deref()) {
+    for namespace in all.iter().filter_map(|selection| selection.namespace.as_deref()) {
         *counts.entry(namespace).or_default() += 1;
     }
     counts.retain(|namespace, count| *count > NAMESPACE_WATCHES_MAX || all.contains(&whole(namespace)));
@@ -56,7 +56,10 @@ pub(super) fn backends(ingress: &Ingress) -> Vec<Selection> {
     let paths =
         spec.rules.iter().flatten().filter_map(|rule| rule.http.as_ref()).flat_map(|http| &http.paths);
     let backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
-    backends.filter_map(|it| it.service.as_ref()).map(|service| named(namespace, &service.name)).collect()
+    backends
+        .filter_map(|backend| backend.service.as_ref())
+        .map(|service| named(namespace, &service.name))
+        .collect()
 }
 
 pub(super) fn requested(service: &ServiceRef) -> Selection {
@@ -85,7 +88,8 @@ fn with_field(namespace: Option<&str>, field: &str, value: &str) -> Selection {
 /// Whether a device with these pods watches the endpoints of `service` even if no client uses it.
 pub(super) fn is_always_watched(service: &Service, pods: &[Arc<Pod>]) -> bool {
     let meta = &service.metadata;
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|it| !it.is_empty());
+    let selector =
+        service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
     let selects = |pod: &Arc<Pod>| {
         pod.metadata.namespace == meta.namespace
             && !object::is_finished(pod)
@@ -101,7 +105,7 @@ pub(super) fn is_among(service: &Service, references: &BTreeSet<ServiceRef>) -> 
     let ObjectKey { namespace, name } = ObjectKey::of(service);
     let address = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_ref()?.parse().ok());
     references.contains(&ServiceRef::Name((namespace, name)))
-        || address.is_some_and(|it| references.contains(&ServiceRef::Address(it)))
+        || address.is_some_and(|address| references.contains(&ServiceRef::Address(address)))
 }
 
 #[cfg(test)]
@@ -122,7 +126,7 @@ mod tests {
             pod.spec.get_or_insert_default().enable_service_links = Some(links);
             let used = (0..used).map(|index| named("a", &index.to_string())).collect();
             let mut watches = definitions(&[Arc::new(pod)], used);
-            watches.retain(|it| it.namespace.as_deref() == Some("a"));
+            watches.retain(|watch| watch.namespace.as_deref() == Some("a"));
             assert_eq!(watches, expected.into_iter().collect::<HashSet<_>>());
         }
     }

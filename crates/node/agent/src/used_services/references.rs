@@ -23,7 +23,8 @@ pub(super) fn of(pod: &Pod, range: IpNet, is_namespace: &dyn Fn(&str) -> bool) -
         let command: Vec<&str> =
             container.command.iter().chain(&container.args).flatten().map(String::as_str).collect();
         let variables = container.env.iter().flatten();
-        let variables = variables.filter_map(|it| Some(format!("{}={}", it.name, it.value.as_ref()?)));
+        let variables =
+            variables.filter_map(|variable| Some(format!("{}={}", variable.name, variable.value.as_ref()?)));
         for text in variables.chain([command.join(" ")]) {
             for host in hosts(&text.to_ascii_lowercase()) {
                 found.extend(service(host, namespace, range, is_namespace));
@@ -40,7 +41,7 @@ pub(super) fn of(pod: &Pod, range: IpNet, is_namespace: &dyn Fn(&str) -> bool) -
 fn hosts(text: &str) -> Vec<&str> {
     let mut hosts = Vec::new();
     let mut previous = "";
-    for word in text.split([' ', '\t', '\n', '=', ',', ';', '"', '\'']).filter(|it| !it.is_empty()) {
+    for word in text.split([' ', '\t', '\n', '=', ',', ';', '"', '\'']).filter(|word| !word.is_empty()) {
         let url = word.split_once("://").map(|(_, rest)| rest);
         let authority = url.unwrap_or(word).split(['/', '?']).next().unwrap_or_default();
         let address = authority.rsplit('@').next().unwrap_or_default();
@@ -70,8 +71,8 @@ fn service(host: &str, own: &str, range: IpNet, is_namespace: &dyn Fn(&str) -> b
     };
     // An invalid field selector would keep all Services from syncing.
     let is_valid = name.len() < 64
-        && name.starts_with(|it: char| it.is_ascii_lowercase())
-        && name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+        && name.starts_with(|character: char| character.is_ascii_lowercase())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     is_valid.then(|| ServiceRef::Name((namespace.to_owned(), name.to_owned())))
 }
 

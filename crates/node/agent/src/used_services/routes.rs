@@ -36,13 +36,13 @@ pub(super) fn backends(client: kube::Client, informers: Informers) -> BoxStream<
 }
 
 fn selections(ingresses: &Informer<Ingress>, api: Option<&GatewayApi>) -> Vec<Selection> {
-    let mut all: Vec<_> = ingresses.list().iter().flat_map(|it| preload::backends(it)).collect();
+    let mut all: Vec<_> = ingresses.list().iter().flat_map(|ingress| preload::backends(ingress)).collect();
     if let Some(objects) = api.map(GatewayApi::objects) {
         // A backend is in the namespace of its route or of a ReferenceGrant.
-        let mut keys: Vec<_> = objects.grants.iter().map(|it| ObjectKey::of(&**it)).collect();
-        keys.extend(objects.http_routes.iter().map(|it| ObjectKey::of(&**it)));
-        keys.extend(objects.grpc_routes.iter().map(|it| ObjectKey::of(&**it)));
-        keys.extend(objects.tls_routes.iter().map(|it| ObjectKey::of(&**it)));
+        let mut keys: Vec<_> = objects.grants.iter().map(|grant| ObjectKey::of(&**grant)).collect();
+        keys.extend(objects.http_routes.iter().map(|route| ObjectKey::of(&**route)));
+        keys.extend(objects.grpc_routes.iter().map(|route| ObjectKey::of(&**route)));
+        keys.extend(objects.tls_routes.iter().map(|route| ObjectKey::of(&**route)));
         all.extend(keys.iter().map(|key| preload::whole(&key.namespace)));
     }
     all

@@ -47,7 +47,7 @@ pub(super) fn find<T>(
                 return Err(PackError::pattern(source, "too many patterns or files"));
             }
             let is_named = name.is_empty();
-            if glob.as_ref().is_some_and(|it| !it.is_match(&in_app))
+            if glob.as_ref().is_some_and(|glob| !glob.is_match(&in_app))
                 || (!is_named && excluded.is_match(&in_app))
             {
                 continue;

@@ -64,7 +64,7 @@ fn read(layer: &[u8], bytes_max: u64) -> Result<Summary, PackError> {
     let mut directories = BTreeSet::new();
     let entries = for_each_file(&mut tar, |name, _| {
         let path = check_path(name)?;
-        directories.insert(path.trim_end_matches(|it: char| it != '/').to_owned());
+        directories.insert(path.trim_end_matches(|character: char| character != '/').to_owned());
         size.name_bytes += path.len();
         size.check(bytes_max)
     });

@@ -159,7 +159,7 @@ fn resolve_links(
 /// Returns a walker that applies Git's rules, except for a set of rules that ignores all of `dir`. Such a directory
 /// is build output, which the user has named.
 fn git_walker(dir: &Path) -> WalkBuilder {
-    let repository = dir.ancestors().find(|it| it.join(".git").exists());
+    let repository = dir.ancestors().find(|ancestor| ancestor.join(".git").exists());
     let walker = |root: &Path, inherits: bool| {
         let mut walker = plain_walker(root);
         walker.git_ignore(true).parents(inherits).git_exclude(inherits).git_global(inherits);
@@ -168,15 +168,15 @@ fn git_walker(dir: &Path) -> WalkBuilder {
     };
     let enters_dir = |mut walker: WalkBuilder| {
         let target = dir.to_owned();
-        walker.filter_entry(move |it| {
-            target.starts_with(it.path()) || it.path().parent() == Some(target.as_path())
+        walker.filter_entry(move |entry| {
+            target.starts_with(entry.path()) || entry.path().parent() == Some(target.as_path())
         });
-        walker
-            .build()
-            .flatten()
-            .any(|it| it.path().parent() == Some(dir) && !is_hidden(&it.file_name().to_string_lossy()))
+        walker.build().flatten().any(|entry| {
+            entry.path().parent() == Some(dir) && !is_hidden(&entry.file_name().to_string_lossy())
+        })
     };
-    let top = repository.or_else(|| dir.ancestors().filter(|it| it.join(".gitignore").exists()).last());
+    let top =
+        repository.or_else(|| dir.ancestors().filter(|ancestor| ancestor.join(".gitignore").exists()).last());
     if enters_dir(walker(top.unwrap_or(dir), true)) {
         walker(dir, true)
     } else if enters_dir(walker(dir, false)) {
@@ -257,7 +257,10 @@ mod tests {
                 assert!(selector.named(&[path.to_owned()]).is_err(), "{path}");
             }
             assert!(
-                selector.into_warnings().iter().any(|it| it.contains("leak: its target is not packaged"))
+                selector
+                    .into_warnings()
+                    .iter()
+                    .any(|warning| warning.contains("leak: its target is not packaged"))
             );
         }
     }

@@ -121,7 +121,8 @@ pub(super) fn pack(bundle: &Bundle, text: &[u8]) -> Result<Packed, PackError> {
     }
     let app = App::from_json(&locked)?;
     let digest = Digest::of(&locked);
-    let mut layers: Vec<(&str, Bytes)> = modules.into_values().map(|it| (media::SPIN_MODULE, it)).collect();
+    let mut layers: Vec<(&str, Bytes)> =
+        modules.into_values().map(|module| (media::SPIN_MODULE, module)).collect();
     if !contents.is_empty() {
         layers.push((media::SPIN_ARCHIVE, gzip(&to_tar(contents)?)?.into()));
     }
@@ -151,7 +152,10 @@ fn component(
     if wasmparser::Parser::is_core_wasm(module) {
         return Err(unresolved());
     }
-    Ok((module.clone(), files::find(inputs, cost, |path| Ok(Some(list(path)).filter(|it| !it.is_empty())))?))
+    Ok((
+        module.clone(),
+        files::find(inputs, cost, |path| Ok(Some(list(path)).filter(|files| !files.is_empty())))?,
+    ))
 }
 
 /// The directory of a component's files in a bundle. Its module has the same name with `.wasm`.

@@ -61,7 +61,7 @@ pub(crate) async fn assemble(
         staged.iter().map(|(digest, _)| fetcher.download_path(digest)).collect::<Result<_, _>>()?;
     let is_local = fetcher.session.is_none();
     // A copy in a namespace's repository must not expose an image that was pulled with credentials.
-    let is_private = fetcher.session.is_some_and(|it| it.has_credentials())
+    let is_private = fetcher.session.is_some_and(|session| session.has_credentials())
         || store.record(&id).is_some_and(|record| record.is_private);
     let work = move || {
         let manifest = &manifest;

@@ -28,10 +28,14 @@ impl Store {
         blob: &Descriptor,
     ) -> Vec<Content> {
         let base = |old| {
-            let is_kept = |it: &Descriptor| oci::blobs(new).any(|kept| kept.digest() == it.digest());
-            let similar = oci::blobs(old).filter(|it| it.media_type() == blob.media_type());
+            let is_kept =
+                |descriptor: &Descriptor| oci::blobs(new).any(|kept| kept.digest() == descriptor.digest());
+            let similar = oci::blobs(old).filter(|descriptor| descriptor.media_type() == blob.media_type());
             let digest =
-                digest_of(similar.min_by_key(|it| (is_kept(it), it.size().abs_diff(blob.size())))?).ok()?;
+                digest_of(similar.min_by_key(|descriptor| {
+                    (is_kept(descriptor), descriptor.size().abs_diff(blob.size()))
+                })?)
+                .ok()?;
             Content::open(digest, &self.existing_blob_path(&digest)?, 0).ok()
         };
         earlier.iter().filter_map(base).collect()
@@ -58,7 +62,11 @@ impl Store {
     fn uses_of(&self, module: &Digest) -> Vec<(Reference, String)> {
         let images = self.loaded_images();
         let uses = images.iter().filter_map(|(name, image)| {
-            let found = self.record(&image.digest)?.modules.into_iter().find(|it| it.digest == *module)?;
+            let found = self
+                .record(&image.digest)?
+                .modules
+                .into_iter()
+                .find(|candidate| candidate.digest == *module)?;
             Some((name.clone(), found.path))
         });
         uses.collect()

@@ -49,8 +49,9 @@ impl Store {
     pub(super) fn discard_module(&self, dir: &Path, module: &Digest) {
         let contains = |id: &Digest| {
             id == module
-                || read_record(dir, id).is_ok_and(|it| {
-                    it.spin == Some(*module) || it.modules.iter().any(|it| it.digest == *module)
+                || read_record(dir, id).is_ok_and(|record| {
+                    record.spin == Some(*module)
+                        || record.modules.iter().any(|listed| listed.digest == *module)
                 })
         };
         for image in self.select(&self.loaded_images(), contains).iter().filter(|image| !image.builtin) {

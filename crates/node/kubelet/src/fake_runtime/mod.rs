@@ -95,15 +95,16 @@ impl FakeRuntime {
     }
 
     pub(crate) fn has_container(&self, id: &str) -> bool {
-        self.0.state.lock().containers.iter().any(|it| it.id == id)
+        self.0.state.lock().containers.iter().any(|container| container.id == id)
     }
 
     fn run_sandbox(&self, config: cri::PodSandboxConfig) -> Result<String> {
         let metadata = config.metadata.unwrap_or_default();
         let mut state = self.0.state.lock();
         let mut hosts = (1..=u8::MAX).map(|step| state.last_host.wrapping_add(step));
-        let host =
-            hosts.find(|it| (2..u8::MAX).contains(it) && state.sandboxes.iter().all(|s| s.host != Some(*it)));
+        let host = hosts.find(|host| {
+            (2..u8::MAX).contains(host) && state.sandboxes.iter().all(|s| s.host != Some(*host))
+        });
         state.last_host =
             host.ok_or_else(|| Status::resource_exhausted("no pod IP addresses available on the node"))?;
         let id = format!("{}-{}", metadata.uid, metadata.attempt);
@@ -114,19 +115,24 @@ impl FakeRuntime {
 
     pub(crate) fn stop_sandbox(&self, id: &str) {
         let mut state = self.0.state.lock();
-        state.sandboxes.iter_mut().filter(|it| it.id == id).for_each(|it| it.host = None);
-        state.containers.iter_mut().filter(|it| it.sandbox == id).for_each(|it| it.exit(KILLED, None));
+        state.sandboxes.iter_mut().filter(|sandbox| sandbox.id == id).for_each(|sandbox| sandbox.host = None);
+        state
+            .containers
+            .iter_mut()
+            .filter(|container| container.sandbox == id)
+            .for_each(|container| container.exit(KILLED, None));
     }
 
     pub(crate) fn remove_sandbox(&self, id: &str) {
         let mut state = self.0.state.lock();
-        state.sandboxes.retain(|it| it.id != id);
-        state.containers.retain(|it| it.sandbox != id);
+        state.sandboxes.retain(|sandbox| sandbox.id != id);
+        state.containers.retain(|container| container.sandbox != id);
     }
 
     fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus> {
         let state = self.0.state.lock();
-        let sandbox = state.sandboxes.iter().find(|it| it.id == id).ok_or_else(|| Status::not_found(id))?;
+        let sandbox =
+            state.sandboxes.iter().find(|sandbox| sandbox.id == id).ok_or_else(|| Status::not_found(id))?;
         let ip = sandbox
             .host
             .map(|host| Ipv4Addr::from(u32::from(self.0.pod_range) + u32::from(host)).to_string());
@@ -143,8 +149,10 @@ impl FakeRuntime {
     /// Lists all sandboxes, or those of the pod selected by `labels`.
     fn sandboxes(&self, labels: &HashMap<String, String>) -> Vec<cri::PodSandbox> {
         let state = self.0.state.lock();
-        let selected =
-            state.sandboxes.iter().filter(|it| uid_of(labels).is_none_or(|uid| uid == it.metadata.uid));
+        let selected = state
+            .sandboxes
+            .iter()
+            .filter(|sandbox| uid_of(labels).is_none_or(|uid| uid == sandbox.metadata.uid));
         let listed = selected.map(|sandbox| cri::PodSandbox {
             id: sandbox.id.clone(),
             metadata: Some(sandbox.metadata.clone()),
@@ -156,7 +164,7 @@ impl FakeRuntime {
 
     fn create(&self, request: cri::CreateContainerRequest) -> Result<String> {
         let config = request.config.unwrap_or_default();
-        let sandbox_metadata = request.sandbox_config.and_then(|it| it.metadata).unwrap_or_default();
+        let sandbox_metadata = request.sandbox_config.and_then(|config| config.metadata).unwrap_or_default();
         let cri::ContainerMetadata { name, attempt } = config.metadata.clone().unwrap_or_default();
         let stage = Box::new(self.stage(&*self.pod(&sandbox_metadata)?, &name, attempt)?);
         let id = format!("{}-{name}-{attempt}", request.pod_sandbox_id);
@@ -178,23 +186,24 @@ impl FakeRuntime {
     }
 
     async fn start(&self, id: &str) -> Result<()> {
-        self.sleep(self.with_container(id, |it| it.stage.start_after.unwrap_or_default())?).await;
-        self.with_container(id, |it| it.started_at = Some(Timestamp::now()))?;
+        self.sleep(self.with_container(id, |container| container.stage.start_after.unwrap_or_default())?)
+            .await;
+        self.with_container(id, |container| container.started_at = Some(Timestamp::now()))?;
         self.0.started.notify_one();
         Ok(())
     }
 
     async fn stop(&self, id: &str, grace_s: i64) -> Result<()> {
         let grace = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        let needed = self.with_container(id, |it| {
-            it.stage.stop_after.filter(|_| it.termination.is_none()).unwrap_or_default()
+        let needed = self.with_container(id, |container| {
+            container.stage.stop_after.filter(|_| container.termination.is_none()).unwrap_or_default()
         })?;
         self.sleep(needed.min(grace)).await;
-        self.with_container(id, |it| it.exit(if needed > grace { KILLED } else { 0 }, None))
+        self.with_container(id, |container| container.exit(if needed > grace { KILLED } else { 0 }, None))
     }
 
     fn remove(&self, id: &str) {
-        self.0.state.lock().containers.retain(|it| it.id != id);
+        self.0.state.lock().containers.retain(|container| container.id != id);
     }
 
     fn container(&self, id: &str) -> Result<cri::ContainerStatus> {
@@ -220,7 +229,8 @@ impl FakeRuntime {
     /// Lists all containers, or those of the pod selected by `labels`.
     pub(crate) fn containers(&self, labels: &HashMap<String, String>) -> Vec<cri::Container> {
         let state = self.0.state.lock();
-        let selected = state.containers.iter().filter(|it| uid_of(labels).is_none_or(|uid| uid == it.uid));
+        let selected =
+            state.containers.iter().filter(|container| uid_of(labels).is_none_or(|uid| uid == container.uid));
         let listed = selected.map(|container| cri::Container {
             id: container.id.clone(),
             pod_sandbox_id: container.sandbox.clone(),
@@ -251,7 +261,10 @@ impl FakeRuntime {
         loop {
             let next = {
                 let mut state = state.lock();
-                let exits = state.containers.iter_mut().filter_map(|it| Some((it.exits_at(clock)?, it)));
+                let exits = state
+                    .containers
+                    .iter_mut()
+                    .filter_map(|container| Some((container.exits_at(clock)?, container)));
                 match exits.min_by_key(|(at, _)| *at) {
                     Some((at, container)) if at <= clock.now() => {
                         container
@@ -271,7 +284,7 @@ impl FakeRuntime {
     fn pull(&self, image: &str, sandbox_metadata: &cri::PodSandboxMetadata) -> Result<()> {
         let pod = self.pod(sandbox_metadata)?;
         let containers = pod.spec.iter().flat_map(crate::plan::containers);
-        for (_, container) in containers.filter(|(_, it)| it.image.as_deref() == Some(image)) {
+        for (_, container) in containers.filter(|(_, container)| container.image.as_deref() == Some(image)) {
             // An invalid annotation is reported when the container is created.
             if let Some(message) =
                 self.stage(&pod, &container.name, 0).ok().and_then(|stage| stage.pull_error)
@@ -310,7 +323,12 @@ impl FakeRuntime {
 
     fn with_container<T>(&self, id: &str, action: impl FnOnce(&mut Container) -> T) -> Result<T> {
         let mut state = self.0.state.lock();
-        state.containers.iter_mut().find(|it| it.id == id).map(action).ok_or_else(|| Status::not_found(id))
+        state
+            .containers
+            .iter_mut()
+            .find(|container| container.id == id)
+            .map(action)
+            .ok_or_else(|| Status::not_found(id))
     }
 
     async fn sleep(&self, time: Duration) {

@@ -24,7 +24,8 @@ macro_rules! serve {
         impl $service for FakeRuntime {
             $(async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
                 #[allow(unused_variables, reason = "not every handler uses both arguments")]
-                let ($runtime, $req) = (self, request.into_inner());
+                let $runtime = self;
+                let $req = request.into_inner();
                 Ok(Response::new($answer))
             })*
 
@@ -121,11 +122,11 @@ serve! {
         list_images(ListImagesRequest) -> ListImagesResponse = cri::ListImagesResponse { images: runtime.images() };
         image_status(ImageStatusRequest) -> ImageStatusResponse = {
             let name = req.image.unwrap_or_default().image;
-            cri::ImageStatusResponse { image: runtime.images().into_iter().find(|it| it.id == name), ..Default::default() }
+            cri::ImageStatusResponse { image: runtime.images().into_iter().find(|image| image.id == name), ..Default::default() }
         };
         pull_image(PullImageRequest) -> PullImageResponse = {
             let image_ref = req.image.unwrap_or_default().image;
-            runtime.pull(&image_ref, &req.sandbox_config.and_then(|it| it.metadata).unwrap_or_default())?;
+            runtime.pull(&image_ref, &req.sandbox_config.and_then(|config| config.metadata).unwrap_or_default())?;
             cri::PullImageResponse { image_ref }
         };
     }

@@ -24,7 +24,9 @@ pub(super) async fn register(api: &Api<Node>, config: &Config, node: &Node) -> R
     }
     for taint in &config.settings.taints {
         let mut applied = taints.iter().flatten();
-        if !applied.any(|it| it.key == taint.key && it.value == taint.value && it.effect == taint.effect) {
+        if !applied.any(|existing| {
+            existing.key == taint.key && existing.value == taint.value && existing.effect == taint.effect
+        }) {
             let key = &taint.key;
             tracing::warn!(%key, "--node-taint does not change a registered node; use `kubectl taint node`");
         }

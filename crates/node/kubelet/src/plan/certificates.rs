@@ -67,7 +67,10 @@ impl BundleRef {
 /// The bundles that a pod's volumes need.
 #[must_use]
 pub fn bundle_references(spec: &PodSpec) -> BTreeSet<BundleRef> {
-    projections(spec).filter_map(|(.., it)| it.cluster_trust_bundle.as_ref()).map(BundleRef::of).collect()
+    projections(spec)
+        .filter_map(|(.., projection)| projection.cluster_trust_bundle.as_ref())
+        .map(BundleRef::of)
+        .collect()
 }
 
 /// A pod's `podCertificate` sources.
@@ -111,7 +114,9 @@ pub(super) fn credential_files<'a>(
         (&source.key_path, key.clone()),
         (&source.certificate_chain_path, chain.clone()),
     ];
-    files.into_iter().filter_map(|(path, text)| Some((path.as_deref().filter(|it| !it.is_empty())?, text)))
+    files
+        .into_iter()
+        .filter_map(|(path, text)| Some((path.as_deref().filter(|path| !path.is_empty())?, text)))
 }
 
 #[cfg(test)]

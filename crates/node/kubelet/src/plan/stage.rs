@@ -65,7 +65,7 @@ pub struct Stage {
 #[must_use]
 pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: &str, attempt: u32) -> Stage {
     let mut all = pod.spec.iter().flat_map(containers);
-    let is_init = all.any(|(kind, it)| it.name == name && kind == ContainerKind::Init);
+    let is_init = all.any(|(kind, container)| container.name == name && kind == ContainerKind::Init);
     let found = stages.into_iter().find(|stage| {
         stage.container.as_deref().map_or(!is_init, |desired| desired == name)
             && stage.attempts.is_none_or(|attempts| attempt < attempts)
@@ -91,7 +91,7 @@ pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: 
 /// Whether a regular container is expected to complete: its restart policy, or else its pod's, is not `Always`.
 fn runs_once(pod: &Pod, name: &str) -> bool {
     let policy = pod.spec.as_ref().and_then(|spec| {
-        let container = spec.containers.iter().find(|it| it.name == name)?;
+        let container = spec.containers.iter().find(|container| container.name == name)?;
         container.restart_policy.as_deref().or(spec.restart_policy.as_deref())
     });
     matches!(policy, Some("Never" | "OnFailure"))
@@ -153,7 +153,7 @@ mod tests {
         });
         select(&stages, &serde_json::from_value(pod).unwrap(), name, attempt)
             .exit_after
-            .map(|it| it.as_secs())
+            .map(|delay| delay.as_secs())
     }
 
     #[test]

@@ -161,10 +161,16 @@ fn exited(records: &[ContainerRecord]) -> impl Iterator<Item = &ContainerRecord>
 /// How long a healthy container can take to become ready, according to its probes.
 fn startup_time(container: &Container) -> Duration {
     let time = |timing: Timing, runs: u32| timing.initial_delay_s + timing.period_s * i64::from(runs);
-    let startup =
-        container.startup_probe.as_ref().map(Timing::of).map_or(0, |it| time(it, it.failure_threshold));
-    let readiness =
-        container.readiness_probe.as_ref().map(Timing::of).map_or(0, |it| time(it, it.success_threshold));
+    let startup = container
+        .startup_probe
+        .as_ref()
+        .map(Timing::of)
+        .map_or(0, |timing| time(timing, timing.failure_threshold));
+    let readiness = container
+        .readiness_probe
+        .as_ref()
+        .map(Timing::of)
+        .map_or(0, |timing| time(timing, timing.success_threshold));
     Duration::from_secs(u32::try_from(startup.saturating_add(readiness)).unwrap_or(u32::MAX).into())
 }
 

@@ -51,7 +51,8 @@ impl PodRules {
         let all = pod.spec.iter().flat_map(containers).map(|(_, container)| container).chain(ephemeral);
         let matches = all.map(|container| {
             let image = container.image.clone().unwrap_or_default();
-            let known = self.0.iter().find(|it| it.container == container.name && it.image == image);
+            let known =
+                self.0.iter().find(|matched| matched.container == container.name && matched.image == image);
             is_changed |= known.is_none();
             known.cloned().unwrap_or_else(|| Match {
                 container: container.name.clone(),
@@ -67,13 +68,13 @@ impl PodRules {
     pub(super) fn has_host_command(&self) -> bool {
         self.0
             .iter()
-            .filter_map(|it| it.rule.as_deref())
+            .filter_map(|matched| matched.rule.as_deref())
             .any(|rule| matches!(rule.action, Action::HostCommand(_)))
     }
 
     /// The rule that applies to a container.
     pub(super) fn of(&self, container: &str) -> Option<&Rule> {
-        self.0.iter().find(|it| it.container == container)?.rule.as_deref()
+        self.0.iter().find(|matched| matched.container == container)?.rule.as_deref()
     }
 
     /// A container's options if it is simulated.
@@ -105,7 +106,10 @@ impl PodRules {
                     .is_none_or(|options| checks_volume(config, options, volume))
         };
         let is_needed = |volume: &Volume| {
-            containers(spec).map(|(_, it)| it).chain(ephemeral).any(|container| needs(container, volume))
+            containers(spec)
+                .map(|(_, container)| container)
+                .chain(ephemeral)
+                .any(|container| needs(container, volume))
         };
         let mut reduced = Pod::clone(pod);
         if let Some(volumes) = reduced.spec.as_mut().and_then(|spec| spec.volumes.as_mut()) {
@@ -123,23 +127,28 @@ impl PodRules {
         else {
             return None;
         };
-        if containers(spec).any(|(_, it)| mounts(it, volume) && self.simulation(&it.name).is_none()) {
+        if containers(spec)
+            .any(|(_, container)| mounts(container, volume) && self.simulation(&container.name).is_none())
+        {
             return None;
         }
-        spec.volumes.iter().flatten().find(|it| it.name == *volume).map(Check::of)
+        spec.volumes.iter().flatten().find(|candidate| candidate.name == *volume).map(Check::of)
     }
 
     /// Adds the condition that names the applied rules to `status`. `stored` is the pod's last status.
     pub(super) fn add_condition(&self, status: &mut PodStatus, stored: &PodStatus, now: Timestamp) {
-        let describe =
-            |it: &Match| Some(format!("{}: {}", it.container, it.rule.as_ref()?.describe(&it.image)));
+        let describe = |matched: &Match| {
+            Some(format!("{}: {}", matched.container, matched.rule.as_ref()?.describe(&matched.image)))
+        };
         let messages: Vec<String> = self.0.iter().filter_map(describe).collect();
         let stored = stored.conditions.iter().flatten().find(|condition| condition.type_ == CONDITION);
         if messages.is_empty() && stored.is_none() {
             return;
         }
         let value = if messages.is_empty() { "False" } else { "True" };
-        let since = stored.filter(|it| it.status == value).and_then(|it| it.last_transition_time.clone());
+        let since = stored
+            .filter(|condition| condition.status == value)
+            .and_then(|condition| condition.last_transition_time.clone());
         let conditions = status.conditions.get_or_insert_default();
         conditions.retain(|condition| condition.type_ != CONDITION);
         conditions.push(PodCondition {
@@ -154,7 +163,7 @@ impl PodRules {
 
     /// Names the action that is furthest from running the image.
     fn reason(&self) -> Option<&'static str> {
-        let rules = self.0.iter().filter_map(|it| it.rule.as_deref());
+        let rules = self.0.iter().filter_map(|matched| matched.rule.as_deref());
         let ranked = rules.map(|rule| match rule.action {
             Action::Simulate(_) => (0, "Simulated"),
             Action::HostCommand(_) => (1, "HostCommand"),

@@ -66,7 +66,8 @@ pub(super) fn checks_volume(config: &Config, options: Simulate, volume: &Volume)
         VolumeKind::EmptyDir | VolumeKind::Memory | VolumeKind::Unsupported(_) => options.check_volumes,
         VolumeKind::Claim => options.check_volumes && has_private_root,
         VolumeKind::HostPath(path) => {
-            let is_typed = volume.host_path.iter().flat_map(|it| &it.type_).any(|it| !it.is_empty());
+            let is_typed =
+                volume.host_path.iter().flat_map(|host_path| &host_path.type_).any(|type_| !type_.is_empty());
             options.check_volumes && has_private_root && is_typed && !is_system_path(Path::new(path))
         }
         VolumeKind::Image(_) => false,
@@ -111,10 +112,15 @@ pub(super) fn failure(
 fn undeclared_port(container: &Container) -> Option<&str> {
     let probes = container.startup_probe.iter().chain(&container.readiness_probe);
     let ports = probes.flat_map(|probe| {
-        probe.http_get.iter().map(|it| &it.port).chain(probe.tcp_socket.iter().map(|it| &it.port))
+        probe
+            .http_get
+            .iter()
+            .map(|action| &action.port)
+            .chain(probe.tcp_socket.iter().map(|action| &action.port))
     });
-    let hook = container.lifecycle.as_ref().and_then(|it| it.post_start.as_ref()?.http_get.as_ref());
-    ports.chain(hook.map(|it| &it.port)).find_map(|port| match port {
+    let hook =
+        container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()?.http_get.as_ref());
+    ports.chain(hook.map(|action| &action.port)).find_map(|port| match port {
         IntOrString::String(name) if resolve_port(container, port).is_none() => Some(name.as_str()),
         _ => None,
     })

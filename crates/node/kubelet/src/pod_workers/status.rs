@@ -255,7 +255,11 @@ mod tests {
             let metadata = json!({"uid": "m", "resourceVersion": version});
             let mirror = json!({"metadata": metadata, "status": {"message": "another's"}});
             written.adopt_mirror(&serde_json::from_value(mirror).unwrap());
-            assert_eq!(written.status.as_ref().and_then(|it| it.message.as_deref()), message, "{version}");
+            assert_eq!(
+                written.status.as_ref().and_then(|status| status.message.as_deref()),
+                message,
+                "{version}"
+            );
         }
     }
 

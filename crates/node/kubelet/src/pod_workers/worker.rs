@@ -412,7 +412,9 @@ fn publish(entry: &PodEntry, state: &PodState, is_ready: bool) {
             .spec
             .iter()
             .flat_map(containers)
-            .filter_map(|(_, it)| state.memory.obstacle(&it.name).map(|reason| (it.name.clone(), reason)))
+            .filter_map(|(_, container)| {
+                state.memory.obstacle(&container.name).map(|reason| (container.name.clone(), reason))
+            })
             .collect(),
     };
     entry.publish(observed);
@@ -423,11 +425,13 @@ fn publish_endpoint(config: &Config, entry: &PodEntry, state: &PodState, next: &
     let Some(sender) = &config.local_pods else { return };
     let status = next.status.as_ref().filter(|_| !next.finished && !state.deleted && !is_static(&state.pod));
     let has_sandbox = state.sandboxes.iter().any(|sandbox| sandbox.ready);
-    sender.send_if_modified(|pods| match status.and_then(|it| LocalPod::new(&state.pod, it, has_sandbox)) {
-        Some(pod) => {
-            pods.insert(entry.id.uid.clone(), pod.clone()).is_none_or(|old| !old.has_same_routes(&pod))
+    sender.send_if_modified(|pods| {
+        match status.and_then(|status| LocalPod::new(&state.pod, status, has_sandbox)) {
+            Some(pod) => {
+                pods.insert(entry.id.uid.clone(), pod.clone()).is_none_or(|old| !old.has_same_routes(&pod))
+            }
+            None => pods.remove(&entry.id.uid).is_some(),
         }
-        None => pods.remove(&entry.id.uid).is_some(),
     });
 }
 

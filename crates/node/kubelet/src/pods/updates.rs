@@ -74,8 +74,9 @@ impl Updates {
         let mut next = self.stored.lock().clone();
         // Other phases are also set at startup, before all pods are known.
         if is_switch {
-            next.updates
-                .retain(|uid, it| exists(uid) || (it.predecessor != predecessor && exists(&it.predecessor)));
+            next.updates.retain(|uid, update| {
+                exists(uid) || (update.predecessor != predecessor && exists(&update.predecessor))
+            });
         }
         next.updates.insert(uid.to_owned(), Update { predecessor: predecessor.to_owned(), phase });
         let mut written = Ok(());

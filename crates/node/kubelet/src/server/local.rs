@@ -88,7 +88,7 @@ fn reason(observed: &ObservedPod, name: &str) -> String {
     if let Some(obstacle) = observed.obstacles.get(name) {
         return obstacle.clone();
     }
-    if let Some(record) = latest(observed, name).filter(|it| it.state == ContainerPhase::Exited) {
+    if let Some(record) = latest(observed, name).filter(|record| record.state == ContainerPhase::Exited) {
         return if record.message.is_empty() {
             record.reason.clone()
         } else {
@@ -96,11 +96,13 @@ fn reason(observed: &ObservedPod, name: &str) -> String {
         };
     }
     let all = observed.pod.spec.iter().flat_map(containers);
-    let unfinished =
-        all.take_while(|(kind, it)| *kind != ContainerKind::Regular && it.name != name).find(|(_, it)| {
-            let is_sidecar = it.restart_policy.as_deref() == Some("Always");
+    let unfinished = all
+        .take_while(|(kind, container)| *kind != ContainerKind::Regular && container.name != name)
+        .find(|(_, container)| {
+            let is_sidecar = container.restart_policy.as_deref() == Some("Always");
             let expected = if is_sidecar { ContainerPhase::Running } else { ContainerPhase::Exited };
-            latest(observed, &it.name).is_none_or(|record| record.state != expected || record.exit_code != 0)
+            latest(observed, &container.name)
+                .is_none_or(|record| record.state != expected || record.exit_code != 0)
         });
     match unfinished {
         Some((_, init)) => format!("PodInitializing: waiting for container {}", init.name),
@@ -142,8 +144,9 @@ fn restartable<'a>(observed: &'a ObservedPod, name: &str) -> Result<&'a Containe
         return Err("a newer pod is replacing this one");
     }
     let spec = pod.spec.as_ref().ok_or("container not found")?;
-    let (_, container) = containers(spec).find(|(_, it)| it.name == name).ok_or("container not found")?;
-    let is_regular = spec.containers.iter().any(|it| it.name == name);
+    let (_, container) =
+        containers(spec).find(|(_, container)| container.name == name).ok_or("container not found")?;
+    let is_regular = spec.containers.iter().any(|container| container.name == name);
     let inherited = is_regular.then_some(spec.restart_policy.as_deref().unwrap_or("Always"));
     if container.restart_policy.as_deref().or(inherited) != Some("Always") {
         return Err("the container's restart policy is not Always");

@@ -16,7 +16,9 @@ pub(super) async fn serve(
 ) -> Json<Value> {
     let records = host.pods.find(&namespace, &pod).map(|entry| entry.observed().containers.clone());
     let mut containers = Vec::new();
-    for record in records.iter().flat_map(|all| all.iter()).filter(|it| it.state == ContainerPhase::Running) {
+    for record in
+        records.iter().flat_map(|all| all.iter()).filter(|record| record.state == ContainerPhase::Running)
+    {
         if let Ok(Some(mut info)) = host.runtime.container_module(&record.id).await {
             info.insert("name".to_owned(), record.name.as_str().into());
             containers.push(info);

@@ -44,8 +44,10 @@ impl Reviewer {
 
     /// Succeeds if the request has a valid token whose user may make it.
     pub(super) async fn authorize(&self, request: &Parts) -> Result<(), Rejection> {
-        let header = request.headers.get(AUTHORIZATION).and_then(|it| it.to_str().ok()?.split_once(' '));
-        let (_, token) = header.filter(|it| it.0.eq_ignore_ascii_case("bearer")).ok_or_else(unauthorized)?;
+        let header =
+            request.headers.get(AUTHORIZATION).and_then(|header| header.to_str().ok()?.split_once(' '));
+        let (_, token) =
+            header.filter(|parts| parts.0.eq_ignore_ascii_case("bearer")).ok_or_else(unauthorized)?;
         let check = self.check(token.trim(), subresources(&request.method, request.uri.path()));
         tokio::time::timeout(REVIEW_TIMEOUT, check).await.map_err(unavailable)?
     }

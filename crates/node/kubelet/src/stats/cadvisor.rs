@@ -136,7 +136,7 @@ impl CadvisorMetrics {
             let stats = linux
                 .containers
                 .iter()
-                .find(|it| it.attributes.as_ref().is_some_and(|it| it.id == record.id));
+                .find(|stats| stats.attributes.as_ref().is_some_and(|attributes| attributes.id == record.id));
             if let Some(stats) = stats.filter(|_| is_running) {
                 self.add_usage(labels, stats);
             }

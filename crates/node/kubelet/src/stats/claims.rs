@@ -85,7 +85,10 @@ impl ClaimStats {
         let Ok(guard) = Arc::clone(&self.measuring).try_lock_owned() else { return };
         let mut due = claims.clone();
         due.retain(|claim, _| {
-            self.measurements.lock().get(claim).is_none_or(|it| it.at.elapsed() >= REUSE_PERIOD)
+            self.measurements
+                .lock()
+                .get(claim)
+                .is_none_or(|measurement| measurement.at.elapsed() >= REUSE_PERIOD)
         });
         if due.is_empty() {
             return;

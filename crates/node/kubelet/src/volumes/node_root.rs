@@ -86,7 +86,11 @@ mod tests {
             ("/data/out/passwd", None),
             ("/data/../..", None),
         ] {
-            assert_eq!(resolve(&config, path.as_ref()).ok(), expected.map(|it| base.join(it)), "{path}");
+            assert_eq!(
+                resolve(&config, path.as_ref()).ok(),
+                expected.map(|relative| base.join(relative)),
+                "{path}"
+            );
         }
         assert!(is_read_only(&config, "/data/fixed".as_ref()) && !is_read_only(&config, "/data".as_ref()));
         assert!(is_resolved_read_only(&config, &base.join("b/c")));

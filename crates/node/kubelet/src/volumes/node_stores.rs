@@ -102,7 +102,9 @@ pub(crate) fn delete(
     finish_deletion(state_dir)?;
     let mut result =
         Err(io::Error::new(io::ErrorKind::NotFound, "the application has no stores on this node"));
-    for (.., dir) in find_all(state_dir)?.into_iter().filter(|it| it.0 == namespace && it.1 == application) {
+    for (.., dir) in
+        find_all(state_dir)?.into_iter().filter(|store| store.0 == namespace && store.1 == application)
+    {
         let mounting = MOUNTING.lock();
         let user = pods().into_iter().find(|pod| {
             is_node_local(pod) == Ok(true) && directory(state_dir, pod).is_ok_and(|used| used == dir)
@@ -143,9 +145,9 @@ fn directory(state_dir: &Path, pod: &ObjectMeta) -> io::Result<PathBuf> {
 fn names(dir: &Path) -> io::Result<Vec<String>> {
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => {
-            entries?.map(|entry| entry.map(|it| it.file_name().to_string_lossy().into_owned())).collect()
-        }
+        entries => entries?
+            .map(|entry| entry.map(|entry| entry.file_name().to_string_lossy().into_owned()))
+            .collect(),
     }
 }
 

@@ -149,7 +149,8 @@ impl VolumeStore {
     /// `retention` is the number of backups for each claim and [`Kind`].
     #[must_use]
     pub fn new(destination: Destination, server: &str, retention: usize) -> Self {
-        let server = server.replace(|it: char| !it.is_ascii_alphanumeric() && !".-".contains(it), "_");
+        let server = server
+            .replace(|character: char| !character.is_ascii_alphanumeric() && !".-".contains(character), "_");
         Self { destination, server, retention }
     }
 

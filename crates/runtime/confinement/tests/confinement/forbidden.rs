@@ -156,7 +156,8 @@ fn i386_call_is_fatal() {
 fn attempt(case: &str) -> ! {
     prepare_child().unwrap();
     let (profile, name) = case.split_once(':').unwrap();
-    let (_, action) = ATTEMPTS.iter().chain(HOST_DEPENDENT_ATTEMPTS).find(|it| it.0 == name).unwrap();
+    let (_, action) =
+        ATTEMPTS.iter().chain(HOST_DEPENDENT_ATTEMPTS).find(|attempt| attempt.0 == name).unwrap();
     fs::write("key", "secret").unwrap();
     let _runtime = UnixListener::bind("runtime.sock").unwrap();
     let (connection, _peer) = UnixStream::pair().unwrap();

@@ -127,10 +127,12 @@ impl NodeAccount {
     pub(crate) fn kill_lowest_class(&self, bytes: u64) {
         let mut containers: Vec<_> = self.containers.lock().iter().filter_map(Weak::upgrade).collect();
         // Those that are already dying count first.
-        containers.sort_by_cached_key(|it| std::cmp::Reverse((it.oom_killed().is_cancelled(), oom_rank(it))));
-        let lowest = containers.iter().map(|it| it.oom_score_adj()).max();
+        containers.sort_by_cached_key(|container| {
+            std::cmp::Reverse((container.oom_killed().is_cancelled(), oom_rank(container)))
+        });
+        let lowest = containers.iter().map(|container| container.oom_score_adj()).max();
         let mut released = 0;
-        for victim in containers.iter().filter(|it| Some(it.oom_score_adj()) == lowest) {
+        for victim in containers.iter().filter(|container| Some(container.oom_score_adj()) == lowest) {
             if released < bytes {
                 released += victim.memory_bytes();
                 victim.oom_killed().cancel();
@@ -162,8 +164,10 @@ fn oom_rank(account: &Account) -> (i64, u64, u64) {
 /// Kills containers until `missing` bytes will be free: lowest QoS class first, and within a class the pod that uses
 /// the most. Kills none and returns `false` if the requester's own turn would come first.
 fn reclaim(containers: &[Weak<Account>], requester: &Budget, missing: u64) -> bool {
-    let (dying, mut candidates): (Vec<_>, Vec<_>) =
-        containers.iter().filter_map(Weak::upgrade).partition(|it| it.oom_killed().is_cancelled());
+    let (dying, mut candidates): (Vec<_>, Vec<_>) = containers
+        .iter()
+        .filter_map(Weak::upgrade)
+        .partition(|container| container.oom_killed().is_cancelled());
     let is_requester = |account: &Account| requester.is_within(account.pod().budget());
     if !candidates.iter().any(|account| is_requester(account)) {
         // Its QoS class is unknown, as when a pod starts or code is loaded.
@@ -220,8 +224,8 @@ mod tests {
         });
         let reserve = |account: &Account, bytes| account.budget().reserve(Resource::Memory, bytes);
         let killed = || [&small, &large, &burstable].map(|account| account.oom_killed().is_cancelled());
-        let _held =
-            [(&small, 10), (&large, 30), (&burstable, 60)].map(|(it, bytes)| reserve(it, bytes).unwrap());
+        let _held = [(&small, 10), (&large, 30), (&burstable, 60)]
+            .map(|(account, bytes)| reserve(account, bytes).unwrap());
 
         assert!(reserve(&large, 1).is_err() && reserve(&burstable, 41).is_err());
         assert_eq!(killed(), [false; 3]);

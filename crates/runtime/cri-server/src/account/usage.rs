@@ -58,7 +58,7 @@ impl BudgetUsage {
     }
 
     pub(crate) fn used(&self, resource: Resource) -> u64 {
-        RESOURCES.iter().position(|(it, _)| *it == resource).map_or(0, |index| self.used[index])
+        RESOURCES.iter().position(|(known, _)| *known == resource).map_or(0, |index| self.used[index])
     }
 
     pub(crate) fn add(&mut self, mut other: Self) {

@@ -44,24 +44,37 @@ pub(crate) fn define_resource<T: WasiHttpView + 'static>(
         ($ty:ty, |$view:ident, $this:ident| $drop:expr) => {
             linker.resource_async(name, ResourceType::host::<$ty>(), |mut store, index| {
                 Box::new(async move {
-                    let ($view, $this) = (&mut store.data_mut().http(), Resource::<$ty>::new_own(index));
+                    let $view = &mut store.data_mut().http();
+                    let $this = Resource::<$ty>::new_own(index);
                     $drop
                 })
             })
         };
     }
     Some(match name {
-        "error" => resource!(streams::Error, |view, it| HostError::drop(view.table, it)),
-        "pollable" => resource!(Pollable, |view, it| HostPollable::drop(view.table, it)),
-        "input-stream" => resource!(InputStream, |view, it| HostInputStream::drop(view.table, it).await),
-        "output-stream" => resource!(OutputStream, |view, it| HostOutputStream::drop(view.table, it).await),
-        "fields" | "headers" | "trailers" => resource!(Fields, |view, it| HostFields::drop(view, it)),
-        "incoming-request" => resource!(IncomingRequest, |view, it| HostIncomingRequest::drop(view, it)),
-        "incoming-body" => resource!(IncomingBody, |view, it| HostIncomingBody::drop(view, it)),
-        "future-trailers" => resource!(FutureTrailers, |view, it| HostFutureTrailers::drop(view, it)),
-        "outgoing-response" => resource!(OutgoingResponse, |view, it| HostOutgoingResponse::drop(view, it)),
-        "outgoing-body" => resource!(OutgoingBody, |view, it| HostOutgoingBody::drop(view, it)),
-        "response-outparam" => resource!(ResponseOutparam, |view, it| HostResponseOutparam::drop(view, it)),
+        "error" => resource!(streams::Error, |view, error| HostError::drop(view.table, error)),
+        "pollable" => resource!(Pollable, |view, pollable| HostPollable::drop(view.table, pollable)),
+        "input-stream" => {
+            resource!(InputStream, |view, input| HostInputStream::drop(view.table, input).await)
+        }
+        "output-stream" => {
+            resource!(OutputStream, |view, output| HostOutputStream::drop(view.table, output).await)
+        }
+        "fields" | "headers" | "trailers" => resource!(Fields, |view, fields| HostFields::drop(view, fields)),
+        "incoming-request" => {
+            resource!(IncomingRequest, |view, request| HostIncomingRequest::drop(view, request))
+        }
+        "incoming-body" => resource!(IncomingBody, |view, body| HostIncomingBody::drop(view, body)),
+        "future-trailers" => {
+            resource!(FutureTrailers, |view, trailers| HostFutureTrailers::drop(view, trailers))
+        }
+        "outgoing-response" => {
+            resource!(OutgoingResponse, |view, response| HostOutgoingResponse::drop(view, response))
+        }
+        "outgoing-body" => resource!(OutgoingBody, |view, body| HostOutgoingBody::drop(view, body)),
+        "response-outparam" => {
+            resource!(ResponseOutparam, |view, outparam| HostResponseOutparam::drop(view, outparam))
+        }
         _ => return None,
     })
 }
@@ -88,34 +101,34 @@ pub(crate) fn define_function<T: WasiHttpView + 'static>(
     }
     functions! { view;
         "poll-list"(list) => (poll::Host::poll(view.table, list).await?,),
-        "poll-one"(it) => view.table.block(it).await?,
-        "[method]error.to-debug-string"(it) => (format!("{:#}", view.table.get::<streams::Error>(&it)?),),
-        "[method]input-stream.read"(it, length) => stream(view.table.read(it, length), view)?,
-        "[method]input-stream.blocking-read"(it, length) => stream(view.table.blocking_read(it, length).await, view)?,
-        "[method]input-stream.subscribe"(it) => (HostInputStream::subscribe(view.table, it)?,),
-        "[method]output-stream.check-write"(it) => stream(view.table.check_write(it), view)?,
-        "[method]output-stream.write"(it, bytes) => stream(view.table.write(it, bytes), view)?,
-        "[method]output-stream.flush"(it) => stream(view.table.flush(it), view)?,
-        "[method]output-stream.blocking-flush"(it) => stream(view.table.blocking_flush(it).await, view)?,
-        "[method]output-stream.blocking-write-and-flush"(it, bytes) =>
-            stream(view.table.blocking_write_and_flush(it, bytes).await, view)?,
-        "[method]output-stream.subscribe"(it) => (HostOutputStream::subscribe(view.table, it)?,),
+        "poll-one"(pollable) => view.table.block(pollable).await?,
+        "[method]error.to-debug-string"(error) => (format!("{:#}", view.table.get::<streams::Error>(&error)?),),
+        "[method]input-stream.read"(input, length) => stream(view.table.read(input, length), view)?,
+        "[method]input-stream.blocking-read"(input, length) => stream(view.table.blocking_read(input, length).await, view)?,
+        "[method]input-stream.subscribe"(input) => (HostInputStream::subscribe(view.table, input)?,),
+        "[method]output-stream.check-write"(output) => stream(view.table.check_write(output), view)?,
+        "[method]output-stream.write"(output, bytes) => stream(view.table.write(output, bytes), view)?,
+        "[method]output-stream.flush"(output) => stream(view.table.flush(output), view)?,
+        "[method]output-stream.blocking-flush"(output) => stream(view.table.blocking_flush(output).await, view)?,
+        "[method]output-stream.blocking-write-and-flush"(output, bytes) =>
+            stream(view.table.blocking_write_and_flush(output, bytes).await, view)?,
+        "[method]output-stream.subscribe"(output) => (HostOutputStream::subscribe(view.table, output)?,),
         "[constructor]fields"(entries) => (new_fields(view, entries)?,),
-        "[method]fields.get"(it, name) => (HostFields::get(view, it, name)?,),
-        "[method]fields.entries"(it) => (view.entries(it)?,),
-        "[method]incoming-request.method"(it) => (view.method(it)?,),
-        "[method]incoming-request.path-with-query"(it) => (view.path_with_query(it)?,),
-        "[method]incoming-request.scheme"(it) => (view.scheme(it)?,),
-        "[method]incoming-request.authority"(it) => (view.authority(it)?,),
-        "[method]incoming-request.headers"(it) => (HostIncomingRequest::headers(view, it)?,),
-        "[method]incoming-request.consume"(it) => (view.consume(it)?,),
-        "[method]incoming-body.stream"(it) => (view.stream(it)?,),
-        "[static]incoming-body.finish"(it) => (HostIncomingBody::finish(view, it)?,),
+        "[method]fields.get"(fields, name) => (HostFields::get(view, fields, name)?,),
+        "[method]fields.entries"(fields) => (view.entries(fields)?,),
+        "[method]incoming-request.method"(request) => (view.method(request)?,),
+        "[method]incoming-request.path-with-query"(request) => (view.path_with_query(request)?,),
+        "[method]incoming-request.scheme"(request) => (view.scheme(request)?,),
+        "[method]incoming-request.authority"(request) => (view.authority(request)?,),
+        "[method]incoming-request.headers"(request) => (HostIncomingRequest::headers(view, request)?,),
+        "[method]incoming-request.consume"(request) => (view.consume(request)?,),
+        "[method]incoming-body.stream"(body) => (view.stream(body)?,),
+        "[static]incoming-body.finish"(body) => (HostIncomingBody::finish(view, body)?,),
         "[constructor]outgoing-response"(status, headers) => (new_response(view, status, headers)?,),
-        "[method]outgoing-response.write"(it) => (view.body(it)?,),
-        "[method]outgoing-body.write"(it) => (HostOutgoingBody::write(view, it)?,),
-        "[static]outgoing-body.finish"(it, trailers) => HostOutgoingBody::finish(view, it, trailers)?,
-        "[static]response-outparam.set"(it, response) => respond(view, it, response)?,
+        "[method]outgoing-response.write"(response) => (view.body(response)?,),
+        "[method]outgoing-body.write"(body) => (HostOutgoingBody::write(view, body)?,),
+        "[static]outgoing-body.finish"(body, trailers) => HostOutgoingBody::finish(view, body, trailers)?,
+        "[static]response-outparam.set"(outparam, response) => respond(view, outparam, response)?,
     }
 }
 

@@ -272,13 +272,13 @@ impl Container {
 /// reports that digest, which is the one that is signed and that works on every platform.
 pub(super) fn index_reference(image: &coracle_images::ImageInfo, requested: &str) -> Option<String> {
     let requested: Reference = requested.parse().ok()?;
-    let mut names = image.repo_digests.iter().filter_map(|it| it.parse::<Reference>().ok());
-    let index = names.find(|it| {
-        it.repository() == requested.repository()
-            && it.digest() != Some(image.id)
-            && requested.digest().is_none_or(|digest| it.digest() == Some(digest))
+    let mut names = image.repo_digests.iter().filter_map(|name| name.parse::<Reference>().ok());
+    let index = names.find(|reference| {
+        reference.repository() == requested.repository()
+            && reference.digest() != Some(image.id)
+            && requested.digest().is_none_or(|digest| reference.digest() == Some(digest))
     });
-    index.map(|it| it.to_string())
+    index.map(|reference| reference.to_string())
 }
 
 /// Returns `repository@digest`, or only the digest for an unnamed image.
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn reports_the_index_of_a_multi_platform_image() {
-        let [id, index] = [b"a", b"b"].map(|it| coracle_images::Digest::of(it));
+        let [id, index] = [b"a", b"b"].map(|content| coracle_images::Digest::of(content));
         let names = [id, index].map(|digest| format!("a.test/web@{digest}"));
         let image = coracle_images::ImageInfo {
             id,

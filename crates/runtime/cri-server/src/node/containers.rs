@@ -61,7 +61,7 @@ impl NodeRuntime {
             let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
             record.image_id = image.id.to_string();
             let index =
-                config.image.as_ref().and_then(|it| index_reference(&image, &it.user_specified_image));
+                config.image.as_ref().and_then(|spec| index_reference(&image, &spec.user_specified_image));
             record.image_ref = index.or_else(|| image.repo_tags.first().cloned()).unwrap_or(image_name);
             (Some(prepared), config)
         };

@@ -221,7 +221,8 @@ impl MemoryLimiter {
             *shared = Arc::downgrade(&charge);
             charge
         });
-        let (mut charge, mut ledger) = (charge.lock(), self.ledger.lock());
+        let mut charge = charge.lock();
+        let mut ledger = self.ledger.lock();
         let missing = (ledger.usage.image + bytes).saturating_sub(charge.amount());
         ledger.denied |= charge.grow(missing).is_err();
         (self.size, self.last_growth) = (self.size + bytes, 0);

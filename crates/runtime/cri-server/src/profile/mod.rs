@@ -144,8 +144,10 @@ impl Options {
                 Some(("--format", "pprof")) => options.format = Format::Pprof,
                 Some(("--format", "folded")) => options.format = Format::Folded,
                 Some(("--seconds", seconds)) => {
-                    let duration = seconds.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok());
-                    let duration = duration.filter(|it| !it.is_zero() && *it <= DURATION_MAX);
+                    let duration =
+                        seconds.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+                    let duration =
+                        duration.filter(|duration| !duration.is_zero() && *duration <= DURATION_MAX);
                     options.duration = duration.ok_or(ProfileError::Duration)?;
                 }
                 _ => return Err(ProfileError::Argument(argument.clone())),

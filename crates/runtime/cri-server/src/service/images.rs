@@ -160,7 +160,8 @@ impl Cri {
         let working_dir = image.run.working_dir().as_deref().unwrap_or_default();
         let program = image.resolve_command(&command, coracle_images::PATH_DEFAULT, working_dir);
         let Ok(source) = program.map(|module| ProgramSource::new(module.digest, &command)) else { return };
-        let namespace = sandbox.and_then(|config| config.metadata.as_ref()).map_or("", |it| &it.namespace);
+        let namespace =
+            sandbox.and_then(|config| config.metadata.as_ref()).map_or("", |metadata| &metadata.namespace);
         let code = self.node.compilations.loader(&self.node.images, namespace);
         let Some(program) = self.node.backend.precompile(code, source) else { return };
         match sandbox.and_then(|config| self.node.sandbox_of(config)) {

@@ -213,7 +213,9 @@ mod tests {
     async fn read_all(io: DuplexStream, payload: impl Fn(Bytes) -> Bytes) -> Vec<u8> {
         let mut client = WebSocketStream::from_raw_socket(io, Role::Client, None).await;
         let mut all = Vec::new();
-        while let Some(message) = client.next().await.map(Result::unwrap).filter(|it| !it.is_close()) {
+        while let Some(message) =
+            client.next().await.map(Result::unwrap).filter(|message| !message.is_close())
+        {
             assert!(message.len() < 64 << 10, "{} bytes", message.len());
             all.extend_from_slice(&payload(message.into_data()));
         }

@@ -63,7 +63,7 @@ pub(super) async fn create(
 ) -> Result<Box<dyn CreatedContainer>, NodeError> {
     pod.modules.lock().extend(launch.image.modules.iter().map(|module| module.digest));
     let resources = launch.config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
-    pod.oom_score_adj.store(resources.map_or(0, |it| it.oom_score_adj), Ordering::Relaxed);
+    pod.oom_score_adj.store(resources.map_or(0, |resources| resources.oom_score_adj), Ordering::Relaxed);
     let grants = grant_files(&process.grants, &launch);
     let (near, far) = Channel::pair().map_err(channel_error)?;
     let network = AbortOnDropHandle::new(process.spawn_service(net.serve(near)));

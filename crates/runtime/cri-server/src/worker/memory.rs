@@ -71,18 +71,25 @@ pub(super) fn next_limit(previous: u64, allowance: u64, used: u64) -> u64 {
 
 /// Decides what to kill if workers exceed `capacity` bytes. Single containers are tried first.
 pub(super) fn relieve(workers: &[Candidate], capacity: u64) -> Option<Relief> {
-    let bytes =
-        workers.iter().map(|it| it.bytes).sum::<u64>().checked_sub(capacity).filter(|excess| *excess > 0)?;
-    if let Some(index) = workers.iter().position(|it| it.worker_score.is_none()) {
+    let bytes = workers
+        .iter()
+        .map(|worker| worker.bytes)
+        .sum::<u64>()
+        .checked_sub(capacity)
+        .filter(|excess| *excess > 0)?;
+    if let Some(index) = workers.iter().position(|worker| worker.worker_score.is_none()) {
         return Some(Relief::KillWorker(index));
     }
-    let (index, first) = workers.iter().enumerate().max_by_key(|(_, it)| (it.container_score, it.bytes))?;
+    let (index, first) =
+        workers.iter().enumerate().max_by_key(|(_, worker)| (worker.container_score, worker.bytes))?;
     if first.container_score.is_some() && bytes <= capacity / HARD_MARGIN_DIVISOR {
         return Some(Relief::KillContainers { index, bytes });
     }
     // Killing a small worker would only delay the decision.
-    let victim =
-        workers.iter().enumerate().max_by_key(|(_, it)| (it.bytes >= bytes, it.worker_score, it.bytes))?;
+    let victim = workers
+        .iter()
+        .enumerate()
+        .max_by_key(|(_, worker)| (worker.bytes >= bytes, worker.worker_score, worker.bytes))?;
     Some(Relief::KillWorker(victim.0))
 }
 

@@ -141,8 +141,10 @@ impl WorkerPool {
         let mut workers = self.workers.lock();
         workers.retain(|worker| worker.strong_count() > 0);
         let pods_max = (self.supervisor.worker_slots / SLOTS_PER_POD).max(1) as usize;
-        let fits = |it: &WorkerProcess| {
-            it.namespace == *namespace && !it.ending.is_cancelled() && it.pods().len() < pods_max
+        let fits = |process: &WorkerProcess| {
+            process.namespace == *namespace
+                && !process.ending.is_cancelled()
+                && process.pods().len() < pods_max
         };
         let existing = workers.iter().filter_map(Weak::upgrade).find(|worker| fits(&worker.0));
         let Some(worker) = existing else {

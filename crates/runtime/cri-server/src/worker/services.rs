@@ -102,8 +102,10 @@ impl Services {
         operation: fn(&Path) -> io::Result<T>,
     ) -> Result<T, String> {
         let containers = self.process.containers().into_iter();
-        let path =
-            containers.filter_map(|it| it.log_path.clone()).find(|path| path == requested).ok_or(DENIED)?;
+        let path = containers
+            .filter_map(|container| container.log_path.clone())
+            .find(|path| path == requested)
+            .ok_or(DENIED)?;
         let _permit = self.log_calls.acquire().await;
         let result = tokio::task::spawn_blocking(move || operation(&path)).await;
         result.map_err(|error| error.to_string())?.map_err(|error| error.to_string())

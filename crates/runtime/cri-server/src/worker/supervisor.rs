@@ -119,7 +119,8 @@ impl Supervisor {
     }
 
     pub(super) async fn budget_usage(&self) -> BudgetUsage {
-        let processes: Vec<_> = self.state.lock().workers.iter().map(|it| Arc::clone(&it.process)).collect();
+        let processes: Vec<_> =
+            self.state.lock().workers.iter().map(|worker| Arc::clone(&worker.process)).collect();
         let pings: Vec<_> =
             processes.iter().map(|process| timeout(STATS_TIMEOUT, self.ping(process))).collect();
         futures::future::join_all(pings).await;
@@ -180,15 +181,15 @@ impl Supervisor {
 
     async fn ping(&self, process: &Arc<WorkerProcess>) {
         // A worker cannot claim more than it was measured to have.
-        let volumes = |it: &Measured| {
-            it.process.budget_usage.lock().used(Resource::VolumeMemory).min(it.candidate.bytes)
+        let volumes = |worker: &Measured| {
+            worker.process.budget_usage.lock().used(Resource::VolumeMemory).min(worker.candidate.bytes)
         };
         let foreign = self
             .state
             .lock()
             .workers
             .iter()
-            .filter(|it| !Arc::ptr_eq(&it.process, process))
+            .filter(|worker| !Arc::ptr_eq(&worker.process, process))
             .map(volumes)
             .sum();
         process.ping(foreign).await;
@@ -260,11 +261,12 @@ impl Supervisor {
     /// Records a measurement, and acts if the node is out of memory. Returns the free memory in bytes.
     fn relieve_pressure(&self, measured: Measured) -> u64 {
         let State { workers, reclaimed_at, .. } = &mut *self.state.lock();
-        if let Some(entry) = workers.iter_mut().find(|it| Arc::ptr_eq(&it.process, &measured.process)) {
+        if let Some(entry) = workers.iter_mut().find(|worker| Arc::ptr_eq(&worker.process, &measured.process))
+        {
             *entry = measured;
         }
-        let alive: Vec<_> = workers.iter().filter(|it| !it.process.ending.is_cancelled()).collect();
-        let sizes: Vec<_> = alive.iter().map(|it| it.candidate).collect();
+        let alive: Vec<_> = workers.iter().filter(|worker| !worker.process.ending.is_cancelled()).collect();
+        let sizes: Vec<_> = alive.iter().map(|worker| worker.candidate).collect();
         let capacity = || {
             self.account.capacity.memory_bytes.saturating_sub(self.account.budget().used(Resource::Memory))
         };
@@ -290,7 +292,7 @@ impl Supervisor {
             }
             _ => {}
         }
-        capacity().saturating_sub(sizes.iter().map(|it| it.bytes).sum())
+        capacity().saturating_sub(sizes.iter().map(|candidate| candidate.bytes).sum())
     }
 }
 

@@ -113,14 +113,18 @@ async fn profile_covers_instances_that_start_later() {
         node.store.load(guest, "coracle.local/samples/app:latest").unwrap();
         let pod = node.sandbox("p").await;
         let id = pod.run(container("app", &[])).await;
-        profile_until(&node, &id, |it| it.stderr.contains("was idle") && it.status.contains("NonZero")).await;
+        profile_until(&node, &id, |output| {
+            output.stderr.contains("was idle") && output.status.contains("NonZero")
+        })
+        .await;
         let requests = async {
             loop {
                 assert!(pod.get(8080, "/").await.starts_with("HTTP/1.1 200"));
             }
         };
         // The guests are stripped.
-        let is_done = |it: &Output| it.stdout.contains("wasm-function[") && it.status.contains("Success");
+        let is_done =
+            |output: &Output| output.stdout.contains("wasm-function[") && output.status.contains("Success");
         tokio::select! {
             () = requests => {}
             () = profile_until(&node, &id, is_done) => {}

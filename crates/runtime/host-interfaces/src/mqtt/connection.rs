@@ -149,7 +149,7 @@ impl Driver {
             tokio::select! {
                 request = requests.recv() => {
                     let Some(request) = request else { return Ok(()) };
-                    let is_complete = matches!(&request, Request::Publish(it) if it.qos == QoS::AtMostOnce);
+                    let is_complete = matches!(&request, Request::Publish(publish) if publish.qos == QoS::AtMostOnce);
                     if let Some(packet) = self.state.handle_outgoing_packet(request).map_err(io::Error::other)? {
                         self.write(packet).await?;
                     }

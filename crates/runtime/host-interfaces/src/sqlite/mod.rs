@@ -229,7 +229,7 @@ async fn configured_path(context: &Context, name: &str) -> Result<String, Error>
 
 fn path_in(config: &RuntimeConfig, name: &str) -> Result<String, Error> {
     let is_file_name = (1..=NAME_BYTES_MAX).contains(&name.len())
-        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let entry = config::entry(config.sqlite_database.get(name));
     let problem = match entry.map_err(|error| Error::Other(error.to_string()))? {
         None if is_file_name => return Ok(format!("{DEFAULT_DIRECTORY}/{name}.db")),

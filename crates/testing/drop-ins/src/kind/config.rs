@@ -129,11 +129,9 @@ impl Config {
         for (spec, node) in cluster.nodes.iter_mut().zip(&self.nodes) {
             spec.port_mappings = node.port_mappings(&cluster.overrides.node_ports, &mut warnings)?;
         }
-        warnings.extend(
-            unsupported
-                .iter()
-                .map(|it| Message::new(format!("ignoring {it}: Coracle does not implement this setting"))),
-        );
+        warnings.extend(unsupported.iter().map(|setting| {
+            Message::new(format!("ignoring {setting}: Coracle does not implement this setting"))
+        }));
 
         if !self.kubeadm_json_patches.is_empty()
             || self.nodes.iter().any(|node| !node.kubeadm_json_patches.is_empty())

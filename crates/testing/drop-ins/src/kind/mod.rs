@@ -51,8 +51,10 @@ pub(super) fn run(arguments: &[OsString], cli: &dyn Cli) -> Result<()> {
             if *all {
                 clusters = Named::all()?.into_iter().filter(|cluster| !cluster.is_persistent()).collect();
             }
-            let outcomes: Vec<_> =
-                clusters.iter().map(|it| delete(it, kubeconfig.path()).map(|_| it.name())).collect();
+            let outcomes: Vec<_> = clusters
+                .iter()
+                .map(|cluster| delete(cluster, kubeconfig.path()).map(|_| cluster.name()))
+                .collect();
             status(format!(
                 "Deleted clusters: {}",
                 quoted(&outcomes.into_iter().collect::<Result<Vec<_>>>()?)

@@ -93,8 +93,10 @@ fn resolve_files(
             return true;
         }
         let path = PathBuf::from(value.as_str());
-        let path = rebase(&path, volumes.iter().map(|it| (&*it.mount_path, &*it.host_path))).unwrap_or(path);
-        let Some(path) = rebase(&path, node.mounts.iter().map(|it| (&*it.target, &*it.source))) else {
+        let path = rebase(&path, volumes.iter().map(|volume| (&*volume.mount_path, &*volume.host_path)))
+            .unwrap_or(path);
+        let Some(path) = rebase(&path, node.mounts.iter().map(|mount| (&*mount.target, &*mount.source)))
+        else {
             let warning =
                 Message::new(format!("ignoring --{name}={value}: the path exists only in kind's nodes"));
             warnings.push(warning.hint("add it to the extraMounts of the first control-plane node"));

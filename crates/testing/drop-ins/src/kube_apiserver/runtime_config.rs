@@ -59,7 +59,9 @@ pub(super) fn apply(
             unsupported.add("runtime-config", setting);
         }
     }
-    if let Some(missing) = resource::builtin().iter().find(|it| is_required(it) && !served.serves(it)) {
+    if let Some(missing) =
+        resource::builtin().iter().find(|resource| is_required(resource) && !served.serves(resource))
+    {
         let hint = format!("append {}/{}=true", missing.api_version(), missing.plural);
         bail!(anyhow!("invalid --runtime-config: the API server requires {}", missing.plural).hint(hint));
     }
@@ -67,9 +69,9 @@ pub(super) fn apply(
 }
 
 fn is_required(resource: &Resource) -> bool {
-    REQUIRED
-        .iter()
-        .any(|(group, plural)| resource.group == *group && plural.is_none_or(|it| resource.plural == it))
+    REQUIRED.iter().any(|(group, plural)| {
+        resource.group == *group && plural.is_none_or(|plural| resource.plural == plural)
+    })
 }
 
 impl<'a> Selector<'a> {
@@ -123,12 +125,15 @@ mod tests {
     /// The resources that 1.33 serves by default, but not with these settings.
     fn disabled(line: &str) -> Result<Vec<String>> {
         let settings: Vec<String> = line.split(',').map(str::to_owned).collect();
-        let (default, mut unsupported) = (ServedApis::new(Version::v1(33)), Unsupported::default());
+        let default = ServedApis::new(Version::v1(33));
+        let mut unsupported = Unsupported::default();
         let mut served = default.clone();
         apply(&settings, &mut served, &mut unsupported)?;
         unsupported.check(false)?;
-        let missing = resource::builtin().iter().filter(|it| default.serves(it) && !served.serves(it));
-        Ok(missing.map(|it| format!("{}/{}", it.api_version(), it.plural)).collect())
+        let missing = resource::builtin()
+            .iter()
+            .filter(|resource| default.serves(resource) && !served.serves(resource));
+        Ok(missing.map(|resource| format!("{}/{}", resource.api_version(), resource.plural)).collect())
     }
 
     #[test]

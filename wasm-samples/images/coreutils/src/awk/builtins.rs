@@ -46,7 +46,8 @@ impl<'a> Interpreter<'a> {
         Ok(Value::Number(match name {
             "length" => text(0).chars().count() as f64,
             "index" => {
-                let (text, part) = (text(0), text(1));
+                let part = text(1);
+                let text = text(0);
                 text.find(&*part)
                     .filter(|_| !part.is_empty())
                     .map_or(0.0, |at| text[..at].chars().count() as f64 + 1.0)

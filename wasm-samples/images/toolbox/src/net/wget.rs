@@ -201,7 +201,7 @@ fn fetch_as(options: &Options, server: &str, host: &str, path: &str) -> Result<R
     }
     let head = String::from_utf8_lossy(&head);
     let status =
-        head.split_whitespace().nth(1).and_then(|it| it.parse().ok()).ok_or("invalid HTTP response")?;
+        head.split_whitespace().nth(1).and_then(|code| code.parse().ok()).ok_or("invalid HTTP response")?;
     let headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
     let headers = headers.map(|(name, value)| (name.to_owned(), value.trim().into())).collect();
     Ok(Response { status, headers, body: Body::Socket(connection) })

@@ -30,14 +30,18 @@ pub(super) async fn run(client: &AppClient, command: AppBackupCommand, format: A
         }
         AppBackupCommand::List => {
             let backups = list(client).await?;
-            let rows = backups.items.iter().map(|it| {
-                vec![it.name.clone(), output::time(Some(it.created_at)), HumanBytes(it.bytes).to_string()]
+            let rows = backups.items.iter().map(|backup| {
+                vec![
+                    backup.name.clone(),
+                    output::time(Some(backup.created_at)),
+                    HumanBytes(backup.bytes).to_string(),
+                ]
             });
             output::print(format, &backups, &output::table(&["NAME", "CREATED", "SIZE"], rows))
         }
         AppBackupCommand::Download { backup: name, file } => {
             let mut backups = list(client).await?.items.into_iter();
-            let backup = backups.find(|it| name.as_ref().is_none_or(|name| it.name == *name));
+            let backup = backups.find(|backup| name.as_ref().is_none_or(|name| backup.name == *name));
             let backup =
                 backup.context("backup not found").hint(format!("run {}", client.command("backup list")))?;
             // The server must not choose an arbitrary path.

@@ -72,7 +72,7 @@ impl Change {
             return status.message.clone();
         };
         match SETTINGS.iter().find(|(parameter, ..)| *parameter == name) {
-            Some((_, _, key)) if self.from_file.iter().any(|it| it == name) => {
+            Some((_, _, key)) if self.from_file.iter().any(|option| option == name) => {
                 format!("coracle.toml: invalid {key} {rest}")
             }
             Some((_, flag, _)) => format!("invalid --{flag} {rest}"),

@@ -43,7 +43,8 @@ pub(super) async fn run(app: &AppClient, config: kube::Config, command: &[String
         let all =
             pods.list(&ListParams::default().labels(&id.replica_selector())).await.map_err(api_error)?;
         let ready = all.items.iter().filter(|pod| object::is_active(pod) && object::is_ready(pod));
-        if let Some(pod) = ready.max_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|it| it.0)) {
+        if let Some(pod) = ready.max_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0))
+        {
             return execute(&client, id, object::name(&pod.metadata), command).await;
         }
     }

@@ -25,7 +25,7 @@ pub(super) async fn run(client: &AppClient, flags: &AppRestoreArgs, format: AppO
     let restored = restore(client, flags).await;
     spinner.finish_and_clear();
     let restored = restored.with_context(|| format!("failed to restore {name}"))?;
-    let source = restored.backup.as_ref().map(|it| format!(" from backup {it}")).unwrap_or_default();
+    let source = restored.backup.as_ref().map(|backup| format!(" from backup {backup}")).unwrap_or_default();
     output::print(format, &restored, &format!("restored {name} on node {}{source}", restored.node))?;
     if let Some(volume) = &restored.previous_volume {
         terminal::note(format_args!("the previous volume is retained as PersistentVolume {volume}"));
@@ -57,7 +57,7 @@ async fn find(client: &AppClient, name: Option<&str>) -> Result<Backup> {
     // Read first, so that a backup in between does not count as missing.
     let last_backup = client.app().await?.last_backup;
     let backups = backup::list(client).await?.items;
-    let found = backups.into_iter().find(|it| name.is_none_or(|name| name == it.name));
+    let found = backups.into_iter().find(|backup| name.is_none_or(|name| name == backup.name));
     match name {
         Some(name) => found.with_context(|| format!("backup {name:?} not found")),
         None => {

@@ -40,7 +40,7 @@ pub(in crate::commands) async fn finish(
         Ok(app) => app,
         Err(error) => return Err(explain(client, release, error).await),
     };
-    app.warnings.iter().filter(|it| !accepted.warnings.contains(it)).for_each(terminal::warning);
+    app.warnings.iter().filter(|warning| !accepted.warnings.contains(warning)).for_each(terminal::warning);
     terminal::note(format_args!("release {release} is serving"));
     output::print(format, &app, &summary(&app))
 }

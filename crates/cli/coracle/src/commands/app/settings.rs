@@ -27,7 +27,7 @@ pub(super) async fn roll_back(
     // The description names the target. The rollback continues even if that cannot be read.
     if let Ok(app) = &response
         && let Ok(releases) = client.call::<List<Release>>(Method::GET, "/releases").await
-        && let Some(created) = releases.items.iter().find(|it| it.number == app.release)
+        && let Some(created) = releases.items.iter().find(|release| release.number == app.release)
     {
         terminal::note(format_args!(
             "release {}: {}",

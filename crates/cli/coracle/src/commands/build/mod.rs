@@ -29,7 +29,7 @@ pub(super) async fn run(
     ignored_flags: &[String],
 ) -> Result<()> {
     let is_image = !image.tag.is_empty();
-    let extension = output.as_deref().and_then(Path::extension).and_then(|it| it.to_str());
+    let extension = output.as_deref().and_then(Path::extension).and_then(|extension| extension.to_str());
     let is_compressed = matches!(extension, Some("gz" | "tgz"));
     let is_archive = is_compressed || extension == Some("tar");
     if let Some(manifest) = spin::manifest_in(&dir).filter(|_| !is_archive && !is_image) {
@@ -98,7 +98,7 @@ fn open(dir: &Path, go: GoArgs) -> Result<Project> {
 /// Other languages reject the flags, but ignore the variables, which may be exported for another build. An empty
 /// value counts as unset.
 fn go_options(go: GoArgs, language: Option<Language>) -> Result<go::Options> {
-    let values = [go.package, go.ldflags, go.tags].map(|value| value.filter(|it| !it.is_empty()));
+    let values = [go.package, go.ldflags, go.tags].map(|value| value.filter(|text| !text.is_empty()));
     ensure!(
         language == Some(Language::Go) || !go.has_flags || values.iter().all(Option::is_none),
         "--package, --ldflags and --tags apply only to Go projects"

@@ -156,7 +156,9 @@ fn detect(dir: &Path) -> Option<Language> {
     marked.map(|(_, language)| language).or_else(|| {
         // The files of a Go command can have any name.
         let mut entries = dir.read_dir().ok()?.flatten();
-        entries.any(|entry| entry.path().extension().is_some_and(|it| it == "go")).then_some(Language::Go)
+        entries
+            .any(|entry| entry.path().extension().is_some_and(|extension| extension == "go"))
+            .then_some(Language::Go)
     })
 }
 

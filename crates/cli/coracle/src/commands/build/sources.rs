@@ -45,7 +45,10 @@ impl Sources {
 fn fingerprint(roots: &[PathBuf]) -> u64 {
     let mut hasher = DefaultHasher::new();
     let entries = roots.iter().flat_map(|root| {
-        WalkDir::new(root).sort_by_file_name().into_iter().filter_entry(|it| it.depth() == 0 || is_source(it))
+        WalkDir::new(root)
+            .sort_by_file_name()
+            .into_iter()
+            .filter_entry(|entry| entry.depth() == 0 || is_source(entry))
     });
     for entry in entries.flatten().filter(|entry| !entry.file_type().is_dir()) {
         let version = entry.path().metadata().ok().map(|file| (file.len(), file.modified().ok()));

@@ -37,7 +37,7 @@ pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
             let name =
                 if is_file_into_dir { source.rsplit('/').next().unwrap_or(source) } else { name.as_str() };
             let parts: Vec<_> =
-                target.split('/').chain([name]).filter(|it| !matches!(*it, "" | ".")).collect();
+                target.split('/').chain([name]).filter(|segment| !matches!(*segment, "" | ".")).collect();
             files.insert(parts.join("/"), file);
         }
     }
@@ -47,7 +47,7 @@ pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
 
 /// Stores the image, and prints its ID.
 pub(super) fn store(mut bundle: Bundle, copied: Files, arguments: BuildImageArgs) -> Result<()> {
-    let entrypoint = arguments.entrypoint.as_deref().filter(|it| !it.trim().is_empty());
+    let entrypoint = arguments.entrypoint.as_deref().filter(|entrypoint| !entrypoint.trim().is_empty());
     let needs_module = entrypoint.is_some() || !copied.is_empty();
     bundle.entrypoint =
         entrypoint.unwrap_or(ENTRYPOINT_DEFAULT).split_whitespace().map(str::to_owned).collect();
@@ -93,7 +93,8 @@ mod tests {
             (":/a", None),
             ("missing", None),
         ] {
-            let names = copied(dir.path(), &[copy.to_owned()]).map(|it| it.into_keys().collect::<String>());
+            let names =
+                copied(dir.path(), &[copy.to_owned()]).map(|files| files.into_keys().collect::<String>());
             assert_eq!(names.ok().as_deref(), expected, "{copy}");
         }
     }

@@ -64,7 +64,7 @@ fn list() -> Result<()> {
         let status = format!("{:?}", cluster.status()?);
         let storage = if cluster.is_persistent() { "persistent" } else { "ephemeral" };
         let (nodes, context) =
-            cluster.record()?.map_or((0, "-".into()), |it| (it.ready.nodes.len(), it.context));
+            cluster.record()?.map_or((0, "-".into()), |record| (record.ready.nodes.len(), record.context));
         print([cluster.name(), &status, storage, &nodes.to_string(), &context]);
     }
     Ok(())

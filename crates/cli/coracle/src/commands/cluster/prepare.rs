@@ -34,7 +34,7 @@ pub(super) async fn run(start: &StartArgs, ready: &Ready, job: Option<&Job>) -> 
         let applied = kubectl.run(&[&flags[..], &[manifest.as_os_str()]].concat()).await?;
         // Later manifests may use these CRDs.
         let definitions: Vec<_> =
-            applied.lines().filter(|it| it.starts_with("customresourcedefinition.")).collect();
+            applied.lines().filter(|line| line.starts_with("customresourcedefinition.")).collect();
         if !definitions.is_empty() {
             kubectl
                 .run(&[&["wait", "--for=condition=Established", &timeout], &definitions[..]].concat())

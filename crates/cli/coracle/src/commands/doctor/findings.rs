@@ -271,13 +271,20 @@ pub(super) fn check_nodes(server: &str, nodes: anyhow::Result<Value>) -> Vec<Fin
     };
     let problems = nodes.iter().flat_map(|node| {
         let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-        conditions.filter(|it| (it["type"] == "Ready") != (it["status"] == "True")).map(|condition| {
-            let [type_, status, message] = ["type", "status", "message"].map(|key| text(condition, key));
-            let name = meta::name(node);
-            let hint =
-                format!("Check `kubectl describe node {name}`, and run `coracle doctor` on that node.");
-            finding(Level::Problem, "cluster", format!("node {name} has {type_}={status}: {message}"), hint)
-        })
+        conditions.filter(|condition| (condition["type"] == "Ready") != (condition["status"] == "True")).map(
+            |condition| {
+                let [type_, status, message] = ["type", "status", "message"].map(|key| text(condition, key));
+                let name = meta::name(node);
+                let hint =
+                    format!("Check `kubectl describe node {name}`, and run `coracle doctor` on that node.");
+                finding(
+                    Level::Problem,
+                    "cluster",
+                    format!("node {name} has {type_}={status}: {message}"),
+                    hint,
+                )
+            },
+        )
     });
     or_ok(problems, ok("cluster", format!("{server} is reachable; ready nodes: {}", nodes.len())))
 }

@@ -14,7 +14,7 @@ pub(super) fn check_members(list: &Value) -> Vec<Finding> {
     let mut findings: Vec<Finding> = members.iter().map(check_member).collect();
     let voters = || members.iter().filter(|member| member["role"] != "learner");
     let all = voters().count();
-    let reachable = voters().filter(|it| it["health"] != "unreachable").count();
+    let reachable = voters().filter(|voter| voter["health"] != "unreachable").count();
     if all > 0 && reachable * 2 <= all {
         findings.push(finding(
             Level::Problem,

@@ -50,7 +50,7 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
             (443, PortUse::Gateway { fallback: 8443 }),
         ];
         all.extend(ports.map(|(port, purpose)| {
-            findings::check_port(port, purpose, &|port| bind(port).map_err(|it| it.kind()))
+            findings::check_port(port, purpose, &|port| bind(port).map_err(|error| error.kind()))
         }));
     }
     all.push(findings::check_disk(dir, disk(dir)));

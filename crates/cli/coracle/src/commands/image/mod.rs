@@ -235,7 +235,9 @@ async fn push(
 async fn pack(file: &str) -> Result<AppImage> {
     let app = if file.ends_with(".toml") {
         let bundle = Bundle::of_spin(Path::new(file), &[]).await;
-        bundle.inspect(|it| it.warnings.iter().for_each(terminal::warning)).and_then(AppImage::from_bundle)
+        bundle
+            .inspect(|bundle| bundle.warnings.iter().for_each(terminal::warning))
+            .and_then(AppImage::from_bundle)
     } else {
         AppImage::from_body(std::fs::read(file).with_context(|| format!("failed to read {file}"))?.into())
     };

@@ -161,8 +161,8 @@ fn quote(word: &str) -> Result<String> {
         "invalid systemd unit value {word:?}: control characters are not allowed"
     );
     let word = word.replace('%', "%%");
-    let is_plain =
-        !word.is_empty() && word.chars().all(|it| it.is_alphanumeric() || "/-_=.,:%@+".contains(it));
+    let is_plain = !word.is_empty()
+        && word.chars().all(|character| character.is_alphanumeric() || "/-_=.,:%@+".contains(character));
     Ok(if is_plain { word } else { format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\"")) })
 }
 
@@ -174,7 +174,7 @@ fn quote_path(path: &Path) -> Result<String> {
 fn unquoted_path(path: &Path) -> Result<String> {
     let text = path.to_string_lossy();
     ensure!(
-        !text.contains(|it: char| it.is_control() || it == '\\'),
+        !text.contains(|character: char| character.is_control() || character == '\\'),
         "invalid systemd unit path {text:?}: control characters and backslashes are not allowed"
     );
     Ok(text.replace('%', "%%"))

@@ -178,7 +178,9 @@ fn is_image(argument: &str) -> bool {
 fn to_name(source: &str) -> String {
     let last = source.rsplit('/').next().unwrap_or_default().trim_start_matches('.');
     let stem = last.split(['.', ':', '@']).next().unwrap_or_default();
-    let letter = |it: char| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' };
+    let letter = |character: char| {
+        if character.is_ascii_alphanumeric() { character.to_ascii_lowercase() } else { '-' }
+    };
     stem.chars().map(letter).take(LABEL_BYTES_MAX).collect::<String>().trim_matches('-').to_owned()
 }
 

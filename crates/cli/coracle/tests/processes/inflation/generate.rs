@@ -82,7 +82,9 @@ fn numbered(value: &Value, index: usize) -> Value {
         Value::String(number) if number == "#" => json!(index % 65_535 + 1),
         Value::String(string) => text(string).into(),
         Value::Array(items) => items.iter().map(|item| numbered(item, index)).collect(),
-        Value::Object(members) => members.iter().map(|(key, it)| (text(key), numbered(it, index))).collect(),
+        Value::Object(members) => {
+            members.iter().map(|(key, member)| (text(key), numbered(member, index))).collect()
+        }
         other => other.clone(),
     }
 }

@@ -302,7 +302,9 @@ async fn run_all(cases: impl Iterator<Item = Case>) {
 /// Creates the largest variant that the API server accepts, lets the cluster process it, and deletes it.
 async fn run(subject: &Subject, seed: &Value, sites: &[String]) -> Result<String> {
     let path = collection(seed);
-    for fixture in seeds().iter().filter(|it| fixtures(seed).contains(&it["kind"].as_str().unwrap())) {
+    for fixture in
+        seeds().iter().filter(|fixture| fixtures(seed).contains(&fixture["kind"].as_str().unwrap()))
+    {
         subject.create(&inflated(fixture, "fixture", &[], 0)).await;
     }
     eventually(&path, || async { Ok(subject.send("GET", &path, &Value::Null).await?) }).await?;

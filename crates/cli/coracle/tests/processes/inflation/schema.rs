@@ -58,7 +58,8 @@ impl Walker {
             *value = current.get(key).unwrap_or(value).clone();
         }
         let is_item_or_nested = pointer.matches('/').count() > 2;
-        let bases = [Some(current), Some(&minimal).filter(|it| is_item_or_nested && *it != current)];
+        let bases =
+            [Some(current), Some(&minimal).filter(|minimal| is_item_or_nested && *minimal != current)];
         for (key, field) in schema["properties"].as_object().into_iter().flatten() {
             let site = format!("{pointer}/{key}");
             if current.get(key).is_some() {

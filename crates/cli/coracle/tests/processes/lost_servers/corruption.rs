@@ -16,9 +16,9 @@ fn corrupt(trio: &Trio, n: usize, text: &str) -> Result<()> {
     let bytes = std::fs::read(&path)?;
     let file = File::options().write(true).open(&path)?;
     let found: Vec<_> =
-        (0..).zip(bytes.windows(text.len())).filter(|(_, it)| *it == text.as_bytes()).collect();
+        (0..).zip(bytes.windows(text.len())).filter(|(_, window)| *window == text.as_bytes()).collect();
     ensure!(!found.is_empty(), "{text} is not in the state file");
-    found.into_iter().try_for_each(|(at, it)| Ok(file.write_all_at(&[it[0] ^ 8], at)?))
+    found.into_iter().try_for_each(|(at, window)| Ok(file.write_all_at(&[window[0] ^ 8], at)?))
 }
 
 #[tokio::test]

@@ -38,7 +38,8 @@ async fn keys_are_rotated_while_servers_leave_and_join() -> Result<()> {
     let original = keys(&trio, 1)?;
 
     // A rotation is interrupted after each of its first two steps.
-    let (start, resume) = (json!({"start": true}), json!({"start": false}));
+    let start = json!({"start": true});
+    let resume = json!({"start": false});
     trio.until(1, ("POST", PATH, &start), &[200]).await?;
     assert_secrets_work(&trio, &[1, 2, 3], &mut count).await?;
     trio.join(4, 2)?;

@@ -24,7 +24,8 @@ const SIMPLE: &str = "must be a simple json path starting with .";
 
 /// Validates a version's subresources.
 pub(super) fn validate_subresources(subresources: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (scale, at_scale) = (at(subresources, "scale"), path.child("scale"));
+    let scale = at(subresources, "scale");
+    let at_scale = path.child("scale");
     for (name, above, detail) in SCALE_PATHS.into_iter().filter(|_| !scale.is_null()) {
         let json_path = text(scale, name);
         let at_field = at_scale.child(name);

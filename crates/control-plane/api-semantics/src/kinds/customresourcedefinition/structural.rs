@@ -111,7 +111,8 @@ fn value_type(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut F
 
 /// Validates the schemas of `apiVersion`, `kind` and `metadata`.
 fn meta_fields(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (properties, at_properties) = (at(schema, "properties"), path.child("properties"));
+    let properties = at(schema, "properties");
+    let at_properties = path.child("properties");
     let is_embedded = flag(schema, EMBEDDED);
     for name in META_FIELDS.into_iter().filter(|_| is_embedded || level == Level::Root) {
         let Some(property) = properties.get(name) else { continue };

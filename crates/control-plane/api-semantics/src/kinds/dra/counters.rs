@@ -18,7 +18,8 @@ pub(super) fn validate_set(set: &Value, name: &str, path: &FieldPath<'_>, errors
     if !set_name.is_empty() {
         check::report_invalid(set_name, names::dns1123_label(set_name), &path.child(name), errors);
     }
-    let (counters, at_counters) = (at(set, "counters").as_object(), path.child("counters"));
+    let counters = at(set, "counters").as_object();
+    let at_counters = path.child("counters");
     match counters.filter(|counters| !counters.is_empty()) {
         None => errors.push(FieldError::required(at_counters, "")),
         Some(counters) if counters.len() > COUNTERS_MAX => {

@@ -35,7 +35,8 @@ pub(super) struct ResourceSlice;
 
 impl Kind for DeviceClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         selector::validate(list(spec, "selectors"), &path.child("selectors"), errors);
         let at_configs = path.child("config");
         for (i, config) in
@@ -100,7 +101,8 @@ impl Kind for ResourceClaimTemplate {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         let at_metadata = path.child("metadata");
         metadata::validate_labels(at(spec, "metadata"), &at_metadata, errors);
         metadata::validate_annotations(at(spec, "metadata"), &at_metadata, errors);

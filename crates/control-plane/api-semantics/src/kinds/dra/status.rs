@@ -45,7 +45,9 @@ pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
 
 /// Validates a status update.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
-    let (status, before, path) = (at(new, "status"), at(old, "status"), FieldPath::new("status"));
+    let status = at(new, "status");
+    let before = at(old, "status");
+    let path = FieldPath::new("status");
     let at_consumers = path.child("reservedFor");
     let consumers = limit_items(list(status, "reservedFor"), CONSUMERS_MAX, &at_consumers, errors);
     for (i, consumer) in consumers.iter().enumerate() {
@@ -54,7 +56,8 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
         }
     }
     unique(consumers, |consumer| text(consumer, "uid"), &at_consumers, errors);
-    let (devices, at_devices) = (list(status, "devices"), path.child("devices"));
+    let devices = list(status, "devices");
+    let at_devices = path.child("devices");
     let allocated = allocated(new);
     for (i, one) in devices.iter().enumerate() {
         device(one, &allocated, &at_devices.index(i), errors);
@@ -90,7 +93,8 @@ fn device(device: &Value, allocated: &HashSet<DeviceId<'_>>, path: &FieldPath<'_
         let detail = "must be an allocated device in the claim";
         errors.push(FieldError::invalid(path, id(device).join("/"), detail));
     }
-    let (conditions, at_conditions) = (list(device, "conditions"), path.child("conditions"));
+    let conditions = list(device, "conditions");
+    let at_conditions = path.child("conditions");
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(at_conditions, conditions.len(), CONDITIONS_MAX));
     }

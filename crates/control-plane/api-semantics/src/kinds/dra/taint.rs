@@ -33,7 +33,9 @@ pub(super) fn validate_tolerations(request: &Value, path: &FieldPath<'_>, errors
     let path = path.child("tolerations");
     for (i, one) in list(request, "tolerations").iter().enumerate() {
         let item = path.index(i);
-        let (key, value, at_value) = (text(one, "key"), text(one, "value"), item.child("value"));
+        let key = text(one, "key");
+        let value = text(one, "value");
+        let at_value = item.child("value");
         if !key.is_empty() {
             check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
         }

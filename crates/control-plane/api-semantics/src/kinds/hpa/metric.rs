@@ -52,7 +52,8 @@ pub(super) fn validate(metric: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 }
 
 fn source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (target, at_target) = (at(source, "target"), path.child("target"));
+    let target = at(source, "target");
+    let at_target = path.child("target");
     match field {
         "object" => {
             reference(
@@ -93,7 +94,8 @@ fn source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 }
 
 fn resource_source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (target, at_target) = (at(source, "target"), path.child("target"));
+    let target = at(source, "target");
+    let at_target = path.child("target");
     let name = text(source, "name");
     let is_of_container = field == "containerResource";
     if name.is_empty() {

@@ -83,7 +83,8 @@ impl Kind for Job {
         spec_with_selector(at(object, "spec"), errors);
         let completions = int(object, "spec.completions").filter(|count| *count > 0);
         if let ("Indexed", Some(count)) = (text(object, "spec.completionMode"), completions) {
-            let (name, last) = (meta::name(object), format!("{}-{}", meta::name(object), count - 1));
+            let name = meta::name(object);
+            let last = format!("{}-{}", meta::name(object), count - 1);
             if !names::dns1123_label(&last).is_empty() {
                 let detail = format!("will not able to create pod with invalid DNS label: {last}");
                 errors.push(FieldError::invalid("metadata.name", name, detail));

@@ -48,7 +48,8 @@ fn trust_bundle(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
             ));
         }
         (true, false) => {
-            let (name, at_name) = (text(source, "name"), path.child("name"));
+            let name = text(source, "name");
+            let at_name = path.child("name");
             if name.is_empty() {
                 errors.push(FieldError::required(at_name, "must be a valid object name"));
             }
@@ -86,7 +87,7 @@ fn pod_certificate(source: &Value, path: &FieldPath<'_>, errors: &mut FieldError
     }
     let max = lifetime_max_s(signer);
     if let Some(seconds) =
-        int(source, "maxExpirationSeconds").filter(|it| !(LIFETIME_MIN_S..=max).contains(it))
+        int(source, "maxExpirationSeconds").filter(|seconds| !(LIFETIME_MIN_S..=max).contains(seconds))
     {
         let bound = if seconds > max { format!("<= {max}") } else { format!(">= {LIFETIME_MIN_S}") };
         let detail = format!("if provided, maxExpirationSeconds must be {bound}");

@@ -74,7 +74,8 @@ pub(super) fn validate_fields_match(pod: &Value, errors: &mut FieldErrors) {
     if !is_annotated(pod) {
         return;
     }
-    let (spec, path) = (at(pod, "spec"), FieldPath::new("spec"));
+    let spec = at(pod, "spec");
+    let path = FieldPath::new("spec");
     if let Some(annotation) = meta::annotation(pod, SECCOMP_POD) {
         let at_field = path.child("securityContext.seccompProfile");
         field_matches("seccomp", annotation, at(spec, "securityContext.seccompProfile"), &at_field, errors);

@@ -45,7 +45,8 @@ pub(super) fn validate_pod(
     at_spec: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let (resources, path) = (at(spec, "resources"), at_spec.child("resources"));
+    let resources = at(spec, "resources");
+    let path = at_spec.child("resources");
     if !resources.is_object() {
         return;
     }

@@ -173,7 +173,8 @@ fn label_keys(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 /// Validates node affinity, pod affinity and pod anti-affinity.
 pub(super) fn validate_affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (affinity, path) = (at(spec, "affinity"), path.child("affinity"));
+    let affinity = at(spec, "affinity");
+    let path = path.child("affinity");
     let at_nodes = path.child("nodeAffinity");
     let nodes = at(affinity, "nodeAffinity");
     if has(nodes, REQUIRED) {
@@ -252,7 +253,8 @@ fn node_term(term: &Value, check_values: bool, path: &FieldPath<'_>, errors: &mu
 
 /// Validates a node selector requirement. With `check_values`, its values must be valid label values.
 fn node_labels(expression: &Value, check_values: bool, item: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (values, at_values) = (list(expression, "values"), item.child("values"));
+    let values = list(expression, "values");
+    let at_values = item.child("values");
     match text(expression, "operator") {
         "In" | "NotIn" if values.is_empty() => {
             let detail = "must be specified when `operator` is 'In' or 'NotIn'";
@@ -281,7 +283,8 @@ fn node_labels(expression: &Value, check_values: bool, item: &FieldPath<'_>, err
 }
 
 fn node_field(field: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (values, at_values) = (list(field, "values"), item.child("values"));
+    let values = list(field, "values");
+    let at_values = item.child("values");
     match text(field, "operator") {
         "In" | "NotIn" => {
             if values.len() != 1 {

@@ -126,7 +126,8 @@ fn sysctls(all: &[Value], spec: &Value, path: &FieldPath<'_>, errors: &mut Field
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, sysctl) in all.iter().enumerate() {
         let item = path.index(i);
-        let (name, at_field) = (text(sysctl, "name"), item.child("name"));
+        let name = text(sysctl, "name");
+        let at_field = item.child("name");
         if name.is_empty() {
             errors.push(FieldError::required(at_field, ""));
         } else if !names::is_sysctl(name) {

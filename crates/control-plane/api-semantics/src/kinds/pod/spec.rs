@@ -114,7 +114,8 @@ fn hostname_override(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldError
 
 /// Checks that apply to pods but not to templates, which predate them.
 pub(super) fn validate_pod_only(object: &Value, errors: &mut FieldErrors) {
-    let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+    let spec = at(object, "spec");
+    let path = FieldPath::new("spec");
     volumes::validate_ephemeral_claims(object, &path, errors);
     volumes::validate_projected_tokens(spec, &path, errors);
     for kind in ["containers", "initContainers"] {
@@ -127,7 +128,8 @@ pub(super) fn validate_pod_only(object: &Value, errors: &mut FieldErrors) {
 
 /// Checks that apply only on create.
 pub(super) fn validate_create(object: &Value, errors: &mut FieldErrors) {
-    let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+    let spec = at(object, "spec");
+    let path = FieldPath::new("spec");
     if !list(spec, "ephemeralContainers").is_empty() {
         errors.push(FieldError::forbidden(path.child("ephemeralContainers"), "cannot be set on create"));
     }

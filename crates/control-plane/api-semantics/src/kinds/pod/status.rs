@@ -45,7 +45,8 @@ fn by_name<'a>(items: &'a [Value], key: &str) -> HashMap<&'a str, &'a Value> {
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     super::update::validate_annotations(new, old, errors);
     let path = FieldPath::new("status");
-    let (status, before) = (at(new, "status"), at(old, "status"));
+    let status = at(new, "status");
+    let before = at(old, "status");
     conditions(status, &path, errors);
     nominated_node_name(status, old, &path, errors);
     observed_generation(status, &path, errors);

@@ -68,7 +68,8 @@ pub(in crate::kinds) fn label_deprecation(label: &str) -> Option<&'static str> {
 /// Returns the warnings for the pod or template at `path`.
 pub(in crate::kinds) fn warnings(pod: &Value, path: &FieldPath<'_>) -> Vec<String> {
     let mut out = Vec::new();
-    let (spec, at_spec) = (at(pod, "spec"), path.child("spec"));
+    let spec = at(pod, "spec");
+    let at_spec = path.child("spec");
     labels(spec, &at_spec, &mut out);
     let metadata = path.child("metadata");
     let annotations = metadata.child("annotations");
@@ -89,7 +90,8 @@ pub(in crate::kinds) fn warnings(pod: &Value, path: &FieldPath<'_>) -> Vec<Strin
         if has_profiles {
             profiles::container_warnings(pod, container, &annotations, &mut out);
         }
-        let (resources, at_resources) = (at(container, "resources"), path.child("resources"));
+        let resources = at(container, "resources");
+        let at_resources = path.child("resources");
         for kind in ["limits", "requests"] {
             fractional_bytes(at(resources, kind), &at_resources.child(kind), &mut out);
         }

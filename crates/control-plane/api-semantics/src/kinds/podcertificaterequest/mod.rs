@@ -30,7 +30,8 @@ impl Kind for PodCertificateRequest {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
-        let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
+        let spec = at(object, "spec");
+        let path = FieldPath::new("spec");
         let signer = text(spec, "signerName");
         naming::validate_signer(signer, &path.child("signerName"), errors);
         validate_user_annotations(spec, "unverifiedUserAnnotations", &path, errors);

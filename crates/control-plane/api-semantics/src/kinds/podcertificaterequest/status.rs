@@ -29,7 +29,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
         return;
     }
     let has_certificate =
-        !text(new, CHAIN).is_empty() || [NOT_BEFORE, NOT_AFTER, REFRESH].iter().any(|it| has(new, it));
+        !text(new, CHAIN).is_empty() || [NOT_BEFORE, NOT_AFTER, REFRESH].iter().any(|field| has(new, field));
     let detail = match (outcome(old), outcome(new)) {
         (Some(_), _) if at(new, "status") == at(old, "status") => return,
         (Some(_), _) => "immutable after PodCertificateRequest is issued, denied, or failed",

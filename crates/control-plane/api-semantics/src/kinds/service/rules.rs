@@ -25,7 +25,8 @@ const RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// Validates a Service. IPs that `old` had may stay even if invalid; it is `Null` on create.
 pub(super) fn validate(object: &Value, old: &Value, errors: &mut FieldErrors) {
-    let (spec, before) = (at(object, "spec"), at(old, "spec"));
+    let spec = at(object, "spec");
+    let before = at(old, "spec");
     let path = FieldPath::new("spec");
     topology(object, errors);
     if list(spec, "ports").is_empty() && !is_headless(spec) && !is_external_name(spec) {

@@ -128,7 +128,8 @@ async fn bind(
         }
     };
     let object = registry.lister().get_at(at, "", plural, namespace, name).await?;
-    let (uid, requested) = (object.uid(), meta::text(reference, "uid"));
+    let uid = object.uid();
+    let requested = meta::text(reference, "uid");
     if !requested.is_empty() && requested != uid {
         let message = format!(
             "the UID in the bound object reference ({requested}) does not match the UID in record. \

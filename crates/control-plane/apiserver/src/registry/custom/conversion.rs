@@ -152,7 +152,9 @@ impl Webhook {
 
 /// Checks that a converted object has the desired version and the original's kind and identity.
 fn check(converted: &Value, input: &Value, desired: &str) -> Result<(), ObjectError> {
-    let (version, kind, expected) = (meta::api_version(converted), meta::kind(converted), meta::kind(input));
+    let version = meta::api_version(converted);
+    let kind = meta::kind(converted);
+    let expected = meta::kind(input);
     if version != desired {
         return Err(ObjectError::Version { expected: desired.to_owned(), received: version.to_owned() });
     }

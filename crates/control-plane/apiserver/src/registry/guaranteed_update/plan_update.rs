@@ -122,7 +122,8 @@ fn check_preconditions(
     let row = target.row;
     let name = target.key.name();
     if target.is_replace {
-        let (uid, own) = (meta::uid(new), meta::uid(old));
+        let uid = meta::uid(new);
+        let own = meta::uid(old);
         if !uid.is_empty() && uid != own {
             return Err(failure::uid_mismatch(row, "", name, uid, own));
         }

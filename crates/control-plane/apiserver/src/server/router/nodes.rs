@@ -103,7 +103,7 @@ impl HandlerChain {
             let own = relations.as_ref().and_then(|relations| relations.node(&name));
             own.is_some_and(|own| {
                 checked_revision.replace(own.revision) == Some(own.revision)
-                    || (bound.as_ref().is_none_or(|it| it.matches(&own))
+                    || (bound.as_ref().is_none_or(|binding| binding.matches(&own))
                         && (!needs_certificates || has_certificates(&own)))
             })
         };

@@ -39,8 +39,10 @@ const BACKLOG_BYTES: usize = 60 * 1024;
 pub(super) fn restore_headers(parts: &mut Parts, info: &RequestInfo) {
     let offered =
         parts.headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
-    let (tokens, others): (Vec<&str>, Vec<&str>) =
-        offered.flat_map(|value| value.split(',')).map(str::trim).partition(|it| it.starts_with(BEARER));
+    let (tokens, others): (Vec<&str>, Vec<&str>) = offered
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .partition(|protocol| protocol.starts_with(BEARER));
     if let Some(encoded) = tokens.first() {
         // An undecodable token must fail authentication, not count as anonymous.
         let token = URL_SAFE_NO_PAD.decode(&encoded[BEARER.len()..]).ok().filter(|token| !token.is_empty());

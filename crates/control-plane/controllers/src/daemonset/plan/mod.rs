@@ -238,8 +238,9 @@ impl<'a> Cx<'a> {
 
     fn pod(&self, node: &Node, new: NewPod<'a>) -> Pod {
         let fallback = self.fallback.as_ref().filter(|_| matches!(new, NewPod::Fallback));
-        let (template, hash) =
-            fallback.map_or((&self.spec.template, self.hash), |it| (&it.template, it.hash.as_str()));
+        let (template, hash) = fallback.map_or((&self.spec.template, self.hash), |revision| {
+            (&revision.template, revision.hash.as_str())
+        });
         let owner = object::controller_reference(self.set);
         let mut pod = plan::pod_from(template, &self.set.metadata, owner);
         let labels = pod.metadata.labels.get_or_insert_default();

@@ -72,8 +72,9 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let Some(spec) = service.spec.as_ref() else { return plan };
     let selector = spec.selector.as_ref().filter(|selector| !selector.is_empty());
     let external = spec.type_.as_deref() == Some("ExternalName");
-    let is_selected =
-        |pod: &Pod| selector.is_some_and(|it| object::has_labels(it, pod.metadata.labels.as_ref()));
+    let is_selected = |pod: &Pod| {
+        selector.is_some_and(|selector| object::has_labels(selector, pod.metadata.labels.as_ref()))
+    };
     let mut pods: Vec<&Pod> = snapshot.pods.iter().map(|pod| &**pod).filter(|pod| is_selected(pod)).collect();
     pods.retain(|pod| !object::is_finished(pod));
     if let Some(message) = limits::exceeded(spec, pods.len()) {

@@ -158,7 +158,9 @@ fn trigger_time(snapshot: &Snapshot, service: &Service, backends: &[Backend<'_>]
     }
     let endpoints = snapshot.slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let serving: BTreeSet<&str> = endpoints
-        .filter(|endpoint| endpoint.conditions.as_ref().is_some_and(|it| it.serving == Some(true)))
+        .filter(|endpoint| {
+            endpoint.conditions.as_ref().is_some_and(|conditions| conditions.serving == Some(true))
+        })
         .filter_map(|endpoint| endpoint.target_ref.as_ref()?.uid.as_deref())
         .collect();
     backends

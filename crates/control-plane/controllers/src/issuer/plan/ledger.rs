@@ -75,20 +75,24 @@ impl Ledger {
         let bytes_max = if is_renewal { LEDGER_BYTES_MAX } else { NEW_ORDERS_BYTES_MAX };
         let mut delays = vec![
             self.full_until(bytes_max, |_| true).map(|until| (until, "orders this week")),
-            self.full_until(NAMESPACE_BYTES_MAX, |it| it.namespace == namespace)
+            self.full_until(NAMESPACE_BYTES_MAX, |entry| entry.namespace == namespace)
                 .map(|until| (until, "orders from this namespace this week")),
             self.latest(hosts).map(|latest| (latest.retry_at, "failures")),
             self.exceeded(&ORDERS, |_| true),
-            self.exceeded(&CERTIFICATES_PER_SET, |it| it.is_issued != Some(false) && it.hosts == *hosts),
+            self.exceeded(&CERTIFICATES_PER_SET, |entry| {
+                entry.is_issued != Some(false) && entry.hosts == *hosts
+            }),
         ];
         for host in hosts {
             let has_name =
-                |it: &Entry| it.hosts.iter().any(|other| validated_name(other) == validated_name(host));
-            delays.push(self.exceeded(&FAILURES_PER_HOST, |it| it.is_issued != Some(true) && has_name(it)));
-            let is_new_of_domain = |it: &Entry| {
-                it.is_issued != Some(false)
-                    && !it.is_renewal
-                    && it.hosts.iter().any(|other| domain(other) == domain(host))
+                |entry: &Entry| entry.hosts.iter().any(|other| validated_name(other) == validated_name(host));
+            delays.push(
+                self.exceeded(&FAILURES_PER_HOST, |entry| entry.is_issued != Some(true) && has_name(entry)),
+            );
+            let is_new_of_domain = |entry: &Entry| {
+                entry.is_issued != Some(false)
+                    && !entry.is_renewal
+                    && entry.hosts.iter().any(|other| domain(other) == domain(host))
             };
             delays.push(self.exceeded(&CERTIFICATES_PER_DOMAIN, is_new_of_domain).filter(|_| !is_renewal));
         }
@@ -108,10 +112,10 @@ impl Ledger {
     ) -> u32 {
         let at = now.as_second();
         let earlier = self.latest(hosts).map_or(0, |latest| latest.failures);
-        self.0.retain(|it| match it.is_issued {
+        self.0.retain(|entry| match entry.is_issued {
             // A failure outlives the short windows only as the state of a back-off.
-            Some(false) if it.hosts == *hosts => it.at + ORDERS.1 > at,
-            _ => (it.at + WEEK_S).max(it.retry_at) > at,
+            Some(false) if entry.hosts == *hosts => entry.at + ORDERS.1 > at,
+            _ => (entry.at + WEEK_S).max(entry.retry_at) > at,
         });
         let backoff_s = BACKOFF_S_MIN.saturating_mul(2_i64.saturating_pow(earlier)).min(BACKOFF_S_MAX);
         let failures = earlier.saturating_add(1);
@@ -152,17 +156,17 @@ impl Ledger {
     }
 
     fn latest(&self, hosts: &BTreeSet<String>) -> Option<&Entry> {
-        self.0.iter().rfind(|it| it.hosts == *hosts)
+        self.0.iter().rfind(|entry| entry.hosts == *hosts)
     }
 
     /// When the entries that `counts` selects will fit in `bytes_max` again; `None` if they do.
     fn full_until(&self, bytes_max: usize, counts: impl Fn(&Entry) -> bool) -> Option<i64> {
         let mut bytes = 0;
-        let excess = self.0.iter().rev().filter(|it| counts(it)).find(|it| {
-            bytes += serde_json::to_vec(it).map_or(0, |json| json.len() + 1);
+        let excess = self.0.iter().rev().filter(|entry| counts(entry)).find(|entry| {
+            bytes += serde_json::to_vec(entry).map_or(0, |json| json.len() + 1);
             bytes > bytes_max
         });
-        excess.map(|it| it.at + WEEK_S)
+        excess.map(|entry| entry.at + WEEK_S)
     }
 
     /// When `limit` next allows an order, given the entries that `counts` selects.
@@ -171,7 +175,7 @@ impl Ledger {
         self.0
             .iter()
             .rev()
-            .filter(|it| counts(it))
+            .filter(|entry| counts(entry))
             .nth(orders_max - 1)
             .map(|oldest| (oldest.at + window_s, cause))
     }

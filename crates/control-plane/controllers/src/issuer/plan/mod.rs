@@ -104,7 +104,7 @@ pub fn requests(
     has_acme: bool,
 ) -> Vec<Request> {
     let mut all = Vec::new();
-    for ingress in ingresses.iter().filter(|it| ingress::is_served(it, classes)) {
+    for ingress in ingresses.iter().filter(|ingress| ingress::is_served(ingress, classes)) {
         let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()).take(REQUESTS_MAX);
         let named =
             entries.filter_map(|tls| Some((tls.secret_name.clone()?, tls.hosts.clone().unwrap_or_default())));
@@ -222,7 +222,8 @@ impl Request {
             return Err(format!("a certificate must list 1 to {HOSTS_MAX} hosts"));
         }
         for host in &self.hosts {
-            if authority.issuer == Issuer::Cluster && !DEVELOPMENT_DOMAINS.iter().any(|it| host.ends_with(it))
+            if authority.issuer == Issuer::Cluster
+                && !DEVELOPMENT_DOMAINS.iter().any(|domain| host.ends_with(domain))
             {
                 return Err(format!(
                     "the cluster CA signs only names under .localhost and .test, not {host}"

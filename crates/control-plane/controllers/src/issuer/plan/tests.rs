@@ -64,7 +64,7 @@ fn references_to_one_secret_share_a_certificate() {
     ];
     for (has_acme, expected) in [(true, "own lego manager"), (false, "own")] {
         let requests = requests(&ingresses, &classes, &Objects::default(), has_acme);
-        assert_eq!(requests.into_iter().map(|it| it.hosts).collect::<Vec<_>>(), [hosts(expected)]);
+        assert_eq!(requests.into_iter().map(|request| request.hosts).collect::<Vec<_>>(), [hosts(expected)]);
     }
 }
 
@@ -94,7 +94,8 @@ fn issues_missing_expiring_or_mismatched_certificate() {
     ] {
         let decision = request("a b").decide(Some(ACME), secret.as_ref(), inspect, at(day * DAY_S));
         assert_eq!(
-            Some(decision).filter(|it| !matches!(it, IssuanceDecision::Refuse("SecretNotOwned", _))),
+            Some(decision)
+                .filter(|decision| !matches!(decision, IssuanceDecision::Refuse("SecretNotOwned", _))),
             expected,
             "{case}"
         );

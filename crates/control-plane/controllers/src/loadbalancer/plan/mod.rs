@@ -55,8 +55,12 @@ pub fn node_address(node: &Node) -> Option<IpAddr> {
         return None;
     }
     let status = node.status.as_ref()?;
-    status.conditions.iter().flatten().find(|it| it.type_ == "Ready" && it.status == "True")?;
-    status.addresses.iter().flatten().find(|it| it.type_ == "InternalIP")?.address.parse().ok()
+    status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
+    status.addresses.iter().flatten().find(|address| address.type_ == "InternalIP")?.address.parse().ok()
 }
 
 /// Brings the statuses of all load balancers up to date.
@@ -216,7 +220,7 @@ fn serves(service: &Service, slices: &[Arc<EndpointSlice>], node: &str) -> bool 
         return true;
     }
     slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).any(|endpoint| {
-        let is_ready = endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
+        let is_ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
         is_ready && endpoint.node_name.as_deref() == Some(node)
     })
 }
@@ -234,7 +238,7 @@ fn publish(plan: &mut Plan, service: &Service, assignment: Assignment, now: Time
     let mut updated = service.clone();
     let status = updated.status.get_or_insert_default();
     status.load_balancer =
-        Some(LoadBalancerStatus { ingress: Some(assignment.ingress).filter(|it| !it.is_empty()) });
+        Some(LoadBalancerStatus { ingress: Some(assignment.ingress).filter(|ingress| !ingress.is_empty()) });
     if has_new_problem {
         let conditions = status.conditions.get_or_insert_default();
         conditions.retain(|condition| condition.type_ != CONDITION);

@@ -27,7 +27,7 @@ pub(super) fn constraints(spec: &PodSpec) -> Option<Box<PodSpec>> {
 
 /// The names of the claims that a pod template mounts.
 pub(super) fn claims(spec: &PodSpec) -> Vec<String> {
-    let sources = spec.volumes.iter().flatten().filter_map(|it| it.persistent_volume_claim.as_ref());
+    let sources = spec.volumes.iter().flatten().filter_map(|volume| volume.persistent_volume_claim.as_ref());
     sources.map(|source| source.claim_name.clone()).collect()
 }
 
@@ -36,7 +36,9 @@ pub(super) fn first_claims(set: &StatefulSet) -> Vec<String> {
     let ordinal = set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
     let templates = set.spec.volume_claim_templates.iter().flatten();
     templates
-        .map(|it| format!("{}-{}-{ordinal}", object::name(&it.metadata), object::name(&set.metadata)))
+        .map(|template| {
+            format!("{}-{}-{ordinal}", object::name(&template.metadata), object::name(&set.metadata))
+        })
         .collect()
 }
 
@@ -51,7 +53,7 @@ pub fn fits_only_autonomous_nodes(
     let spec = constraints.unwrap_or(&unconstrained);
     let mut candidates = nodes
         .iter()
-        .filter(|node| fits(spec, node) && volumes.iter().all(|it| is_reachable(it, node)))
+        .filter(|node| fits(spec, node) && volumes.iter().all(|volume| is_reachable(volume, node)))
         .peekable();
     candidates.peek().is_some() && candidates.all(|node| is_autonomous(node))
 }
@@ -62,7 +64,8 @@ fn fits(spec: &PodSpec, node: &Node) -> bool {
     }
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let mut lasting =
-        taints.filter(|it| it.effect != "PreferNoSchedule" && !it.key.starts_with(CONDITION_TAINTS));
+        taints.filter(|taint| taint.effect != "PreferNoSchedule" && !taint.key.starts_with(CONDITION_TAINTS));
     matches_required(spec, node)
-        && lasting.all(|taint| spec.tolerations.iter().flatten().any(|it| tolerates(it, taint)))
+        && lasting
+            .all(|taint| spec.tolerations.iter().flatten().any(|toleration| tolerates(toleration, taint)))
 }

@@ -29,8 +29,11 @@ pub struct ServiceSnapshot {
 #[must_use]
 pub fn can_activate(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| {
-        let has_tcp =
-            spec.ports.iter().flatten().any(|port| port.protocol.as_deref().is_none_or(|it| it == "TCP"));
+        let has_tcp = spec
+            .ports
+            .iter()
+            .flatten()
+            .any(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"));
         has_tcp && spec.cluster_ip.as_deref().is_some_and(|address| !matches!(address, "" | "None"))
     })
 }
@@ -42,7 +45,9 @@ pub fn blocked_reason(pod: &Pod) -> Option<String> {
         Some(message) => format!("{reason}: {message}"),
         None => reason.to_owned(),
     };
-    if let Some(condition) = object::pod_condition(pod, "PodScheduled").filter(|it| it.status == "False") {
+    if let Some(condition) =
+        object::pod_condition(pod, "PodScheduled").filter(|condition| condition.status == "False")
+    {
         return Some(describe(condition.reason.as_deref().unwrap_or("Unschedulable"), &condition.message));
     }
     let status = pod.status.as_ref()?;

@@ -209,8 +209,10 @@ fn activation(
     workload: Option<Workload>,
     pods: &[Value],
 ) -> (Option<Activation>, Vec<String>) {
-    let pods: Vec<_> =
-        pods.iter().map(|it| Arc::new(serde_json::from_value(json!({"status": it})).unwrap())).collect();
+    let pods: Vec<_> = pods
+        .iter()
+        .map(|status| Arc::new(serde_json::from_value(json!({"status": status})).unwrap()))
+        .collect();
     let workloads: Vec<_> = workload.into_iter().map(|workload| (workload, pods.clone())).collect();
     let plan =
         plan_service(&ServiceSnapshot { service: Arc::new(service.clone()), workloads: workloads.clone() });

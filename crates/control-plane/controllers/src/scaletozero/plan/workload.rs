@@ -61,14 +61,15 @@ impl Workload {
         )?;
         let conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let holding = |kind| {
-            conditions
-                .clone()
-                .find(|it| it.type_.as_deref() == Some(kind) && it.status.as_deref() == Some("True"))
+            conditions.clone().find(|condition| {
+                condition.type_.as_deref() == Some(kind) && condition.status.as_deref() == Some("True")
+            })
         };
         let progress = holding("Progressing").filter(|_| spec.paused != Some(true));
         Some(Self {
-            is_rolling_out: progress.is_some_and(|it| it.reason.as_deref() != Some("NewReplicaSetAvailable")),
-            failure: holding(REPLICA_FAILURE).and_then(|it| it.message.clone()),
+            is_rolling_out: progress
+                .is_some_and(|condition| condition.reason.as_deref() != Some("NewReplicaSetAvailable")),
+            failure: holding(REPLICA_FAILURE).and_then(|condition| condition.message.clone()),
             ..workload
         })
     }
@@ -97,9 +98,10 @@ impl Workload {
             spec.template.as_ref(),
         )?;
         let mut conditions = set.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let failure = conditions
-            .find(|it| it.type_.as_deref() == Some(REPLICA_FAILURE) && it.status.as_deref() == Some("True"));
-        Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
+        let failure = conditions.find(|condition| {
+            condition.type_.as_deref() == Some(REPLICA_FAILURE) && condition.status.as_deref() == Some("True")
+        });
+        Some(Self { failure: failure.and_then(|condition| condition.message.clone()), ..workload })
     }
 
     /// Converts a ReplicationController.
@@ -109,8 +111,9 @@ impl Workload {
         let spec = controller.spec.as_ref()?;
         let workload = Self::new(resource, &controller.metadata, spec.replicas, spec.template.as_ref())?;
         let mut conditions = controller.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let failure = conditions.find(|it| it.type_ == REPLICA_FAILURE && it.status == "True");
-        Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
+        let failure =
+            conditions.find(|condition| condition.type_ == REPLICA_FAILURE && condition.status == "True");
+        Some(Self { failure: failure.and_then(|condition| condition.message.clone()), ..workload })
     }
 
     /// Converts a custom resource; `fields` is everything but its metadata. Pod labels come from
@@ -144,7 +147,8 @@ impl Workload {
         template: Option<&PodTemplateSpec>,
     ) -> Option<Self> {
         let mut settings = Settings::of(meta).filter(|_| !object::is_deleting(meta))?;
-        let concurrency = template.and_then(|it| object::annotation(it.metadata.as_ref()?, CONCURRENCY));
+        let concurrency =
+            template.and_then(|template| object::annotation(template.metadata.as_ref()?, CONCURRENCY));
         settings.activation.concurrency =
             concurrency.and_then(|text| text.parse().ok()).filter(|limit| *limit > 0);
         Some(Self {
@@ -154,9 +158,14 @@ impl Workload {
                 name: object::name(meta).to_owned(),
             },
             uid: object::uid(meta).to_owned(),
-            pod_labels: template.and_then(|it| it.metadata.as_ref()?.labels.clone()).unwrap_or_default(),
-            constraints: template.and_then(|it| placement::constraints(it.spec.as_ref()?)),
-            claims: template.and_then(|it| it.spec.as_ref()).map(placement::claims).unwrap_or_default(),
+            pod_labels: template
+                .and_then(|template| template.metadata.as_ref()?.labels.clone())
+                .unwrap_or_default(),
+            constraints: template.and_then(|template| placement::constraints(template.spec.as_ref()?)),
+            claims: template
+                .and_then(|template| template.spec.as_ref())
+                .map(placement::claims)
+                .unwrap_or_default(),
             replicas: replicas.unwrap_or(1),
             resource_version: meta.resource_version.clone(),
             settings,

@@ -66,8 +66,9 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let app = &*snapshot.app;
     let mut plan = Plan::default();
     let deployment = snapshot.deployment.as_deref();
-    let is_operators =
-        deployment.is_some_and(|it| is_controlled(app, &it.metadata) && !is_ours(app, &it.metadata));
+    let is_operators = deployment.is_some_and(|deployment| {
+        is_controlled(app, &deployment.metadata) && !is_ours(app, &deployment.metadata)
+    });
     if object::is_deleting(&app.metadata) || is_operators {
         return plan;
     }
@@ -76,8 +77,8 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         // Another controller runs the application.
         deployment
             .into_iter()
-            .filter(|it| is_ours(app, &it.metadata))
-            .for_each(|it| plan.write(Write::delete(it)));
+            .filter(|deployment| is_ours(app, &deployment.metadata))
+            .for_each(|deployment| plan.write(Write::delete(deployment)));
         return plan;
     }
     let spec = Spec::of(app).map_err(|message| Problem { reason: "InvalidSpec", message });
@@ -86,12 +87,12 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let writes = desired.as_ref().map(|desired| writes(snapshot, desired)).unwrap_or_default();
     let rejected = snapshot.failure.clone().filter(|_| !writes.is_empty());
     let problem = desired.err().or(rejected.map(|message| Problem { reason: "ApplyFailed", message }));
-    if problem.as_ref().is_some_and(|it| matches!(it.reason, "MissingSource" | "NameConflict")) {
+    if problem.as_ref().is_some_and(|problem| matches!(problem.reason, "MissingSource" | "NameConflict")) {
         plan.requeue(object::after(now, RETRY_S));
     }
     let observed = status::Observed {
-        deployment: deployment.filter(|it| is_ours(app, &it.metadata)),
-        has_service: snapshot.service.as_ref().is_some_and(|it| is_controlled(app, &it.metadata)),
+        deployment: deployment.filter(|deployment| is_ours(app, &deployment.metadata)),
+        has_service: snapshot.service.as_ref().is_some_and(|service| is_controlled(app, &service.metadata)),
         is_applied: writes.is_empty(),
         problem,
         unsupported,
@@ -113,7 +114,9 @@ fn desired_objects(snapshot: &Snapshot, spec: &Spec, executor: &ExecutorSpec) ->
 }
 
 fn check_name<K: TypedObject>(app: &SpinApp, existing: Option<&K>) -> Result<(), Problem> {
-    let Some(other) = existing.map(K::metadata).filter(|it| !is_controlled(app, it)) else { return Ok(()) };
+    let Some(other) = existing.map(K::metadata).filter(|metadata| !is_controlled(app, metadata)) else {
+        return Ok(());
+    };
     let message =
         format!("{} {} already exists and does not belong to this SpinApp", K::KIND, object::name(other));
     Err(Problem { reason: "NameConflict", message })
@@ -121,8 +124,9 @@ fn check_name<K: TypedObject>(app: &SpinApp, existing: Option<&K>) -> Result<(),
 
 fn writes(snapshot: &Snapshot, desired: &Desired) -> Vec<Write> {
     let secret = snapshot.secret.as_deref();
-    let deployment = snapshot.deployment.as_deref().filter(|it| !has_drifted(it, &desired.deployment));
-    let unused = secret.filter(|it| desired.secret.is_none() && is_ours(&snapshot.app, &it.metadata));
+    let deployment =
+        snapshot.deployment.as_deref().filter(|deployment| !has_drifted(deployment, &desired.deployment));
+    let unused = secret.filter(|secret| desired.secret.is_none() && is_ours(&snapshot.app, &secret.metadata));
     let writes = [
         desired.secret.as_ref().and_then(|object| apply(secret, object)),
         apply(deployment, &desired.deployment),
@@ -141,7 +145,7 @@ fn has_drifted(existing: &Deployment, desired: &Value) -> bool {
 /// Applies an object, unless the existing one has its checksum.
 fn apply<K: TypedObject>(existing: Option<&K>, desired: &Value) -> Option<Write> {
     let metadata = &desired["metadata"];
-    let checksum = existing.and_then(|it| object::annotation(it.metadata(), CHECKSUM));
+    let checksum = existing.and_then(|existing| object::annotation(existing.metadata(), CHECKSUM));
     (checksum != metadata["annotations"][CHECKSUM].as_str()).then(|| Write::Patch {
         target: TargetObject {
             resource: ResourceType::of::<K>(),

@@ -45,7 +45,8 @@ impl Desired {
         let mut labels = BTreeMap::from([("app.kubernetes.io/name".to_owned(), name.to_owned())]);
         labels.extend(spec.pod_labels.clone().into_iter().chain(selector.clone()));
         let mut annotations = spec.pod_annotations.clone();
-        annotations.extend(generated.as_ref().map(|(_, it)| (CHECKSUM.to_owned(), hash(&it.fingerprint))));
+        annotations
+            .extend(generated.as_ref().map(|(_, config)| (CHECKSUM.to_owned(), hash(&config.fingerprint))));
         let config_secret =
             generated.as_ref().map_or(&spec.runtime_config.load_from_secret, |(name, _)| name);
         let template = json!({

@@ -65,7 +65,7 @@ pub(super) fn render(config: &RuntimeConfig, sources: &Sources) -> Result<Option
     let versions: Vec<_> = sources.values().map(|source| &source.version).collect();
     let mut fingerprint = format!("{versions:?}");
     for (table, store) in stores(config) {
-        let options = store.options.iter().map(|it| (&it.name, &it.value, &it.value_from));
+        let options = store.options.iter().map(|option| (&option.name, &option.value, &option.value_from));
         let _ = write!(
             fingerprint,
             "{}",
@@ -118,8 +118,9 @@ fn value<'a>(option: &'a Setting, sources: &'a Sources) -> Result<Option<&'a str
 fn reference(option: &Setting) -> Option<(Source, &Value)> {
     let from = option.value_from.as_ref().filter(|_| option.value.is_empty())?;
     let name = |selector: &Value| selector["name"].as_str().unwrap_or_default().to_owned();
-    let config_map = from.get("configMapKeyRef").map(|it| (Source::ConfigMap(name(it)), it));
-    config_map.or_else(|| from.get("secretKeyRef").map(|it| (Source::Secret(name(it)), it)))
+    let config_map =
+        from.get("configMapKeyRef").map(|selector| (Source::ConfigMap(name(selector)), selector));
+    config_map.or_else(|| from.get("secretKeyRef").map(|selector| (Source::Secret(name(selector)), selector)))
 }
 
 /// A TOML basic string. It has JSON's escapes, and must also escape the delete character.

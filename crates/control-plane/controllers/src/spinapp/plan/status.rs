@@ -33,21 +33,21 @@ pub(super) fn patch(app: &SpinApp, observed: &Observed<'_>, now: Timestamp) -> O
     ];
     let mut conditions = app.status["conditions"].as_array().cloned().unwrap_or_default();
     for (kind, (status, reason, message)) in verdicts {
-        let at = conditions.iter().position(|it| it["type"] == kind);
-        let unchanged = at.map(|at| &conditions[at]).filter(|it| it["status"] == *status);
+        let at = conditions.iter().position(|condition| condition["type"] == kind);
+        let unchanged = at.map(|at| &conditions[at]).filter(|condition| condition["status"] == *status);
         let condition = json!({
             "type": kind,
             "status": status,
             "reason": reason,
             "message": message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)],
-            "lastTransitionTime": unchanged.map_or_else(|| format_seconds(now).into(), |it| it["lastTransitionTime"].clone()),
+            "lastTransitionTime": unchanged.map_or_else(|| format_seconds(now).into(), |condition| condition["lastTransitionTime"].clone()),
         });
         match at {
             Some(at) => conditions[at] = condition,
             None => conditions.push(condition),
         }
     }
-    let ready = observed.deployment.and_then(|it| it.status.as_ref()?.ready_replicas);
+    let ready = observed.deployment.and_then(|deployment| deployment.status.as_ref()?.ready_replicas);
     let status = json!({
         "conditions": conditions,
         "readyReplicas": ready.unwrap_or(0),
@@ -83,11 +83,11 @@ fn mirrored(deployment: Option<&Deployment>, kind: &str) -> Verdict {
         return verdict("Unknown", "DeploymentNotFound", "Deployment not found");
     };
     let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    match conditions.find(|it| it.type_.as_deref() == Some(kind)) {
-        Some(it) => verdict(
-            it.status.as_deref().unwrap_or("Unknown"),
-            it.reason.as_deref().unwrap_or("Unknown"),
-            it.message.as_deref().unwrap_or_default(),
+    match conditions.find(|condition| condition.type_.as_deref() == Some(kind)) {
+        Some(condition) => verdict(
+            condition.status.as_deref().unwrap_or("Unknown"),
+            condition.reason.as_deref().unwrap_or("Unknown"),
+            condition.message.as_deref().unwrap_or_default(),
         ),
         None => verdict("Unknown", "DeploymentPending", "The Deployment has no status yet"),
     }

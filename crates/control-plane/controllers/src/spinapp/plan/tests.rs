@@ -37,8 +37,12 @@ fn reconcile(snapshot: &mut Snapshot) -> Vec<String> {
 }
 
 fn condition(snapshot: &Snapshot, kind: &str) -> String {
-    let found =
-        snapshot.app.status["conditions"].as_array().unwrap().iter().find(|it| it["type"] == kind).unwrap();
+    let found = snapshot.app.status["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|condition| condition["type"] == kind)
+        .unwrap();
     ["status", "reason", "message"].map(|field| found[field].as_str().unwrap()).join(" ")
 }
 

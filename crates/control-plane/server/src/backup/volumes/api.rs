@@ -52,7 +52,9 @@ impl VolumeBackups for VolumeBackupApi {
             let found = self.find(&self.service.identify(namespace, claim).await?, None).await?;
             let mut backups: Vec<Backup> = found.into_iter().map(|(_, backup)| backup).collect();
             let now = Timestamp::now();
-            backups.sort_by_cached_key(|it| std::cmp::Reverse((it.created_at <= now, it.name.clone())));
+            backups.sort_by_cached_key(|backup| {
+                std::cmp::Reverse((backup.created_at <= now, backup.name.clone()))
+            });
             backups.dedup();
             Ok(backups)
         })

@@ -188,7 +188,7 @@ fn disk_use_mb(dir: &Path) -> Result<f64> {
             // Files are deleted during the walk.
             Err(error)
                 if error.depth() > 0
-                    && error.io_error().is_some_and(|it| it.kind() == ErrorKind::NotFound) => {}
+                    && error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound) => {}
             Err(error) => return Err(error.into()),
         }
     }

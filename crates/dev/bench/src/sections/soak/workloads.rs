@@ -82,7 +82,8 @@ impl Workload {
             Self::Namespace => churn_namespace(cluster, &api().await?, iteration).await,
             Self::ScaleFromZero => {
                 let path = format!("{DEPLOYMENTS}/idle");
-                wait_until(cluster, &api().await?, &path, |it| it["spec"]["replicas"] == 0).await?;
+                wait_until(cluster, &api().await?, &path, |workload| workload["spec"]["replicas"] == 0)
+                    .await?;
                 Http::get_once(cluster.gateway, "idle").await
             }
             Self::Disconnect => drop_connections(cluster).await,

@@ -91,7 +91,7 @@ pub fn select<'a>(steps: &'a [Step], prefixes: &[String]) -> Result<Vec<&'a Step
         );
     }
     let is_selected =
-        |step: &&Step| prefixes.is_empty() || prefixes.iter().any(|it| step.name.starts_with(it));
+        |step: &&Step| prefixes.is_empty() || prefixes.iter().any(|prefix| step.name.starts_with(prefix));
     Ok(steps.iter().filter(is_selected).collect())
 }
 

@@ -169,7 +169,11 @@ async fn external_authentication_decides_by_status() {
         let response = gateway.get("a", "/cookie", &format!("x-verdict: {verdict}\r\n")).await;
         assert_eq!(status(&response), expected);
         assert_eq!(field(&response, "www-authenticate"), (expected == 401).then_some("Bearer"));
-        assert_eq!(["sso=1", "app=1"].map(|it| response.contains(it)), [expected == 200; 2], "{response}");
+        assert_eq!(
+            ["sso=1", "app=1"].map(|cookie| response.contains(cookie)),
+            [expected == 200; 2],
+            "{response}"
+        );
     }
     let gateway = start(&[AUTH_URL, ("auth-always-set-cookie", "true")]).await;
     assert_eq!(field(&gateway.get("a", "/", "").await, "set-cookie"), Some("sso=1"));
@@ -201,7 +205,7 @@ async fn clients_cannot_forge_identity_headers() {
     let seen = field(&response, "> x-seen").unwrap().replace('|', "\n");
     assert_eq!(
         ["request", "> host", "> x-original-url", "> x-original-method", "body"]
-            .map(|it| field(&seen, it).unwrap()),
+            .map(|name| field(&seen, name).unwrap()),
         ["POST /auth HTTP/1.1", "web.sso.svc.cluster.local", "http://a/p?q", "PUT", ""]
     );
     let skipped = gateway.get("a", "/", &(from("192.0.2.1") + forged)).await;

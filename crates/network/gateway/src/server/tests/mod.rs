@@ -66,8 +66,10 @@ impl Gateway {
 
     /// Starts a gateway that serves these Ingresses, and trusts the test's `X-Forwarded-For` headers.
     async fn with_ingresses(ingresses: &[Value]) -> Self {
-        let ingresses: Vec<_> =
-            ingresses.iter().map(|it| Arc::new(serde_json::from_value(it.clone()).unwrap())).collect();
+        let ingresses: Vec<_> = ingresses
+            .iter()
+            .map(|ingress| Arc::new(serde_json::from_value(ingress.clone()).unwrap()))
+            .collect();
         let class = json!({"metadata": {"name": "ours"}, "spec": {"controller": CONTROLLER}});
         let classes = [Arc::new(serde_json::from_value(class).unwrap())];
         let service = Arc::new(serde_json::from_value(json!({"spec": {"ports": [{"port": 80}]}})).unwrap());
@@ -313,7 +315,7 @@ async fn respond(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Resp
     Ok(match &*path {
         // An authentication server that responds with the status in `x-verdict`, and the request in `x-seen`.
         "/auth" => {
-            let verdict = request.headers().get("x-verdict").map_or("401", |it| it.to_str().unwrap());
+            let verdict = request.headers().get("x-verdict").map_or("401", |header| header.to_str().unwrap());
             let response = Response::builder().status(verdict).header("x-seen", text.replace('\n', "|"));
             let response = response.header("remote-user", "ann").header("www-authenticate", "Bearer");
             response.header("set-cookie", "sso=1").body(TestBody::default()).unwrap()
@@ -327,7 +329,7 @@ async fn respond(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Resp
             frames(data(text).chain(stream::once(failure).map(|()| Err("cut".into()))).boxed())
         }
         "/endless" => {
-            frames(stream::repeat(Bytes::from(vec![0; 1 << 16])).map(|it| Ok(Frame::data(it))).boxed())
+            frames(stream::repeat(Bytes::from(vec![0; 1 << 16])).map(|chunk| Ok(Frame::data(chunk))).boxed())
         }
         "/grpc" => {
             let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())]);

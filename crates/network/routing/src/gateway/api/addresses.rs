@@ -25,8 +25,10 @@ impl<'a> Assignments<'a> {
             let named = requested_addresses(gateway);
             named_by_any.extend(named.iter().flatten().flatten().copied());
             let Ok(Some(range)) = address_pool(class) else { continue };
-            let is_named = |address: IpAddr| named.iter().flatten().any(|it| *it == Some(address));
-            let kept = status_addresses(gateway).find(|it| range.contains(it) && !is_named(*it));
+            let is_named =
+                |address: IpAddr| named.iter().flatten().any(|requested| *requested == Some(address));
+            let kept =
+                status_addresses(gateway).find(|address| range.contains(address) && !is_named(*address));
             // A Gateway with invalid addresses gets no new one, but keeps the one it has.
             if named.map_or(kept.is_some(), |named| named.contains(&None)) {
                 candidates.push((gateway, range, kept));
@@ -38,8 +40,9 @@ impl<'a> Assignments<'a> {
         let mut take = |address: &IpAddr| taken.insert(*address) && !lookup.is_node_address(*address);
         candidates.iter_mut().for_each(|(.., kept)| *kept = kept.filter(&mut take));
         let assigned = candidates.into_iter().filter_map(|(gateway, range, kept)| {
-            let address =
-                kept.or_else(|| range.hosts().filter(|it| !named_by_any.contains(it)).find(&mut take))?;
+            let address = kept.or_else(|| {
+                range.hosts().filter(|address| !named_by_any.contains(address)).find(&mut take)
+            })?;
             Some(((gateway.namespace(), gateway.name()), address))
         });
         Self(assigned.collect())
@@ -56,7 +59,7 @@ impl<'a> Assignments<'a> {
             return Ok(named);
         }
         let assigned = self.0.get(&(gateway.namespace(), gateway.name())).copied();
-        let all: Option<Vec<_>> = named.into_iter().map(|it| it.or(assigned).map(Some)).collect();
+        let all: Option<Vec<_>> = named.into_iter().map(|address| address.or(assigned).map(Some)).collect();
         Ok(all.unwrap_or_default())
     }
 }

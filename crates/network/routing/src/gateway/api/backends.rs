@@ -63,8 +63,8 @@ pub(super) fn service_port(
     }
     let spec = tcp_port(&service, port)
         .ok_or_else(|| fault("BackendNotFound", &format!("has no TCP port {port}")))?;
-    let is_http2 =
-        from.kind == "GRPCRoute" || spec.app_protocol.as_deref().is_some_and(|it| HTTP2.contains(&it));
+    let is_http2 = from.kind == "GRPCRoute"
+        || spec.app_protocol.as_deref().is_some_and(|protocol| HTTP2.contains(&protocol));
     Ok((
         ServicePort { namespace: namespace.to_owned(), name: name.clone(), port, is_http2, tls: None },
         service,
@@ -72,8 +72,9 @@ pub(super) fn service_port(
 }
 
 fn tcp_port(service: &Service, number: u16) -> Option<&PortSpec> {
-    ports(service)
-        .find(|it| it.port == i32::from(number) && it.protocol.as_deref().is_none_or(|it| it == "TCP"))
+    ports(service).find(|port| {
+        port.port == i32::from(number) && port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")
+    })
 }
 
 fn ports(service: &Service) -> impl Iterator<Item = &PortSpec> {
@@ -111,7 +112,9 @@ impl<'a> Policies<'a> {
         let key = (target.namespace.as_str(), target.name.as_str());
         let targeting = self.by_service.get(&key).map_or(&[][..], Vec::as_slice);
         let port = tcp_port(service, target.port);
-        let first_for = |section: Option<&str>| targeting.iter().position(|(_, it)| *it == section);
+        let first_for = |section: Option<&str>| {
+            targeting.iter().position(|(_, target_section)| *target_section == section)
+        };
         let chosen = first_for(port.and_then(|port| port.name.as_deref())).or_else(|| first_for(None));
         let mut tls = None;
         for (position, &(index, section)) in targeting.iter().enumerate() {
@@ -170,7 +173,7 @@ impl<'a> ResolvedPolicy<'a> {
         };
         let trust = trust.map_err(|fault| self.reject(gateway, fault)).ok()?;
         let names =
-            validation.subject_alt_names.iter().filter_map(|it| it.hostname.clone().or(it.uri.clone()));
+            validation.subject_alt_names.iter().filter_map(|name| name.hostname.clone().or(name.uri.clone()));
         let server_name = validation.hostname.clone();
         Some(BackendTls { server_name, trust, subject_alt_names: names.collect(), client_certificate: None })
     }

@@ -10,13 +10,17 @@ use crate::gateway::table::{Cors, Filter, HeaderChanges, PathChange, Redirect, T
 /// HTTP header or path.
 pub(super) fn translate(spec: &FilterSpec) -> Result<Option<Filter>, Fault> {
     Ok(Some(match spec {
-        FilterSpec { request_header_modifier: Some(it), .. } => Filter::RequestHeaders(header_changes(it)?),
-        FilterSpec { response_header_modifier: Some(it), .. } => Filter::ResponseHeaders(header_changes(it)?),
-        FilterSpec { request_redirect: Some(it), .. } => Filter::Redirect(redirect(it)?),
-        FilterSpec { url_rewrite: Some(it), .. } => {
-            Filter::Rewrite { host: it.hostname.clone(), path: path_change(&it.path)? }
+        FilterSpec { request_header_modifier: Some(modifier), .. } => {
+            Filter::RequestHeaders(header_changes(modifier)?)
         }
-        FilterSpec { cors: Some(it), .. } => Filter::Cors(cors(it)),
+        FilterSpec { response_header_modifier: Some(modifier), .. } => {
+            Filter::ResponseHeaders(header_changes(modifier)?)
+        }
+        FilterSpec { request_redirect: Some(settings), .. } => Filter::Redirect(redirect(settings)?),
+        FilterSpec { url_rewrite: Some(rewrite), .. } => {
+            Filter::Rewrite { host: rewrite.hostname.clone(), path: path_change(&rewrite.path)? }
+        }
+        FilterSpec { cors: Some(settings), .. } => Filter::Cors(cors(settings)),
         _ => return Ok(None),
     }))
 }
@@ -36,8 +40,9 @@ fn duration(text: &str) -> Option<Duration> {
     let numbers = text.split(char::is_alphabetic).filter(|number| !number.is_empty());
     let units = text.split(char::is_numeric).filter(|unit| !unit.is_empty());
     let part = |(number, unit): (&str, &str)| {
-        let (_, unit_ms) =
-            [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)].into_iter().find(|it| it.0 == unit)?;
+        let (_, unit_ms) = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)]
+            .into_iter()
+            .find(|known| known.0 == unit)?;
         Some(Duration::from_millis(u64::from(number.parse::<u32>().ok()?) * unit_ms))
     };
     numbers.zip(units).map(part).sum()

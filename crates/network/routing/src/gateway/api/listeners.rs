@@ -87,7 +87,8 @@ fn conflict(
     if listener.spec.port != port || listener.spec.protocol == "UDP" || !a.shares_address_with(b) {
         return None;
     }
-    let has_tls = |it: &ResolvedListener<'_>| matches!(it.spec.protocol.as_str(), "HTTPS" | "TLS");
+    let has_tls =
+        |listener: &ResolvedListener<'_>| matches!(listener.spec.protocol.as_str(), "HTTPS" | "TLS");
     let is_same_protocol = served.spec.protocol == listener.spec.protocol;
     let is_same_host = served.host == listener.host;
     if !is_same_protocol && (is_same_host || !has_tls(served) || !has_tls(listener)) {
@@ -146,9 +147,13 @@ impl<'a> ResolvedListener<'a> {
 
     fn choose_kinds(&mut self, supported: &[&'static str]) {
         let requested = &self.spec.allowed_routes.kinds;
-        let is_allowed = |kind: &&str| requested.is_empty() || requested.iter().any(|it| it.is(GROUP, kind));
+        let is_allowed = |kind: &&str| {
+            requested.is_empty() || requested.iter().any(|route_kind| route_kind.is(GROUP, kind))
+        };
         self.kinds = supported.iter().copied().filter(is_allowed).collect();
-        if let Some(other) = requested.iter().find(|it| !supported.iter().any(|kind| it.is(GROUP, kind))) {
+        if let Some(other) =
+            requested.iter().find(|route_kind| !supported.iter().any(|kind| route_kind.is(GROUP, kind)))
+        {
             let message = format!(
                 "Listener protocol {} does not support route kind {}",
                 self.spec.protocol, other.kind
@@ -167,8 +172,8 @@ impl<'a> ResolvedListener<'a> {
         }
         let mut tls = ServerTls { certificates, ..ServerTls::default() };
         let frontend = &parent.gateway.spec.tls.frontend;
-        let settings = frontend.per_port.iter().find(|it| it.port == self.spec.port);
-        let validation = &settings.map_or(&frontend.default, |it| &it.tls).validation;
+        let settings = frontend.per_port.iter().find(|settings| settings.port == self.spec.port);
+        let validation = &settings.map_or(&frontend.default, |settings| &settings.tls).validation;
         if let Some(validation) = validation.as_ref().filter(|_| self.spec.protocol == "HTTPS") {
             let from = Referrer { kind: "Gateway", namespace: parent.gateway.namespace() };
             tls.client_authorities =

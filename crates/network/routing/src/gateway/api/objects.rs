@@ -60,8 +60,9 @@ impl Gateway {
         let terminating = self.spec.listeners.iter().filter(|listener| listener.tls.mode == "Terminate");
         terminating.filter_map(|listener| {
             let mut references = listener.tls.certificate_refs.iter();
-            let own = references
-                .find(|it| it.is("", "Secret") && it.namespace_or(self.namespace()) == self.namespace())?;
+            let own = references.find(|reference| {
+                reference.is("", "Secret") && reference.namespace_or(self.namespace()) == self.namespace()
+            })?;
             Some((own.name.clone(), listener.hostname.iter().cloned().collect()))
         })
     }

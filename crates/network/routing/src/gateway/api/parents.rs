@@ -87,7 +87,7 @@ impl<'a> Parent<'a> {
                 .iter()
                 .flatten()
                 .flatten()
-                .any(|it| resolver.lookup.is_node_address(*it)),
+                .any(|address| resolver.lookup.is_node_address(*address)),
             keeps_published: addresses.is_err() && !matches!(range, Ok(None)),
             addresses: addresses.unwrap_or_default(),
             range: range.ok().flatten(),
@@ -132,7 +132,7 @@ impl<'a> Parent<'a> {
         let meets = |a: &Self, b: &Self| a.has_node_address && b.addresses.contains(&None);
         meets(self, other)
             || meets(other, self)
-            || self.addresses.iter().any(|it| other.addresses.contains(it))
+            || self.addresses.iter().any(|address| other.addresses.contains(address))
     }
 
     pub(super) fn shares_gateway_with(&self, other: &Self) -> bool {

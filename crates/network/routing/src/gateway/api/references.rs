@@ -90,9 +90,11 @@ impl Resolver<'_> {
     /// Rejects a reference into another namespace that has no ReferenceGrant for it.
     pub(super) fn check_reference_grant(&self, from: Referrer<'_>, to: &ObjectRef) -> Result<(), Fault> {
         let namespace = to.namespace_or(from.namespace);
-        let is_source = |it: &ObjectRef| it.is(GROUP, from.kind) && it.namespace_or("") == from.namespace;
-        let is_target =
-            |it: &ObjectRef| it.is(&to.group, &to.kind) && (it.name.is_empty() || it.name == to.name);
+        let is_source =
+            |source: &ObjectRef| source.is(GROUP, from.kind) && source.namespace_or("") == from.namespace;
+        let is_target = |target: &ObjectRef| {
+            target.is(&to.group, &to.kind) && (target.name.is_empty() || target.name == to.name)
+        };
         let allows = |grant: &Arc<ReferenceGrant>| {
             grant.namespace() == namespace
                 && grant.spec.from.iter().any(is_source)
@@ -111,9 +113,10 @@ impl Resolver<'_> {
         match (allowed.from.as_str(), &allowed.selector) {
             ("All", _) => true,
             ("Same", _) => own == other,
-            ("Selector", Some(selector)) => {
-                self.lookup.namespace(other).is_some_and(|it| selects(selector, it.metadata.labels.as_ref()))
-            }
+            ("Selector", Some(selector)) => self
+                .lookup
+                .namespace(other)
+                .is_some_and(|namespace| selects(selector, namespace.metadata.labels.as_ref())),
             _ => false,
         }
     }

@@ -146,7 +146,7 @@ impl<'a> ResolvedRoute<'a> {
                 let served = self.hosts.iter().filter_map(|host| hosts::intersection(host, &listener.host));
                 served.map(move |host| owners.check(&host_name(host), claimant))
             });
-            let denial = checks.next().and_then(Result::err).filter(|_| checks.all(|it| it.is_err()));
+            let denial = checks.next().and_then(Result::err).filter(|_| checks.all(|check| check.is_err()));
             if let Some(denial) = denial {
                 let message = format!("The route's hostname is not served: {denial}");
                 attachment.listeners = Err(Fault::new("NotAllowedByListeners", message));
@@ -214,8 +214,10 @@ impl RuleTranslator<'_, '_, '_> {
     fn add(&mut self, spec: &RuleSpec) -> Result<(), Fault> {
         let match_all = [MatchSpec::default()];
         let matches = if spec.matches.is_empty() { &match_all } else { spec.matches.as_slice() };
-        let matches: Vec<_> =
-            matches.iter().map(|it| matches::translate(it, &mut self.patterns)).collect::<Result<_, _>>()?;
+        let matches: Vec<_> = matches
+            .iter()
+            .map(|route_match| matches::translate(route_match, &mut self.patterns))
+            .collect::<Result<_, _>>()?;
         let mut rule = Rule {
             source: self.source.clone(),
             timeouts: filters::timeouts(&spec.timeouts),
@@ -251,8 +253,10 @@ impl RuleTranslator<'_, '_, '_> {
         for spec in specs {
             if let Some(mirror) = &spec.request_mirror {
                 let percent = (mirror.percent.unwrap_or(100), 100);
-                let (numerator, denominator) =
-                    mirror.fraction.as_ref().map_or(percent, |it| (it.numerator, it.denominator));
+                let (numerator, denominator) = mirror
+                    .fraction
+                    .as_ref()
+                    .map_or(percent, |fraction| (fraction.numerator, fraction.denominator));
                 let target = self.target(&mirror.backend_ref);
                 filters.extend(target.map(|target| Filter::Mirror { target, numerator, denominator }));
             } else if let Some(filter) = filters::translate(spec)? {

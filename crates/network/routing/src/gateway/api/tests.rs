@@ -127,13 +127,16 @@ impl World {
     /// The reasons of the abnormal conditions at a JSON pointer into an object's status.
     fn faults(&self, name: &str, pointer: &str) -> String {
         let conditions = self.writes(0)[name].pointer(pointer).unwrap()["conditions"].clone();
-        let unusual = conditions
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter(|it| it["type"] != it["reason"] && it["reason"] != "NoConflicts");
-        let shown = unusual.map(|it| {
-            format!("{}{}:{}", if it["status"] == "True" { "" } else { "!" }, it["type"], it["reason"])
+        let unusual = conditions.as_array().unwrap().iter().filter(|condition| {
+            condition["type"] != condition["reason"] && condition["reason"] != "NoConflicts"
+        });
+        let shown = unusual.map(|condition| {
+            format!(
+                "{}{}:{}",
+                if condition["status"] == "True" { "" } else { "!" },
+                condition["type"],
+                condition["reason"]
+            )
         });
         shown.collect::<Vec<_>>().join(" ").replace('"', "")
     }
@@ -460,7 +463,7 @@ fn listener_sets_follow_their_gateway_and_each_other() {
     let faults = ["older", "a-younger", "rival", "stranger"].map(|name| world.faults(name, ""));
     assert_eq!(faults, ["", lost, lost, "!Accepted:NotAllowed !Programmed:NotAllowed"]);
     assert_eq!(world.writes(0)["g"]["attachedListenerSets"], 1);
-    let has_routes = |it: &Listener| it.protocol != Protocol::Http(Vec::new());
+    let has_routes = |listener: &Listener| listener.protocol != Protocol::Http(Vec::new());
     assert_eq!(world.listeners().iter().map(has_routes).collect::<Vec<_>>(), [false, true]);
 }
 
@@ -482,8 +485,11 @@ fn port_policy_overrides_service_policy_and_fails_closed() {
         .with("BackendTLSPolicy", "a/unused", policy("u", None, "unused"))
         .route("HTTPRoute", "a/r", json!({"rules": [{"backendRefs": backends}]}));
     let rule = world.routes().remove(0).rule;
-    let tls: Vec<_> =
-        rule.backends.iter().map(|it| it.target.clone().map(|target| target.tls.unwrap())).collect();
+    let tls: Vec<_> = rule
+        .backends
+        .iter()
+        .map(|backend| backend.target.clone().map(|target| target.tls.unwrap()))
+        .collect();
     let names: Vec<_> = tls.iter().map(|tls| tls.as_ref().map(|tls| tls.server_name.as_str())).collect();
     assert_eq!(names, [Ok("port"), Ok("whole"), Err(&500)]);
     assert!(matches!(&tls[0].as_ref().unwrap().trust, Trust::Authorities(all) if all[0].name == "port"));
@@ -556,7 +562,8 @@ fn listeners_and_routes_cannot_take_the_host_of_an_older_ingress() {
         crate::gateway::claims::host_owners(&ingresses, &classes, super::claims(&objects, &Cluster));
     let listeners = translate(&objects).listeners(NODE);
     let [Listener { protocol: Protocol::Http(routes), .. }] = &listeners[..] else { panic!("{listeners:?}") };
-    let served: Vec<_> = routes.iter().map(|it| (it.rule.source.name.as_str(), it.host.clone())).collect();
+    let served: Vec<_> =
+        routes.iter().map(|route| (route.rule.source.name.as_str(), route.host.clone())).collect();
     let expected = [("owner", "shop.test"), ("thief", "own.test"), ("neighbor", "own.test")];
     assert_eq!(served, expected.map(|(name, host)| (name, Host::Exact(host.to_owned()))));
 }

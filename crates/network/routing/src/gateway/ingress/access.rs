@@ -63,7 +63,8 @@ pub fn ignored_access_control(canary: &Ingress, primary: &Ingress) -> Option<Str
     let own = own.map(|(name, value)| (format!("{PREFIX}{name}"), value));
     let others = foreign::protections(&canary.metadata).map(|(key, value)| (key.to_owned(), value));
     own.chain(others).find_map(|(key, value)| {
-        let is_inherited = object::annotation(&primary.metadata, &key).is_some_and(|it| it.trim() == value);
+        let is_inherited =
+            object::annotation(&primary.metadata, &key).is_some_and(|annotation| annotation.trim() == value);
         (!is_inherited).then_some(key)
     })
 }

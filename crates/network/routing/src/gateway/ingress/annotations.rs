@@ -153,11 +153,11 @@ impl Reader<'_> {
     fn cookie(&mut self) -> Option<CookieAffinity> {
         self.take("affinity", "cookie", |text| (text == "cookie").then_some(()))?;
         // Sessions never move while their endpoint exists, which both modes allow.
-        self.take("affinity-mode", "balanced or persistent", |it| {
-            matches!(it, "balanced" | "persistent").then_some(())
+        self.take("affinity-mode", "balanced or persistent", |mode| {
+            matches!(mode, "balanced" | "persistent").then_some(())
         });
-        let name =
-            self.take("session-cookie-name", "a name", |text| attribute(text).filter(|it| !it.contains('=')));
+        let name = self
+            .take("session-cookie-name", "a name", |text| attribute(text).filter(|name| !name.contains('=')));
         let mut attributes = String::new();
         let mut time = |name| self.take(name, "seconds", seconds);
         if let Some(age) = time("session-cookie-max-age").or(time("session-cookie-expires")) {

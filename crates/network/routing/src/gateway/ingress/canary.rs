@@ -23,7 +23,8 @@ pub(super) fn parse(ingress: &Ingress) -> (Option<Canary>, Vec<Problem>) {
     reader.take_names(|name, value| name != "canary" && value.is_empty());
     let is_valid = reader.flag("canary").is_some();
     let mut number = |name| reader.take(name, "a non-negative integer", |text| text.parse::<u32>().ok());
-    let (weight, weight_total) = (number("canary-weight"), number("canary-weight-total"));
+    let weight = number("canary-weight");
+    let weight_total = number("canary-weight-total");
     let behavior = |text: &str| matches!(text, "sticky" | "legacy").then(|| text == "sticky");
     let (header, header_value) = header(&mut reader).unzip();
     let canary = Canary {

@@ -21,8 +21,9 @@ pub(super) fn parse(reader: &mut Reader<'_>) -> Option<ExternalAuth> {
     }
     let expected = "an HTTP or HTTPS URL with a non-loopback host and only supported variables";
     let url = reader.take_strict("auth-url", expected, auth_url);
-    let method =
-        reader.take_strict("auth-method", "an HTTP method", |it| word(it).filter(|_| METHODS.contains(&it)));
+    let method = reader.take_strict("auth-method", "an HTTP method", |method| {
+        word(method).filter(|_| METHODS.contains(&method))
+    });
     let parameter = reader.take_strict("auth-signin-redirect-param", "a query parameter name", token);
     let sign_in =
         reader.take_strict("auth-signin", URL, |url| sign_in(url, parameter.as_deref().unwrap_or("rd")));
@@ -90,7 +91,7 @@ fn fixed_server(authority: &str, has_tls: bool) -> Option<AuthServer> {
 
 /// The name and namespace of the Service that a host name stands for.
 fn service_of(host: &str) -> Option<(&str, &str)> {
-    let relative = host.strip_suffix(CLUSTER_DOMAIN).and_then(|it| it.strip_suffix('.')).unwrap_or(host);
+    let relative = host.strip_suffix(CLUSTER_DOMAIN).and_then(|rest| rest.strip_suffix('.')).unwrap_or(host);
     let service = relative.strip_suffix(".svc")?.split_once('.');
     service.filter(|(_, namespace)| !namespace.is_empty() && !namespace.contains('.'))
 }
@@ -99,7 +100,7 @@ fn service_of(host: &str) -> Option<(&str, &str)> {
 fn is_loopback(host: &str) -> bool {
     let address = host.parse::<IpAddr>().map(|address| address.to_canonical());
     host.rsplit('.').next() == Some("localhost")
-        || address.is_ok_and(|it| it.is_loopback() || it.is_unspecified())
+        || address.is_ok_and(|address| address.is_loopback() || address.is_unspecified())
 }
 
 /// Appends the original URL as `parameter`, unless the URL already has that parameter.

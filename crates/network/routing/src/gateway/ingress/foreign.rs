@@ -39,7 +39,9 @@ const SERVICE_PROTECTIONS: [&str; 14] = [
 
 /// The key of an annotation with which a Service requests another controller's protection.
 pub fn service_protection(service: &Service) -> Option<&'static str> {
-    let is_set = |key: &&str| object::annotation(&service.metadata, key).is_some_and(|it| !is_off(it.trim()));
+    let is_set = |key: &&str| {
+        object::annotation(&service.metadata, key).is_some_and(|annotation| !is_off(annotation.trim()))
+    };
     SERVICE_PROTECTIONS.into_iter().find(is_set)
 }
 

@@ -104,11 +104,11 @@ pub fn table(
     owners: &HostOwners,
 ) -> Table {
     let mut served: Vec<&Ingress> =
-        ingresses.iter().map(|it| &**it).filter(|it| is_served(it, classes)).collect();
+        ingresses.iter().map(|ingress| &**ingress).filter(|ingress| is_served(ingress, classes)).collect();
     served.sort_by_key(|ingress| conflict_rank(ingress));
     let canaries = canaries(&served);
     let mut hosts = Hosts::default();
-    for ingress in served.iter().copied().filter(|it| !is_canary(it)) {
+    for ingress in served.iter().copied().filter(|ingress| !is_canary(ingress)) {
         hosts.add(ingress, rule_hosts(ingress), owners);
     }
     let mut table = Table::default();
@@ -129,7 +129,7 @@ pub fn table(
 /// Collects the backends of canaries. Of several for one path, the first counts.
 fn canaries<'a>(served: &[&'a Ingress]) -> Canaries<'a> {
     let mut canaries = Canaries::new();
-    for ingress in served.iter().filter(|it| is_canary(it)) {
+    for ingress in served.iter().filter(|ingress| is_canary(ingress)) {
         let (Some(canary), _) = canary::parse(ingress) else { continue };
         for (key, backend) in backends(ingress) {
             canaries.entry(key).or_insert_with(|| (canary.clone(), backend, *ingress));
@@ -450,7 +450,8 @@ impl<'a> Translator<'a> {
 
     fn has_tls(&self, host: &Host) -> bool {
         let Some(hosts) = &self.tls_hosts else { return true };
-        let domain = if let Host::Exact(name) = host { name.split_once('.').map(|it| it.1) } else { None };
+        let domain =
+            if let Host::Exact(name) = host { name.split_once('.').map(|parts| parts.1) } else { None };
         hosts.contains(host)
             || domain.is_some_and(|domain| hosts.contains(&Host::OneLabel(domain.to_owned())))
     }

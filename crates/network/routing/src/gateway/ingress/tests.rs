@@ -71,7 +71,8 @@ fn orders_exact_paths_then_longest_prefix_then_default_backend() {
     );
     let line =
         |route: &Route| format!("{} {:?} {:?}", route.rule.source.name, route.host, route.matcher.path);
-    let lines: Vec<String> = table.ingress_routes.iter().map(line).map(|it| it.replace('"', "")).collect();
+    let lines: Vec<String> =
+        table.ingress_routes.iter().map(line).map(|line| line.replace('"', "")).collect();
     assert_eq!(
         lines,
         [
@@ -99,8 +100,9 @@ fn backends_are_found_by_number_or_name() {
             json!({"metadata": {"namespace": "n"}, "spec": {"defaultBackend": backend(service, port)}});
         let translation = translate(&serde_json::from_value(object).unwrap(), &services);
         let target = translation.default_routes[0].rule.backends[0].target.as_ref();
-        let found =
-            target.map(|it| (it.port, it.is_http2)).map_err(|_| translation.problems[0].message.as_str());
+        let found = target
+            .map(|target| (target.port, target.is_http2))
+            .map_err(|_| translation.problems[0].message.as_str());
         assert_eq!(found, expected);
     }
 }
@@ -124,7 +126,7 @@ fn annotations_become_limits_and_filters() {
 
 #[test]
 fn wildcard_origin_never_allows_credentials() {
-    let allows = |annotations| matches!(&annotated(annotations).0.filters[..], [Filter::Cors(it)] if it.allows_credentials);
+    let allows = |annotations| matches!(&annotated(annotations).0.filters[..], [Filter::Cors(cors)] if cors.allows_credentials);
     assert!(!allows(&[("enable-cors", "true")]));
     assert!(allows(&[("enable-cors", "true"), ("cors-allow-origin", "https://a.test")]));
 }
@@ -238,7 +240,7 @@ fn canaries_only_extend_a_primary_in_their_namespace() {
             Err(status) => status.to_string(),
         };
         let backends: Vec<_> =
-            table.ingress_routes.iter().flat_map(|it| &it.rule.backends).map(describe).collect();
+            table.ingress_routes.iter().flat_map(|route| &route.rule.backends).map(describe).collect();
         assert_eq!(backends.join(" "), expected);
     }
 }
@@ -279,8 +281,9 @@ fn annotations_of_other_controllers_are_enforced_or_fail_closed() {
         ingress.metadata.annotations = Some([(key.to_owned(), value.to_owned())].into());
         let Translation { routes, problems, .. } = translate(&ingress, &services);
         let rule = &routes[0].1.rule;
-        let is_reported =
-            problems.iter().any(|it| it.reason == "UnsupportedAccessControl" && it.message.contains(key));
+        let is_reported = problems
+            .iter()
+            .any(|problem| problem.reason == "UnsupportedAccessControl" && problem.message.contains(key));
         assert_eq!(
             (rule.backends[0].target.is_err(), is_reported, rule.filters == [Filter::RequireTls]),
             (expected == "closed", expected == "closed", expected == "https"),

@@ -69,7 +69,10 @@ impl Assembly<'_> {
                 let path = self.scratch.join("module");
                 std::fs::write(&path, code).map_err(DiskError::new("write", &path))?;
                 staged.push((digest, path));
-                modules.iter_mut().filter(|it| it.digest == *whole).for_each(|it| it.digest = digest);
+                modules
+                    .iter_mut()
+                    .filter(|module| module.digest == *whole)
+                    .for_each(|module| module.digest = digest);
                 // Both use the same scratch directory.
                 drop(unpacker);
                 (unpacker, has_root) = (self.unpack(&layers, &files, config)?, true);
@@ -77,8 +80,8 @@ impl Assembly<'_> {
         }
         if has_root {
             let needed: HashSet<Digest> = modules.iter().map(|module| module.digest).collect();
-            let found = unpacker.write(root)?.into_iter().filter(|it| needed.contains(&it.digest));
-            staged.extend(found.map(|it| (it.digest, it.content)));
+            let found = unpacker.write(root)?.into_iter().filter(|module| needed.contains(&module.digest));
+            staged.extend(found.map(|module| (module.digest, module.content)));
         }
         Ok((modules, has_root.then_some(unpacker)))
     }

@@ -38,7 +38,9 @@ impl Source for Link {
 
 impl Link {
     fn new(old: &[u8], new: &[u8]) -> Self {
-        let (content, base, dir) = (content(new), content(old), tempfile::tempdir().unwrap());
+        let base = content(old);
+        let content = content(new);
+        let dir = tempfile::tempdir().unwrap();
         Self { dir, content, base, encoder: delta::Encoder::default(), allowance: 0.into() }
     }
 

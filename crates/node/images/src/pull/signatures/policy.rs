@@ -252,7 +252,7 @@ mod tests {
         ] {
             let requirements = policy.requirements(&name.parse().unwrap());
             assert_eq!(
-                requirements.iter().any(|it| matches!(it, Requirement::Reject)),
+                requirements.iter().any(|requirement| matches!(requirement, Requirement::Reject)),
                 is_rejected,
                 "{name}"
             );

@@ -144,7 +144,11 @@ impl Dispatcher {
                     if let (Some(span), Some(component)) = (span, app.app.components.get(index)) {
                         span.set_text("coracle.spin.component", &component.id);
                     }
-                    app.components.iter().take(index).filter(|it| it.program.http.is_some()).count()
+                    app.components
+                        .iter()
+                        .take(index)
+                        .filter(|component| component.program.http.is_some())
+                        .count()
                 }
                 Routed::Response(response) => return Ok(response),
             },

@@ -40,7 +40,10 @@ pub(super) async fn build(dir: &Path, options: &Options) -> Result<Vec<u8>> {
         None => packages::find_main(&go, &dir).await?,
     };
     let packages = packages::list(&go, "-deps", &main).await?;
-    ensure!(!packages.last().is_some_and(|it| it.is_library()), "invalid --package: expected a main package");
+    ensure!(
+        !packages.last().is_some_and(|package| package.is_library()),
+        "invalid --package: expected a main package"
+    );
     let overlay = overlay::write(&go, &packages, temporary.path()).await?;
 
     let module = temporary.path().join("module");

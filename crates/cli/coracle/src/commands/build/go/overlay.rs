@@ -30,8 +30,8 @@ pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path
     let mut edits = Vec::new();
     let mut directives = Vec::new();
     for &(path, change, content) in PACKAGES {
-        let found = packages.iter().find(|it| it.import_path == path && it.dir.is_absolute());
-        let Some(package) = found.filter(|it| change.applies_to(&it.go_files)) else { continue };
+        let found = packages.iter().find(|package| package.import_path == path && package.dir.is_absolute());
+        let Some(package) = found.filter(|package| change.applies_to(&package.go_files)) else { continue };
         let mut dir = package.dir.clone();
         let module = &package.module;
         // Go rejects overlays for its module cache, so the module is replaced with itself, under another path.

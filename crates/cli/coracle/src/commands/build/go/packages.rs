@@ -69,8 +69,8 @@ pub(super) async fn find_main(go: &Toolchain, dir: &Path) -> Result<String> {
     // `./...` matches nothing outside a module.
     let is_workspace = dir.join("go.work").is_file() && !dir.join("go.mod").is_file();
     let packages = list(go, "-find", if is_workspace { "work" } else { "./..." }).await?;
-    let commands = packages.iter().filter(|it| it.name == "main" && !it.go_files.is_empty());
-    let paths = commands.filter_map(|it| it.dir.strip_prefix(dir).ok());
+    let commands = packages.iter().filter(|package| package.name == "main" && !package.go_files.is_empty());
+    let paths = commands.filter_map(|package| package.dir.strip_prefix(dir).ok());
     choose_main(&paths.map(|path| format!("./{}", path.display())).collect::<Vec<_>>())
 }
 
@@ -95,7 +95,8 @@ fn choose_main(commands: &[String]) -> Result<String> {
 pub(super) fn explain_failure(packages: &[Package], log: &str) -> Option<Error> {
     let failed: Vec<_> = log.lines().filter_map(|line| line.strip_prefix("# ")).collect();
     let (main, dependencies) = packages.split_last()?;
-    let mut unvisited: HashMap<_, _> = dependencies.iter().map(|it| (&it.import_path, it)).collect();
+    let mut unvisited: HashMap<_, _> =
+        dependencies.iter().map(|package| (&package.import_path, package)).collect();
     let mut queue = VecDeque::from([(main, main.import_path.clone())]);
     let mut reports = Vec::new();
     let mut has_external = false;

@@ -101,7 +101,8 @@ pub(super) enum Change {
 impl Change {
     /// A partial replacement would collide with a release's own support for WASI.
     pub(super) fn applies_to(self, files: &[String]) -> bool {
-        matches!(self, Self::Replace) || !files.iter().any(|it| it.contains("_wasi") || it.contains("_wasm"))
+        matches!(self, Self::Replace)
+            || !files.iter().any(|file| file.contains("_wasi") || file.contains("_wasm"))
     }
 
     pub(super) fn hides(self, file: &str) -> bool {

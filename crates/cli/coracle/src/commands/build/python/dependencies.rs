@@ -90,8 +90,8 @@ fn expand(file: &Path, depth: usize) -> Result<Option<String>> {
 
 fn is_local(line: &str) -> bool {
     let is_path = line.contains('/')
-        || [".whl", ".tar.gz", ".zip"].iter().any(|it| line.contains(it))
-        || [".", "-e", "--editable", "-f", "--find-links"].iter().any(|it| line.starts_with(it));
+        || [".whl", ".tar.gz", ".zip"].iter().any(|extension| line.contains(extension))
+        || [".", "-e", "--editable", "-f", "--find-links"].iter().any(|prefix| line.starts_with(prefix));
     line.contains("file:") || (is_path && !line.contains("://"))
 }
 

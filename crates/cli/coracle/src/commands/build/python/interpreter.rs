@@ -178,7 +178,7 @@ mod tests {
         assert!(EXTENSION.starts_with(&wat::parse_file(assets.join("send.wat")).unwrap()));
         for entry in fs::read_dir(assets.join("coracle_runtime")).unwrap() {
             let name = format!("coracle_runtime/{}", entry.unwrap().file_name().to_string_lossy());
-            assert!(!name.ends_with(".py") || SOURCES.iter().any(|(it, _)| *it == name), "{name}");
+            assert!(!name.ends_with(".py") || SOURCES.iter().any(|(source, _)| *source == name), "{name}");
         }
     }
 }

@@ -68,7 +68,8 @@ mod tests {
     #[test]
     fn extends_the_world_of_a_project() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, wit) = (dir.path(), dir.path().join("wit"));
+        let dir = dir.path();
+        let wit = dir.join("wit");
         let default = World::of_project(dir, dir).unwrap();
         std::fs::create_dir(&wit).unwrap();
         let own =

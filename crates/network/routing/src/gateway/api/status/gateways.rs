@@ -28,24 +28,27 @@ pub(super) fn parent_patch(
 ) -> Option<StatusPatch> {
     let parent = &translation.parents[index];
     let listeners: Vec<_> =
-        translation.listeners.iter().enumerate().filter(|(_, it)| it.parent == index).collect();
+        translation.listeners.iter().enumerate().filter(|(_, listener)| listener.parent == index).collect();
     let own: Vec<_> = listeners.iter().map(|(_, listener)| *listener).collect();
     let statuses: Vec<_> =
         listeners.iter().map(|(index, _)| listener_status(translation, *index, nodes)).collect();
     let rejection = parent.rejection.clone().or_else(|| {
         let message = "None of the listeners is valid";
-        own.iter().all(|it| !it.is_served()).then(|| Fault::new("ListenersNotValid", message))
+        own.iter().all(|listener| !listener.is_served()).then(|| Fault::new("ListenersNotValid", message))
     });
-    let accepted = match own.iter().find(|it| !it.is_served()).filter(|_| rejection.is_none()) {
-        Some(it) => condition(
+    let accepted = match own.iter().find(|listener| !listener.is_served()).filter(|_| rejection.is_none()) {
+        Some(listener) => condition(
             "Accepted",
             true,
             "ListenersNotValid",
-            &format!("Listener {} is not valid", it.spec.name),
+            &format!("Listener {} is not valid", listener.spec.name),
         ),
         None => true_unless("Accepted", rejection.as_ref()),
     };
-    let pending = own.iter().filter(|it| it.is_served()).find_map(|it| closed_port(it, parent, nodes));
+    let pending = own
+        .iter()
+        .filter(|listener| listener.is_served())
+        .find_map(|listener| closed_port(listener, parent, nodes));
     if let Some(set) = parent.set {
         let conditions = [accepted, true_unless("Programmed", rejection.or(pending).as_ref())];
         let status = json!({ "conditions": conditions, "listeners": statuses });
@@ -53,7 +56,7 @@ pub(super) fn parent_patch(
     }
     let addresses = addresses(parent, nodes);
     let unprogrammed =
-        rejection.map(|it| Fault { reason: "Invalid", ..it }).or(addresses.clone().err()).or(pending);
+        rejection.map(|fault| Fault { reason: "Invalid", ..fault }).or(addresses.clone().err()).or(pending);
     let mut conditions =
         vec![accepted, true_unless("Programmed", unprogrammed.as_ref()), resolved_refs(parent, &own)];
     conditions.extend(insecure_mode(parent.gateway));
@@ -64,7 +67,7 @@ pub(super) fn parent_patch(
     let status = json!({
         "conditions": conditions,
         "listeners": statuses,
-        "addresses": addresses.map(|it| json!({ "type": "IPAddress", "value": it })).collect::<Value>(),
+        "addresses": addresses.map(|address| json!({ "type": "IPAddress", "value": address })).collect::<Value>(),
         "attachedListenerSets": attached_sets(translation, parent),
     });
     StatusPatch::for_whole_status(ResourceType::of::<Gateway>(), parent.gateway, status)
@@ -72,25 +75,25 @@ pub(super) fn parent_patch(
 
 fn listener_status(translation: &Translation<'_>, index: usize, nodes: &[GatewayNode]) -> Value {
     let listener = &translation.listeners[index];
-    let conflict = listener.rejection.as_ref().filter(|it| it.reason.ends_with("Conflict"));
+    let conflict = listener.rejection.as_ref().filter(|fault| fault.reason.ends_with("Conflict"));
     let unprogrammed = match &listener.rejection {
         Some(fault) => {
             Some(conflict.cloned().unwrap_or_else(|| Fault { reason: "Invalid", ..fault.clone() }))
         }
         None => closed_port(listener, &translation.parents[listener.parent], nodes),
     };
-    let unavailable = unprogrammed.clone().filter(|it| it.reason == "AddressNotUsable");
+    let unavailable = unprogrammed.clone().filter(|fault| fault.reason == "AddressNotUsable");
     let rejection =
-        listener.rejection.clone().or(unavailable.map(|it| Fault { reason: "PortUnavailable", ..it }));
-    let unprogrammed =
-        unprogrammed.map(|it| if listener.is_served() { Fault { reason: "Pending", ..it } } else { it });
+        listener.rejection.clone().or(unavailable.map(|fault| Fault { reason: "PortUnavailable", ..fault }));
+    let unprogrammed = unprogrammed
+        .map(|fault| if listener.is_served() { Fault { reason: "Pending", ..fault } } else { fault });
     let mut conditions = vec![
         true_unless("Accepted", rejection.as_ref()),
         true_unless("Programmed", unprogrammed.as_ref()),
         true_unless("ResolvedRefs", listener.unresolved.as_ref()),
         conflict.map_or_else(
             || condition("Conflicted", false, "NoConflicts", ""),
-            |it| true_because("Conflicted", it),
+            |fault| true_because("Conflicted", fault),
         ),
     ];
     conditions.extend(overlap(translation, listener));
@@ -124,8 +127,9 @@ fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAd
         return Err(Fault::new("AddressNotAssigned", "No free address in the GatewayClass's address range"));
     }
     // Pool addresses are published even while no node is Ready: the status is their only record.
-    let is_in_range = |it: &IpAddr| parent.range.is_some_and(|range| range.contains(it));
-    let is_node_address = |it: &IpAddr| nodes.iter().any(|node| node.address == *it || it.is_loopback());
+    let is_in_range = |address: &IpAddr| parent.range.is_some_and(|range| range.contains(address));
+    let is_node_address =
+        |address: &IpAddr| nodes.iter().any(|node| node.address == *address || address.is_loopback());
     let mut addresses = BTreeSet::new();
     for requested in &parent.addresses {
         match requested {
@@ -148,23 +152,29 @@ fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAd
 }
 
 fn resolved_refs(parent: &Parent<'_>, listeners: &[&ResolvedListener<'_>]) -> Value {
-    let of_listener = listeners.iter().find(|it| it.unresolved.is_some()).map(|it| {
-        Fault::new("ListenersNotResolved", format!("Listener {} has an invalid reference", it.spec.name))
+    let of_listener = listeners.iter().find(|listener| listener.unresolved.is_some()).map(|listener| {
+        Fault::new(
+            "ListenersNotResolved",
+            format!("Listener {} has an invalid reference", listener.spec.name),
+        )
     });
     true_unless("ResolvedRefs", parent.client_certificate.as_ref().err().or(of_listener.as_ref()))
 }
 
 fn insecure_mode(gateway: &Gateway) -> Option<Value> {
     let frontend = &gateway.spec.tls.frontend;
-    let settings = frontend.per_port.iter().map(|it| &it.tls).chain([&frontend.default]);
-    settings.filter_map(|it| it.validation.as_ref()).find(|it| it.mode == "AllowInsecureFallback")?;
+    let settings = frontend.per_port.iter().map(|port| &port.tls).chain([&frontend.default]);
+    settings
+        .filter_map(|tls| tls.validation.as_ref())
+        .find(|validation| validation.mode == "AllowInsecureFallback")?;
     let message = "Clients without a valid certificate are allowed";
     Some(condition("InsecureFrontendValidationMode", true, "ConfigurationChanged", message))
 }
 
 /// Counts a Gateway's ListenerSets that have a served listener.
 fn attached_sets(translation: &Translation<'_>, gateway: &Parent<'_>) -> usize {
-    let parents = translation.listeners.iter().filter(|it| it.is_served()).map(|it| it.parent);
+    let parents =
+        translation.listeners.iter().filter(|listener| listener.is_served()).map(|listener| listener.parent);
     let is_its_set = |parent: &Parent<'_>| parent.set.is_some() && parent.shares_gateway_with(gateway);
     parents.filter(|&index| is_its_set(&translation.parents[index])).collect::<BTreeSet<_>>().len()
 }
@@ -174,7 +184,7 @@ fn overlap(translation: &Translation<'_>, listener: &ResolvedListener<'_>) -> Op
     let overlaps = |other: &&ResolvedListener<'_>| {
         (other.parent, other.spec.port) == (listener.parent, listener.spec.port)
             && other.host != listener.host
-            && [other, listener].iter().all(|it| it.spec.protocol == "HTTPS")
+            && [other, listener].iter().all(|listener| listener.spec.protocol == "HTTPS")
             && hosts::intersection(&other.host, &listener.host).is_some()
     };
     let other = translation.listeners.iter().find(overlaps)?;

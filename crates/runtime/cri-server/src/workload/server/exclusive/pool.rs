@@ -204,7 +204,8 @@ impl Pool {
 
     /// Returns when to check again.
     fn check(self: &Arc<Self>) -> Option<Instant> {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let is_recent = |at: Instant| now < at + STALL_TIMEOUT;
         let is_moving = state.initialized.is_empty() || state.progress_at.is_some_and(is_recent);
         state.waiting.retain(|waiter| !waiter.reply.is_closed() && (is_moving || is_recent(waiter.since)));
