@@ -61,8 +61,9 @@ fn metrics_reference_is_up_to_date() {
 
 #[test]
 fn reference_covers_every_crate_with_metrics() {
-    let roots =
-        std::fs::read_dir(path("crates")).unwrap().map(|entry| entry.unwrap().path().join("src/lib.rs"));
+    let children = |directory| std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let groups = children(path("crates")).filter(|group| group.is_dir());
+    let roots = groups.flat_map(children).map(|directory| directory.join("src/lib.rs"));
     let defining: Vec<_> = roots
         .filter(|root| {
             root.exists() && std::fs::read_to_string(root).unwrap().contains("\npub const METRICS:")
