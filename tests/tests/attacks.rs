@@ -437,6 +437,22 @@ spec:
     Ok(())
 }
 
+#[tokio::test]
+async fn node_certificates_do_not_pass_as_servers() -> Result<()> {
+    let pki = Pki::load_or_create(None)?;
+    for name in ["cluster.example.com", "coracle.local", "localhost", "127.0.0.1"] {
+        let credential = coracle_bootstrap::credentials::node_credential(&pki, name)?;
+        let node = tokio_rustls::TlsAcceptor::from(Arc::new(tls::server(&credential, None)?));
+        let client = TlsConnector::from(Arc::new(tls::client(None, pki.ca_pem())?));
+        let (near, far) = tokio::io::duplex(16 << 10);
+        let (connected, _) =
+            tokio::join!(client.connect(ServerName::try_from(name)?, near), node.accept(far));
+        let error = connected.err().with_context(|| format!("the node passed as {name}"))?;
+        ensure!(error.to_string().contains("not valid for name"), "{error}");
+    }
+    Ok(())
+}
+
 async fn read_status(mut stream: TlsStream<TcpStream>) -> Result<u16> {
     let mut start = [0; 12];
     stream.read_exact(&mut start).await?;

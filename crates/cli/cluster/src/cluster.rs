@@ -402,8 +402,8 @@ impl Cluster {
             (settings.allow_host_path, settings.node_mounts) = (true, Some(spec.mounts.clone()));
         }
         let name = node_name.clone();
-        let identity = renewals
-            .issue_with("kubelet", self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
+        let identity =
+            renewals.issue_with("kubelet", self.server().pki(), move |pki| node_credential(pki, &name))?;
         let config = AgentConfig {
             node_ip,
             ranges: self.server().address_ranges(),

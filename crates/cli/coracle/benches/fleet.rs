@@ -120,8 +120,7 @@ fn server(dir: &Path, index: usize) -> (Server, String) {
 }
 
 async fn agent(pki: &Pki, name: String, servers: Vec<String>) -> (Uplink, kube::Client) {
-    let credential =
-        coracle_bootstrap::credentials::node_credential(pki, &name, [127, 0, 0, 1].into()).unwrap();
+    let credential = coracle_bootstrap::credentials::node_credential(pki, &name).unwrap();
     let tls = tls::client(Some(&credential), pki.ca_pem()).unwrap();
     let never = CancellationToken::new();
     let config = coracle_uplink::Config {
@@ -132,7 +131,7 @@ async fn agent(pki: &Pki, name: String, servers: Vec<String>) -> (Uplink, kube::
         heartbeat: Duration::from_secs(8),
     };
     let uplink = Uplink::start(config, never.clone());
-    let servers = ApiServers::via_uplink(uplink.clone());
+    let servers = ApiServers::via_uplink(uplink.relay());
     let follower = uplink.clone();
     tokio::spawn(async move { follower.watch_directory(|_| {}).await });
     let node = coracle_client::remote_with_tls(&servers, tls.clone(), None, "bench").unwrap();

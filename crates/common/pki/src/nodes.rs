@@ -9,9 +9,32 @@ use std::time::Duration;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificationRequest};
 
 use crate::{Error, Subject, tls};
+
+/// The domain of all [`serving_name`]s. Names below `invalid` never resolve (RFC 6761, section 6.4).
+const SERVING_SUFFIX: &str = ".node.invalid";
+/// How much of the digest a [`serving_name`] has, in bytes. A DNS label holds at most 31 bytes in hexadecimal.
+const SERVING_DIGEST_BYTES: usize = 20;
+
+/// Returns the only DNS name in a node's serving certificate, which servers and other nodes verify.
+///
+/// Agents choose their node names, and share a CA with the servers. A certificate for the node name itself would
+/// therefore be valid for any server that has that name, now or later. The name is hashed so that the result is a
+/// valid DNS name, whatever its length and characters.
+#[must_use]
+pub fn serving_name(node_name: &str) -> String {
+    let digest = Sha256::digest(node_name);
+    hex::encode(&digest[..SERVING_DIGEST_BYTES]) + SERVING_SUFFIX
+}
+
+/// Whether a DNS name is reserved for the serving certificates of nodes.
+#[must_use]
+pub fn is_serving_name(name: &str) -> bool {
+    name.trim_end_matches('.').to_ascii_lowercase().ends_with(SERVING_SUFFIX)
+}
 
 /// Validates a renewal and returns its subject. `cert_pem` must be a client certificate issued by `ca_pem`,
 /// expired or not. The CSR (PKCS#10) must have the same key and subject and no extensions.

@@ -135,7 +135,7 @@ fn api_config(
     let pki = &membership.pki;
     let renewals = &mut membership.renewals;
     let retired_chain = membership.rotation.as_ref().map(Rotation::retired_chain).unwrap_or_default();
-    let request = serving_cert_request(config, fabric_ip, service_ranges);
+    let request = serving_cert_request(config, fabric_ip, service_ranges)?;
     let serving = renewals.issue_with("apiserver", pki, move |pki| {
         let mut serving = pki.issue(&request)?;
         serving.cert_pem.push_str(&retired_chain);
@@ -213,7 +213,12 @@ fn serving_cert_request(
     config: &ServerConfig,
     fabric_ip: Ipv4Addr,
     service_ranges: ServiceRanges,
-) -> CertRequest {
+) -> Result<CertRequest> {
+    if let Some(name) = config.security.tls_sans.iter().find(|name| coracle_pki::nodes::is_serving_name(name))
+    {
+        anyhow::bail!("invalid --tls-san {name}: the domain is reserved for node certificates");
+    }
+
     let mut sans: Vec<String> = [
         "localhost",
         coracle_images::CLUSTER_REGISTRY,
@@ -231,5 +236,5 @@ fn serving_cert_request(
     sans.push(config.advertise().to_string());
     sans.push(config.listen.ip().to_string());
     sans.extend(config.security.tls_sans.iter().cloned());
-    CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server }
+    Ok(CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server })
 }

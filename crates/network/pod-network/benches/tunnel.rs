@@ -85,7 +85,7 @@ async fn measure((mut near, mut far): (BoxIo, BoxIo)) -> (f64, f64) {
 }
 
 fn settings(pki: &Pki, name: &str) -> (rustls::ServerConfig, rustls::ClientConfig) {
-    let sans = vec![name.to_owned(), "127.0.0.1".to_owned()];
+    let sans = vec![coracle_pki::nodes::serving_name(name), "127.0.0.1".to_owned()];
     let request = CertRequest { cn: format!("system:node:{name}"), org: None, sans, usage: Usage::Both };
     let identity = tls::Identity::new(&pki.issue(&request).unwrap()).unwrap();
     let server = tls::rotating_mutual_server(&identity, pki.ca_pem()).unwrap();

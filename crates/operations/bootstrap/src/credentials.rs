@@ -8,7 +8,6 @@
 //! with its key ([`crate::expired_certs`]); once it is deleted, the agent needs a new token.
 
 use std::fs::read_to_string;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_client::{Api, ApiServers, ObjectKey, api_message, await_condition, remote_with_tls, user_agent};
 use coracle_hint::WithHint as _;
+use coracle_pki::nodes::serving_name;
 use coracle_pki::{CertRequest, Credential, Pki, TrustBundle, Usage, integrity, tls};
 use coracle_util::datadir::create_private_dir;
 use coracle_util::durable;
@@ -342,15 +342,9 @@ impl NodeCredentials {
 /// Issues a node's certificate, used both as a client and to serve its API and tunnels.
 ///
 /// # Errors
-/// If `node_name` is not a valid host name.
-pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Credential> {
-    let request = CertRequest {
-        cn: format!("system:node:{node_name}"),
-        org: Some("system:nodes".into()),
-        sans: vec![node_name.to_owned(), node_ip.to_string()],
-        usage: Usage::Both,
-    };
-    Ok(pki.issue(&request)?)
+/// If signing fails.
+pub fn node_credential(pki: &Pki, node_name: &str) -> Result<Credential> {
+    Ok(pki.issue(&CertRequest { usage: Usage::Both, ..serving_request(node_name) })?)
 }
 
 /// Whether a certificate has expired, or is not valid yet because it was issued while a clock was ahead.
@@ -405,7 +399,7 @@ fn client_request(node_name: &str) -> CertRequest {
 }
 
 fn serving_request(node_name: &str) -> CertRequest {
-    CertRequest { sans: vec![node_name.to_owned()], usage: Usage::Server, ..client_request(node_name) }
+    CertRequest { sans: vec![serving_name(node_name)], usage: Usage::Server, ..client_request(node_name) }
 }
 
 /// Submits a CSR for `key_pem`, or for a new key, and waits until it is signed.

@@ -100,10 +100,6 @@ pub struct KubeconfigArgs {
     /// Generate a kubeconfig for the node with this name.
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
-    /// IP address to include in the node certificate.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), requires = "node")]
-    #[arg(value_name = "ADDRESS")]
-    pub node_ip: IpAddr,
 }
 
 /// Node settings. Flags that also exist in the Kubernetes kubelet have the same names.

@@ -146,7 +146,7 @@ pub(super) fn run_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
     }
     let pki = Pki::load_or_create(Some(&pki_dir))?;
     let server = CurrentContext::read(&path)?.server;
-    let credential = node_credential(&pki, node, arguments.node_ip)?;
+    let credential = node_credential(&pki, node)?;
     print!("{}", kubeconfig_text(pki.ca_pem(), &server, &credential, &format!("system:node:{node}")));
     Ok(())
 }

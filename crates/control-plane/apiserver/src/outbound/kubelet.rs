@@ -205,7 +205,7 @@ pub(crate) async fn connect(
 /// If dialing or the handshake fails.
 pub(super) async fn open(kubelets: &Kubelets, endpoint: &Endpoint) -> Result<BoxIo, Error> {
     let stream = dial(&kubelets.hub, endpoint).await?;
-    let name = ServerName::try_from(endpoint.node.clone())
+    let name = ServerName::try_from(coracle_pki::nodes::serving_name(&endpoint.node))
         .map_err(|_| Error::NodeName { node: endpoint.node.clone() })?;
     let stream = TlsConnector::from(kubelets.tls.clone()).connect(name, stream).await;
     Ok(Box::new(stream.map_err(Error::Handshake)?))

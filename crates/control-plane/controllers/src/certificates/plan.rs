@@ -1,8 +1,8 @@
 //! CertificateSigningRequests: auto-approves nodes' requests, signs approved ones and deletes old ones.
 //!
-//! The signers and their rules are those of Kubernetes. One approval is our own: a serving certificate for
-//! only the node's name, by which the API server and other nodes verify it. A request with further names or
-//! addresses, like the upstream kubelet's, needs manual approval.
+//! The signers and their rules are those of Kubernetes. Serving certificates differ, because servers and nodes
+//! share a CA. A node's request for its [`serving_name`] is approved automatically. Its request for any other name
+//! is never signed, even if an administrator approves it.
 //!
 //! A node's certificates are bound to its Node's uid and become invalid when that is deleted. A joining
 //! node's Node is therefore created here, before its first certificate is signed.
@@ -15,6 +15,7 @@ use coracle_objects::cluster_defaults::CERTIFICATE_LIFETIME_S;
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use coracle_objects::well_known::CLIENT_KEY_SHA256;
+use coracle_pki::nodes::serving_name;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
@@ -34,7 +35,9 @@ const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
 const NODES_GROUP: &str = "system:nodes";
 /// Prefix of node user names.
 const NODE_USER_PREFIX: &str = "system:node:";
-/// DNS names forbidden to nodes: the API server's, whose certificate comes from the same CA.
+/// Prefix of the user names of join tokens.
+const BOOTSTRAP_USER_PREFIX: &str = "system:bootstrap:";
+/// DNS names that even an administrator cannot request: the API server's, whose certificate comes from the same CA.
 const RESERVED: [&str; 2] = ["localhost", "kubernetes"];
 /// Annotation on a Node that was created for a request; holds the request's name.
 const CREATED_FOR: &str = "coracle.dev/created-for-request";
@@ -78,12 +81,11 @@ pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<
     if is_decided(request) || node_errors(request, &identity).is_some() {
         return None;
     }
-    let has_only_node_name =
-        !identity.has_addresses && identity.dns_names == [identity.user.strip_prefix(NODE_USER_PREFIX)?];
+
     match request.spec.signer_name.as_str() {
         NODE_CLIENT if is_own => Some("selfnodeclient"),
         NODE_CLIENT => Some("nodeclient"),
-        NODE_SERVER if is_own && has_only_node_name => Some("selfnodeserver"),
+        NODE_SERVER if is_own && has_only_serving_name(&identity) => Some("selfnodeserver"),
         _ => None,
     }
 }
@@ -193,6 +195,9 @@ fn node_errors(request: &CertificateSigningRequest, identity: &RequestedIdentity
     if is_server && identity.dns_names.iter().any(is_reserved) {
         return Some("node certificates must not include an API server name".to_owned());
     }
+    if is_server && is_from_agent(request) && !has_only_serving_name(identity) {
+        return Some("nodes must not request certificates for host names or IP addresses".to_owned());
+    }
     if !is_server && (identity.has_other_names || has_hosts) {
         return Some("DNS, IP, email and URI subjectAltNames are not allowed".to_owned());
     }
@@ -203,6 +208,17 @@ fn node_errors(request: &CertificateSigningRequest, identity: &RequestedIdentity
     };
     let has_needed = usages.iter().any(|usage| usage == needed);
     (!has_needed || !usages.iter().all(fits)).then(|| format!("usages do not match {needed}"))
+}
+
+/// Whether a request was made with a node's credentials or with a join token.
+fn is_from_agent(request: &CertificateSigningRequest) -> bool {
+    let user = request.spec.username.as_deref().unwrap_or_default();
+    user.starts_with(NODE_USER_PREFIX) || user.starts_with(BOOTSTRAP_USER_PREFIX)
+}
+
+fn has_only_serving_name(identity: &RequestedIdentity) -> bool {
+    let Some(node) = identity.user.strip_prefix(NODE_USER_PREFIX) else { return false };
+    !identity.has_addresses && identity.dns_names == [serving_name(node)]
 }
 
 fn condition<'a>(
@@ -301,10 +317,11 @@ mod tests {
     use crate::testing::at;
 
     /// Requests generated with `openssl req`: O=system:nodes, CN=system:node:n1; the second with the DNS name
-    /// n1, the third with the address 10.0.0.1 as well.
+    /// n1, the third with the address 10.0.0.1 as well, and the fourth with only the serving name of n1.
     const PLAIN: &str = include_str!("testdata/plain.b64");
     const NAMED: &str = include_str!("testdata/named.b64");
     const WIDE: &str = include_str!("testdata/wide.b64");
+    const SERVING: &str = include_str!("testdata/serving.b64");
 
     fn request(signer: &str, author: &str, request: &str, status: Value) -> Arc<CertificateSigningRequest> {
         let usage = if signer == NODE_SERVER { "server auth" } else { "client auth" };
@@ -328,9 +345,9 @@ mod tests {
             (NODE_CLIENT, own, PLAIN, Some("selfnodeclient")),
             (NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, Some("nodeclient")),
             (NODE_CLIENT, own, NAMED, None),
-            (NODE_SERVER, own, NAMED, Some("selfnodeserver")),
+            (NODE_SERVER, own, SERVING, Some("selfnodeserver")),
             (NODE_SERVER, own, WIDE, None),
-            (NODE_SERVER, "ann", NAMED, None),
+            (NODE_SERVER, "ann", SERVING, None),
             (CLIENT, own, PLAIN, None),
         ];
         for (signer, author, text, want) in rows {
@@ -348,6 +365,17 @@ mod tests {
         let invited = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, json!({}));
         let taken = Snapshot { node: Some(Arc::default()), ..snapshot(invited, None) };
         assert_eq!(plan(&taken, at(5)).writes().count(), 0, "an existing node cannot be taken over");
+    }
+
+    #[test]
+    fn nodes_get_no_certificate_for_a_host_name_or_address() {
+        let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
+        for author in ["system:node:n1", "system:node:n2", "system:bootstrap:abcdef"] {
+            for text in [NAMED, WIDE] {
+                assert_eq!(auto_approval_subresource(&request(NODE_SERVER, author, text, json!({}))), None);
+                assert!(signing_params(&request(NODE_SERVER, author, text, approved.clone()), None).is_err());
+            }
+        }
     }
 
     #[test]
@@ -388,7 +416,7 @@ mod tests {
     #[test]
     fn signs_approved_request_once_and_cleans_it_up() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True", "lastUpdateTime": "1970-01-01T00:00:09Z"}]});
-        let requested_s = request(NODE_SERVER, "system:node:n1", NAMED, approved.clone());
+        let requested_s = request(NODE_SERVER, "system:node:n1", SERVING, approved.clone());
         let identity =
             SigningParams { client: false, server: true, lifetime_s: CERTIFICATE_LIFETIME_S, node_uid: None };
         assert_eq!(signing_params(&requested_s, None), Ok(Some(identity)));

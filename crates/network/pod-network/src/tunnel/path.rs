@@ -205,7 +205,8 @@ impl Tunnels {
     }
 
     async fn handshake(&self, node: &NodeRoute, socket: BoxIo, path: Path) -> io::Result<()> {
-        let server_name = ServerName::try_from(node.name.clone()).map_err(io::Error::other)?;
+        let server_name =
+            ServerName::try_from(coracle_pki::nodes::serving_name(&node.name)).map_err(io::Error::other)?;
         let socket = self.connector.connect(server_name, socket).await?;
         let identity = Identity::from_certificates(socket.get_ref().1.peer_certificates())?;
         if !identity.matches(node) {

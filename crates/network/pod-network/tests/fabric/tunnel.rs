@@ -28,9 +28,9 @@ fn authority() -> Ca {
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// `subject` is a common name, optionally followed by a slash and a Node UID.
-fn issue(ca: &Ca, subject: &str, dns: &str) -> Identity {
+fn issue(ca: &Ca, subject: &str, node_name: &str) -> Identity {
     let key = KeyPair::generate().unwrap();
-    let mut params = CertificateParams::new(vec![dns.to_owned()]).unwrap();
+    let mut params = CertificateParams::new(vec![coracle_pki::nodes::serving_name(node_name)]).unwrap();
     let types = [DnType::CommonName, DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2])];
     for (of_type, value) in types.into_iter().zip(subject.split('/')) {
         params.distinguished_name.push(of_type, value);
@@ -59,9 +59,9 @@ fn client_config(ca: &Ca, (chain, key): Identity) -> rustls::ClientConfig {
         .unwrap()
 }
 
-fn tunnel(ca: &Ca, subject: &str, dns: &str) -> TunnelConfig {
+fn tunnel(ca: &Ca, subject: &str, node_name: &str) -> TunnelConfig {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(ca), provider());
-    let (chain, key) = issue(ca, subject, dns);
+    let (chain, key) = issue(ca, subject, node_name);
     let server = rustls::ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap()

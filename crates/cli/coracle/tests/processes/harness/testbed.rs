@@ -161,7 +161,7 @@ impl Testbed {
     pub(crate) fn expire_certificates(&self, node: &str, uid: &Value) -> Result<()> {
         let pki = Pki::load_or_create(Some(&self.data("server").join("pki")))?;
         let client = CertRequest::client(&format!("system:node:{node}"), Some("system:nodes"));
-        let serving = CertRequest { sans: vec![node.to_owned()], ..client.clone() };
+        let serving = CertRequest { sans: vec![coracle_pki::nodes::serving_name(node)], ..client.clone() };
         for (name, request, usage) in [("client", client, Usage::Client), ("serving", serving, Usage::Server)]
         {
             let request = request
