@@ -1,6 +1,7 @@
 //! Forwards a request to an endpoint. It is retried only when that is safe: nothing was sent, or it is
-//! idempotent, has no body, and the connection failed before any response (RFC 9110, 9.2.2). Responses of any
-//! status and timeouts are never retried.
+//! idempotent, has no body, and the connection failed before any response (RFC 9110, 9.2.2). A request that was
+//! sent is replayed at most once, because it may be what crashed the endpoint. Responses of any status and timeouts
+//! are never retried.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -37,7 +38,7 @@ const POLICY_REFUSAL_MIN: Duration = Duration::from_secs(2);
 const CONNECTS_MAX: usize = 6;
 /// How long a request that every endpoint has refused waits for others. A pod can stop before its replacement is known.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum send attempts per request. An endpoint may close several idle connections at once.
+/// Maximum send attempts per request, including those on connections that closed before anything was sent.
 const SENDS_MAX: usize = 4;
 /// Limits in-flight mirrored requests per process; further ones are not mirrored.
 static MIRRORS: Semaphore = Semaphore::const_new(1024);
@@ -107,12 +108,15 @@ impl<'a> Forwarder<'a> {
                     .map_err(|_| timed_out())??,
                 None => self.lease(&mut attempts).await?,
             };
+
             let Some(request) = next.take() else { break };
             let attempt_deadline = self.timeouts.backend_request.map(|time| Instant::now() + time);
             lease.deadline = deadline.into_iter().chain(attempt_deadline).min();
             let (head, body) = request.into_parts();
-            let is_retryable = head.method.is_idempotent() && matches!(body, RequestBody::Empty);
+            let is_retryable =
+                !attempts.is_replay && head.method.is_idempotent() && matches!(body, RequestBody::Empty);
             let retry_head = is_retryable.then(|| head.clone());
+
             let pending = pin!(sender.send(Request::from_parts(head, body)));
             match self.await_response(pending, lease.deadline).await? {
                 Ok(response) => {
@@ -122,12 +126,16 @@ impl<'a> Forwarder<'a> {
                 Err(mut failure) => {
                     debug!(endpoint = lease.endpoint.host, error = ?failure.error(), "upstream request failed");
                     attempts.failures.broken.push(lease.endpoint);
-                    next = failure
-                        .take_message()
-                        .or_else(|| Some(Request::from_parts(retry_head?, RequestBody::Empty)));
+                    if let Some(unsent) = failure.take_message() {
+                        next = Some(unsent);
+                    } else if let Some(head) = retry_head {
+                        attempts.is_replay = true;
+                        next = Some(Request::from_parts(head, RequestBody::Empty));
+                    }
                 }
             }
         }
+
         Err(match self.upload.as_ref().map(|upload| upload.state()) {
             Some(UploadState::TooLarge) => {
                 Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "request body too large")
@@ -177,7 +185,10 @@ impl<'a> Forwarder<'a> {
             );
             let mut pool_key =
                 (!endpoints.is_isolated).then(|| self.upstream.pool_key(&endpoint, &gateway.certificates));
-            let sender = match pool_key.and_then(|key| pool.take(key)) {
+
+            // An endpoint may close several idle connections at once, so the only replay gets a new connection.
+            let pooled = if attempts.is_replay { None } else { pool_key.and_then(|key| pool.take(key)) };
+            let sender = match pooled {
                 Some(sender) => sender,
                 None => {
                     // Boxed, since a handshake is large and most requests have none.
@@ -351,6 +362,8 @@ impl<'a> Forwarder<'a> {
 #[derive(Default)]
 struct Attempts {
     failures: Failures,
+    /// Whether an endpoint may already have received the request.
+    is_replay: bool,
     /// When it began to wait for a pod.
     first_wait: Option<Instant>,
     /// Set from when the Service is found to have no pod until a connection is open.

@@ -114,6 +114,13 @@ async fn retries_only_when_safe() {
 }
 
 #[tokio::test]
+async fn request_that_crashes_its_endpoint_is_replayed_only_once() {
+    let gateway = Gateway::with_rule(rule("web")).await;
+    assert_eq!(status(&gateway.get("a", "/crash", "").await), 502);
+    assert_eq!(gateway.paths_seen(), ["/crash", "/crash"]);
+}
+
+#[tokio::test]
 async fn late_or_truncated_response_never_appears_complete() {
     let limit = Some(Duration::from_secs(1));
     for timeouts in

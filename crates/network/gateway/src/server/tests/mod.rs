@@ -322,6 +322,7 @@ async fn respond(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Resp
         }
         "/cookie" => Response::builder().header("set-cookie", "app=1").body(TestBody::default()).unwrap(),
         "/hang" => std::future::pending().await,
+        "/crash" => return Err("simulated crash".into()),
         "/flaky" if is_first => return Err("simulated connection failure".into()),
         "/stall" => frames(data(text).chain(stream::pending()).boxed()),
         "/cut" => {
