@@ -168,13 +168,31 @@ impl Router {
         request: &Parts,
         route: &Route,
     ) -> bool {
-        let is_protected = |other: &Route| {
-            other.rule.access.is_some()
-                && (other.rule.source != route.rule.source || route.rule.access != other.rule.access)
+        if !self.has_access_control {
+            return false;
+        }
+
+        let protecting_route = |path: &str| {
+            let other = self.route_path(listener, host, request, path)?;
+            let differs = other.rule.source != route.rule.source || other.rule.access != route.rule.access;
+            if other.rule.access.is_some() && differs { Some(other) } else { None }
         };
-        self.has_access_control
-            && spellings::alternatives(request.uri.path())
-                .any(|path| self.route_path(listener, host, request, &path).is_some_and(is_protected))
+        let has_protected_alias = |path: &str| {
+            spellings::page_aliases(path).iter().any(|alias| {
+                let Some(other) = protecting_route(alias) else { return false };
+                // An open `/health` below a protected `/` is deliberate, although `/health.html` is protected.
+                let is_exception = other.matcher.matches(request, path);
+                // Each URL of a page may also have a protected route for itself.
+                let has_own_protection =
+                    route.rule.access.is_some() && !route.matcher.matches(request, alias);
+                !is_exception && !has_own_protection
+            })
+        };
+
+        let path = request.uri.path();
+        has_protected_alias(path)
+            || spellings::alternatives(path)
+                .any(|spelling| protecting_route(&spelling).is_some() || has_protected_alias(&spelling))
     }
 
     fn route_path<'a>(

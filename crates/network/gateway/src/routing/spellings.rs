@@ -22,3 +22,24 @@ pub(super) fn alternatives(path: &str) -> impl Iterator<Item = String> {
         merged
     })
 }
+
+/// The other paths for which a static file server may return the same content as for `path`.
+///
+/// Such servers respond to `/a` with `a.html` and to `/a/` with `a/index.html`. They also serve precompressed copies,
+/// such as `a.html.gz`, as ordinary files.
+pub(super) fn page_aliases(path: &str) -> Vec<String> {
+    let file = path.strip_suffix(".gz").or_else(|| path.strip_suffix(".br")).unwrap_or(path);
+    let stem = if file.ends_with('/') {
+        format!("{file}index")
+    } else {
+        file.strip_suffix(".html").unwrap_or(file).to_owned()
+    };
+
+    let mut aliases = vec![format!("{stem}.html")];
+    if let Some(directory) = stem.strip_suffix("/index") {
+        aliases.push(format!("{directory}/"));
+    }
+    aliases.push(stem);
+    aliases.retain(|alias| alias != path);
+    aliases
+}

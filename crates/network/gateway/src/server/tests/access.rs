@@ -109,6 +109,33 @@ async fn other_spellings_of_a_protected_path_do_not_use_an_open_route() {
 }
 
 #[tokio::test]
+async fn other_urls_of_a_protected_page_do_not_use_an_open_route() {
+    let deny = [("allowlist-source-range", "192.0.2.1")];
+    let mut ingresses = vec![
+        ingress_for("a/", "web", &[]),
+        ingress_for("b/", "web", &deny),
+        ingress_for("b/health", "web", &[]),
+    ];
+    for url in ["a/admin.html", "a/staff/index.html", "a/plans", "a/team/", "a/both", "a/both.html"] {
+        let mut exact = ingress_for(url, "web", &deny);
+        exact["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Exact".into();
+        ingresses.push(exact);
+    }
+    let gateway = Gateway::with_ingresses(&ingresses).await;
+    for (host, paths, expected) in [
+        ("a", &["/admin", "//admin", "/admin?x", "/admin.html.gz", "/admin.html.br"][..], 400),
+        ("a", &["/staff/", "/staff/index", "/plans.html", "/team/index.html", "/team/index"], 400),
+        ("a", &["/admin.html", "/both", "/both.html"], 403),
+        ("a", &["/", "/admin/", "/admin.css", "/staff/photo"], 200),
+        ("b", &["/health"], 200),
+    ] {
+        for path in paths {
+            assert_eq!(status(&gateway.get(host, path, "").await), expected, "{host}{path}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn one_regex_makes_all_paths_of_its_host_case_insensitive_regexes() {
     let deny = [("allowlist-source-range", "192.0.2.1")];
     let mut exact = ingress_for("a/api/me", "web", &deny);
