@@ -4,6 +4,7 @@
 //! A DaemonSet's new pod is a *replacement* for its *predecessor*. Both exist until the kubelet confirms the update.
 //! Other workloads ask the old pod's kubelet to prefetch the new images.
 
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
 use crate::autonomy::{is_pod_away, is_serving_offline};
@@ -12,6 +13,10 @@ use crate::pod::reason;
 
 /// Label of a DaemonSet's pods and ControllerRevisions: the hash of the revision.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
+/// Annotation of a DaemonSet, in which the API server counts the changes of its template.
+pub const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
+/// Label of a DaemonSet's pods: the [`GENERATION_ANNOTATION`] when the pod was created.
+pub const GENERATION_LABEL: &str = "pod-template-generation";
 /// Annotation of a replacement: the UID of its predecessor.
 pub const REPLACES: &str = "coracle.dev/replaces";
 /// Annotation of a replacement: the revision hash of its predecessor.
@@ -22,6 +27,8 @@ pub const DEADLINE: &str = "coracle.dev/update-deadline-seconds";
 pub const MIN_READY: &str = "coracle.dev/update-min-ready-seconds";
 /// Condition of a replacement: whether it has been available, so that its predecessor is no longer needed.
 pub const CONFIRMED: &str = "coracle.dev/UpdateConfirmed";
+/// Condition of a DaemonSet's pod: a container has exited without being asked to. It stays true after a restart.
+pub const CRASHED: &str = "coracle.dev/Crashed";
 /// Status reason of a replacement that the kubelet rolled back.
 pub const UPDATE_FAILED: &str = "UpdateFailed";
 /// Pod annotation: a partial pod spec in JSON, whose images the kubelet pulls and compiles.
@@ -88,6 +95,19 @@ pub fn is_unconfirmed(pod: &Pod) -> bool {
 pub fn has_failed(pod: &Pod) -> bool {
     let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
     is_unconfirmed(pod) && object::is_finished(pod) && reason != Some("Terminated")
+}
+
+/// Describes the crash of a pod that the latest rollout of `set` created, if there was one.
+///
+/// Older pods are ignored even if they have the current revision, so that a past crash cannot block an undo.
+#[must_use]
+pub fn crash_in_rollout<'a>(set: &DaemonSet, pod: &'a Pod) -> Option<&'a str> {
+    let generation = object::annotation(&set.metadata, GENERATION_ANNOTATION);
+    if object::label(&pod.metadata, GENERATION_LABEL) != generation || object::is_deleting(&pod.metadata) {
+        return None;
+    }
+    let condition = object::pod_condition(pod, CRASHED).filter(|condition| condition.status == "True")?;
+    Some(condition.message.as_deref().unwrap_or_default())
 }
 
 /// The message of a true [`PREFETCHED`] condition, which identifies the request.

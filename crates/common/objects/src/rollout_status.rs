@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde::Serialize;
 
 use crate::object;
-use crate::rollout::{NodeUpdate, REVISION_LABEL, classify};
+use crate::rollout::{NodeUpdate, REVISION_LABEL, classify, crash_in_rollout, is_unconfirmed};
 
 /// Condition of a DaemonSet: some offline nodes have no pod. Its message ends with their number.
 pub const NODES_OFFLINE: &str = "coracle.dev/OfflineNodesWithoutPod";
@@ -89,8 +89,18 @@ impl RolloutStatus {
             usize::try_from(reported.desired_number_scheduled).unwrap_or(0).saturating_sub(by_node.len());
         let offline = reported.conditions.as_deref().and_then(offline_count).unwrap_or(0).min(without_pod);
         let mut status = Self { observed, pending: without_pod - offline, offline, ..Self::default() };
+
+        // A past crash matters only while it keeps the revision from other nodes.
+        let is_incomplete = observed
+            && by_node.values().flatten().any(|pod| object::label(&pod.metadata, REVISION_LABEL) != hash);
         for (name, pods) in by_node {
-            let (count, state, message) = match classify(&pods, hash.unwrap_or_default()) {
+            let crash =
+                pods.iter().filter(|pod| !is_unconfirmed(pod)).find_map(|pod| crash_in_rollout(set, pod));
+            let update = match crash {
+                Some(message) if is_incomplete => NodeUpdate::Failed(message.to_owned()),
+                _ => classify(&pods, hash.unwrap_or_default()),
+            };
+            let (count, state, message) = match update {
                 NodeUpdate::Updated => (&mut status.updated, "Updated", String::new()),
                 NodeUpdate::Pending => {
                     (&mut status.pending, "Pending", waiting_message(&pods).unwrap_or_default())

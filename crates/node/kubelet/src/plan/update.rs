@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use serde::{Deserialize, Serialize};
 
 use super::probe::Timing;
-use super::view::{ContainerKind, ContainerPhase, ContainerRecord, containers};
+use super::view::{ContainerKind, ContainerPhase, ContainerRecord, Sandbox, containers};
 
 /// The default time to become ready, in addition to the delays that the pod's probes declare.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
@@ -122,16 +122,9 @@ impl Trial {
         is_ready: bool,
         now: Duration,
     ) -> Option<Phase> {
-        let is_init = |name: &str| {
-            pod.spec
-                .iter()
-                .flat_map(containers)
-                .any(|(kind, one)| kind == ContainerKind::Init && one.name == name)
-        };
         let mut last_crash = None;
         for record in exited(records) {
-            let has_completed = record.exit_code == 0 && is_init(&record.name);
-            if !has_completed && !self.exited.contains(&record.id) {
+            if is_unexpected_exit(pod, record) && !self.exited.contains(&record.id) {
                 self.crashes = self.crashes.saturating_add(1);
                 (self.ready_since, last_crash) = (None, Some(record));
             }
@@ -151,6 +144,34 @@ impl Trial {
                 Phase::Failed(format!("the new version was not ready within {}s", self.deadline.as_secs()))
             }),
         }
+    }
+}
+
+/// Finds a container that has crashed or failed a probe.
+///
+/// Containers of an earlier sandbox stopped with the node, and an operator stopped those in `restart_requests`.
+#[must_use]
+pub fn find_crash<'a>(
+    pod: &Pod,
+    sandboxes: &[Sandbox],
+    records: &'a [ContainerRecord],
+    restart_requests: &BTreeSet<String>,
+) -> Option<&'a ContainerRecord> {
+    let sandbox = sandboxes.iter().find(|sandbox| sandbox.ready)?;
+    exited(records).find(|record| {
+        record.sandbox_id == sandbox.id
+            && !restart_requests.contains(&record.id)
+            && is_unexpected_exit(pod, record)
+    })
+}
+
+/// Whether an exited container should have kept running or, if it is an init container, should have succeeded.
+fn is_unexpected_exit(pod: &Pod, record: &ContainerRecord) -> bool {
+    match pod.spec.iter().flat_map(containers).find(|(_, container)| container.name == record.name) {
+        Some((ContainerKind::Init, _)) => record.exit_code != 0,
+        Some(_) => true,
+        // An ephemeral container, which `kubectl debug` added.
+        None => false,
     }
 }
 

@@ -17,7 +17,7 @@ use super::PodWorkers;
 use super::worker::PodState;
 use crate::checkpoint;
 use crate::plan::backoff::add_millis;
-use crate::plan::update::{Phase, Trial, Triggers};
+use crate::plan::update::{Phase, Trial, Triggers, find_crash};
 use crate::plan::{ContainerPhase, Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
 use crate::pods::{PodEntry, PodManager};
 
@@ -85,6 +85,35 @@ pub(super) fn apply(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
             state.memory.failures.clear();
             state.has_retained_files = true;
         }
+    }
+}
+
+/// Reports the first crash of a DaemonSet's pod on an autonomous node, which stops the rollout.
+///
+/// The controller cannot use restart counts instead, because they also rise when the device reboots.
+pub(super) fn report_crash(workers: &PodWorkers, state: &mut PodState) {
+    let is_daemon = object::controller_of(&state.pod.metadata).is_some_and(|owner| owner.kind == "DaemonSet");
+    if !is_daemon || !workers.node.is_autonomous(&workers.config) {
+        return;
+    }
+    // In these states, the kubelet stops the containers itself.
+    if state.is_terminating()
+        || state.memory.eviction.is_some()
+        || state.memory.hold.is_some()
+        || state.update.is_fallback
+    {
+        return;
+    }
+
+    let memory = &mut state.memory;
+    if let Some(record) =
+        find_crash(&state.pod, &state.sandboxes, &state.containers, &memory.restart_requests)
+    {
+        memory.conditions.entry(rollout::CRASHED).or_insert_with(|| ExtraCondition {
+            is_true: true,
+            reason: "ContainerExited",
+            message: format!("Container {} exited with code {}", record.name, record.exit_code),
+        });
     }
 }
 

@@ -195,6 +195,7 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
         if state.may_resume(workers) && *workers.node.shutting_down.borrow() {
             state.memory.hold = Some(Hold::Shutdown);
         }
+        update::report_crash(workers, state);
         let mut next = next_plan(&workers.node, &workers.pods, state, written);
         record_events(&workers.events, entry, state, &next);
         publish_endpoint(&workers.config, entry, state, &next);

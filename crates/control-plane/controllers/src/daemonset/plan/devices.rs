@@ -1,7 +1,7 @@
 //! Rolling updates on autonomous nodes. See [`coracle_objects::rollout`].
 //!
 //! The budget limits the nodes that have an unproven version, online or not. A failed replacement is retained and
-//! uses the budget until it is deleted or the template changes.
+//! uses the budget until it is deleted or the template changes. A crash stops the rollout, whatever budget remains.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +64,10 @@ impl<'a> Cx<'a> {
         budget: usize,
         plan: &mut Plan,
     ) -> PodChanges<'a> {
+        if node_pods.iter().flat_map(|entry| &entry.pods).any(|pod| self.has_crashed(pod)) {
+            return PodChanges::default();
+        }
+
         let mut outdated = Vec::new();
         for entry in node_pods.iter().filter(|entry| entry.fit.should_run && is_autonomous(entry.node)) {
             let mut pods =
@@ -111,7 +115,7 @@ impl<'a> Cx<'a> {
                 }
                 (true, false) => {
                     unproven = true;
-                    is_stalled |= self.is_failure_record(pod);
+                    is_stalled |= self.is_failure_record(pod) || self.has_crashed(pod);
                     fallback_hash(pod)
                 }
                 (false, true) => hash_of(pod),
@@ -165,8 +169,14 @@ impl<'a> Cx<'a> {
         }
     }
 
+    fn has_crashed(&self, pod: &Pod) -> bool {
+        rollout::crash_in_rollout(self.set, pod).is_some()
+    }
+
     fn is_working(&self, pod: &Pod, plan: &mut Plan) -> bool {
-        !rollout::is_unconfirmed(pod) && (is_serving_offline(pod) || self.is_available(pod, plan))
+        !rollout::is_unconfirmed(pod)
+            && !self.has_crashed(pod)
+            && (is_serving_offline(pod) || self.is_available(pod, plan))
     }
 }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use coracle_objects::action::{Action, OutcomeEvents, Plan, Severity, Write};
 use coracle_objects::object;
-use coracle_objects::rollout::REVISION_LABEL;
+use coracle_objects::rollout::{GENERATION_ANNOTATION, GENERATION_LABEL, REVISION_LABEL};
 use coracle_objects::work::decoded_size;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};
@@ -30,9 +30,6 @@ use crate::history::{History, RevisionOwner};
 use crate::replicaset::plan;
 use crate::{history, pod_creation};
 
-/// The annotation in which the API server counts template changes, and the pod label that copies it.
-const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
-const GENERATION_LABEL: &str = "pod-template-generation";
 /// Pods created or deleted by one plan at most (kube-controller-manager's burst).
 const BURST_PODS_MAX: usize = 250;
 /// Minimum age of a finished pod before it is replaced, in seconds. Prevents a hot loop when pods fail

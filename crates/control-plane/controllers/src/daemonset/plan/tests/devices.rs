@@ -1,7 +1,7 @@
 //! Simulated rollouts on autonomous nodes.
 
 use coracle_objects::autonomy;
-use coracle_objects::rollout::{CONFIRMED, NodeUpdate, classify};
+use coracle_objects::rollout::{CONFIRMED, CRASHED, NodeUpdate, classify};
 use coracle_objects::rollout_status::RolloutStatus;
 use serde_json::{Value, json};
 
@@ -62,6 +62,41 @@ fn stalled_rollout_does_not_spread() {
     fixture.image("v3");
     assert_eq!(fixture.step(), ["delete a"]);
     assert_eq!(fixture.step(), ["create b"]);
+}
+
+/// The status of a confirmed pod that has crashed and is ready again.
+fn restarted() -> Value {
+    let conditions = ["Ready", CONFIRMED, CRASHED]
+        .map(|kind| json!({"type": kind, "status": "True", "message": "crashed"}));
+    json!({"phase": "Running", "conditions": conditions})
+}
+
+#[test]
+fn crash_after_confirmation_stops_the_rollout() {
+    let mut fixture = updating();
+    fixture.set.spec.update_strategy = Some(rolling("0", "2"));
+    report(&mut fixture, restarted());
+    assert_eq!(fixture.step(), ["delete a"]);
+    assert!(fixture.step().is_empty(), "the remaining budget is not used");
+    let status = RolloutStatus::new(&fixture.set, &fixture.world.revisions, &fixture.world.pods);
+    assert_eq!((status.failed, status.nodes[0].message.as_str()), (1, "crashed"));
+
+    fixture.nodes.push(device("d", "True"));
+    assert_eq!(fixture.step(), ["create d"]);
+    assert_eq!(hash_of(&fixture.world.pods[3]), hash_of(&fixture.world.pods[0]));
+
+    fixture.image("v3");
+    assert_eq!(fixture.step().len(), 2);
+}
+
+#[test]
+fn crash_before_the_rollout_does_not_stop_an_undo() {
+    let mut fixture = updating();
+    report(&mut fixture, restarted());
+    fixture.world.pods[1].status = serde_json::from_value(restarted()).unwrap();
+    assert_eq!(fixture.step(), ["delete a"]);
+    fixture.image("v1");
+    assert_eq!(fixture.step(), ["create a"]);
 }
 
 #[test]

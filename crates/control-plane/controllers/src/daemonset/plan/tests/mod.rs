@@ -72,6 +72,12 @@ impl Fixture {
     fn image(&mut self, image: &str) {
         self.set.spec.template = template(&[("app", "web")], image);
         self.set.metadata.generation = self.set.metadata.generation.map(|number| number + 1);
+        let generation = self.set.metadata.generation.unwrap().to_string();
+        self.set
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(GENERATION_ANNOTATION.to_owned(), generation);
     }
 
     fn status(&self) -> DaemonSetStatus {
