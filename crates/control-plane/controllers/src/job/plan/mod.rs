@@ -92,7 +92,7 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
     if !is_managed(spec) {
         return;
     }
-    let pods = claim(job, &snapshot.pods, spec, plan);
+    let mut pods = claim(job, &snapshot.pods, spec, plan);
     if object::is_deleting(&job.metadata) || is_finished(job) {
         remove_finalizers(&pods, plan);
         expire(job, spec, now, plan);
@@ -104,6 +104,12 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
         snapshot.namespace_pods,
         plan,
     );
+
+    // A pod that was stopped on purpose ends as `Failed`, but must not trigger a failure policy or a backoff.
+    pods.retain(|pod| {
+        tally::is_tracked(pod) || !object::is_deleting(&pod.metadata) || !object::is_finished(pod)
+    });
+
     let mut status = job.status.clone().unwrap_or_default();
     let tally = Tally::of(spec, &pods, &mut status);
     let suspended = spec.suspend == Some(true);
@@ -116,7 +122,7 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
         Some(verdict) => finish(job, verdict, &tally, &mut status, now, &mut pod_writes, plan),
         None if suspended => {
             suspend(job, &mut status, now, plan);
-            pod_writes = pods::deletions(job, &tally.active);
+            pod_writes = pods::stop_uncounted(job, &tally.active);
         }
         None => {
             resume(job, &mut status, now, plan);
@@ -133,9 +139,7 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
     if !counted.is_empty() {
         plan.actions.push(Action::Batch(counted));
     }
-    if !pod_writes.is_empty() {
-        plan.actions.push(Action::Batch(pod_writes));
-    }
+    plan.actions.extend(pod_writes);
 }
 
 fn claim<'a>(job: &Job, pods: &'a [Arc<Pod>], spec: &JobSpec, plan: &mut Plan) -> Vec<&'a Pod> {
@@ -225,7 +229,7 @@ fn finish(
     tally: &Tally<'_>,
     status: &mut JobStatus,
     now: Timestamp,
-    pod_writes: &mut Vec<Write>,
+    pod_writes: &mut Vec<Action>,
     plan: &mut Plan,
 ) {
     let (interim, terminal) =
@@ -237,7 +241,7 @@ fn finish(
             condition: interim.to_string(),
             pods: tally.active.len(),
         });
-        *pod_writes = pods::deletions(job, &tally.active);
+        *pod_writes = pods::batch(pods::deletions(job, &tally.active));
         return;
     }
     set_condition(status, terminal, "True", verdict.reason, &verdict.message, now);

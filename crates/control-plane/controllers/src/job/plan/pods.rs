@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coracle_objects::action::{OutcomeEvents, Plan, Write};
+use coracle_objects::action::{Action, OutcomeEvents, Plan, Write};
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use coracle_objects::work::decoded_size;
@@ -10,8 +10,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{EnvVar, Pod, PodTemplateSpec};
 
-use super::tally::{Tally, index_of, is_in_range, replaces_only_failed};
-use super::{BURST_PODS_MAX, COMPLETION_INDEX, TRACKING_FINALIZER, per_index};
+use super::tally::{Tally, index_of, is_in_range, is_tracked, replaces_only_failed};
+use super::{BURST_PODS_MAX, COMPLETION_INDEX, TRACKING_FINALIZER, per_index, remove_finalizer};
 use crate::pod_creation;
 use crate::pod_creation::NamespacePods;
 use crate::replicaset::plan;
@@ -33,7 +33,7 @@ pub(super) fn reconcile_active(
     tally: &Tally<'_>,
     now: Timestamp,
     plan: &mut Plan,
-) -> Vec<Write> {
+) -> Vec<Action> {
     let indexed = spec.completion_mode.as_deref() == Some("Indexed");
     let active = tally.active.len();
     let parallelism = usize::try_from(spec.parallelism.unwrap_or(1)).unwrap_or(0);
@@ -62,7 +62,7 @@ pub(super) fn reconcile_active(
     }
     if !surplus.is_empty() {
         plan.add_reason(Reason::TooManyPods { active, desired, deleted: surplus.len() });
-        return deletions(job, &surplus);
+        return stop_uncounted(job, &surplus);
     }
     let held = if replaces_only_failed(spec) { active + tally.terminating.len() } else { active };
     let missing = desired.saturating_sub(held).min(BURST_PODS_MAX);
@@ -72,7 +72,7 @@ pub(super) fn reconcile_active(
         return Vec::new();
     }
     if per_index::backoff_limit(spec).is_some() {
-        return create_per_index(job, spec, tally, missing, now, plan);
+        return batch(create_per_index(job, spec, tally, missing, now, plan));
     }
     if let Some(at) = backoff_until(pods).filter(|at| *at > now) {
         plan.add_wait(object::reference(job), Reason::BacksOffUntil(at));
@@ -82,9 +82,9 @@ pub(super) fn reconcile_active(
     plan.add_reason(Reason::TooFewPods { active, desired, created: missing });
     if indexed {
         let free = free_indexes(spec, tally).take(missing);
-        free.map(|index| creation(job, spec, Some(index), None)).collect()
+        batch(free.map(|index| creation(job, spec, Some(index), None)).collect())
     } else {
-        vec![creation(job, spec, None, None); missing]
+        batch(vec![creation(job, spec, None, None); missing])
     }
 }
 
@@ -116,6 +116,26 @@ fn create_per_index(
 fn backoff_s(failures: i32) -> i64 {
     let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(0).min(16);
     (BACKOFF_MIN_S << doublings).min(BACKOFF_MAX_S)
+}
+
+/// The action that runs independent writes concurrently, if there are any.
+pub(super) fn batch(writes: Vec<Write>) -> Vec<Action> {
+    if writes.is_empty() { Vec::new() } else { vec![Action::Batch(writes)] }
+}
+
+/// Deletes pods without counting them as failures, by removing the tracking finalizer first.
+///
+/// The pods are handled one at a time. In a batch, one conflict would leave the others running without a finalizer,
+/// and their results would never be counted.
+pub(super) fn stop_uncounted(job: &Job, pods: &[&Pod]) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for (pod, deletion) in pods.iter().zip(deletions(job, pods)) {
+        if is_tracked(pod) {
+            actions.push(Action::Write(remove_finalizer(pod)));
+        }
+        actions.push(Action::Write(deletion));
+    }
+    actions
 }
 
 /// Deletes pods, with an event for each.

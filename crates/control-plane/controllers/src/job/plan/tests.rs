@@ -188,12 +188,41 @@ fn suspend_terminates_pods_and_resume_recreates_them() {
     let mut one = change(job(1, Some(1)), |spec| spec.suspend = Some(true));
     let running = pod(&one, "p", "Running");
     let (_, writes) = step(&mut one, vec![running], 10);
-    assert_eq!(writes, ["update-status job", "delete p"]);
+    assert_eq!(writes, ["update-status job", "patch p", "delete p"]);
     assert_eq!(conditions(&one), ["Suspended JobSuspended"]);
     one = change(one, |spec| spec.suspend = Some(false));
     let (_, writes) = step(&mut one, vec![], 20);
     assert_eq!(writes, ["update-status job", "create job-"]);
     assert_eq!(one.status.as_ref().unwrap().start_time, Some(Time(at(20))));
+}
+
+#[test]
+fn reducing_parallelism_releases_pods_before_deleting_them() {
+    let mut reduced = job(0, Some(2));
+    let pods = vec![pod(&reduced, "p", "Running"), pod(&reduced, "q", "Running")];
+    let (_, writes) = step(&mut reduced, pods, 10);
+    assert_eq!(writes, ["update-status job", "patch p", "delete p", "patch q", "delete q"]);
+}
+
+#[test]
+fn pod_that_the_controller_stopped_causes_no_failure_or_backoff() {
+    let fail_on_signal = serde_json::json!({"rules": [{"action": "FailJob", "onExitCodes": {"operator": "In", "values": [137]}}]});
+    for mut resumed in [
+        change(job(1, Some(1)), |spec| spec.backoff_limit = Some(0)),
+        change(job(1, Some(1)), |spec| {
+            spec.pod_failure_policy = serde_json::from_value(fail_on_signal).unwrap()
+        }),
+        change(job(1, Some(1)), |spec| {
+            spec.completion_mode = Some("Indexed".into());
+            spec.backoff_limit_per_index = Some(0);
+        }),
+    ] {
+        let stopped = released(exited(indexed(pod(&resumed, "p", "Failed"), 0), 137, 10));
+        let stopped = stopped.with(|pod| pod.metadata.deletion_timestamp = Some(Time(at(10))));
+        let (_, writes) = step(&mut resumed, vec![stopped], 10);
+        assert!(writes.iter().any(|write| write.starts_with("create")), "{writes:?}");
+        assert!(conditions(&resumed).is_empty());
+    }
 }
 
 #[test]
