@@ -1,13 +1,14 @@
 //! The CEL type checker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cel::common::ast::{
     CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SelectExpr, operators,
 };
 
 use super::functions::{Overload, Pattern, overloads};
-use super::types::Type;
+use super::macros::subexpressions;
+use super::types::{RESERVED, Type, escape};
 
 /// Names of types, which are values too.
 const TYPES: [&str; 14] = [
@@ -42,20 +43,56 @@ impl From<String> for TypeError {
 }
 
 /// Returns the type of `expression`, with `variables` in scope.
+///
+/// Since Kubernetes 1.31, a field that is named like a reserved word need not be escaped. Objects hold such a field under
+/// its escaped name, but maps do not. The types tell them apart, so this function also escapes those fields.
 pub(super) fn check<'s>(
-    expression: &IdedExpr,
+    expression: &mut IdedExpr,
     variables: &[(&str, Type<'s>)],
 ) -> Result<Type<'s>, TypeError> {
     let known = variables.iter().map(|(name, ty)| ((*name).to_owned(), ty.clone())).collect();
-    Scope(known).type_of(expression)
+    let mut scope = Scope { variables: known, reserved_fields: BTreeSet::new() };
+    let ty = scope.type_of(expression)?;
+    if !scope.reserved_fields.is_empty() {
+        escape_fields(expression, &scope.reserved_fields);
+    }
+    Ok(ty)
 }
 
-/// The variables in scope; later ones shadow earlier ones.
-struct Scope<'s>(Vec<(String, Type<'s>)>);
+/// Escapes the field names in the nodes with these IDs.
+fn escape_fields(expression: &mut IdedExpr, ids: &BTreeSet<u64>) {
+    if ids.contains(&expression.id) {
+        match &mut expression.expr {
+            Expr::Select(select) => select.field = escape(&select.field),
+            // The field of an optional selection, such as `self.?namespace`.
+            Expr::Literal(LiteralValue::String(name)) => *name = escape(name.inner()).as_str().into(),
+            _ => {}
+        }
+    }
+    for child in subexpressions(&mut expression.expr) {
+        escape_fields(child, ids);
+    }
+}
+
+/// Whether `field` is an unescaped reserved word that selects from an object with a schema.
+fn is_reserved_field(operand: &Type<'_>, field: &str) -> bool {
+    match operand {
+        Type::Object(_) => RESERVED.contains(&field),
+        Type::Optional(value) => is_reserved_field(value, field),
+        _ => false,
+    }
+}
+
+struct Scope<'s> {
+    /// The variables in scope; later ones shadow earlier ones.
+    variables: Vec<(String, Type<'s>)>,
+    /// The IDs of the nodes whose field name must be escaped.
+    reserved_fields: BTreeSet<u64>,
+}
 
 impl<'s> Scope<'s> {
     fn find(&self, name: &str) -> Option<&Type<'s>> {
-        self.0.iter().rev().find(|(known, _)| known == name).map(|(_, ty)| ty)
+        self.variables.iter().rev().find(|(known, _)| known == name).map(|(_, ty)| ty)
     }
 
     fn type_of(&mut self, expression: &IdedExpr) -> Result<Type<'s>, TypeError> {
@@ -85,7 +122,7 @@ impl<'s> Scope<'s> {
                 None if TYPES.contains(&name.as_str()) => Ok(Type::Named("type")),
                 None => Err(format!("undeclared reference to '{name}' (in container '')").into()),
             },
-            Expr::Select(select) => self.select(select),
+            Expr::Select(select) => self.select(expression.id, select),
             Expr::Call(call) => self.call(call),
             Expr::List(list) => {
                 let types =
@@ -122,16 +159,20 @@ impl<'s> Scope<'s> {
         }
     }
 
-    fn select(&mut self, select: &SelectExpr) -> Result<Type<'s>, TypeError> {
+    fn select(&mut self, id: u64, select: &SelectExpr) -> Result<Type<'s>, TypeError> {
         let known = match &select.operand.expr {
             Expr::Ident(name) => self.find(name),
             _ => None,
         };
         // Avoids cloning a large record type to select one field.
-        let field = match known {
-            Some(operand) => field_type(operand, &select.field)?,
-            None => field_type(&self.type_of(&select.operand)?, &select.field)?,
+        let operand = match known {
+            Some(operand) => operand,
+            None => &self.type_of(&select.operand)?,
         };
+        let field = field_type(operand, &select.field)?;
+        if is_reserved_field(operand, &select.field) {
+            self.reserved_fields.insert(id);
+        }
         Ok(if select.test { Type::Bool } else { field })
     }
 
@@ -142,7 +183,12 @@ impl<'s> Scope<'s> {
         {
             let operand = self.type_of(operand)?;
             let field = match &field.expr {
-                Expr::Literal(LiteralValue::String(name)) => field_type(&operand, name.inner())?,
+                Expr::Literal(LiteralValue::String(name)) => {
+                    if is_reserved_field(&operand, name.inner()) {
+                        self.reserved_fields.insert(field.id);
+                    }
+                    field_type(&operand, name.inner())?
+                }
                 _ => Type::Dyn,
             };
             return Ok(if let Type::Optional(_) = field { field } else { Type::Optional(Box::new(field)) });
@@ -190,21 +236,21 @@ impl<'s> Scope<'s> {
             }
         };
         let initial = self.type_of(&one.accu_init)?;
-        let before = self.0.len();
+        let before = self.variables.len();
         match &one.iter_var2 {
-            Some(second) => self.0.extend([(one.iter_var.clone(), key), (second.clone(), value)]),
-            None => self.0.push((one.iter_var.clone(), if is_list { value } else { key })),
+            Some(second) => self.variables.extend([(one.iter_var.clone(), key), (second.clone(), value)]),
+            None => self.variables.push((one.iter_var.clone(), if is_list { value } else { key })),
         }
-        self.0.push((one.accu_var.clone(), initial.clone()));
+        self.variables.push((one.accu_var.clone(), initial.clone()));
         let stepped = self.type_of(&one.loop_cond).and_then(|_| self.type_of(&one.loop_step));
-        self.0.truncate(before);
+        self.variables.truncate(before);
         let stepped = stepped?;
         if !initial.is_compatible(&stepped) {
             return Err(format!("expected type '{initial}' but found '{stepped}'").into());
         }
-        self.0.push((one.accu_var.clone(), stepped));
+        self.variables.push((one.accu_var.clone(), stepped));
         let result = self.type_of(&one.result);
-        self.0.truncate(before);
+        self.variables.truncate(before);
         result
     }
 }

@@ -165,7 +165,7 @@ fn parse_and_check<'s>(
     let parsed = parsed.map_err(|errors| position::format_parse_errors(source, &errors));
     let mut expression = parsed.map_err(|report| CompileError { report })?;
     let found = match expand(&mut expression) {
-        Ok(()) => check::check(&expression, variables),
+        Ok(()) => check::check(&mut expression, variables),
         Err(message) => Err(message.into()),
     };
     let found = found.and_then(|ty| formats::check_literals(&mut expression).map(|()| ty));

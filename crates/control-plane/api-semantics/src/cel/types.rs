@@ -147,7 +147,7 @@ impl fmt::Display for Type<'_> {
 }
 
 /// CEL's reserved words; fields with these names are escaped.
-const RESERVED: [&str; 21] = [
+pub(super) const RESERVED: [&str; 21] = [
     "true",
     "false",
     "null",

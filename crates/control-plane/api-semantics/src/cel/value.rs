@@ -130,4 +130,35 @@ mod tests {
             assert_eq!(got, Ok(CelValue::Bool(true)), "{source}");
         }
     }
+
+    #[test]
+    fn rules_see_fields_that_are_named_like_reserved_words() {
+        for word in super::super::types::RESERVED {
+            let item = json!({"type": "object", "properties": {word: {"type": "string"}}});
+            let schema = json!({"type": "object", "properties": {"set": item, "unset": item,
+                "items": {"type": "array", "items": item},
+                "labels": {"type": "object", "additionalProperties": {"type": "string"}}}});
+            let schema = from_crd(&schema).unwrap();
+            let escaped = format!("__{word}__");
+            let object = json!({"set": {word: "a"}, "unset": {}, "items": [{word: "a"}],
+                "labels": {word: word, &escaped: escaped}});
+            for name in [word, &escaped] {
+                let source = format!(
+                    "has(self.set.{name}) && self.set.{name} == 'a' && !has(self.unset.{name}) \
+                     && self.?set.?{name}.orValue('') == 'a' && self.?set.{name}.orValue('') == 'a' \
+                     && self.items.all(i, item, item.{name} == 'a') && self.labels.{name} == '{name}'"
+                );
+                let program = Program::compile(&source, &[("self", Type::from_schema(&schema))]);
+                // These are tokens of the grammar, so they must be escaped.
+                if matches!(name, "true" | "false" | "null" | "in") {
+                    assert!(program.is_err(), "{name}");
+                    continue;
+                }
+                let variables = [("self", from_json_with_schema(&object, &schema))];
+                let result =
+                    program.unwrap().evaluate(&variables, &[("self", &object)], &mut Budget::default());
+                assert_eq!(result, Ok(CelValue::Bool(true)), "{name}");
+            }
+        }
+    }
 }
