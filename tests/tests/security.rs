@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
@@ -221,6 +221,20 @@ async fn flagz_reports_always_allow() -> Result<()> {
     let cluster = Cluster::start().agents(0).always_allow().await?;
     let flags = cluster.client().request_text(Request::get("/flagz").body(Vec::new())?).await?;
     ensure!(flags.contains("authorization-mode=[AlwaysAllow]"), "{flags}");
+    cluster.stop().await;
+    Ok(())
+}
+
+/// The fabric8 Java client needs both.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kubeconfig_has_a_sec1_key_and_a_namespace() -> Result<()> {
+    let cluster = Cluster::start().agents(0).await?;
+    let config = serde_json::to_value(kube::config::Kubeconfig::read_from(cluster.kubeconfig())?)?;
+    ensure!(config["contexts"][0]["context"]["namespace"] == "default");
+
+    let key = config["users"][0]["user"]["client-key-data"].as_str().context("no key")?;
+    let key = coracle_api::encoding::decode_base64(key)?;
+    ensure!(key.starts_with(b"-----BEGIN EC PRIVATE KEY-----"));
     cluster.stop().await;
     Ok(())
 }

@@ -120,7 +120,7 @@ impl CertRequest {
 pub struct Credential {
     /// The certificate, PEM.
     pub cert_pem: String,
-    /// The private key, PKCS#8 PEM.
+    /// The private key, PEM. Coracle generates keys in PKCS#8 format.
     pub key_pem: String,
 }
 

@@ -572,7 +572,8 @@ fn controller_manager_user() -> UserInfo {
 
 /// Writes the administrator's kubeconfig with a new certificate, and returns that.
 fn write_kubeconfig(pki: &Pki, url: &str, path: &Path) -> Result<Credential> {
-    let credential = pki.issue(&CertRequest::client("kubernetes-admin", Some("system:masters")))?;
+    let credential =
+        pki.issue(&CertRequest::client("kubernetes-admin", Some("system:masters")))?.with_sec1_key()?;
     let text = kubeconfig_text(pki.ca_pem(), url, &credential, "admin");
     durable::write(path, &text).with_context(|| format!("failed to write {}", path.display()))?;
     Ok(credential)

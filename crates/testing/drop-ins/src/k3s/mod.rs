@@ -161,7 +161,8 @@ fn default_route_address() -> Option<Ipv4Addr> {
 
 /// Cluster, user and context are all named `default`, the context that Testcontainers for Java selects.
 fn write_kubeconfig(flags: &ServerFlags, server: &Server) -> Result<()> {
-    let credential = &server.pki().issue(&CertRequest::client("system:admin", Some("system:masters")))?;
+    let credential =
+        &server.pki().issue(&CertRequest::client("system:admin", Some("system:masters")))?.with_sec1_key()?;
     let ca_pem = server.pki().ca_pem();
     let name = "default";
     let text = coracle_pki::kubeconfig(&Kubeconfig {
