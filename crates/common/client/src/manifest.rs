@@ -170,7 +170,8 @@ async fn apply_inner(client: &kube::Client, document: &Document) -> Result<Dynam
     let (resource, capabilities) = discover(client, &document.gvk).await.map_err(refused)?;
     let api = api_of(client, document, &resource, &capabilities.scope);
     let parameters = PatchParams::apply(FIELD_MANAGER).force();
-    api.patch(&name, &parameters, &Patch::Apply(document.object.to_value())).await.map_err(refused)
+    let object = document.object.to_value().map_err(kube::Error::SerdeError).map_err(refused)?;
+    api.patch(&name, &parameters, &Patch::Apply(object)).await.map_err(refused)
 }
 
 /// Looks up a kind. Waits for Gateway API kinds, which are installed just after the first node.

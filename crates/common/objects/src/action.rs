@@ -165,6 +165,13 @@ pub enum Write {
         /// The uid it must have.
         uid: Option<String>,
     },
+    /// A write whose object could not be encoded. It fails without a request, which ends the plan.
+    Unencodable {
+        /// The object.
+        target: TargetObject,
+        /// The encoding error.
+        cause: String,
+    },
 }
 
 /// A resource type of the API: its group, version and plural, with the kind of its objects.
@@ -304,11 +311,14 @@ impl<K> TypedObject for K where K: k8s_openapi::Resource + k8s_openapi::Metadata
 impl Write {
     /// Creates a typed object.
     pub fn create<K: TypedObject + ToJson>(object: &K) -> Self {
-        Write::Create {
-            resource: ResourceType::of::<K>(),
-            namespace: object.metadata().namespace.clone(),
-            object: object.to_value(),
-            outcome_events: None,
+        match object.to_value() {
+            Ok(value) => Write::Create {
+                resource: ResourceType::of::<K>(),
+                namespace: object.metadata().namespace.clone(),
+                object: value,
+                outcome_events: None,
+            },
+            Err(error) => Write::unencodable(object, &error),
         }
     }
 
@@ -324,7 +334,15 @@ impl Write {
 
     /// Replaces a part of a typed object, at the resourceVersion it holds.
     pub fn update_part<K: TypedObject + ToJson>(object: &K, part: WrittenPart) -> Self {
-        Write::Update { target: TargetObject::of(object), part, object: object.to_value() }
+        match object.to_value() {
+            Ok(value) => Write::Update { target: TargetObject::of(object), part, object: value },
+            Err(error) => Write::unencodable(object, &error),
+        }
+    }
+
+    /// Fails the plan, because `object` or a part of it could not be encoded.
+    pub fn unencodable<K: TypedObject>(object: &K, error: &serde_json::Error) -> Self {
+        Write::Unencodable { target: TargetObject::of(object), cause: error.to_string() }
     }
 
     /// Merge-patches a typed object (not its status), adding no resourceVersion precondition.
@@ -390,6 +408,7 @@ impl Write {
             Write::Patch { .. } => "patch",
             Write::Delete { .. } => "delete",
             Write::Evict { .. } => "evict",
+            Write::Unencodable { .. } => "encode",
         }
     }
 
@@ -401,7 +420,8 @@ impl Write {
             Write::Update { target, .. }
             | Write::Patch { target, .. }
             | Write::Delete { target, .. }
-            | Write::Evict { target, .. } => &target.resource,
+            | Write::Evict { target, .. }
+            | Write::Unencodable { target, .. } => &target.resource,
         }
     }
 
@@ -417,7 +437,8 @@ impl Write {
             Write::Update { target, .. }
             | Write::Patch { target, .. }
             | Write::Delete { target, .. }
-            | Write::Evict { target, .. } => &target.name,
+            | Write::Evict { target, .. }
+            | Write::Unencodable { target, .. } => &target.name,
         }
     }
 }

@@ -51,9 +51,12 @@ pub trait ToJson {
     /// Never for the types of Kubernetes, whose maps have only string keys.
     fn to_json(&self) -> Result<String>;
 
-    /// Encodes the object as a JSON value. A failure yields null, which the API server rejects.
-    fn to_value(&self) -> Value {
-        self.to_json().and_then(|json| Value::from_json(&json)).unwrap_or_default()
+    /// Encodes the object as a JSON value.
+    ///
+    /// # Errors
+    /// If the object embeds JSON that exceeds serde_json's limit on nesting.
+    fn to_value(&self) -> Result<Value> {
+        Value::from_json(&self.to_json()?).map_err(without_position)
     }
 }
 
@@ -222,7 +225,7 @@ mod tests {
         let value = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "c"}]}});
         let pod = Pod::from_value(&value).unwrap();
         assert_eq!(pod, serde_json::from_value::<Pod>(value).unwrap());
-        assert_eq!(pod.to_value(), json!(pod));
+        assert_eq!(pod.to_value().unwrap(), json!(pod));
         let invalid = json!({"metadata": {"name": 1}});
         assert_eq!(
             Pod::from_value(&invalid).unwrap_err().to_string(),
@@ -252,5 +255,12 @@ mod tests {
         let saved: Saved = serde_json::from_str(&text).unwrap();
         assert_eq!(saved.0, secrets);
         assert_eq!(serde_json::to_string(&saved).unwrap(), text);
+    }
+
+    #[test]
+    fn excessive_nesting_is_an_error_instead_of_null() {
+        let mut revision = apps::v1::ControllerRevision::default();
+        revision.data.0 = (0..128).fold(Value::Null, |inner, _| json!([inner]));
+        assert_eq!(revision.to_value().unwrap_err().to_string(), "recursion limit exceeded");
     }
 }

@@ -64,15 +64,22 @@ pub(super) struct History {
 
 impl History {
     /// Finds or creates the revision of the current template. `existing` holds the namespace's
-    /// ControllerRevisions.
+    /// ControllerRevisions. Returns `None`, and fails the plan, if the template cannot be encoded.
     pub(super) fn ensure_revision<K: TypedObject>(
         workload: &RevisionOwner<'_, K>,
         existing: &[Arc<ControllerRevision>],
         plan: &mut Plan,
-    ) -> Self {
+    ) -> Option<Self> {
+        let data = match data_of(workload.template) {
+            Ok(data) => data,
+            Err(error) => {
+                plan.write(Write::unencodable(workload.owner, &error));
+                return None;
+            }
+        };
+
         let mut all = claim(workload, existing, plan);
         all.sort_by(|a, b| (a.revision, &a.metadata.name).cmp(&(b.revision, &b.metadata.name)));
-        let data = data_of(workload.template);
         let next = all.last().and_then(|last| last.revision).unwrap_or(0) + 1;
         let mut collisions = workload.collisions;
         let mut fresh = new_revision(workload, &data, next, collisions);
@@ -98,7 +105,7 @@ impl History {
             }
         }
         let update = all.last().cloned().unwrap_or_default();
-        History { update, all, collisions }
+        Some(History { update, all, collisions })
     }
 
     /// The revision with this name.
@@ -155,10 +162,10 @@ fn claim<K: TypedObject>(
 }
 
 /// A revision's data: a strategic merge patch that restores the template.
-fn data_of(template: &PodTemplateSpec) -> Value {
-    let mut template = template.to_value();
+fn data_of(template: &PodTemplateSpec) -> serde_json::Result<Value> {
+    let mut template = template.to_value()?;
     template["$patch"] = "replace".into();
-    json!({ "spec": { "template": template } })
+    Ok(json!({ "spec": { "template": template } }))
 }
 
 fn new_revision<K: TypedObject>(

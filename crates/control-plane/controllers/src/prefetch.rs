@@ -29,7 +29,13 @@ pub(crate) fn sync(pod: &Pod, next: Option<&PodSpec>, devices: &BTreeSet<String>
         return false;
     }
     let request = pod.spec.as_ref().zip(next).and_then(|(current, next)| request(current, next));
-    let text = request.as_ref().map(|request| request.to_value().to_string());
+    let text = match request.as_ref().map(PodSpec::to_json).transpose() {
+        Ok(text) => text,
+        Err(error) => {
+            plan.write(Write::unencodable(pod, &error));
+            return true;
+        }
+    };
     if object::annotation(&pod.metadata, PREFETCH) != text.as_deref() {
         let mut changed = pod.clone();
         let annotations = changed.metadata.annotations.get_or_insert_default();

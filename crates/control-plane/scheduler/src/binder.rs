@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use coracle_client::{Api, Informer, Informers};
+use coracle_objects::json::ToJson as _;
 use coracle_objects::storage::SELECTED_NODE;
 use coracle_objects::storage::claim::{is_bound, selected_node};
 use jiff::Timestamp;
@@ -261,9 +262,14 @@ async fn with_timeout<T>(response: impl Future<Output = T>) -> Result<T, BindErr
     tokio::time::timeout(WRITE_TIMEOUT, response).await.map_err(|_| BindError::TimedOut)
 }
 
-async fn replace_volume(client: &kube::Client, name: &str, volume: &Value) -> Result<(), kube::Error> {
+async fn replace_volume(
+    client: &kube::Client,
+    name: &str,
+    volume: &PersistentVolume,
+) -> Result<(), kube::Error> {
     let volumes = Request::new(PersistentVolume::url_path(&(), None));
-    let request = volumes.replace(name, &PostParams::default(), volume.to_string().into_bytes());
+    let body = volume.to_json().map_err(kube::Error::SerdeError)?;
+    let request = volumes.replace(name, &PostParams::default(), body.into_bytes());
     coracle_client::send(client, request.map_err(kube::Error::BuildRequest)?).await
 }
 

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
-use serde_json::Value;
+use k8s_openapi::api::core::v1::PersistentVolume;
 
 use super::cluster::Cluster;
 use super::node_info::NodeInfo;
@@ -142,7 +142,7 @@ pub trait Bind: Plugin {
 }
 
 /// Something that the driver carries out.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Create the pod's `binding` subresource.
     Bind {
@@ -160,7 +160,7 @@ pub enum Action {
         /// Its name.
         name: String,
         /// The whole object, at the version that was decided on.
-        volume: Value,
+        volume: Box<PersistentVolume>,
     },
     /// Set a claim's selected node, for its provisioner.
     SelectNode {

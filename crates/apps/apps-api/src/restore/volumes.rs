@@ -125,7 +125,7 @@ fn build(
     let successor = plan::successor(claim, object::name(&volume.metadata));
     volume.metadata.labels.get_or_insert_default().insert(STATE.to_owned(), FILLING.to_owned());
     let annotations = volume.metadata.annotations.get_or_insert_default();
-    annotations.insert(CLAIM.to_owned(), successor.to_value().to_string());
+    annotations.insert(CLAIM.to_owned(), successor.to_json().map_err(|error| error.to_string())?);
     // Only a complete archive may create the directory.
     annotations.remove(local_path::CREATE_DIRECTORY);
     Ok(volume)
@@ -143,7 +143,7 @@ pub(super) async fn fill(
     archive: Body,
     bytes_max: Option<u64>,
 ) -> Result<(), Status> {
-    let mut object = volume.to_value();
+    let mut object = volume.to_value().map_err(Status::internal)?;
     // The volume counts as released, so it would otherwise be deleted at once.
     object["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
     let request = Request::post(collection_path::<PersistentVolume>(None));

@@ -221,7 +221,7 @@ impl Executor {
         };
         let result = match request {
             Ok(request) => self.client.request::<WriteResponse>(request).await,
-            Err(error) => Err(kube::Error::HttpError(error)),
+            Err(error) => Err(error),
         };
         match result {
             Ok(response) => {
@@ -317,7 +317,7 @@ fn expectation_for(write: &Write, response: &WriteResponse) -> Option<Expectatio
             name: target.name.clone(),
             uid: uid.clone()?,
         }),
-        Write::Evict { .. } => None,
+        Write::Evict { .. } | Write::Unencodable { .. } => None,
         Write::Create { .. } | Write::Update { .. } | Write::Patch { .. } => {
             let revision = response.metadata.resource_version.parse().ok()?;
             Some(Expectation::Revision { resource: write.resource().clone(), revision })
@@ -338,7 +338,7 @@ fn is_ignorable(write: &Write, error: &kube::Error) -> bool {
             let mut causes = status.details.iter().flat_map(|details| &details.causes);
             causes.any(|cause| cause.reason == "NamespaceTerminating")
         }
-        Write::Update { .. } | Write::Patch { .. } => false,
+        Write::Update { .. } | Write::Patch { .. } | Write::Unencodable { .. } => false,
     }
 }
 
@@ -350,7 +350,7 @@ fn event_type(severity: Severity) -> Type {
 }
 
 /// The HTTP request of a write.
-fn request(write: &Write) -> Result<Request<Vec<u8>>, http::Error> {
+fn request(write: &Write) -> kube::Result<Request<Vec<u8>>> {
     const JSON: &str = "application/json";
     match write {
         Write::Create { resource, namespace, object, .. } => {
@@ -377,6 +377,7 @@ fn request(write: &Write) -> Result<Request<Vec<u8>>, http::Error> {
             let body = delete_options(uid.as_deref(), resource_version.as_deref(), *propagation, *grace_s);
             build(Method::DELETE, &target_path(target, WrittenPart::Main.subresource()), JSON, &body)
         }
+        Write::Unencodable { cause, .. } => Err(kube::Error::SerdeError(serde::ser::Error::custom(cause))),
         Write::Evict { target, uid } => {
             let body = json!({
                 "apiVersion": "policy/v1",
@@ -420,18 +421,14 @@ fn delete_options(
     options
 }
 
-fn build(
-    method: Method,
-    path: &str,
-    content_type: &str,
-    body: &Value,
-) -> Result<Request<Vec<u8>>, http::Error> {
+fn build(method: Method, path: &str, content_type: &str, body: &Value) -> kube::Result<Request<Vec<u8>>> {
     Request::builder()
         .method(method)
         .uri(path)
         .header(http::header::CONTENT_TYPE, content_type)
         .header(http::header::ACCEPT, "application/json")
         .body(body.to_string().into_bytes())
+        .map_err(kube::Error::HttpError)
 }
 
 fn target_path(target: &TargetObject, subresource: Option<&str>) -> String {

@@ -241,9 +241,8 @@ impl Task<'_> {
         let definitions = Api::<DynamicObject>::all_with(self.client.clone(), &ApiResource::from_gvk(&kind));
         let (group, plural) = plan::resource_of(&self.migration);
         let name = format!("{plural}.{group}");
-        if let Some(patch) =
-            definitions.get_opt(&name).await?.and_then(|definition| patch(&definition.to_value()))
-        {
+        let Some(definition) = definitions.get_opt(&name).await? else { return Ok(()) };
+        if let Some(patch) = patch(&definition.to_value().map_err(kube::Error::SerdeError)?) {
             definitions.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch)).await?;
         }
         Ok(())

@@ -40,8 +40,11 @@ impl PolicyStatus {
         let all = self.definitions.list_metadata(&ListParams::default()).await?;
         let names: Vec<&str> = all.iter().filter_map(|one| one.metadata.name.as_deref()).collect();
         let mut found = Vec::new();
-        for name in plan::needed_definitions(policy, &names) {
-            found.extend(self.definitions.get_opt(name).await?.map(|definition| definition.to_value()));
+        let policy = policy.to_value().map_err(kube::Error::SerdeError)?;
+        for name in plan::needed_definitions(&policy, &names) {
+            if let Some(definition) = self.definitions.get_opt(name).await? {
+                found.push(definition.to_value().map_err(kube::Error::SerdeError)?);
+            }
         }
         Ok(found)
     }

@@ -23,13 +23,12 @@ pub fn needs_check(policy: &ValidatingAdmissionPolicy) -> bool {
 
 /// Selects the CustomResourceDefinitions that type checking needs, from the names of all.
 #[must_use]
-pub fn needed_definitions<'a>(policy: &ValidatingAdmissionPolicy, names: &[&'a str]) -> Vec<&'a str> {
-    let policy = policy.to_value();
+pub fn needed_definitions<'a>(policy: &Value, names: &[&'a str]) -> Vec<&'a str> {
     let params_version = policy["spec"]["paramKind"]["apiVersion"].as_str().unwrap_or_default();
     let params_group = params_version.split_once('/').map(|(group, _)| group);
     let parsed = || names.iter().filter_map(|name| Some((*name, name.split_once('.')?)));
     let matched =
-        parsed().filter(|(_, (plural, group))| type_checking::names_resource(&policy, group, plural));
+        parsed().filter(|(_, (plural, group))| type_checking::names_resource(policy, group, plural));
     // A name does not reveal the kind, so any definition in the group may be that of the parameters.
     let params = parsed().filter(|(_, (_, group))| Some(*group) == params_group).take(PARAMS_CANDIDATES_MAX);
     let mut needed: Vec<&str> =
@@ -48,7 +47,14 @@ pub fn plan(policy: &ValidatingAdmissionPolicy, definitions: &[Value], _now: Tim
         return plan;
     }
     let generation = policy.metadata.generation.unwrap_or_default();
-    let warnings: Vec<Value> = type_checking::warnings(&policy.to_value(), definitions)
+    let encoded = match policy.to_value() {
+        Ok(encoded) => encoded,
+        Err(error) => {
+            plan.write(Write::unencodable(policy, &error));
+            return plan;
+        }
+    };
+    let warnings: Vec<Value> = type_checking::warnings(&encoded, definitions)
         .into_iter()
         .map(|warning| json!({ "fieldRef": warning.field, "warning": warning.text }))
         .collect();

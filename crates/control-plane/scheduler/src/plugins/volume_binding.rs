@@ -7,7 +7,6 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use coracle_objects::json::ToJson as _;
 use coracle_objects::object;
 use coracle_objects::storage::claim::{
     capacity_bytes, class_of, is_bound, phase, pod_claim_names, requested_bytes, selected_node, volume_of,
@@ -231,7 +230,7 @@ impl PreBind for VolumeBinding {
             actions.push(match one {
                 VolumeSource::Volume(claim, volume) => Action::PreBindVolume {
                     name: object::name(&volume.metadata).to_owned(),
-                    volume: with_claim_ref(volume, claim).to_value(),
+                    volume: Box::new(with_claim_ref(volume, claim)),
                 },
                 VolumeSource::Provisioner(claim) => Action::SelectNode {
                     namespace: pod.namespace().to_owned(),
@@ -332,7 +331,7 @@ mod tests {
         let [Action::PreBindVolume { volume, .. }, Action::AwaitClaims { .. }] = &actions[..] else {
             panic!("{actions:?}")
         };
-        assert_eq!(volume["spec"]["claimRef"]["uid"], "uid-c");
+        assert_eq!(json!(volume)["spec"]["claimRef"]["uid"], "uid-c");
         let uid: crate::pod_info::Uid = "other".into();
         bench.0.storage_mut().assume_bindings(&uid, &actions);
         let reported = bench.run().unwrap_err();

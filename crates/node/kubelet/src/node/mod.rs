@@ -277,7 +277,8 @@ impl NodeReporter {
                 .send_if_modified(|known| std::mem::replace(known, health.ready()) != health.ready());
             return Ok(());
         }
-        let mut patch = object::status_patch(&status, node.status.as_ref());
+        let mut patch =
+            object::status_patch(&status, node.status.as_ref()).map_err(kube::Error::SerdeError)?;
         if is_adopted {
             // Resources copied from a stale Node must not overwrite newer ones.
             patch["metadata"] = serde_json::json!({ "resourceVersion": node.metadata.resource_version });

@@ -244,8 +244,8 @@ pub(super) fn readiness(status: &NodeStatus) -> Option<&str> {
 }
 
 /// The strategic merge patch that replaces `stored` with `status`.
-pub(super) fn status_patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> Value {
-    let mut status = status.to_value();
+pub(super) fn status_patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_json::Result<Value> {
+    let mut status = status.to_value()?;
     // Resources are merged by name, so removed ones must be set to null.
     let before = stored.and_then(|stored| stored.allocatable.as_ref()).into_iter().flatten();
     for (name, _) in before.filter(|(name, _)| is_extended(name)) {
@@ -264,7 +264,7 @@ pub(super) fn status_patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> 
     if let Some(fields) = status.as_object_mut() {
         fields.entry("images").or_insert(Value::Null);
     }
-    json!({ "status": status })
+    Ok(json!({ "status": status }))
 }
 
 fn conditions(
@@ -405,7 +405,7 @@ mod tests {
         {
             let mut status = status_with(&Health::from_status(&answer(true), None), None);
             add_extended_allocatable(&mut status, Some(&stored));
-            let patch = status_patch(&status, Some(&stored));
+            let patch = status_patch(&status, Some(&stored)).unwrap();
             let allocatable = patch["status"]["allocatable"].as_object().unwrap();
             assert_eq!(allocatable.get("example.com/dongle"), Some(&expected));
             assert_eq!(allocatable["cpu"], "1");

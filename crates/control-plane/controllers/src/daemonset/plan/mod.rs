@@ -110,7 +110,9 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         hash_label: REVISION_LABEL,
         collisions: status.collision_count.unwrap_or(0),
     };
-    let history = History::ensure_revision(&subject, &snapshot.revisions, &mut plan);
+    let Some(history) = History::ensure_revision(&subject, &snapshot.revisions, &mut plan) else {
+        return plan;
+    };
     let mut cx = Cx { set, spec, fallback: None, hash: history::hash_of(&history.update), now };
     let pod_spec = node::daemon_spec(&spec.template);
     let (node_pods, stranded) = group_by_node(&snapshot.nodes, &pods, &pod_spec);

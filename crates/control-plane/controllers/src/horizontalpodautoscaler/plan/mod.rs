@@ -192,11 +192,11 @@ impl Reconcile<'_> {
             namespace: scale.metadata.namespace.clone(),
             name: object::name(&scale.metadata).to_owned(),
         };
-        let object = scale.to_value();
-        Some(Rescale {
-            write: Write::Update { target, part: WrittenPart::Scale, object },
-            message: format!("New size: {desired}; reason: {cause}"),
-        })
+        let write = match scale.to_value() {
+            Ok(object) => Write::Update { target, part: WrittenPart::Scale, object },
+            Err(error) => Write::unencodable(&scale, &error),
+        };
+        Some(Rescale { write, message: format!("New size: {desired}; reason: {cause}") })
     }
 
     /// The desired replica count and the reason; `None` leaves the workload unchanged.

@@ -90,7 +90,9 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         hash_label: "controller.kubernetes.io/hash",
         collisions: old.collision_count.unwrap_or(0),
     };
-    let history = History::ensure_revision(&subject, &snapshot.revisions, &mut plan);
+    let Some(history) = History::ensure_revision(&subject, &snapshot.revisions, &mut plan) else {
+        return plan;
+    };
     let current = old.current_revision.as_deref().and_then(|name| history.named(name));
     let rollout = Rollout {
         set,
