@@ -16,6 +16,7 @@ use std::time::Instant;
 use std::{env, thread};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use coracle_hint::WithHint as _;
 
 use self::plan::outcome::{Counts, Record, Status};
 use self::plan::report;
@@ -52,7 +53,7 @@ impl Qualify {
     /// Runs the selected steps that have not passed yet.
     ///
     /// # Errors
-    /// If the checkout has changes, the binary is not from its history, or a selected step fails.
+    /// If the checkout has changes, the binary was built from other sources, or a selected step fails.
     pub fn run(self, root: &Path) -> Result<()> {
         ensure!(cfg!(target_os = "linux"), "qualification requires Linux");
         let steps = steps::all(&SLOW_TESTS);
@@ -61,6 +62,7 @@ impl Qualify {
         let commit = clean_commit(root)?;
         let history = dist::git(root, &["rev-list", &commit])?;
         let state = State::open(&target.join("qualify"), &history, &self.binary)?;
+        check_same_sources(root, &state.candidate.commit)?;
         if self.list {
             for step in selected {
                 println!("{:10} {}", state.load(step)?.status.label(), step.name);
@@ -244,4 +246,56 @@ fn machine() -> Result<String> {
         memory_kib / 1024.0 / 1024.0,
         stdout(Command::new("uname").arg("-srm"))?.trim()
     ))
+}
+
+/// Fails unless the commits since `built_from` change only tests and documentation.
+fn check_same_sources(root: &Path, built_from: &str) -> Result<()> {
+    let excluded = [":!docs", ":!tests", ":(exclude,glob)crates/*/*/tests/**", ":(exclude,glob)*.md"];
+    let diff = ["diff", "--name-only", "--no-renames", built_from, "HEAD", "--"];
+    let changed = dist::git(root, &[&diff[..], &excluded].concat())?;
+    if !changed.is_empty() {
+        return Err(anyhow!(
+            "the binary was built from {built_from:.8}, before these files changed:\n{changed}"
+        ))
+        .hint("build a new binary with `cargo xtask dist`");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_an_older_binary_only_if_its_sources_are_unchanged() -> Result<()> {
+        let repository = tempfile::tempdir()?;
+        let root = repository.path();
+        let commit = |path: &str| {
+            let path = root.join(path);
+            fs::create_dir_all(path.parent().context("no parent")?)?;
+            fs::write(path, "")?;
+            dist::git(root, &["add", "."])?;
+            let settings =
+                ["-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"];
+            dist::git(root, &[&settings[..], &["commit", "--message=change"]].concat())?;
+            dist::git(root, &["rev-parse", "HEAD"])
+        };
+        dist::git(root, &["init", "--quiet"])?;
+
+        let mut built_from = commit("Cargo.toml")?;
+        for (path, is_accepted) in [
+            ("CHANGELOG.md", true),
+            ("docs/concepts/qualification.md", true),
+            ("tests/tests/jobs.rs", true),
+            ("crates/cli/coracle/tests/processes/up.rs", true),
+            ("crates/cli/coracle/src/main.rs", false),
+            ("Cargo.lock", false),
+            ("ui/src/main.tsx", false),
+        ] {
+            let next = commit(path)?;
+            assert_eq!(check_same_sources(root, &built_from).is_ok(), is_accepted, "{path}");
+            built_from = next;
+        }
+        Ok(())
+    }
 }
