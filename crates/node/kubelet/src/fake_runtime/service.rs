@@ -22,8 +22,8 @@ macro_rules! serve {
     ) => {
         #[tonic::async_trait]
         impl $service for FakeRuntime {
-            $(async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
-                #[allow(unused_variables, reason = "not every handler uses both arguments")]
+            $(#[allow(unused_variables, reason = "not every handler uses both arguments")]
+            async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
                 let $runtime = self;
                 let $req = request.into_inner();
                 Ok(Response::new($answer))
