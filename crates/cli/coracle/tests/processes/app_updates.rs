@@ -81,6 +81,41 @@ async fn device_rolls_back_offline_and_reports_it_later() -> Result<()> {
     wait_for_version(&testbed, "web-fixed").await
 }
 
+#[tokio::test]
+async fn device_reports_crashes_but_not_reboots() -> Result<()> {
+    let testbed = Testbed::new();
+    let _server = testbed.start_server();
+    let token = testbed.token();
+    let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", "--shutdown-grace-period=5s"]);
+    let has_crashed = |pod: &Value| {
+        let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+        conditions.any(|condition| condition["type"] == "coracle.dev/Crashed")
+    };
+    let is_ready_after = |list: &Value, restarts: u64| {
+        pods(list).any(|pod| {
+            let container = &pod["status"]["containerStatuses"][0];
+            container["ready"] == true && container["restartCount"] == restarts
+        })
+    };
+    let agent = start();
+    let good = version("web", "8080", "60");
+    testbed.apply(&good).await?;
+    testbed.until(PODS, |list| is_ready_after(list, 0)).await?;
+
+    ensure!(agent.stop().success());
+    let agent = start();
+    testbed.until(PODS, |list| is_ready_after(list, 1)).await?;
+    drop(agent);
+    let _agent = start();
+    let list = testbed.until(PODS, |list| is_ready_after(list, 2)).await?;
+    ensure!(!pods(&list).any(has_crashed), "{list}");
+
+    testbed.apply(&good.replace("samples/hello", "samples/crash")).await?;
+    let list = testbed.until(PODS, |list| pods(list).any(has_crashed)).await?;
+    ensure!(pods(&list).filter(|pod| has_crashed(pod)).count() == 1, "{list}");
+    Ok(())
+}
+
 /// Releases a version that crashes, and withdraws it.
 fn follow_guide(testbed: &Testbed) {
     let data = testbed.data("server");
