@@ -34,10 +34,12 @@ impl Registry {
             (true, None) => return Err(Status::method_unknown()),
             (false, Some(_)) => return Err(failure::resource_not_found()),
         };
+
         let decoded = bodies::decode_object(row, call)?;
         let managers = FieldTracking::Track(&call.field_manager);
         let (body, mut warnings) =
             self.create_object(row, call, namespace, ServedObject(decoded.value), managers).await?;
+
         let mut all = decoded.warnings;
         all.append(&mut warnings);
         Ok(Reply::object(row, 201, body).with_warnings(all))
@@ -61,17 +63,23 @@ impl Registry {
                 message,
             ));
         }
+
         bodies::ensure_namespace(&mut object, namespace)?;
         let has_version = !matches!(meta::resource_version(&object), "" | "0");
         let unknown =
             emulation::prune_unknown(row, &mut object, None, emulation::field_validation(row, call))?;
+
+        // There are two separate budgets: `attempts` for generated names that are already in use, and
+        // `retries` for conflicts on allocations and quotas.
         let prefix = meta::generate_name(&object).to_owned();
         let generated = meta::name(&object).is_empty() && !prefix.is_empty();
         let mut attempts = if generated { NAME_ATTEMPTS_MAX } else { 1 };
         let strategy = self.strategy(row);
         let may_conflict = strategy.may_conflict() || quotas::has_quotas(self, namespace).await?;
         let mut retries = if may_conflict { CONFLICT_RETRIES_MAX } else { 0 };
+
         loop {
+            // Admission modifies the object, so each round starts again from what the client sent.
             let may_retry = generated || retries > 0;
             let candidate = if may_retry { object.clone() } else { std::mem::take(&mut object) };
             let name = generated.then(|| storage::generated_name(&prefix));
@@ -84,11 +92,13 @@ impl Registry {
                     "resourceVersion should not be set on objects to be created",
                 ));
             }
+
             let name = meta::name(&candidate).to_owned();
             match self.store_new(row, call, namespace, candidate, reservation).await? {
                 CreateOutcome::Stored(body) => return Ok((body, [unknown, warnings].concat())),
                 CreateOutcome::Conflict if retries > 0 => {
                     retries -= 1;
+                    // The name was not the problem, so this round does not count as an attempt.
                     attempts += 1;
                 }
                 CreateOutcome::Conflict => return Err(failure::allocation_conflict()),
@@ -113,6 +123,7 @@ impl Registry {
         let schema = row.internal_schema()?;
         let mut object = row.to_internal(object)?;
         let managers = managed_fields::default_and_track(row, managers, "", None, &mut object)?;
+
         let given = meta::name(&object).to_owned();
         let prefix = meta::generate_name(&object).to_owned();
         let options = call.write_options();
@@ -130,22 +141,30 @@ impl Registry {
             old: None,
             output: AdmissionOutput::default(),
         };
+
         self.0.admission.admit(&attributes, &mut object).await?;
-        if let Some(generated) = generated.filter(|_| meta::name(&object).is_empty()) {
+        if let Some(generated) = generated
+            && meta::name(&object).is_empty()
+        {
             meta::set(&mut object, "name", generated);
         }
         let name = meta::name(&object).to_owned();
         if given.is_empty() {
             attributes.name = &name;
         }
+
         emulation::drop_disabled(row, &mut object, None)?;
         init_server_fields(row, schema, namespace, &mut object);
         let strategy = self.strategy(row);
         strategy.prepare_for_create(&mut object, &call.user);
         let mut warnings = dedup_owner_references(&mut object);
+
+        // Allocation comes first, so that validation sees the assigned IPs and ports. Every early return
+        // below drops the reservation, which frees them.
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
         let mut errors = kinds::validate_create(row.rules, &row.resource, &object);
         errors.extend(row.validate_custom(&object, None, &mut warnings)?);
+
         let write = WriteRequest {
             row,
             part: ObjectPart::Object,
@@ -159,6 +178,7 @@ impl Registry {
         if !errors.is_empty() {
             return Err(Status::invalid(&row.stored.group, &row.stored.kind, &name, errors));
         }
+
         // Compute warnings first, so that they cover fields the client omitted.
         let kind_warnings = row.rules.warnings(&object);
         row.rules.finish_create(&mut object);
@@ -166,6 +186,7 @@ impl Registry {
         warnings.extend(attributes.output.into_warnings());
         warnings.extend(kind_warnings);
         warnings.extend(strategy.warnings(&object));
+
         if row.is_custom() {
             // The client's status was dropped; restore its defaults, which every read would show.
             defaults::apply(&mut object, schema);
@@ -187,8 +208,11 @@ impl Registry {
         let stored = row.encode(&object)?;
         super::write::check_headroom(&stored, None)?;
         super::write::check_nesting(row, &stored)?;
+
         let write = Write { row, key: &key, expected: 0, old: None, op: WriteOp::Put(object, &stored) };
         let prepared = write.prepare(self, reservation).await?;
+
+        // A dry run is prepared too, so that it fails if it would exceed a quota.
         let found = if call.dry_run {
             match storage::get(&*self.0.storage.kv, key.bytes()).await? {
                 None => return Ok(CreateOutcome::Stored(without_version(&stored))),
@@ -200,10 +224,12 @@ impl Registry {
                 TxnOutcome::Committed(revision) => {
                     return Ok(CreateOutcome::Stored(stored.with_version(revision)));
                 }
+                // The name is still free, so the comparison that failed was on an allocation or a quota.
                 TxnOutcome::Conflict(None) if has_guards => return Ok(CreateOutcome::Conflict),
                 TxnOutcome::Conflict(found) => found,
             }
         };
+
         Ok(CreateOutcome::AlreadyExists(found.and_then(|kv| row.stored.decode(&kv).ok()?.0.value().ok())))
     }
 }

@@ -165,18 +165,22 @@ impl Registry {
                     return Ok(UpdateResult { body: current.body, warnings });
                 }
                 Err(status) if current.confirmed => return Err(status),
+                // These outcomes skip the compare and swap, which is what detects a stale cache. Plan again
+                // from the stored object before reporting them.
                 Ok((UpdateAction::Unchanged, _)) | Err(_) => {
                     current = self.read_from_store(target).await?;
                     continue;
                 }
                 Ok(other) => other,
             };
+
             match self.commit_update(target, &current, action).await? {
                 Ok(body) => return Ok(UpdateResult { body, warnings }),
                 Err(Some(found)) => current = self.decode_existing(target, &found)?,
                 Err(None) => return Err(failure::object_not_found(target.row, target.key.name())),
             }
         }
+
         Err(failure::object_modified(target.row, target.key.name()))
     }
 
@@ -194,6 +198,7 @@ impl Registry {
         let (UpdateAction::Write(object, _) | UpdateAction::Remove(object)) = &action else {
             return Ok(Ok(current.body.clone()));
         };
+
         let stored = row.encode(object)?;
         let outcome = if let UpdateAction::Write(object, reservation) = action {
             if matches!(target.part, ObjectPart::Object) {
@@ -213,6 +218,7 @@ impl Registry {
         } else {
             delete_if_unchanged(self, row, key, expected, old).await?
         };
+
         Ok(match outcome {
             TxnOutcome::Committed(revision) => Ok(stored.with_version(revision)),
             TxnOutcome::Conflict(found) => Err(found),
@@ -229,7 +235,10 @@ impl Registry {
             .and_then(|c| c.get(target.key.suffix()).ok().flatten())
         {
             let written = self.0.recent_writes.take(target.key, object.revision);
-            let value = written.map_or_else(|| target.row.decode_for_update(object.json()), Ok)?;
+            let value = match written {
+                Some(value) => value,
+                None => target.row.decode_for_update(object.json())?,
+            };
             return Ok(ExistingObject {
                 revision: object.revision,
                 body: object.body(),
@@ -238,6 +247,7 @@ impl Registry {
                 is_stale: false,
             });
         }
+
         self.read_from_store(target).await
     }
 

@@ -127,6 +127,7 @@ impl<'a> Write<'a> {
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &self.key.bytes());
         }
+
         if !matches!(self.op, WriteOp::MarkTerminating(..)) {
             let row = self.row;
             let old = self.old;
@@ -134,6 +135,7 @@ impl<'a> Write<'a> {
             quota_lock = quotas::charge_quotas(registry, row, old, new, &mut transaction).await?;
             registry.strategy(row).extend_transaction(registry, old, new, &mut transaction)?;
         }
+
         Ok(PreparedWrite { registry, write: self, transaction, reservation, quota_lock })
     }
 
@@ -145,13 +147,16 @@ impl<'a> Write<'a> {
         let (WriteOp::Put(_, stored) | WriteOp::MarkTerminating(_, stored)) = &self.op else {
             return Ok(transaction.commit_delete(kv, key, expected).await?);
         };
+
         let value = self.row.stored.seal(&key, stored)?;
         if !registry.settings(self.row).has_ttl {
             return Ok(transaction.commit_put(kv, key, expected, value, 0).await?);
         }
+
         let leases = &registry.0.event_leases;
         let lease = leases.lease(kv).await?;
         match transaction.clone().commit_put(kv, key.clone(), expected, value.clone(), lease).await {
+            // The cached lease no longer exists in the store. Retry once with a new one.
             Err(StorageError::Store(coracle_store::Error::LeaseNotFound)) => {
                 leases.forget(lease).await;
                 let lease = leases.lease(kv).await?;
@@ -183,23 +188,28 @@ impl PreparedWrite<'_> {
     /// # Errors
     /// If the store fails. The write may then have been done or not.
     pub(super) async fn commit(self) -> Result<TxnOutcome, Status> {
+        // The quota lock is bound to a name so that it is held until this function returns.
         let Self { registry, write, transaction, reservation, quota_lock: _quota_lock } = self;
         let outcome = write.send(registry, transaction).await?;
         let Write { row, key, expected, op, .. } = write;
+
         let TxnOutcome::Committed(revision) = outcome else {
             if let Some(reservation) = &reservation
                 && op.object().is_some()
                 && outcome.is_conflict_on_other_key(expected)
             {
+                // Another server may have claimed the same IP or port, which the retry must not choose again.
                 reservation.refresh(&*registry.0.storage.kv).await?;
             }
             return Ok(outcome);
         };
+
         let settings = registry.settings(row);
         if settings.is_read_by_admission {
             // Admission reads the cache, and must see this write in the client's next request.
             registry.0.storage.wait_for_cache(revision).await;
         }
+
         if let Some(reservation) = reservation {
             reservation.commit();
         }

@@ -236,11 +236,14 @@ impl HandlerChain {
         if parts.headers.contains_key(UPGRADE) {
             websocket::restore_headers(&mut parts, &info);
         }
+
         let audit_id = audit_id(&parts);
         if let Some(audit) = &self.audit {
             parts.extensions.insert(audit.new_context(audit_id.to_str().unwrap_or_default()));
         }
         let recipient = responses::Recipient::attach(&mut parts);
+
+        // The classification is an output parameter, so that error responses also get its headers.
         let mut classification = None;
         let filtered =
             AssertUnwindSafe(self.run_filters(&parts, &info, body, &mut classification)).catch_unwind();
@@ -248,6 +251,7 @@ impl HandlerChain {
             Some(context) => context.clone().scope(filtered).await,
             None => filtered.await,
         };
+
         let mut stage = if is_long_running(&info) { Stage::ResponseStarted } else { Stage::ResponseComplete };
         let mut response = match outcome {
             Ok(Ok(response)) => response,
@@ -259,6 +263,7 @@ impl HandlerChain {
                 respond::status(&status, negotiate::error_format(&parts.headers))
             }
         };
+
         let index = self.registry.resources();
         let row = index.find(&info.group, &info.version, &info.plural).map(Arc::as_ref);
         warn_deprecated(row, &mut response);
@@ -267,6 +272,7 @@ impl HandlerChain {
             classification.add_headers(headers);
         }
         headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+
         let elapsed = started.elapsed();
         tracing::debug!(
             method = %info.method, path = %info.path, code = response.status().as_u16(),
@@ -277,6 +283,7 @@ impl HandlerChain {
         if let Some(context) = AuditContext::from_parts(&parts) {
             context.log_stage(stage, response.status()).await;
         }
+
         let response = self.record_request(&parts, &info, row, elapsed, response);
         if info.method == Method::HEAD {
             return head::without_body(response);
@@ -301,19 +308,27 @@ impl HandlerChain {
         if let Some(mount) = self.mount(&info.path) {
             return mount::serve(self, mount, parts, info, body).await;
         }
+
         let timeout = self.request_timeout(info)?;
         let user = self.identify(parts).await?;
         audit_received(parts, info, &user).await;
         self.inject_fault(&user, info).await?;
+
+        // The seat and the guards below are released when this function returns. They do not cover the time
+        // that the client takes to read the response.
         let mut seat = self.acquire_seat(parts, &user, info, classification).await?;
         let _in_flight = self.track_in_flight(info);
+
         if let Some(scrape) = scrape::Scrape::parse(parts, info)
             && Box::pin(self.authorize_scrape(&scrape, info, &user)).await?
         {
             return Box::pin(self.serve_scrape(parts, info, user)).await;
         }
         self.authorize_request(&user, info).await?;
+
         let Some(timeout) = timeout else { return self.serve_long_running(parts, info, user, body).await };
+
+        // The timeout covers receiving the body and running the handler, but not the filters above.
         let terminated = |status: &Status| self.count_termination(parts, info, status);
         let _buffered = self.reserve_body(parts, &user, &body).inspect_err(terminated)?;
         let handler = async {
@@ -413,6 +428,7 @@ impl HandlerChain {
         let share = share.inspect_err(|status| self.count_termination(parts, info, status))?;
         let running = self.track_long_running(parts, info);
         let response = self.dispatch_with_node_restrictions(parts, info, user, body).await?;
+
         let completion =
             AuditContext::from_parts(parts).map(|context| context.completion_guard(response.status()));
         let response = self.until_stopped(response, (running, completion, share));
@@ -477,9 +493,11 @@ fn check_origin_unless_proxied(parts: &Parts) -> Result<(), Status> {
 /// Rejects cross-origin upgrades: browsers attach client certificates to them, and the same-origin policy
 /// does not cover WebSockets. Localhost origins, as behind `kubectl proxy`, are trusted.
 fn check_origin(parts: &Parts) -> Result<(), Status> {
-    let (true, Some(origin)) = (parts.headers.contains_key(UPGRADE), parts.headers.get(ORIGIN)) else {
+    if !parts.headers.contains_key(UPGRADE) {
         return Ok(());
-    };
+    }
+    let Some(origin) = parts.headers.get(ORIGIN) else { return Ok(()) };
+
     let origin: Option<Uri> = origin.to_str().ok().and_then(|origin| origin.parse().ok());
     let site = origin.as_ref().and_then(Uri::authority);
     let own = parts.headers.get(HOST).and_then(|host| host.to_str().ok());

@@ -27,6 +27,7 @@ impl Registry {
         let row = target.row;
         let old = &current.value;
         let strategy = self.strategy(row);
+
         let requested = {
             let served = row.served_view(old)?;
             let mut requested = update.apply(&served)?;
@@ -42,10 +43,13 @@ impl Registry {
         let mut new = row.to_internal(requested.object)?;
         let mut warnings = requested.warnings;
         check_preconditions(target, self.settings(row), &new, old)?;
+
+        // The server's own updates skip field tracking, admission and validation.
         if target.part == ObjectPart::Server {
             metadata::preserve_system_fields(&mut new, old);
             return Ok((update_action(new, current, strategy, None), warnings));
         }
+
         let managed_fields = managed_fields::default_and_track(
             row,
             target.tracking,
@@ -53,6 +57,7 @@ impl Registry {
             Some(old),
             &mut new,
         )?;
+
         let namespace = meta::namespace(old);
         let old_scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, old));
         let attributes = Attributes {
@@ -70,23 +75,27 @@ impl Registry {
             old: Some(old_scale.as_ref().unwrap_or(&old.0)),
             output: AdmissionOutput::default(),
         };
+
         // Policies and webhooks see and mutate the Scale, not its parent object.
         let mut scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, &new));
         self.0.admission.admit(&attributes, scale.as_mut().unwrap_or(&mut new.0)).await?;
         if let Some(scale) = scale.as_ref().filter(|scale| **scale != scale_of(row, &new)) {
             set_scale(row, &mut new, scale);
         }
+
         // Only now: mutating admission sees the metadata as sent, but cannot override system fields either.
         metadata::preserve_system_fields(&mut new, old);
         emulation::drop_disabled(row, &mut new, Some(old))?;
         prepare(target, strategy, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
         warnings.extend(create::dedup_owner_references(&mut new));
+
         let reservation = if target.part == ObjectPart::Object {
             strategy.reserve(self, Some(&old.0), Some(&mut new.0), target.dry_run).await?
         } else {
             None
         };
+
         let mut errors = validate(target, &new, old);
         errors.extend(managed_fields::validate(&managed_fields));
         errors.extend(row.validate_custom(&new, Some(&old.0), &mut warnings)?);
@@ -98,6 +107,7 @@ impl Registry {
         if !errors.is_empty() {
             return Err(Status::invalid(&row.stored.group, &row.stored.kind, target.key.name(), errors));
         }
+
         self.0.admission.validate(&attributes, scale.as_ref().unwrap_or(&new.0)).await?;
         warnings.extend(attributes.output.into_warnings());
         if target.part == ObjectPart::Object {
@@ -107,6 +117,7 @@ impl Registry {
         if target.part == ObjectPart::Status {
             warnings.extend(row.rules.warnings_on_status(&new));
         }
+
         managed_fields::put(&mut new, managed_fields);
         Ok((update_action(new, current, strategy, reservation), warnings))
     }
@@ -128,6 +139,7 @@ fn check_preconditions(
             return Err(failure::uid_mismatch(row, "", name, uid, own));
         }
     }
+
     let requested = parse_resource_version(new)?;
     let group = &*row.resource.group;
     let plural = &*row.resource.plural;
@@ -150,11 +162,15 @@ fn parse_resource_version(object: &Value) -> Result<u64, Status> {
     if text.is_empty() {
         return Ok(0);
     }
+
+    // Rust's parser accepts a leading `+`, but Go's `ParseUint` does not.
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|_| is_number).ok_or_else(|| {
-        let reason = if is_number { "value out of range" } else { "invalid syntax" };
-        failure::internal_without_reason(format!("strconv.ParseUint: parsing {text:?}: {reason}"))
-    })
+    if is_number && let Ok(version) = text.parse::<u64>() {
+        return Ok(version);
+    }
+
+    let reason = if is_number { "value out of range" } else { "invalid syntax" };
+    Err(failure::internal_without_reason(format!("strconv.ParseUint: parsing {text:?}: {reason}")))
 }
 
 /// Resets the fields that the targeted subresource may not change (upstream's `PrepareForUpdate`).

@@ -37,6 +37,7 @@ impl HandlerChain {
         user: UserInfo,
         body: Body,
     ) -> Result<Response<Body>, Status> {
+        // A group version that this server serves itself takes precedence over an APIService.
         if let Some(extensions) = Some(self.aggregation.current()).filter(|known| !known.all.is_empty())
             && let Some((group, version)) = proxy::group_version(info)
             && let Some(extension) = extensions.find(group, version)
@@ -50,6 +51,7 @@ impl HandlerChain {
             }
             return Box::pin(proxy::proxy_to_extension(&self.registry, extension, parts, &user, body)).await;
         }
+
         if !info.is_resource {
             return match self.config.extensions.iter().find(|e| e.path() == info.path) {
                 Some(extension) => {
@@ -65,6 +67,7 @@ impl HandlerChain {
                 None => self.serve_non_resource(parts, info).await,
             };
         }
+
         let mut index = self.registry.resources();
         if index.find(&info.group, &info.version, &info.plural).is_none() {
             // Another server may have written the definition just now.
@@ -76,6 +79,7 @@ impl HandlerChain {
         if !index.serves(&info.group, &info.version) {
             return self.unserved_group_version(&index, info);
         }
+
         let row = index.find(&info.group, &info.version, &info.plural);
         if let Some(row) = row.filter(|row| is_scope_mismatch(row, info)) {
             return if row.is_custom() { Ok(respond::page_not_found()) } else { Err(Status::no_such_path()) };
@@ -83,15 +87,18 @@ impl HandlerChain {
         if row.is_none() && is_custom_group(&index, &info.group) {
             return Ok(respond::page_not_found());
         }
+
         if streams::is_stream_request(info) || proxy::is_proxy_request(info) {
             return Box::pin(self.serve_from_node(parts, info, &user, body)).await;
         }
+
         if info.method == Method::HEAD && row.is_some_and(|row| !row.is_custom()) {
             return Err(Status::method_unknown());
         }
         if info.verb == Verb::Watch && !matches!(info.method, Method::GET | Method::HEAD) {
             return Err(Status::method_unknown());
         }
+
         // No memory is reserved for the body of a long-running request, and no handler below needs it.
         let body = if is_long_running(info) { Body::empty() } else { body };
         if let Some(resource) = VirtualResource::find(info) {
@@ -101,6 +108,7 @@ impl HandlerChain {
             // Boxed, since few requests come here, and some lead to nodes or other servers.
             return Box::pin(self.virtual_resources.handle(resource, &call)).await;
         }
+
         let format = negotiate::resource_format(&parts.headers, info, representations(row, info))?;
         let body = read_body(parts, body, self.body_bytes_max(&user)).await?;
         let mut call = build_call(parts, info, user, body, format)?;
@@ -111,8 +119,10 @@ impl HandlerChain {
             let as_create = RequestInfo { verb: Verb::Create, ..info.clone() };
             call.create_denial = self.authorize(&call.user, &as_create).await.err().map(Box::new);
         }
+
         let reply = transform_reply(self.registry.handle(&call).await?, format)?;
         audit_response(audit, &reply, row);
+
         let bytes = if let Rendered::Object { body, .. } = &reply { body.len() } else { 0 };
         let response = respond::reply(reply, format, negotiate::compression(&parts.headers, info));
         self.charge_response(parts, &call.user, bytes, response)
@@ -148,9 +158,11 @@ impl HandlerChain {
         if let Some(needed) = needed {
             self.authorize(user, &needed).await?;
         }
-        match is_stream {
-            true => streams::open(&self.config, &self.registry, parts, info, user).await,
-            false => proxy::serve(&self.registry, parts, info, user, body).await,
+
+        if is_stream {
+            streams::open(&self.config, &self.registry, parts, info, user).await
+        } else {
+            proxy::serve(&self.registry, parts, info, user, body).await
         }
     }
 }
