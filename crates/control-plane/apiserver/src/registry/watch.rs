@@ -28,6 +28,7 @@ impl Registry {
         if quorum_lost.is_cancelled() {
             return Err(Status::service_unavailable("failed to watch: the store quorum is unreachable"));
         }
+
         let mut watch = self.open_watch(row, call, OnCorrupt::Fail).await?;
         watch.quorum_lost = quorum_lost;
         Ok(Reply::ok(Payload::Watch(watch)))
@@ -46,11 +47,13 @@ impl Registry {
         if !row.resource.is_stored() {
             return Err(Status::method_unknown());
         }
+
         let namespace = read::namespace_of(row, call);
         let name = call.info.name.as_deref();
         let mut selection = selection::from_options(row, namespace, name, &options)?;
         selection.stored.on_corrupt = on_corrupt;
         let start = watch_start(&options)?;
+
         let cache = self.0.storage.caches.get_or_load(&row.stored).await?;
         let resource = &row.resource;
         let events =
@@ -59,6 +62,7 @@ impl Registry {
             Watch::new(self.0.storage.caches.clone(), cache, row.clone(), selection, &options, events);
         watch.expiry =
             self.0.faults.as_ref().map(|faults| faults.register_watch(&call.info, &call.user.name));
+
         if let Err(status) = self.start_watch(&mut watch, start, &options).await {
             // Once a watch is accepted, a revision error is sent as an event, not as an HTTP error.
             watch.fail(status);
@@ -93,6 +97,7 @@ impl Registry {
                     }
                     VersionMatch::Any => ReadSource::Cache,
                 };
+
                 match source {
                     ReadSource::Cache => watch.begin_with_cached()?,
                     ReadSource::Store => {
@@ -104,6 +109,7 @@ impl Registry {
                         watch.progress = page.revision;
                     }
                 }
+
                 watch.initial_end =
                     options.send_initial_events == Some(true) && options.allow_watch_bookmarks;
             }

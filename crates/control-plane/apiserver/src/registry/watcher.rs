@@ -143,11 +143,15 @@ impl Watch {
 
     /// Takes the initial events from a cache snapshot.
     pub(super) fn begin_with_cached(&mut self) -> Result<(), Status> {
+        // Read the revision before taking the snapshot, so that the snapshot has every change up to it.
         let reached = self.caches.synced_revision();
         let stored = &self.selection.stored;
         let field_value = stored.indexed_value(self.cache.indexed_field());
         let snapshot = self.cache.snapshot(&stored.scope, field_value, stored.on_corrupt)?;
         let objects = snapshot.objects.into_iter().filter(|object| stored.matches(object)).collect();
+
+        // The watch subscribes only after its initial events are sent. It gets the changes made in the
+        // meantime from the cache's history.
         self.resume = Resume::AfterRevision(snapshot.changed_at);
         self.progress = snapshot.changed_at.max(reached);
         self.begin_with(objects)
@@ -189,6 +193,8 @@ impl Watch {
     /// Returns the next frame, batched with any others that are ready, to save per-write overhead.
     async fn next(&mut self, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
         let first = self.next_frame(encoder).await?;
+
+        // The chunk stays empty unless a second frame is ready, so a single frame is never copied.
         let mut chunk = BytesMut::new();
         while first.len().max(chunk.len()) < CHUNK_BYTES
             && let Some(frame) = self.ready_frame(encoder)
@@ -198,6 +204,7 @@ impl Watch {
             }
             chunk.extend_from_slice(&frame);
         }
+
         self.events_sent.add(std::mem::take(&mut self.events_in_chunk));
         Some(if chunk.is_empty() { first } else { chunk.freeze() })
     }
@@ -221,18 +228,21 @@ impl Watch {
             if self.ended {
                 return None;
             }
+
             if !self.initial.is_empty() {
                 return Some(self.initial_chunk(encoder));
             }
             if std::mem::take(&mut self.initial_end) {
                 return Some(self.bookmark(true, encoder));
             }
+
             if let Some(event) = self.backlog.pop_front() {
                 if let Some(frame) = self.process_event(&event, encoder) {
                     return Some(frame);
                 }
                 continue;
             }
+
             if let Some(frame) = self.wait(encoder).await {
                 return Some(frame);
             }
@@ -241,6 +251,7 @@ impl Watch {
 
     /// Advances past an event and returns its frame, unless the client already has it or it is filtered out.
     fn process_event(&mut self, event: &Event, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
+        // One revision can have several events, so only the sequence number identifies the position.
         self.resume = Resume::AfterSequence(event.sequence);
         if event.revision <= self.start_revision {
             return None;
@@ -255,10 +266,12 @@ impl Watch {
             self.attach();
             return None;
         };
+
         let wake = if self.bookmarks { self.next_bookmark.min(self.deadline) } else { self.deadline };
         if self.timer.deadline() != wake {
             self.timer.as_mut().reset(wake);
         }
+
         tokio::select! {
             biased;
             Some(_) = OptionFuture::from(self.expiry.as_mut()) => {
@@ -268,6 +281,7 @@ impl Watch {
             event = subscription.next() => {
                 match event {
                     Some(event) => self.backlog.push_back(event),
+                    // The queue overflowed or the cache was closed. The next call attaches again.
                     None => self.subscription = None,
                 }
                 None
@@ -285,6 +299,7 @@ impl Watch {
             self.ended = true;
             return None;
         }
+
         // Read the revision before checking the queue: all events up to it were queued by then.
         let reached = self.caches.synced_revision();
         if let Some(event) = self.subscription.as_mut().and_then(Subscription::try_recv) {
@@ -296,6 +311,7 @@ impl Watch {
             // Changes up to `reached` may not have been queued.
             return None;
         }
+
         self.progress = self.progress.max(reached);
         self.schedule_bookmark(now);
         Some(self.bookmark(false, encoder))
@@ -312,6 +328,7 @@ impl Watch {
                 {
                     return self.fail(error.into());
                 }
+
                 let from = match self.resume {
                     Resume::AfterRevision(revision) => revision,
                     Resume::AfterSequence(_) => self.progress,
@@ -332,6 +349,7 @@ impl Watch {
             let ahead = self.initial.len().min(INITIAL_BATCH);
             drop(self.row.served_all(&self.initial.make_contiguous()[..ahead]));
         }
+
         let mut chunk = BytesMut::new();
         while chunk.len() < CHUNK_BYTES {
             let Some(object) = self.initial.pop_front() else { break };

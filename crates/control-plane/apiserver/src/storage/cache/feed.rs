@@ -260,9 +260,12 @@ impl Caches {
                 None => touched.push((cache, vec![event])),
             }
         }
+
         for (cache, events) in touched {
             cache.apply(revision, events);
         }
+
+        // Advance last: readers and bookmarks rely on every cache being complete up to this revision.
         self.advance(revision);
     }
 

@@ -260,6 +260,8 @@ impl KindCache {
 
     /// Attaches a watch that has seen everything up to `resume`.
     pub(crate) fn attach(self: &Arc<Self>, scope: &WatcherScope, resume: Resume) -> Attached {
+        // One lock covers reading the history and subscribing, so each event is either in the backlog or in
+        // the queue, and never in both.
         let mut state = self.state.write();
         if !matches!(state.phase, Phase::Ready) {
             return Attached::Closed;
@@ -267,6 +269,7 @@ impl KindCache {
         let Some(history) = state.ring.events_after(resume) else {
             return Attached::TooOld { floor: state.ring.oldest_resumable_revision() };
         };
+
         let mut backlog: Vec<Arc<Event>> = Vec::new();
         let mut behind = false;
         let indexed_field = self.indexed_field();
@@ -280,6 +283,7 @@ impl KindCache {
         if behind {
             return Attached::Behind(backlog);
         }
+
         let (id, queue) = state.watchers.add(scope);
         let subscription = Subscription { cache: self.clone(), scope: scope.clone(), id, queue };
         Attached::Live(backlog, subscription)
@@ -304,6 +308,7 @@ impl KindCache {
                 Phase::Ready => {}
             }
         }
+
         // Only the feed applies, so the phase can only turn to `Closed` in between; and
         // decoding outside of the lock keeps readers going.
         let decoded: Vec<Decoded> = events.into_iter().filter_map(|event| self.decode_event(event)).collect();
@@ -328,14 +333,18 @@ impl KindCache {
     }
 
     async fn fill(&self, kv: &dyn Kv) -> Result<(), coracle_store::Error> {
+        // Buffering starts before the first read, so that no change after the listed revision is missed.
         self.begin_load()?;
         let guard = LoadGuard(self);
+
         let mut entries = Vec::new();
         let mut pager = Pager::new(KeyRange::prefix(self.kind.prefix().to_owned()), LOAD_PAGE_KEYS);
         while let Some(request) = pager.request() {
             let page = pager.advance(kv.range(request).await?);
             entries.extend(page.into_iter().filter_map(|kv| self.decode_put(kv)));
         }
+
+        // Dropping the guard would discard the buffered changes.
         std::mem::forget(guard);
         self.finish_load(entries, pager.revision())
     }
@@ -356,18 +365,22 @@ impl KindCache {
             return Err(coracle_store::Error::WatchLagging);
         };
         let pending = std::mem::take(pending);
+
         for entry in entries {
             state.store(entry);
         }
         state.ring = Ring::new(revision, self.history_bytes_max);
         state.changed_at = revision;
         state.loaded_at = revision;
+
+        // The listed objects already include the buffered changes up to `revision`.
         for (changed, events) in pending {
             if changed > revision {
                 let decoded = events.into_iter().filter_map(|event| self.decode_event(event)).collect();
                 state.apply(changed, decoded);
             }
         }
+
         state.phase = Phase::Ready;
         Ok(())
     }
@@ -452,6 +465,7 @@ impl State {
             if object.is_none() && old.is_none() {
                 continue;
             }
+
             self.sequence += 1;
             let event = Arc::new(Event::new(self.sequence, revision, object, old));
             self.watchers.deliver(&event);
