@@ -197,6 +197,8 @@ impl Embedded {
         let mut encoded: Option<(u8, Bytes)> = None;
         let is_proposal = matches!(call, Call::Propose(_));
         let _pending = is_proposal.then(|| self.consensus_metrics.proposals_pending.with([]).track());
+
+        // The leader is looked up in each round, because it may have changed since the last attempt.
         let error = loop {
             self.check_open()?;
             let leader = self.metrics.borrow_watched().current_leader;
@@ -212,6 +214,7 @@ impl Embedded {
                 }
                 None => Err(LeaderError::Retryable),
             };
+
             match attempt {
                 Ok(response) => return Ok(response),
                 Err(LeaderError::Failed(e)) => break e,
@@ -219,6 +222,7 @@ impl Embedded {
                 Err(LeaderError::Retryable) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
+
         if is_proposal {
             self.consensus_metrics.proposals_failed.with([]).inc();
         }
@@ -265,10 +269,14 @@ impl Embedded {
         if let Some(e) = self.disk_health.error() {
             return Err(e.into());
         }
+
+        // The permits limit the bytes of pending proposals, since the log writer's queue has no limit.
         let kib = u32::try_from(proposal.bytes().div_ceil(1024)).unwrap_or(u32::MAX).max(1);
         let Ok(_permit) = self.write_permits.try_acquire_many(kib) else {
             return Err(Error::TooManyRequests.into());
         };
+
+        // Returning early only stops the wait. Raft may still commit and apply the proposal.
         let mut write = pin!(self.raft.client_write(proposal.clone()));
         loop {
             tokio::select! {
@@ -276,6 +284,7 @@ impl Embedded {
                 written = &mut write => return Ok(CallResponse::Reply(written?.data)),
                 () = self.proposal_waker.next_tick() => {}
             }
+
             if let Some(e) = self.disk_health.error() {
                 return Err(
                     Error::Io(format!("{e}; the write was in flight and may still be applied")).into()
@@ -311,6 +320,7 @@ impl Embedded {
         match peers.request(leader, kind, payload, timeout).await {
             Ok(response) => decode_response(response),
             Err(CallError::NotSent(_)) => Err(LeaderError::Retryable),
+            // The leader may have executed a call whose response was lost, so a write is not sent again.
             Err(CallError::Lost) if is_idempotent => Err(LeaderError::Retryable),
             Err(CallError::Lost) => Err(LeaderError::Failed(Error::LeaderChanged)),
             Err(CallError::Timeout) => Err(LeaderError::Failed(Error::Timeout)),

@@ -72,12 +72,16 @@ impl Hub {
         let Some(revision) = changes.first().map(|record| record.head.change_id.revision) else { return };
         let mut inner = self.inner.lock();
         inner.published = revision;
+
         let mut replaced: Vec<Option<Option<KeyValue>>> = vec![None; changes.len()];
         let mut event = |watcher: &Watcher, index: usize| -> Event {
             let record = &changes[index];
-            let prev = watcher.prev_kv.then(|| replaced[index].get_or_insert_with(|| prev(record)).clone());
-            record.event(prev.flatten())
+            if !watcher.prev_kv {
+                return record.event(None);
+            }
+            record.event(replaced[index].get_or_insert_with(|| prev(record)).clone())
         };
+
         let mut ended = false;
         for watcher in inner.ranges.iter_mut().filter(|watcher| watcher.from <= revision) {
             let events: Vec<Event> = changes
@@ -90,6 +94,7 @@ impl Hub {
                 ended |= !send_or_end(watcher, WatchMessage::Events { revision, events });
             }
         }
+
         if !inner.by_key.is_empty() {
             for (index, record) in changes.iter().enumerate() {
                 for watcher in inner.by_key.get_mut(&record.key).into_iter().flatten() {
@@ -100,6 +105,7 @@ impl Hub {
                 }
             }
         }
+
         if ended {
             inner.retain(|watcher| watcher.from != ENDED);
         }

@@ -274,6 +274,7 @@ impl Store {
     /// Backpressure: waits while the active memtable is full and cannot be flushed yet.
     pub(crate) async fn wait_for_capacity(&self) {
         loop {
+            // Register before checking, so that a flush that finishes in between is not missed.
             let flushed = self.flushed.notified();
             {
                 let state = self.state.read();
@@ -292,6 +293,7 @@ impl Store {
         if let Some(reason) = &self.flush.lock().failed {
             return Err(redb::StorageError::Io(io::Error::other(reason.clone())).into());
         }
+
         let mut done: Vec<(Option<ApplyResponder<TypeConfig>>, Reply, Effects)> =
             Vec::with_capacity(requests.len());
         let delay = {
@@ -299,10 +301,12 @@ impl Store {
             state.check_poisoned()?;
             for (entry, responder) in requests {
                 let applied = apply_entry(&mut state, entry);
+                // A failed entry may be partly applied, so that state must not be read or flushed.
                 state.is_poisoned = applied.is_err();
                 let (reply, effects) = applied?;
                 done.push((responder, reply, effects));
             }
+
             let full = if self.flush_mode.ephemeral { FLUSH_BYTES_EPHEMERAL } else { FLUSH_BYTES };
             let is_update =
                 |effects: &Effects| matches!(&effects.changes[..], [only] if only.head.version > 1);
@@ -317,6 +321,9 @@ impl Store {
             }
         };
         self.flush_within(delay)?;
+
+        // The write lock must be released by now, because `prev_kv` takes the read lock. Replies do not
+        // depend on a flush: the entries are committed in the log, which is replayed after a crash.
         for (responder, reply, effects) in done {
             self.lessor.apply(&effects.leases);
             self.hub.publish(&effects.changes, |record| self.prev_kv(record));
@@ -420,6 +427,7 @@ impl Store {
                 flushed => flushed,
             };
         }
+
         let due = Instant::now() + delay;
         if flush.due.is_none_or(|scheduled| due < scheduled) {
             flush.due = Some(due);
@@ -474,10 +482,12 @@ impl Store {
         if self.needs_reopen.load(Ordering::Acquire) {
             self.reopen()?;
         }
+
         loop {
             let (memtable, meta, is_left_over) = {
                 let mut state = self.state.write();
                 state.check_poisoned()?;
+
                 // First retry a memtable whose flush failed.
                 let left_over = state.frozen.clone().zip(state.frozen_meta.clone());
                 let compacted = state.meta.compacted >= state.meta.compact_revision;
@@ -487,6 +497,7 @@ impl Store {
                         return Ok(());
                     }
                     None => {
+                        // Readers still see the frozen memtable, while new entries go to an empty one.
                         let memtable = Arc::new(std::mem::take(&mut state.active));
                         state.frozen = Some(memtable.clone());
                         state.frozen_meta = Some(state.meta.clone());
@@ -494,11 +505,15 @@ impl Store {
                     }
                 }
             };
+
             let applied = meta.applied;
             let written = self.persist(&memtable, &meta)?;
             let behind = written.compacted < written.compact_revision;
+
+            // This allows the log to be purged up to `applied`, so it must follow the write.
             self.durable.send_replace(applied);
             self.flushed.notify_waiters();
+
             if !behind && !is_left_over {
                 return Ok(());
             }
@@ -531,6 +546,9 @@ impl Store {
         let started_at = Instant::now();
         let written = self.disk.write(memtable, meta)?;
         self.disk_health.metrics().state_commit.with([]).observe(started_at.elapsed());
+
+        // The new view replaces the frozen memtable under one lock, so readers find each record in exactly
+        // one of them.
         let view = self.disk.view()?;
         let mut state = self.state.write();
         state.meta.compacted = written.compacted;

@@ -318,6 +318,9 @@ impl RaftLogStorage<TypeConfig> for Log {
             }
             state.trim(self.shared.durable.load(Ordering::Acquire));
         }
+
+        // The entries are readable from the cache now, but count as persisted only once the writer has synced
+        // them and invoked the callback.
         self.shared.writer.push(Job::Append(entries, callback));
         Ok(())
     }

@@ -338,7 +338,8 @@ impl Wal {
     }
 
     fn on_header_synced(&mut self, (tail, chain): (u64, u32)) {
-        (self.tail, self.tail_chain) = (tail, chain);
+        self.tail = tail;
+        self.tail_chain = chain;
         self.header_sequence += 1;
     }
 
@@ -348,10 +349,12 @@ impl Wal {
         if self.head + bytes - self.tail <= ring.bytes {
             return Ok(());
         }
+
         let from = self.live_start();
         if self.head + bytes - from.0 > ring.bytes {
             return self.grow(ring, from, bytes);
         }
+
         self.write_header(ring, from)?;
         self.backend().sync_data().map_err(io_fault)?;
         self.on_header_synced(from);
@@ -497,9 +500,14 @@ impl Batch<'_> {
     pub(super) fn commit(self) -> Result<(), Fault> {
         let Self { wal, buffer, changes, hard_state, chain } = self;
         let done = wal.write(&buffer);
+
+        // The head and the index change only after the sync, so a retry writes to the same position and
+        // readers never find a record that is not durable.
         if done.is_ok() {
             wal.head += buffer.len() as u64;
-            (wal.chain, wal.hard_state) = (chain, hard_state);
+            wal.chain = chain;
+            wal.hard_state = hard_state;
+
             let mut index = wal.shared.index.write();
             for change in changes {
                 match change {
@@ -509,6 +517,7 @@ impl Batch<'_> {
                 }
             }
         }
+
         if buffer.capacity() <= BUFFER_BYTES_KEPT {
             wal.buffer = buffer;
         }
@@ -519,12 +528,16 @@ impl Batch<'_> {
 impl Wal {
     fn write(&mut self, records: &[u8]) -> Result<(), Fault> {
         self.reserve(records.len() as u64)?;
+
+        // This header can share the records' sync, because they fit without the space that it frees. That
+        // usually saves `reserve` a separate sync later.
         let ring = self.shared.index.read().ring;
         let from = self.live_start();
         let frees = from.0 - self.tail >= ring.bytes / RECLAIM_DIVISOR;
         if frees {
             self.write_header(ring, from)?;
         }
+
         ring.write(self.backend(), self.head, records)?;
         self.backend().sync_data().map_err(io_fault)?;
         if frees {

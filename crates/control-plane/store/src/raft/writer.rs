@@ -95,6 +95,7 @@ impl Writer {
                 pending: VecDeque::new(),
             })))));
         }
+
         let disk_health = committer.disk_health.clone();
         committer.wal.backend().enable_retries(disk_health.clone(), DiskFile::Log);
         let shared = Arc::new(WriterInbox { queue: Mutex::default(), wake: Condvar::new() });
@@ -103,6 +104,8 @@ impl Writer {
             let mut last_shrink = Instant::now();
             while let Some((jobs, committed)) = queue.next_batch() {
                 disk_health.monitor_commit(|| committer.commit(jobs, committed));
+
+                // The batch has been acknowledged by now, so it does not wait for this maintenance.
                 committer.wal.preallocate();
                 if last_shrink.elapsed() >= SHRINK_INTERVAL && committer.failed.is_none() {
                     last_shrink = Instant::now();
@@ -190,6 +193,8 @@ impl WriterInbox {
                 // On busy CPUs, yielding lets other writers enqueue first and share this sync. On idle ones
                 // it returns at once.
                 MutexGuard::unlocked(&mut queue, thread::yield_now);
+
+                // The limit is checked before a job is counted, so even an oversized job is taken.
                 let mut bytes = 0;
                 let taken = queue.jobs.iter().take_while(|job| {
                     let has_room = bytes < COMMIT_BYTES_MAX;
@@ -200,6 +205,7 @@ impl WriterInbox {
                 let left = queue.jobs.split_off(taken);
                 return Some((std::mem::replace(&mut queue.jobs, left), queue.committed.take()));
             }
+
             if queue.close {
                 return None;
             }
@@ -230,6 +236,7 @@ impl Inline {
             None => disk_health.try_once(DiskFile::Log, || committer.write(pending, None), || Ok(())),
         };
         match done {
+            // The disk may recover, so the jobs stay pending for `Writer::retry`.
             Err(_) if disk_health.has_error(DiskFile::Log) => {}
             done => self.committer.finish(std::mem::take(&mut self.pending), done),
         }
@@ -270,9 +277,12 @@ impl Committer {
         if let Some(committed) = &committed {
             batch.save_committed(committed);
         }
+
         let started_at = Instant::now();
         batch.commit()?;
         self.disk_health.metrics().log_commit.with([]).observe(started_at.elapsed());
+
+        // The log evicts entries from its cache based on `durable`, so it advances only after the sync.
         for job in jobs {
             match job {
                 Job::Append(batch, _) => {
