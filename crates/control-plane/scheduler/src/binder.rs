@@ -156,6 +156,7 @@ impl BindingTask {
     async fn run(mut self, mut actions: Vec<Action>, observer: &Observer) -> Result<(), BindError> {
         let bind_at = actions.iter().position(|action| matches!(action, Action::Bind { .. }));
         let bind = actions.split_off(bind_at.unwrap_or(actions.len()));
+
         for (point, actions) in [("PreBind", actions), ("Bind", bind)] {
             if actions.is_empty() {
                 continue;
@@ -191,6 +192,7 @@ impl BindingTask {
                     let patched = with_timeout(claims.patch(&claim, &params, &patch))
                         .await?
                         .map_err(|e| volume_error(&e))?;
+
                     self.selected.push(claim);
                     let version = patched.metadata.resource_version;
                     let version = version.and_then(|version| version.parse().ok()).unwrap_or(0);
@@ -215,27 +217,35 @@ impl BindingTask {
     async fn wait_for_claims(&self, namespace: &str, claims: &[String]) -> Result<(), BindError> {
         let mut revision = self.claims.revision();
         loop {
+            // A cache that predates this task's writes lacks the selected node, which would look like a
+            // provisioning failure.
             let observed = *revision.borrow_and_update();
-            let mut missing = false;
-            for name in claims.iter().filter(|_| observed >= self.revision_min) {
-                let Some(claim) = self.claims.get(Some(namespace), name) else {
-                    return Err(BindError::Volumes(format!("persistentvolumeclaim \"{name}\" was deleted")));
-                };
-                if is_bound(&claim) {
-                    continue;
-                }
-                missing = true;
-                if self.selected.contains(name) && selected_node(&claim).is_none() {
-                    return Err(BindError::Volumes(format!("provisioning failed for PVC \"{name}\"")));
-                }
-            }
-            if observed >= self.revision_min && !missing {
+            if observed >= self.revision_min && self.are_claims_bound(namespace, claims)? {
                 return Ok(());
             }
+
             if revision.changed().await.is_err() {
                 return Err(BindError::Volumes("scheduler is shutting down".to_owned()));
             }
         }
+    }
+
+    fn are_claims_bound(&self, namespace: &str, claims: &[String]) -> Result<bool, BindError> {
+        let mut are_bound = true;
+        for name in claims {
+            let Some(claim) = self.claims.get(Some(namespace), name) else {
+                return Err(BindError::Volumes(format!("persistentvolumeclaim \"{name}\" was deleted")));
+            };
+            if is_bound(&claim) {
+                continue;
+            }
+
+            are_bound = false;
+            if self.selected.contains(name) && selected_node(&claim).is_none() {
+                return Err(BindError::Volumes(format!("provisioning failed for PVC \"{name}\"")));
+            }
+        }
+        Ok(are_bound)
     }
 }
 
@@ -249,6 +259,7 @@ async fn delete_victim(client: kube::Client, pod: &PodInfo, message: String, now
     });
     let patch = json!({ "metadata": { "uid": uid }, "status": { "conditions": [condition] } });
     let patched = pods.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await;
+
     let preconditions = Some(Preconditions { uid: uid.clone(), resource_version: None });
     let params = DeleteParams { preconditions, ..DeleteParams::default() };
     let deleted = pods.delete(pod.name(), &params).await;

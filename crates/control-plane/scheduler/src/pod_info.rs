@@ -91,7 +91,7 @@ impl PodInfo {
                 affinity.preferred_during_scheduling_ignored_during_execution.is_some()
             })
         };
-        constraints.any(|one| one.when_unsatisfiable == "ScheduleAnyway")
+        constraints.any(|constraint| constraint.when_unsatisfiable == "ScheduleAnyway")
             || spec.affinity.as_ref().is_some_and(prefers)
     }
 

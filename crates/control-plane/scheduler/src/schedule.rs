@@ -78,14 +78,17 @@ pub fn schedule_observed(
     if cluster.is_empty() {
         return Err(Failure::NoNodes);
     }
+
     let mut cycle = Cycle { framework, cluster, pod, state: CycleState::default(), skipped: 0 };
     let pre_filtered = cycle.pre_filter();
     observe(Completed::PreFilter(pre_filtered.as_ref().err()));
+
     let found = match pre_filtered {
         Ok(only) => cycle.filter(only.as_deref(), next_start),
         Err(rejection) => return Err(cycle.failure(Some(rejection), Vec::new())),
     };
     observe(Completed::Filter);
+
     let node = match found.feasible.as_slice() {
         [] => return Err(cycle.failure(None, found.rejections)),
         [only] => Arc::clone(only.name()),
@@ -159,6 +162,7 @@ impl<'a> Cycle<'a> {
                 return found;
             }
         }
+
         match only {
             Some(names) => self.filter_named(names),
             None => self.filter_all(next_start),
@@ -188,14 +192,18 @@ impl<'a> Cycle<'a> {
                 break;
             }
         }
+
         *next_start = next_start.wrapping_add(evaluated);
         found
     }
 
     fn evaluate(&self, node: &'a NodeInfo, found: &mut FeasibleNodes<'a>) {
-        let full = self.cluster.with_nominated(node, self.pod);
-        let verdict =
-            full.as_ref().map_or(Ok(()), |full| self.run_filters(full)).and_then(|()| self.run_filters(node));
+        // Nominated pods may never arrive, so the pod must fit both with and without them.
+        let verdict = match self.cluster.with_nominated(node, self.pod) {
+            Some(with_nominated) => self.run_filters(&with_nominated).and_then(|()| self.run_filters(node)),
+            None => self.run_filters(node),
+        };
+
         match verdict {
             Ok(()) => found.feasible.push(node),
             Err(rejection) => found.rejections.push((Arc::clone(node.name()), rejection)),
@@ -223,6 +231,7 @@ impl<'a> Cycle<'a> {
                 *total += weight * score.clamp(0, SCORE_MAX);
             }
         }
+
         let merit = |at: usize| (totals[at], std::cmp::Reverse(nodes[at].pod_count()));
         let most = (0..nodes.len()).map(merit).max();
         let equals: Vec<usize> = (0..nodes.len()).filter(|at| Some(merit(*at)) == most).collect();
@@ -271,7 +280,8 @@ impl Failure {
     pub fn rejected_by(&self) -> Vec<&'static str> {
         let Self::Unfit(unfit) = self else { return Vec::new() };
         let per_node = unfit.rejections.iter().map(|(_, rejection)| rejection.plugin);
-        let mut names: Vec<_> = unfit.pre_filter.iter().map(|one| one.plugin).chain(per_node).collect();
+        let mut names: Vec<_> =
+            unfit.pre_filter.iter().map(|rejection| rejection.plugin).chain(per_node).collect();
         names.sort_unstable();
         names.dedup();
         names

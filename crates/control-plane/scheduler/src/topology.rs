@@ -111,7 +111,7 @@ impl PodSelector {
     pub(super) fn matches(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
         let namespace = pod.namespace();
         let by_labels = |selector| selects(selector, namespaces.get(namespace));
-        (self.namespaces.iter().any(|one| one == namespace)
+        (self.namespaces.iter().any(|listed| listed == namespace)
             || self.namespace_selector.as_ref().is_some_and(by_labels))
             && self.labels.as_ref().is_some_and(|desired| selects(desired, pod.pod.metadata.labels.as_ref()))
     }
@@ -161,7 +161,7 @@ impl EligibleNodes {
             let taints = node.taints().iter();
             taints
                 .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
-                .all(|taint| tolerations.iter().any(|one| tolerates(one, taint)))
+                .all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))
         };
         self.labels.iter().all(|key| node.label(key).is_some())
             && self
@@ -237,7 +237,9 @@ impl Topology {
 
     /// Drops the results that depend on namespace labels, after those changed.
     pub(super) fn invalidate_namespace_selectors(&mut self) {
-        self.cache.retain(|(query, _)| query.selectors.iter().all(|one| one.namespace_selector.is_none()));
+        self.cache.retain(|(query, _)| {
+            query.selectors.iter().all(|selector| selector.namespace_selector.is_none())
+        });
     }
 
     /// Updates the counts for a pod added to (1) or removed from (-1) a node.

@@ -151,8 +151,10 @@ impl Scheduler {
                 self.finish_binding(outcome);
             }
             self.expire_assumed(&sources.pods);
+
             self.schedule_batch();
             self.observer.queue(&mut self.queue);
+
             if self.has_work() {
                 tokio::task::yield_now().await;
             } else if self.sleep(&mut changes).await.is_err() {
@@ -192,9 +194,12 @@ impl Scheduler {
     }
 
     async fn sleep(&mut self, changes: &mut Changes) -> Result<(), InformersStopped> {
-        let queue = self.queue.next_deadline().filter(|_| self.binder.has_capacity());
+        // While the binder is full, a pod that is due cannot be scheduled, and its deadline would make the
+        // loop spin. A finished binding wakes the loop instead.
+        let queue = if self.binder.has_capacity() { self.queue.next_deadline() } else { None };
         let deadline = [queue, self.cluster.next_deadline()].into_iter().flatten().min();
         let deadline = deadline.map(|due| tokio::time::Instant::from_std(self.started + due));
+
         let wakeup = tokio::select! {
             change = changes.pods.next() => Wakeup::Pod(change.ok_or(InformersStopped)?),
             change = changes.nodes.next() => Wakeup::Node(change.ok_or(InformersStopped)?),
@@ -205,6 +210,7 @@ impl Scheduler {
             outcome = self.binder.next() => Wakeup::Bound(outcome),
             () = sleep_until(deadline) => Wakeup::Deadline,
         };
+
         match wakeup {
             Wakeup::Pod(change) => self.pod_changed(&change),
             Wakeup::Node(change) => self.node_changed(&change),
@@ -395,12 +401,14 @@ impl Scheduler {
             let pod = with_selector.as_ref().unwrap_or(pod);
             schedule_observed(&self.framework, &self.cluster, pod, &mut self.next_start_index, tie, observe)
         });
+
         match result {
             Ok(placement) => self.assume_and_bind(attempt, placement),
             Err(mut failure) => {
                 let now = self.now();
                 self.queue.mark_unschedulable(&pod.uid, failure.rejected_by(), now);
                 let nominated = self.preempt(pod, &mut failure);
+
                 let why = failure.to_string();
                 debug!(pod = pod.name(), attempt = attempt.number, reason = why, "pod is unschedulable");
                 self.reporter.unschedulable(pod, &why, nominated.as_deref());
@@ -417,7 +425,10 @@ impl Scheduler {
         let nomination = preemption::find(&self.framework, &mut self.cluster, pod, unfit, &budgets);
         self.observer.preemption(nomination.as_ref().map(|found| found.victims.len()), started);
         let Nomination { node, victims } = nomination?;
+
         unfit.post_filter.clear();
+
+        // The nomination reserves the freed capacity against pods of equal or lower priority.
         self.cluster.nominate(pod, Arc::clone(&node));
         for victim in &victims {
             self.reporter.preempted(victim, pod, &node);
@@ -433,6 +444,8 @@ impl Scheduler {
         let actions = self.framework.binding_actions(&state, pod, &node);
         // The state shares the cluster's counts, which would otherwise be copied on write.
         drop(state);
+
+        // The next cycle does not wait for this binding, so it must already count the pod on its node.
         self.cluster.storage_mut().assume_bindings(&pod.uid, &actions);
         self.cluster.assume(Arc::clone(pod), Arc::clone(&node));
         self.observer.extension_point("Reserve", "Success", started);
@@ -447,11 +460,13 @@ impl Scheduler {
             Ok(()) => self.observer.scheduled(&attempt, now),
             Err(_) => self.observer.attempt("error", &attempt, now),
         }
+
         let pod = attempt.pod;
         self.cluster.storage_mut().forget_assumed(&pod.uid);
         match result {
             Ok(()) => {
                 self.queue.remove(&pod.uid);
+                // The pod stays assumed until the informer confirms the binding or the assumption expires.
                 self.cluster.binding_written(&pod.uid, now);
                 self.assigned_pod_added(&pod);
                 self.reporter.scheduled(&pod, &node);
@@ -459,11 +474,14 @@ impl Scheduler {
             Err(error) => {
                 debug!(pod = pod.name(), %node, %error, "failed to bind pod");
                 if self.cluster.forget_assumed(&pod.uid) {
+                    // Other pods may have been rejected because of the capacity that this one held.
                     self.assigned_pod_removed(&pod);
                 }
                 if matches!(error, BindError::Gone) {
                     return self.queue.remove(&pod.uid);
                 }
+
+                // The pod has left the queue if it was deleted or bound in the meantime.
                 if self.queue.contains(&pod.uid) {
                     self.queue.retry(&self.framework, &pod.uid, now);
                     self.reporter.failed(&pod, &format!("binding rejected: {error}"));

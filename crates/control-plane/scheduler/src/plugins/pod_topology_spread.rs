@@ -77,7 +77,7 @@ impl Plugin for PodTopologySpread {
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
             ClusterEvent::PodAssigned(other) | ClusterEvent::PodLeft(other) => {
-                constraints(pod).iter().any(|one| matches_constraint(one, pod, other))
+                constraints(pod).iter().any(|constraint| matches_constraint(constraint, pod, other))
             }
             _ => true,
         }
@@ -91,8 +91,8 @@ impl PreFilter for PodTopologySpread {
         pod: &PodInfo,
         cluster: &Cluster,
     ) -> Result<PreFiltered, Rejection> {
-        let hard = constraints(pod).iter().filter(|one| one.when_unsatisfiable != SOFT);
-        let spreads: Vec<Spread> = hard.map(|one| Spread::of(one, pod, cluster)).collect();
+        let hard = constraints(pod).iter().filter(|constraint| constraint.when_unsatisfiable != SOFT);
+        let spreads: Vec<Spread> = hard.map(|constraint| Spread::of(constraint, pod, cluster)).collect();
         if spreads.is_empty() {
             return Ok(PreFiltered::Skip);
         }
@@ -125,14 +125,15 @@ impl PreScore for PodTopologySpread {
         nodes: &[&NodeInfo],
         cluster: &Cluster,
     ) -> PreScored {
-        let explicit = || constraints(pod).iter().filter(|one| one.when_unsatisfiable == SOFT);
+        let explicit = || constraints(pod).iter().filter(|constraint| constraint.when_unsatisfiable == SOFT);
         let defaults = default_constraints(pod, nodes);
         if defaults.is_empty() && explicit().next().is_none() {
             return PreScored::Skip;
         }
         let mut ranked = nodes.to_vec();
-        ranked.retain(|node| explicit().all(|one| node.label(&one.topology_key).is_some()));
-        let preferences = explicit().chain(&defaults).map(|one| Preference::of(one, pod, &ranked, cluster));
+        ranked.retain(|node| explicit().all(|constraint| node.label(&constraint.topology_key).is_some()));
+        let preferences =
+            explicit().chain(&defaults).map(|constraint| Preference::of(constraint, pod, &ranked, cluster));
         state.write(NAME, preferences.collect::<Vec<_>>());
         PreScored::Score
     }
@@ -142,9 +143,11 @@ impl Score for PodTopologySpread {
     /// The cost of the matching pods in the node's domains, as in kube-scheduler.
     fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
         let mut cost = 0.0_f64;
-        for one in state.read::<Vec<Preference>>(NAME).into_iter().flatten() {
-            match node.label(&one.key) {
-                Some(domain) => cost += one.base_cost + one.pod_cost * one.counts.get(domain) as f64,
+        for preference in state.read::<Vec<Preference>>(NAME).into_iter().flatten() {
+            match node.label(&preference.key) {
+                Some(domain) => {
+                    cost += preference.base_cost + preference.pod_cost * preference.counts.get(domain) as f64
+                }
                 // The defaults spread pods over hosts even without zones.
                 None if constraints(pod).is_empty() => {}
                 None => return UNRANKED,
@@ -237,7 +240,7 @@ fn matches_constraint(constraint: &TopologySpreadConstraint, pod: &PodInfo, othe
 /// The nodes over which the pods are spread.
 fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo) -> EligibleNodes {
     let binding =
-        constraints(pod).iter().filter(|one| one.when_unsatisfiable == constraint.when_unsatisfiable);
+        constraints(pod).iter().filter(|other| other.when_unsatisfiable == constraint.when_unsatisfiable);
     let spec = pod.spec().filter(|_| constraint.node_affinity_policy.as_deref() != Some("Ignore"));
     // Keep only the fields that select nodes, so that otherwise different pods share a cached count.
     let affinity = spec.map(|spec| {
@@ -247,7 +250,7 @@ fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo) -> EligibleNod
     });
     let honors_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
     EligibleNodes {
-        labels: binding.map(|one| one.topology_key.clone()).collect(),
+        labels: binding.map(|other| other.topology_key.clone()).collect(),
         affinity,
         tolerations: honors_taints.then(|| pod.tolerations().to_vec()),
     }
@@ -311,10 +314,13 @@ mod tests {
         let uneven = cluster(&[("a1", "a", 2), ("a2", "a", 0), ("b1", "b", 1), ("lost", "", 0)]);
         let is_hard = "DoNotSchedule";
         assert_eq!(fits(&uneven, web(is_hard, |_| {})), ["b1"]);
-        assert_eq!(fits(&uneven, web(is_hard, |one| one.max_skew = 2)), ["a1", "a2", "b1"]);
+        assert_eq!(fits(&uneven, web(is_hard, |constraint| constraint.max_skew = 2)), ["a1", "a2", "b1"]);
         // A pod that does not match the selector adds no skew.
         assert_eq!(fits(&uneven, web(is_hard, |_| {}).label("app", "db")), ["a1", "a2", "b1"]);
-        assert_eq!(fits(&uneven, web(is_hard, |one| one.min_domains = Some(3))), Vec::<String>::new());
+        assert_eq!(
+            fits(&uneven, web(is_hard, |constraint| constraint.min_domains = Some(3))),
+            Vec::<String>::new()
+        );
         let even = cluster(&[("a1", "a", 1), ("b1", "b", 1)]);
         assert_eq!(fits(&even, web(is_hard, |_| {})), ["a1", "b1"]);
     }
@@ -324,7 +330,7 @@ mod tests {
         let uneven = cluster(&[("a1", "a", 1), ("b1", "b", 0)]);
         let bound = |pod: MakePod| pod.node_selector("zone", "a");
         assert_eq!(fits(&uneven, bound(web("DoNotSchedule", |_| {}))), ["a1", "b1"]);
-        let all = web("DoNotSchedule", |one| one.node_affinity_policy = Some("Ignore".into()));
+        let all = web("DoNotSchedule", |constraint| constraint.node_affinity_policy = Some("Ignore".into()));
         assert_eq!(fits(&uneven, bound(all)), ["b1"]);
     }
 

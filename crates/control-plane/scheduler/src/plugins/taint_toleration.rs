@@ -68,7 +68,7 @@ impl Score for TaintToleration {
             .taints()
             .iter()
             .filter(|taint| is_preference(taint))
-            .filter(|taint| !pod.tolerations().iter().any(|one| tolerates(one, taint)))
+            .filter(|taint| !pod.tolerations().iter().any(|toleration| tolerates(toleration, taint)))
             .count();
         i64::try_from(untolerated).unwrap_or(i64::MAX)
     }
@@ -86,7 +86,7 @@ fn fits(pod: &PodInfo, node: &NodeInfo) -> bool {
     node.taints()
         .iter()
         .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
-        .all(|taint| pod.tolerations().iter().any(|one| tolerates(one, taint)))
+        .all(|taint| pod.tolerations().iter().any(|toleration| tolerates(toleration, taint)))
 }
 
 #[cfg(test)]

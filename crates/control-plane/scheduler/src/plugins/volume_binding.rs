@@ -176,9 +176,9 @@ impl PodClaims {
         let mut local_bytes = self.local_bytes.get(object::name(&node.metadata)).copied().unwrap_or(0);
         for UnboundClaim { claim, class, candidates } in &self.unbound {
             let is_taken = |volume: &Arc<PersistentVolume>| {
-                found
-                    .iter()
-                    .any(|one| matches!(one, VolumeSource::Volume(_, taken) if Arc::ptr_eq(taken, volume)))
+                found.iter().any(
+                    |source| matches!(source, VolumeSource::Volume(_, taken) if Arc::ptr_eq(taken, volume)),
+                )
             };
             let is_fresh = selected_node(claim).is_none();
             let mut fitting =
@@ -187,7 +187,8 @@ impl PodClaims {
                 found.push(VolumeSource::Volume(Arc::clone(claim), Arc::clone(volume)));
                 continue;
             }
-            let is_elsewhere = selected_node(claim).is_some_and(|one| one != object::name(&node.metadata));
+            let is_elsewhere =
+                selected_node(claim).is_some_and(|selected| selected != object::name(&node.metadata));
             if is_elsewhere || class.provisioner == NO_PROVISIONER || !is_allowed(class, node) {
                 return Err(BIND_CONFLICT);
             }
@@ -226,8 +227,8 @@ impl PreBind for VolumeBinding {
         };
         let found = pod_claims.sources.lock().unwrap_or_else(PoisonError::into_inner);
         let mut actions = Vec::new();
-        for one in found.get(node).into_iter().flatten() {
-            actions.push(match one {
+        for source in found.get(node).into_iter().flatten() {
+            actions.push(match source {
                 VolumeSource::Volume(claim, volume) => Action::PreBindVolume {
                     name: object::name(&volume.metadata).to_owned(),
                     volume: Box::new(with_claim_ref(volume, claim)),
@@ -240,8 +241,11 @@ impl PreBind for VolumeBinding {
                 },
             });
         }
-        let claims =
-            pod_claims.unbound.iter().map(|one| object::name(&one.claim.metadata).to_owned()).collect();
+        let claims = pod_claims
+            .unbound
+            .iter()
+            .map(|unbound| object::name(&unbound.claim.metadata).to_owned())
+            .collect();
         actions.push(Action::AwaitClaims { namespace: pod.namespace().to_owned(), claims });
         actions
     }

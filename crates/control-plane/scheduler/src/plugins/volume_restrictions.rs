@@ -38,7 +38,7 @@ impl Plugin for VolumeRestrictions {
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let ClusterEvent::PodLeft(gone) = event else { return false };
         gone.namespace() == pod.namespace()
-            && pod_claim_names(&gone.pod).any(|one| pod_claim_names(&pod.pod).any(|own| own == one))
+            && pod_claim_names(&gone.pod).any(|released| pod_claim_names(&pod.pod).any(|own| own == released))
     }
 }
 
