@@ -42,6 +42,7 @@ pub fn plan(view: &PodView<'_>) -> Plan {
     if let Some(cause) = cx.termination_cause() {
         return cx.plan_termination(cause);
     }
+
     let decisions = cx.decisions();
     let statuses = status::container_statuses(&cx, &decisions);
     match status::phase(&cx, &statuses) {
@@ -61,12 +62,15 @@ impl<'a> Cx<'a> {
             requeue_at: self.active_deadline(),
             ..Plan::default()
         };
+
+        // A plan that stops containers starts none. The next plan decides that from their exit status.
         let mut stops: Vec<Stop> = decisions.iter().filter_map(|d| self.stop_of(d)).collect();
         self.resize(&resize, &mut stops, &mut plan);
         if !stops.is_empty() {
             plan.actions.push(Action::StopContainers(stops));
             return plan;
         }
+
         let prepared = self.prepare(decisions, &mut plan);
         for (_, container, decision) in decisions {
             match decision {
@@ -81,6 +85,7 @@ impl<'a> Cx<'a> {
                 _ => {}
             }
         }
+
         self.collect_garbage(&mut plan.actions);
         plan.hold_until = self.hold_until(decisions);
         plan
@@ -99,7 +104,10 @@ impl<'a> Cx<'a> {
                     TerminationCause::Finished
                 };
                 let stops = self.termination_stops(cause);
-                plan.actions.extend((!stops.is_empty()).then_some(Action::StopContainers(stops)));
+                if !stops.is_empty() {
+                    plan.actions.push(Action::StopContainers(stops));
+                }
+
                 let ready = self.view.sandboxes.iter().filter(|sandbox| sandbox.ready);
                 plan.actions.extend(ready.map(|sandbox| Action::StopSandbox { id: sandbox.id.clone() }));
             }
@@ -110,17 +118,25 @@ impl<'a> Cx<'a> {
                 plan.actions.push(Action::MountVolumes)
             }
             (Hold::Preparing, Volumes::Mounted) => {
-                for (_, one) in containers(self.spec).filter(|(_, one)| !state.prepared.contains(&one.name)) {
-                    match state.failures.get(&one.name).filter(|last| last.is_backing_off(self.view.now)) {
-                        Some(failure) => self.wait_for_failure(one, failure, &mut plan),
+                for (_, container) in containers(self.spec) {
+                    if state.prepared.contains(&container.name) {
+                        continue;
+                    }
+                    match state
+                        .failures
+                        .get(&container.name)
+                        .filter(|last| last.is_backing_off(self.view.now))
+                    {
+                        Some(failure) => self.wait_for_failure(container, failure, &mut plan),
                         None => plan.actions.extend([
-                            Action::EnsureImage { container: one.name.clone() },
-                            Action::PrepareContainer { container: one.name.clone() },
+                            Action::EnsureImage { container: container.name.clone() },
+                            Action::PrepareContainer { container: container.name.clone() },
                         ]),
                     }
                 }
             }
         }
+
         let status = match hold {
             Hold::Shutdown => self.shutdown_status(),
             _ => status::running(self, phase, statuses, &Resize::Settled),
@@ -132,9 +148,12 @@ impl<'a> Cx<'a> {
     fn shutdown_status(&self) -> PodStatus {
         let mut status = self.view.status.clone();
         let mut conditions = status.conditions.iter_mut().flatten();
-        if let Some(ready) = conditions.find(|one| one.type_ == "Ready" && one.status == "True") {
+        if let Some(ready) =
+            conditions.find(|condition| condition.type_ == "Ready" && condition.status == "True")
+        {
             ready.last_transition_time = Some(status::to_api_time(self.view.now));
-            (ready.status, ready.reason) = ("False".to_owned(), Some("NodeNotReady".to_owned()));
+            ready.status = "False".to_owned();
+            ready.reason = Some("NodeNotReady".to_owned());
         }
         status
     }
@@ -195,16 +214,17 @@ impl<'a> Cx<'a> {
             }
             Volumes::Unmounted | Volumes::Failed(_) => plan.actions.push(Action::MountVolumes),
         }
+
         if self.sandbox.is_some() || !needs_sandbox {
             return ready && self.sandbox.is_some();
         }
-        match &self.view.state.sandbox_failure {
-            Some(failure) if failure.is_backing_off(self.view.now) => {
-                keep_earliest(&mut plan.requeue_at, failure.retry_at);
-                return false;
-            }
-            _ => {}
+        if let Some(failure) = &self.view.state.sandbox_failure
+            && failure.is_backing_off(self.view.now)
+        {
+            keep_earliest(&mut plan.requeue_at, failure.retry_at);
+            return false;
         }
+
         let attempts = self.view.sandboxes.iter().map(|s| s.attempt.saturating_add(1));
         plan.actions.push(Action::CreateSandbox { attempt: attempts.max().unwrap_or(0) });
         ready
@@ -254,6 +274,7 @@ impl<'a> Cx<'a> {
                 }
             }
         }
+
         let Some(current) = self.sandbox else { return };
         for old in self.view.sandboxes.iter().filter(|s| s.id != current.id) {
             if !kept.iter().any(|r| r.sandbox_id == old.id) {
@@ -296,14 +317,18 @@ impl<'a> Cx<'a> {
             };
             self.announce(event, &mut plan);
         }
+
+        // Cleanup is left to a later plan, whose status has the containers' exit codes.
         let stops = self.termination_stops(cause);
         if !stops.is_empty() {
             plan.actions.push(Action::StopContainers(stops));
             return plan;
         }
+
         for sandbox in self.view.sandboxes.iter().filter(|s| s.ready) {
             plan.actions.push(Action::StopSandbox { id: sandbox.id.clone() });
         }
+
         match cause {
             TerminationCause::Deadline
             | TerminationCause::Finished
@@ -318,6 +343,7 @@ impl<'a> Cx<'a> {
                 _ => plan.actions.push(Action::DeletePod),
             },
         }
+
         if self.view.state.volumes != Volumes::Unmounted {
             plan.actions.push(Action::UnmountVolumes);
         }
@@ -327,6 +353,8 @@ impl<'a> Cx<'a> {
                 plan.actions.push(Action::RemoveSandbox { id: sandbox.id.clone() });
             }
         }
+
+        // A deleted pod is finished only once its object has also disappeared from the API.
         plan.finished = cause == TerminationCause::Gone && plan.actions.is_empty();
         plan
     }
@@ -343,6 +371,7 @@ impl<'a> Cx<'a> {
                 self.view.state.eviction.as_ref().map_or(0, |eviction| eviction.grace_s)
             }
         };
+
         // A container's position in the start order; `None` if no sidecar waits for it.
         let rank = |name: &str| {
             let found = containers(self.spec).enumerate().find(|(_, (_, container))| container.name == name);
@@ -356,6 +385,7 @@ impl<'a> Cx<'a> {
             };
             running().filter(is_later).map(|c| c.id.clone()).collect()
         };
+
         running()
             .map(|c| Stop {
                 id: c.id.clone(),

@@ -49,12 +49,16 @@ pub(super) async fn execute(
     actions: &[Action],
 ) -> bool {
     if !prepare(workers, entry, state, actions).await {
+        // The failure was recorded with its own back-off, which the next plan observes.
         return true;
     }
+
+    // A container that fails skips its remaining steps, but does not hold up the other containers.
     let mut sync_context = SyncContext::default();
     let mut failed: BTreeSet<&str> = BTreeSet::new();
     for action in actions {
         let started = match action {
+            // `prepare` has executed these.
             Action::MountVolumes | Action::CreateSandbox { .. } => continue,
             Action::EnsureImage { container }
             | Action::PrepareContainer { container }
@@ -85,6 +89,7 @@ pub(super) async fn execute(
                 continue;
             }
         };
+
         if let (container, Err(error)) = started {
             record_start_failure(&workers.events, entry, state, container, error);
             failed.insert(container);
@@ -100,6 +105,7 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
         Action::CreateSandbox { attempt } => Some(*attempt),
         _ => None,
     });
+
     let view: &PodState = state;
     let (mounted, sandbox) = tokio::join!(
         async { if mount { Some(mount::set_up(workers, entry, view).await) } else { None } },
@@ -110,6 +116,7 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
             }
         }
     );
+
     let now = state.clock.now();
     let mut ready = true;
     match mounted {
@@ -135,6 +142,7 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
             state.memory.volumes = Volumes::Failed(failure);
         }
     }
+
     match sandbox {
         None => {}
         Some(Ok(sandbox)) => {
@@ -207,9 +215,12 @@ async fn clean_up(
                 let uid = entry.id.uid.clone();
                 let pod = state.pod.clone();
                 let retains_files = state.may_resume(workers);
-                let remove = move || match retains_files {
-                    true => volumes::remove_empty_dirs(&config, &uid, &pod),
-                    false => volumes::tear_down(&config, &uid),
+                let remove = move || {
+                    if retains_files {
+                        volumes::remove_empty_dirs(&config, &uid, &pod)
+                    } else {
+                        volumes::tear_down(&config, &uid)
+                    }
                 };
                 tokio::task::spawn_blocking(remove).await??;
                 state.has_retained_files = retains_files;
@@ -310,6 +321,7 @@ fn record_start_failure(
     } else if state.memory.failures.get(container).is_none_or(|last| last.reason != reason) {
         events.pod_event(&entry.id, path, Type::Normal, reason, &message);
     }
+
     state.memory.record_start_failure(container, reason, message, state.clock.now());
     if let Some(failure) = state.memory.failures.get_mut(container) {
         failure.volume_image = volume_image;

@@ -68,7 +68,7 @@ pub(super) async fn prepare(
         .env
         .iter()
         .flatten()
-        .any(|one| one.value_from.as_ref().is_some_and(|from| from.file_key_ref.is_some()));
+        .any(|variable| variable.value_from.as_ref().is_some_and(|from| from.file_key_ref.is_some()));
     if !reads_files && state.rules.simulation(name).is_none() {
         let ips = vec![POD_IP_PLACEHOLDER.to_owned()];
         let planned =

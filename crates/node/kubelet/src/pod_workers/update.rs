@@ -239,7 +239,7 @@ fn next_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState, plan: &
                     .spec
                     .iter()
                     .flat_map(containers)
-                    .all(|(_, one)| memory.prepared.contains(&one.name));
+                    .all(|(_, container)| memory.prepared.contains(&container.name));
             return is_prepared.then_some(Phase::Trial(0));
         }
         Some(Phase::Trial(starts)) => starts,
@@ -255,7 +255,8 @@ fn next_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState, plan: &
     }
     // Unlike `Ready`, this condition does not depend on readiness gates, which need a server.
     let mut conditions = plan.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let is_ready = conditions.any(|one| one.type_ == "ContainersReady" && one.status == "True");
+    let is_ready =
+        conditions.any(|condition| condition.type_ == "ContainersReady" && condition.status == "True");
     if !is_ready && !object::is_ready(&state.pod) {
         // On a dead link, a status write would use up the time that the pod has to start.
         plan.status = None;

@@ -129,6 +129,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
     if let Some(fake) = &workers.config.fake {
         fake.throttle().await;
     }
+
     let worker = workers.worker(&entry);
     let mut worker = worker.lock().await;
     while let Some(update) = entry.take_update() {
@@ -142,10 +143,12 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
             let message = "Restarting the evicted pod, because the node is no longer under pressure";
             workers.events.pod_event(&entry.id, None, Type::Normal, "Resumed", message);
         }
+
         let Worker { state, prefetch, .. } = &mut *worker;
         prefetch::sync(&workers, &entry, state, prefetch);
         let result = Box::pin(sync(&workers, &entry, &mut worker)).await;
         publish(&entry, &worker.state, entry.observed().is_ready);
+
         let operation = match result {
             SyncResult::Finished => "terminated",
             SyncResult::Idle(_) if worker.state.is_terminating() => "kill",
@@ -154,6 +157,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
             SyncResult::Idle(_) => "sync",
         };
         worker.timing.record_sync(&workers.node, &entry, operation, started_at);
+
         let until = match result {
             SyncResult::Finished => {
                 remove_logs(&workers.config, &entry).await;
@@ -165,6 +169,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
             }
             SyncResult::Idle(until) => until,
         };
+
         schedule_probes(&workers.prober, &entry, &worker.state);
         workers.pods.wake_after(&entry.id.uid, until.map(|at| workers.config.clock.until(at)));
     }
@@ -190,34 +195,46 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
             tracing::debug!(pod = %entry.id.name, %error, "failed to query container runtime");
             return SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)));
         }
+
         state.init_probes();
         update::apply(&workers.pods, entry, state);
         if state.may_resume(workers) && *workers.node.shutting_down.borrow() {
             state.memory.hold = Some(Hold::Shutdown);
         }
         update::report_crash(workers, state);
+
         let mut next = next_plan(&workers.node, &workers.pods, state, written);
         record_events(&workers.events, entry, state, &next);
         publish_endpoint(&workers.config, entry, state, &next);
         timing.record_status(&workers.node, entry, next.status.as_ref());
         let mut conditions = next.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        publish(entry, state, conditions.any(|one| one.type_ == "ContainersReady" && one.status == "True"));
+        publish(
+            entry,
+            state,
+            conditions.any(|condition| condition.type_ == "ContainersReady" && condition.status == "True"),
+        );
+
         if update::advance(workers, entry, state, &mut next).await {
             continue;
         }
         if next.finished {
             return SyncResult::Finished;
         }
+
+        // The status is normally written only once no action is left, which saves a write per round.
         if next.actions.is_empty() {
             return report_status(workers, entry, state, written, next).await;
         }
+
         if !execute_plan(workers, entry, state, written, &next).await {
             return SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)));
         }
         if entry.has_update() {
+            // No timer is needed: the caller takes the update and syncs again.
             return SyncResult::Idle(None);
         }
     }
+
     tracing::warn!(pod = %entry.id.name, "pod sync did not converge");
     SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)))
 }
@@ -226,8 +243,11 @@ fn next_plan(node: &NodeState, pods: &PodManager, state: &mut PodState, written:
     let now = state.clock.now();
     if state.has_retained_files && (state.is_terminating() || is_finished(&state.pod)) {
         // The pod will not resume after all, so have the plan remove its files.
-        (state.memory.volumes, state.has_retained_files) = (Volumes::Mounted, false);
+        state.memory.volumes = Volumes::Mounted;
+        state.has_retained_files = false;
     }
+
+    // Marking the volumes as unmounted makes the plan set them up again, which refreshes their contents.
     let period_s = || state.pod.spec.as_ref().and_then(refresh_after_s).unwrap_or_default();
     let due = state.refresh_at.is_some_and(|at| !is_waiting(now, at, period_s()));
     if due && !state.is_terminating() && state.memory.volumes == Volumes::Mounted {
@@ -236,6 +256,7 @@ fn next_plan(node: &NodeState, pods: &PodManager, state: &mut PodState, written:
     if let Some(spec) = &state.pod.spec {
         state.memory.observe_restart_all(spec, &state.containers, now);
     }
+
     let facts = node.facts();
     let nothing = Resources::default();
     let status: Cow<'_, _> = written.newest(&state.pod);
@@ -251,15 +272,17 @@ fn next_plan(node: &NodeState, pods: &PodManager, state: &mut PodState, written:
         state: &state.memory,
         now,
     };
+
     let uid = state.pod.metadata.uid.as_deref().unwrap_or_default();
     let others = resize::is_requested(&view).then(|| pods.requests_of_others(uid));
     let mut next = plan(&PodView { others: others.as_ref().unwrap_or(&nothing), ..view });
     if let Some(desired) = &mut next.status {
         state.rules.add_condition(desired, &status, now);
     }
-    let mounted = state.memory.volumes == Volumes::Mounted && !state.is_terminating();
-    let refresh = state.refresh_at.filter(|_| mounted);
-    next.requeue_at = earliest(next.requeue_at, refresh);
+
+    if state.memory.volumes == Volumes::Mounted && !state.is_terminating() {
+        next.requeue_at = earliest(next.requeue_at, state.refresh_at);
+    }
     next
 }
 
@@ -272,6 +295,8 @@ async fn execute_plan(
     next: &Plan,
 ) -> bool {
     let mut urgent = entry.urgent.subscribe();
+
+    // The final status is written before the object is deleted, so that watchers see how the pod ended.
     if next.actions.contains(&Action::DeletePod)
         && let Some(status) = &next.status
         && let Err(error) = written.write(workers, entry, &state.pod, status.clone()).await
@@ -279,11 +304,13 @@ async fn execute_plan(
         state.record_delete_failure(error.to_string());
         return true;
     }
+
     // Updates that came before now are in the inbox, and `take_update` will hand them out.
     urgent.mark_unchanged();
     if entry.has_update() {
         return true;
     }
+
     // Final clean-up is a series of short calls, and must not be interrupted by the deletion update that it
     // causes itself.
     let interruptible = !next.actions.contains(&Action::DeletePod);
@@ -291,6 +318,9 @@ async fn execute_plan(
     let probed =
         (stops && state.is_terminating() && !state.memory.probes.is_empty()).then(|| Box::new(state.clone()));
     let deadline = state.update.deadline();
+
+    // The outcome is `None` if the actions were interrupted. Slow actions, such as an image pull, continue
+    // while an interim status is written.
     let outcome = {
         let mut task = Box::pin(execute::execute(workers, entry, state, &next.actions));
         tokio::select! {
@@ -321,6 +351,7 @@ async fn execute_plan(
             }
         }
     };
+
     if outcome.is_none() {
         // A call was canceled midway, so only the runtime knows what it created.
         state.complete = false;
@@ -391,11 +422,12 @@ fn publish(entry: &PodEntry, state: &PodState, is_ready: bool) {
     let mut reserved_images: Vec<String> =
         compiling.filter_map(|(name, _)| state.container(name)?.image.clone()).collect();
     if state.memory.hold.is_some() || state.update.is_prepared {
-        for (_, one) in state.pod.spec.iter().flat_map(containers) {
-            let image = image::previous_image(state, &one.name).or(one.image.as_deref());
+        for (_, container) in state.pod.spec.iter().flat_map(containers) {
+            let image = image::previous_image(state, &container.name).or(container.image.as_deref());
             reserved_images.extend(image.map(str::to_owned));
         }
     }
+
     let observed = ObservedPod {
         pod: Arc::clone(&state.pod),
         sandboxes: state.sandboxes.clone(),
@@ -424,7 +456,8 @@ fn publish(entry: &PodEntry, state: &PodState, is_ready: bool) {
 /// Reports the pod's address and readiness to the node's proxy and gateway, which do not wait for the API server.
 fn publish_endpoint(config: &Config, entry: &PodEntry, state: &PodState, next: &Plan) {
     let Some(sender) = &config.local_pods else { return };
-    let status = next.status.as_ref().filter(|_| !next.finished && !state.deleted && !is_static(&state.pod));
+    let has_endpoint = !next.finished && !state.deleted && !is_static(&state.pod);
+    let status = if has_endpoint { next.status.as_ref() } else { None };
     let has_sandbox = state.sandboxes.iter().any(|sandbox| sandbox.ready);
     sender.send_if_modified(|pods| {
         match status.and_then(|status| LocalPod::new(&state.pod, status, has_sandbox)) {
@@ -460,6 +493,7 @@ impl PodState {
             self.ephemeral = pod.spec.as_ref().map(ephemeral_containers).unwrap_or_default();
             self.pod = pod;
         }
+
         self.deleted |= update.deleted;
         if update.relisted.is_some() {
             self.relisted = update.relisted;
@@ -470,6 +504,7 @@ impl PodState {
         if update.eviction.is_some() {
             self.memory.eviction = update.eviction;
         }
+
         for result in update.probes {
             let name = self.containers.iter().find(|c| c.id == result.container_id);
             let Some(name) = name.map(|c| c.name.clone()) else { continue };
@@ -526,10 +561,12 @@ impl PodState {
     /// The `fieldPath` for events about a container.
     pub(super) fn field_path(&self, name: &str) -> Option<String> {
         let spec = self.pod.spec.as_ref()?;
-        let kind = containers(spec).find(|(_, c)| c.name == name).map(|(kind, _)| kind);
+        if let Some((kind, _)) = containers(spec).find(|(_, container)| container.name == name) {
+            return Some(field_path(kind, name));
+        }
+
         let is_ephemeral = self.ephemeral.iter().any(|container| container.name == name);
-        let kind = kind.or_else(|| is_ephemeral.then_some(ContainerKind::Ephemeral))?;
-        Some(field_path(kind, name))
+        is_ephemeral.then(|| field_path(ContainerKind::Ephemeral, name))
     }
 
     /// The IP of the container's sandbox.

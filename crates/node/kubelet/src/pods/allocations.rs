@@ -39,7 +39,7 @@ impl Allocations {
 
     /// The host ports of all pods except `uid`.
     pub(super) fn ports_of_others<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = &'a HostPort> {
-        self.ports.iter().filter(move |(one, _)| *one != uid).flat_map(|(_, ports)| ports)
+        self.ports.iter().filter(move |(owner, _)| *owner != uid).flat_map(|(_, ports)| ports)
     }
 
     /// Calls `check` as if the pods with these UIDs used no resources and no host ports.

@@ -174,6 +174,7 @@ impl PodManager {
             // Ignore new pods during shutdown; the next start picks them up.
             return;
         }
+
         let is_new = known.is_none();
         let entry = known.unwrap_or_else(|| {
             let entry = Arc::new(PodEntry::new(id.clone(), Arc::clone(pod), self.config.clock.now()));
@@ -181,8 +182,11 @@ impl PodManager {
             entry
         });
         drop(entries);
+
+        // A pod that the runtime already has was admitted before this kubelet started.
         let listed = start.remove(&id.uid);
         let rejection = self.admit(&id, pod, is_new && listed.is_none());
+
         let urgent = entry.is_urgent(pod);
         self.update(&entry, urgent, |update| {
             update.pod = Some(Arc::clone(pod));
@@ -198,16 +202,21 @@ impl PodManager {
     /// Accounts for a pod's requests and, if it is new, runs admission. Returns the rejection, if any.
     /// Critical pods skip the capacity check.
     fn admit(&self, id: &PodId, pod: &Pod, is_new: bool) -> Option<Eviction> {
-        let spec = pod.spec.as_ref().filter(|_| !is_finished(pod));
+        let spec = if is_finished(pod) { None } else { pod.spec.as_ref() };
         let requests = spec.map(pod_requests);
         let ports = spec.map(host_ports).unwrap_or_default();
         let has_started = pod.status.as_ref().is_some_and(|status| status.start_time.is_some());
         let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
         let versions = if is_new { self.other_versions(pod) } else { Vec::new() };
+
         let mut allocations = self.allocations.lock();
         let rejection =
             allocations.without(versions.iter().map(|other| other.id.uid.as_str()), |allocations| {
-                let requested = requests.as_ref().filter(|_| is_new && !has_started)?;
+                if !is_new || has_started {
+                    return None;
+                }
+
+                let requested = requests.as_ref()?;
                 let facts = self.node.facts();
                 let (others, pods) = allocations.usage_of_others(&id.uid);
                 let pods_max = usize::try_from(self.config.pods_max).unwrap_or(usize::MAX);
@@ -220,6 +229,7 @@ impl PodManager {
                     || admission::failed_predicate(pod, &ports, allocations.ports_of_others(&id.uid), &facts);
                 let no_device =
                     || crate::devices::rejection(&self.config.settings.devices, requested, &others);
+
                 admission::os_rejection(pod, &facts)
                     .or(insufficient)
                     .or_else(|| admission::size_rejection(spec?))
@@ -227,6 +237,7 @@ impl PodManager {
                     .or_else(failed_predicate)
                     .or_else(|| admission::sysctl_rejection(spec?))
             });
+
         allocations.set(&id.uid, requests);
         allocations.set_ports(&id.uid, ports);
         if let Some(Eviction { reason, message, .. }) = &rejection {
@@ -292,13 +303,18 @@ impl PodManager {
     /// Requests eviction of a pod.
     pub(crate) fn evict(&self, uid: &str, eviction: Eviction) {
         if let Some(entry) = self.get(uid) {
-            self.update(&entry, true, |update| (update.eviction, update.resume) = (Some(eviction), false));
+            self.update(&entry, true, |update| {
+                update.eviction = Some(eviction);
+                update.resume = false;
+            });
         }
     }
 
     /// Requests that an evicted pod run again, if its eviction is not final.
     pub(crate) fn resume(&self, uid: &str) {
-        if let Some(entry) = self.get(uid).filter(|_| !*self.node.shutting_down.borrow()) {
+        if let Some(entry) = self.get(uid)
+            && !*self.node.shutting_down.borrow()
+        {
             self.update(&entry, false, |update| update.resume = true);
         }
     }
@@ -437,6 +453,7 @@ impl PodEntry {
         let mut inbox = self.inbox.lock();
         let update = inbox.update.take();
         if update.is_none() {
+            // This happens under the inbox's lock, so any later update queues the pod again.
             inbox.queued = false;
         }
         update
