@@ -48,25 +48,37 @@ impl Guard<'_> {
         let Self { connection, router, listener, rule, access, .. } = *self;
         let client = connection.client_address(&head.headers);
         let client = client.ok_or(Refusal::bad_request("invalid X-Forwarded-For header"))?;
-        let users =
-            access.basic.as_ref().map(|basic| connection.gateway.certificates.passwords(&basic.secret));
-        let users = users
-            .map(|users| users.ok_or(Refusal::misconfigured(StatusCode::SERVICE_UNAVAILABLE)))
-            .transpose()?;
+
+        // Without its passwords, the rule rejects every request, even one that another check would admit.
+        let users = match &access.basic {
+            Some(basic) => {
+                let users = connection.gateway.certificates.passwords(&basic.secret);
+                Some(users.ok_or(Refusal::misconfigured(StatusCode::SERVICE_UNAVAILABLE))?)
+            }
+            None => None,
+        };
+
+        // Rate limits precede authentication, so that they also count failed logins.
         if let Some(limits) = &access.limits {
             admission.slot =
                 connection.gateway.rate_limiter.admit(&rule.source, limits, client, Instant::now())?;
         }
+
         let mut decision = Decision { satisfies_any: access.satisfies_any, ..Decision::default() };
         if let Some(is_allowed) = access.allows(client) {
             decision.record(if is_allowed { StatusCode::OK } else { StatusCode::FORBIDDEN });
         }
-        if let Some(users) = users.filter(|_| !decision.is_final) {
+        if let Some(users) = users
+            && !decision.is_final
+        {
             decision.record(self.check_password(&users, &head.headers, client).await?);
         }
+
         let client = client.to_string();
         let mut reply = HeaderMap::new();
-        if let Some(config) = access.external.as_ref().filter(|_| !decision.is_final) {
+        if let Some(config) = access.external.as_ref()
+            && !decision.is_final
+        {
             let variables = self.variables(head, &client);
             let request = AuthRequest { connection, router, listener, rule, config, variables };
             let response = request.send(&head.headers).await?;
@@ -75,6 +87,7 @@ impl Guard<'_> {
             admission.cookies.extend(reply.get_all(SET_COOKIE).iter().cloned());
             admission.always_sets_cookies = config.always_sets_cookies;
         }
+
         match decision.denial {
             None => self.replace_credentials(&mut head.headers, &reply),
             Some(StatusCode::UNAUTHORIZED) => {
@@ -140,19 +153,25 @@ impl Guard<'_> {
 impl Decision {
     /// Records a check that ended with 2xx, 401 or 403. A 401 takes precedence, since the client can act on it.
     fn record(&mut self, status: StatusCode) {
+        // With `satisfy any` the first success decides, and with `satisfy all` the first failure does.
         self.is_final = status.is_success() == self.satisfies_any;
-        let unauthorized = self.denial.filter(|earlier| *earlier == StatusCode::UNAUTHORIZED);
-        self.denial = (!status.is_success()).then(|| unauthorized.unwrap_or(status));
+
+        if status.is_success() {
+            self.denial = None;
+        } else if self.denial != Some(StatusCode::UNAUTHORIZED) {
+            self.denial = Some(status);
+        }
     }
 }
 
 /// The user and password in an `Authorization` header (RFC 7617).
 fn basic_credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    let decoded = STANDARD_NO_PAD
-        .decode(encoded.trim().trim_end_matches('='))
-        .ok()
-        .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+
+    let decoded = STANDARD_NO_PAD.decode(encoded.trim().trim_end_matches('=')).ok()?;
     let mut parts = decoded.splitn(2, |byte| *byte == b':');
     Some((str::from_utf8(parts.next()?).ok()?.to_owned(), parts.next()?.to_vec()))
 }

@@ -41,6 +41,7 @@ pub(crate) async fn handle(
     let is_head = head.method == http::Method::HEAD;
     let mut body = Some(IncomingBody::new(body, head.version));
     let awaits_continue = head.headers.contains_key(header::EXPECT);
+
     let reply = serve(&mut exchange, head, &mut body).await.unwrap_or_else(|refusal| {
         let response = refusal
             .to_response(is_grpc)
@@ -48,10 +49,17 @@ pub(crate) async fn handle(
         exchange.set_refusal(refusal);
         response
     });
-    // After 400 the connection is closed, since its framing may be invalid.
-    if let Some(unread) = body.filter(|_| !awaits_continue && reply.status() != StatusCode::BAD_REQUEST) {
+
+    // The body is still here if the request was not forwarded. Dropping it as an upload drains it, so that an
+    // HTTP/1 client reads the response instead of a reset. A client that awaits `100 Continue` has not sent
+    // it, and after 400 the connection is closed, since its framing may be invalid.
+    if let Some(unread) = body
+        && !awaits_continue
+        && reply.status() != StatusCode::BAD_REQUEST
+    {
         drop(exchange.start_upload(unread, 0));
     }
+
     Ok(exchange.respond(reply))
 }
 
@@ -63,9 +71,12 @@ async fn serve(
     let connection = Arc::clone(&exchange.connection);
     headers::check_framing(&head, &connection)?;
     let target = RequestHost::from_request(&mut head)?;
+
+    // ACME challenges precede routing, so that no redirect or access control can block them.
     if let Some(reply) = connection.gateway.challenges.http01_response(target.host(), head.uri.path()) {
         return Ok(Response::new(Content::Local(reply)));
     }
+
     let router = connection.port.router.load_full();
     let listener = find_listener(&router, &connection, target.host())?;
     let route = router.route(listener, target.host(), &head);
@@ -73,17 +84,23 @@ async fn serve(
     if router.evades_access_control(listener, target.host(), &head, route) {
         return Err(Refusal::bad_request("ambiguous path: it resembles a protected one"));
     }
+
     let rule = Arc::clone(&route.rule);
     exchange.set_rule(&rule, &head);
+
+    // This checks only the declared length. The upload enforces the limit on other bodies as they stream.
     if body.as_ref().is_some_and(|body| body.incoming.size_hint().lower() > rule.body_bytes_max) {
         return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "request body too large"));
     }
+
+    // The client's headers are sanitized first, so that headers set by filters are not removed.
     let upgrade = headers::prepare_request(&mut head, &connection, &target);
     let original_uri = head.uri.clone();
     let mut filters = Filters { route, connection: &connection, target: &target, mirrors: Vec::new() };
     if let Some(reply) = filters.apply(&rule.filters, &mut head)? {
         return Ok(reply);
     }
+
     if let Some(access) = &rule.access {
         let connection = &*connection;
         let router = &*router;
@@ -93,6 +110,7 @@ async fn serve(
         // Boxed, so that it does not enlarge the future of other requests.
         Box::pin(guard.admit(&mut head, exchange.admission.insert(Box::default()))).await?;
     }
+
     if let Some(canary) = rule.canary_upstream() {
         canary.load_endpoints(&connection.gateway.network).await;
     }
@@ -103,6 +121,7 @@ async fn serve(
     }
     let upstream = backend.upstream()?;
     let mirrors = filters.mirrors;
+
     // A long exchange must not keep a replaced routing table alive.
     drop(router);
     if head.method == http::Method::OPTIONS && head.headers.get(MAX_FORWARDS).is_some_and(|hops| hops == "0")
@@ -122,6 +141,7 @@ async fn serve(
         let copy = upstream_request(head.clone(), body.mirror(), &mirror)?;
         forward::mirror(&connection, mirror, copy);
     }
+
     let forward = Forwarder {
         connection: &connection,
         upstream,
@@ -133,12 +153,16 @@ async fn serve(
     };
     let UpstreamResponse { mut response, lease } =
         forward.send(upstream_request(head, body, upstream)?, exchange.deadline).await?;
-    if let Some(cookie) = rule.affinity.as_ref().filter(|_| session != Some(lease.endpoint.id)) {
+
+    if let Some(cookie) = rule.affinity.as_ref()
+        && session != Some(lease.endpoint.id)
+    {
         headers::set_affinity_cookie(response.headers_mut(), cookie, lease.endpoint.id);
     }
     exchange.set_lease(lease);
     let version = response.version();
     headers::prepare_response(&mut response);
+
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = upgrade.ok_or(Refusal::new(
             StatusCode::BAD_GATEWAY,

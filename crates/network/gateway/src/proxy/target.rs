@@ -30,10 +30,12 @@ impl RequestHost {
         if head.method == Method::CONNECT {
             return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "the CONNECT method is not supported"));
         }
+
         let authority = authority(head)?;
         let text = authority.to_str().unwrap_or(" ");
         let (host, port) = split_host_port(text).ok_or(Refusal::bad_request("invalid host"))?;
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+
         let path = normalize(head.uri.path()).ok_or(Refusal::bad_request("invalid path"))?;
         if matches!(path, Cow::Owned(_)) || head.uri.authority().is_some() {
             let target = head.uri.query().map_or_else(|| path.to_string(), |query| format!("{path}?{query}"));
@@ -97,6 +99,8 @@ fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if !path.contains('%') && !path.contains("/.") && !path.contains('\\') {
         return Some(Cow::Borrowed(path));
     }
+
+    // Decoding comes first, so that `%2e%2e` is resolved like `..`.
     let decoded = decode_unreserved(rest);
     let mut segments = Vec::new();
     for segment in decoded.split('/') {
