@@ -264,12 +264,15 @@ struct DriverTasks {
 
 impl DriverTasks {
     async fn run(self, shutdown: CancellationToken) {
+        // A plan computed from a partly filled cache would mistake existing objects for missing ones.
         tokio::select! {
             () = shutdown.cancelled() => return,
             _ = join_all(self.synced) => {}
         }
+
         let mut handlers: JoinSet<()> = self.handlers.into_iter().map(|subscribe| subscribe()).collect();
         let mut workers: JoinSet<()> = self.workers.into_iter().collect();
+
         let died = tokio::select! {
             () = shutdown.cancelled() => None,
             error = first_panic(&mut handlers) => Some(error),
@@ -278,6 +281,8 @@ impl DriverTasks {
         if let Some(error) = died {
             std::panic::resume_unwind(error.into_panic());
         }
+
+        // Workers are not aborted. Each finishes its current key, and exits when it finds the queue closed.
         (self.close_queue)();
         handlers.shutdown().await;
         while let Some(ended) = workers.join_next().await {
@@ -372,13 +377,17 @@ impl<Key: QueueKey> Worker<Key> {
             // A panic on one object must not stop the controller for all others.
             let reconciled = AssertUnwindSafe(self.reconcile(&key, &attempt)).catch_unwind().await;
             let result = reconciled.unwrap_or_else(|panic| attempt.panicked(&*panic));
-            match result.is_done {
-                true => self.queue.forget(&key),
-                false => self.queue.add_rate_limited(key.clone(), self.backoff_max),
+
+            if result.is_done {
+                self.queue.forget(&key);
+            } else {
+                self.queue.add_rate_limited(key.clone(), self.backoff_max);
             }
             if let Some(delay) = result.requeue_after {
                 self.queue.add_after(key.clone(), delay);
             }
+
+            // Only now can another worker take this key, even if it was added again during the reconcile.
             self.queue.done(&key);
         }
     }
@@ -395,11 +404,13 @@ impl<Key: QueueKey> Worker<Key> {
             }
             Err(error) => return attempt.snapshot_failed(&error),
         };
-        let requeue_after = plan.requeue_at.map(|at| match at > now {
-            true => at.duration_since(now).unsigned_abs(),
-            false => BACKOFF_MIN,
-        });
+
+        // A time that has already passed still gets a delay, so that the controller does not spin.
+        let requeue_after = plan
+            .requeue_at
+            .map(|at| if at > now { at.duration_since(now).unsigned_abs() } else { BACKOFF_MIN });
         let requeue_after = requeue_after.into_iter().chain(self.waits.observe(key, &mut plan)).min();
+
         let outcome = attempt.apply(plan).await;
         self.controller.report_outcome(key, &outcome);
         let is_done = attempt.finish(outcome, &self.shutdown).await;
@@ -456,10 +467,12 @@ impl<'a> Attempt<'a> {
 
     /// Waits until the informers have observed the writes. Returns whether the whole plan succeeded.
     async fn finish(&self, outcome: PlanOutcome, shutdown: &CancellationToken) -> bool {
+        // A failed plan waits too: some of its writes may have succeeded, and the retry must not repeat them.
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = self.executor.wait_until_observed(&outcome) => {}
         }
+
         let Some(error) = outcome.failure else { return true };
         let Self { controller, key, .. } = self;
         self.executor.metrics.failures.inc();
