@@ -130,7 +130,7 @@ fn max_elements(schema: &Schema) -> u64 {
         Json::String => match format(schema) {
             "duration" => 32,
             "date" => 12,
-            "date-time" => 38,
+            "date-time" => 32,
             "byte" => limit(|rules| rules.max_length).unwrap_or(REQUEST_BYTES - 2),
             _ => match (limit(|rules| rules.max_length), rules.map(|rules| rules.enums.as_slice())) {
                 // A character may have four bytes.
@@ -142,7 +142,11 @@ fn max_elements(schema: &Schema) -> u64 {
                 _ => REQUEST_BYTES - 2,
             },
         },
-        Json::Any | Json::IntOrString | Json::Quantity => REQUEST_BYTES - 2,
+        Json::IntOrString => match limit(|rules| rules.max_length) {
+            Some(characters) => characters.saturating_mul(4),
+            None => REQUEST_BYTES - 2,
+        },
+        Json::Any | Json::Quantity => REQUEST_BYTES - 2,
         Json::Boolean | Json::Integer | Json::Number => 0,
     }
 }

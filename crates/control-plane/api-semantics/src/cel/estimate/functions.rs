@@ -58,7 +58,11 @@ pub(super) fn union(values: &[Value<'_>]) -> Range {
 
 /// Whether values of the type have a fixed size.
 pub(super) fn is_scalar(ty: &Type<'_>) -> bool {
-    matches!(ty, Type::Bool | Type::Double | Type::Duration | Type::Int | Type::Timestamp | Type::Uint)
+    match ty {
+        Type::Bool | Type::Double | Type::Duration | Type::Int | Type::Timestamp | Type::Uint => true,
+        Type::Optional(value) => is_scalar(value),
+        _ => false,
+    }
 }
 
 /// The estimate for one call.
@@ -153,8 +157,8 @@ fn function_cost(name: &str, arguments: &[Value<'_>]) -> Option<Cost> {
     let cost = match (name, arguments) {
         (operators::LOGICAL_AND | operators::LOGICAL_OR, _) => Cost::new(0),
         (operators::ADD, [one, other]) => return add_cost(one, other),
-        (operators::EQUALS, [one, other]) if opaque_equality_cost(&one.ty, &other.ty).is_some() => {
-            return opaque_equality_cost(&one.ty, &other.ty);
+        (operators::EQUALS, [one, other]) if opaque_equality_cost(one, other).is_some() => {
+            return opaque_equality_cost(one, other);
         }
         (operators::EQUALS | operators::NOT_EQUALS, [one, other]) => comparison_cost(one, other),
         (
@@ -213,11 +217,15 @@ fn comparison_cost(one: &Value<'_>, other: &Value<'_>) -> Cost {
 }
 
 /// `==` on two values of a Kubernetes library type.
-fn opaque_equality_cost(one: &Type<'_>, other: &Type<'_>) -> Option<Cost> {
-    match (one, other) {
+fn opaque_equality_cost(one: &Value<'_>, other: &Value<'_>) -> Option<Cost> {
+    match (&one.ty, &other.ty) {
         (Type::Named("type" | "JSONPatch" | "Object"), _) => None,
         (Type::Named("format"), Type::Named("format")) => {
             Some(Cost::new(scaled(FORMAT_NAME_MAX, TEXT_FACTOR)))
+        }
+        // kube-apiserver considers only the size of the right operand.
+        (Type::Named("url"), Type::Named("url")) => {
+            Some(Cost::new(traversal_cost(other.known_size().unwrap_or(Range::ONE))))
         }
         (Type::Named(one), Type::Named(other)) if one == other => Some(Cost::new(1)),
         _ => None,
