@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 
-const CRONTABS: &str = "
+const HARBORS: &str = "
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
-metadata: {name: crontabs.example.com}
+metadata: {name: harbors.example.com}
 spec:
   group: example.com
   scope: Namespaced
-  names: {plural: crontabs, kind: CronTab}
+  names: {plural: harbors, kind: Harbor}
   versions:
   - name: v1
     served: true
@@ -26,11 +26,11 @@ spec:
           spec:
             type: object
             x-kubernetes-validations:
-            - rule: self.list.all(x, self.list.all(y, x == y))
+            - rule: self.depths.all(low, !self.depths.exists(high, high - low > 50))
             - {rule: 'false', message: later rule}
             properties:
-              replicas: {type: integer}
-              list: {type: array, maxItems: 725, items: {type: integer}}
+              berths: {type: integer}
+              depths: {type: array, maxItems: 900, items: {type: integer}}
 ";
 
 async fn get(cluster: &Cluster, path: &str) -> Result<Value> {
@@ -40,9 +40,9 @@ async fn get(cluster: &Cluster, path: &str) -> Result<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_over_the_cost_limit_stops_validation() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
-    cluster.apply(CRONTABS).await?;
-    let object = json!({"apiVersion": "example.com/v1", "kind": "CronTab", "metadata": {"name": "c"},
-        "spec": {"list": vec![1; 725]}});
+    cluster.apply(HARBORS).await?;
+    let object = json!({"apiVersion": "example.com/v1", "kind": "Harbor", "metadata": {"name": "c"},
+        "spec": {"depths": vec![12; 880]}});
     let message = eventually("the rules to run", || async {
         let message = format!("{:#}", cluster.apply(&object.to_string()).await.err().context("accepted")?);
         ensure!(
@@ -76,20 +76,20 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata: {name: p}
 spec:
-  paramKind: {apiVersion: example.com/v1, kind: CronTab}
+  paramKind: {apiVersion: example.com/v1, kind: Harbor}
   matchConstraints:
-    resourceRules: [{apiGroups: [example.com], apiVersions: [v1], resources: [crontabs], operations: [CREATE]}]
+    resourceRules: [{apiGroups: [example.com], apiVersions: [v1], resources: [harbors], operations: [CREATE]}]
   validations:
-  - expression: object.spec.replicas > params.spec.replicas && has(object.metadata.labels)
-  - expression: object.spec.replicas > '1'
-  - expression: object.spec.retries < 10
-  - expression: params.spec.limit < 10
+  - expression: object.spec.berths > params.spec.berths && has(object.metadata.labels)
+  - expression: object.spec.berths + true == 4
+  - expression: object.spec.pilot.startsWith('Capt')
+  - expression: object.spec.berths in params.spec.sizes
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policies_are_type_checked_against_custom_resources() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
-    cluster.apply(CRONTABS).await?;
+    cluster.apply(HARBORS).await?;
     cluster.apply(POLICY).await?;
     let checked = eventually("type checking", || async {
         let policy =
@@ -99,14 +99,14 @@ async fn policies_are_type_checked_against_custom_resources() -> Result<()> {
     let checked = checked.await?;
     let warnings = checked["expressionWarnings"].as_array().context("no warnings")?;
     let expected = [
-        "found no matching overload for '_>_' applied to '(int, string)'",
-        "undefined field 'retries'",
-        "undefined field 'limit'",
+        "found no matching overload for '_+_' applied to '(int, bool)'",
+        "undefined field 'pilot'",
+        "undefined field 'sizes'",
     ];
     ensure!(warnings.len() == expected.len(), "{checked}");
     for (warning, expected) in warnings.iter().zip(expected) {
         let text = warning["warning"].as_str().unwrap_or_default();
-        ensure!(text.starts_with("example.com/v1, Kind=CronTab: ") && text.contains(expected), "{text}");
+        ensure!(text.starts_with("example.com/v1, Kind=Harbor: ") && text.contains(expected), "{text}");
     }
     cluster.stop().await;
     Ok(())

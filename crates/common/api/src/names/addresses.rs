@@ -214,10 +214,10 @@ mod tests {
         }
         let rows = [
             ("x", "must be a valid IP"),
-            ("1.2.3.4.5", "must be a valid IP"),
+            ("172.20.7.41.9", "must be a valid IP"),
             ("010.1.1.1", "leading 0s"),
             ("::00001", "leading 0s"),
-            ("::ffff:1.2.3.4", "IPv4-mapped"),
+            ("::ffff:172.20.7.41", "IPv4-mapped"),
         ];
         for (text, message) in rows {
             assert!(matches!(&ip(text)[..], [one] if one.contains(message)), "{text}");
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn cidrs_must_use_network_address() {
-        for text in ["10.0.0.0/8", "0.0.0.0/0", "::/0", "2001:DB8::/64", "10.0.0.1/32"] {
+        for text in ["10.0.0.0/8", "0.0.0.0/0", "::/0", "FD5E:A7::/40", "10.0.0.1/32"] {
             assert!(cidr(text).is_empty(), "{text}");
         }
         let rows = [
@@ -237,13 +237,13 @@ mod tests {
             ("10.0.0.0/+8", "must be a valid CIDR"),
             ("10.0.0.0/08", "leading 0s"),
             ("010.0.0.0/8", "leading 0s"),
-            ("::ffff:1.2.3.4/128", "IPv4-mapped"),
+            ("::ffff:172.20.7.41/128", "IPv4-mapped"),
             ("10.0.0.1/8", "bits set beyond"),
         ];
         for (text, message) in rows {
             assert!(matches!(&cidr(text)[..], [one] if one.contains(message)), "{text}");
         }
-        assert_eq!(canonical_cidr("2001:DB8::/64"), ["must be in canonical form (\"2001:db8::/64\")"]);
+        assert_eq!(canonical_cidr("FD5E:A7::/40"), ["must be in canonical form (\"fd5e:a7::/40\")"]);
     }
 
     #[test]
@@ -251,7 +251,10 @@ mod tests {
         let rows = [
             ("10.0.0.1", None),
             ("x", None),
-            ("10.012.2.2", Some("p: non-standard IP address \"10.012.2.2\" is invalid: use \"10.12.2.2\"")),
+            (
+                "172.20.007.41",
+                Some("p: non-standard IP address \"172.20.007.41\" is invalid: use \"172.20.7.41\""),
+            ),
             (
                 "FD00::1",
                 Some("p: IPv6 address \"FD00::1\" should be in RFC 5952 canonical format (\"fd00::1\")"),
@@ -261,21 +264,21 @@ mod tests {
             assert_eq!(ip_warning(text, "p").as_deref(), expected, "{text}");
         }
         let rows = [
-            ("192.0.2.0/24", vec![]),
+            ("172.20.64.0/18", vec![]),
             (
-                "192.0.2.5/24",
+                "172.20.99.3/18",
                 vec![
-                    "p: CIDR value \"192.0.2.5/24\" is ambiguous in this context (should be \"192.0.2.0/24\" or \"192.0.2.5/32\"?)",
+                    "p: CIDR value \"172.20.99.3/18\" is ambiguous in this context (should be \"172.20.64.0/18\" or \"172.20.99.3/32\"?)",
                 ],
             ),
             (
-                "10.012.2.0/24",
-                vec!["p: non-standard CIDR value \"10.012.2.0/24\" is invalid: use \"10.12.2.0/24\""],
+                "172.020.64.0/18",
+                vec!["p: non-standard CIDR value \"172.020.64.0/18\" is invalid: use \"172.20.64.0/18\""],
             ),
             (
-                "2001:db8:1:0::/64",
+                "fd5e:0:0:0::/56",
                 vec![
-                    "p: IPv6 CIDR value \"2001:db8:1:0::/64\" should be in RFC 5952 canonical format (\"2001:db8:1::/64\")",
+                    "p: IPv6 CIDR value \"fd5e:0:0:0::/56\" should be in RFC 5952 canonical format (\"fd5e::/56\")",
                 ],
             ),
         ];

@@ -137,7 +137,7 @@ mod tests {
             ("'a' + object.metadata.name", ResultType::String, ""),
             ("null", ResultType::StringOrNull, ""),
             ("1", ResultType::StringOrNull, "must evaluate to one of [string null_type] but got int"),
-            ("Object{spec: Object.spec{replicas: 3}}", ResultType::Object, ""),
+            ("Object{metadata: Object.metadata{generateName: 'tug-'}}", ResultType::Object, ""),
             ("{'a': 1}", ResultType::Object, "must evaluate to Object but got map(string, int)"),
             ("object.a == 1 ? [] : [JSONPatch{op: 'add', path: '/a', value: 1}]", ResultType::Patches, ""),
             ("[JSONPatch{op: 'add', foo: 'x'}]", ResultType::Patches, "undefined field 'foo'"),

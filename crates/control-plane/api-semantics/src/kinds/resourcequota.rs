@@ -218,12 +218,12 @@ mod tests {
     #[test]
     fn warns_about_requests_above_limits() {
         let rows = [
-            (json!({"requests.cpu": "500m", "limits.cpu": "1"}), vec![]),
+            (json!({"requests.cpu": "6", "limits.cpu": "6500m"}), vec![]),
             (
-                json!({"requests.cpu": "2", "cpu": "1", "limits.cpu": "1", "memory": "3Gi", "limits.memory": "2Gi"}),
+                json!({"requests.cpu": "4100m", "cpu": "4", "limits.cpu": "4", "memory": "1Ti", "limits.memory": "900Gi"}),
                 vec![
-                    "ResourceQuota requests.cpu (2) should be less than limits.cpu (1)",
-                    "ResourceQuota memory (3Gi) should be less than limits.memory (2Gi)",
+                    "ResourceQuota requests.cpu (4100m) should be less than limits.cpu (4)",
+                    "ResourceQuota memory (1Ti) should be less than limits.memory (900Gi)",
                 ],
             ),
         ];

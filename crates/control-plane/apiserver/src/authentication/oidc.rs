@@ -442,7 +442,7 @@ mod tests {
             "claimMappings": {"username": {"claim": "sub", "prefix": "oidc:"},
                 "groups": {"expression": "['of-' + claims['kubernetes.io'].namespace]"}, "uid": {"claim": "jti"},
                 "extra": [{"key": "example.com/name", "valueExpression": "claims['kubernetes.io'].serviceaccount.name"}]},
-            "userValidationRules": [{"expression": "!user.username.startsWith('system:')"}],
+            "userValidationRules": [{"expression": "!user.username.endsWith(':root')"}],
         }]});
         let issuers = Configuration::parse(&text.to_string()).unwrap().issuers().unwrap();
         let outbound = crate::testing::outbound().await;

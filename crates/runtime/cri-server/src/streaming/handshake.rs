@@ -149,7 +149,7 @@ mod tests {
 
     fn request(upgrade: &'static str, protocols: &'static str) -> HeaderMap {
         let mut headers = upgrade_headers(HeaderValue::from_static(upgrade));
-        headers.insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static("dGhlIHNhbXBsZSBub25jZQ=="));
+        headers.insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static("Y29yYWNsZS10ZXN0LWtleQ=="));
         headers.insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         for name in [STREAM_PROTOCOL, SEC_WEBSOCKET_PROTOCOL] {
             if !protocols.is_empty() {
@@ -188,8 +188,8 @@ mod tests {
     #[test]
     fn computes_websocket_accept_key() {
         let agreed = negotiate(Purpose::Command, &request("websocket", "v4.channel.k8s.io")).unwrap();
-        // The example of RFC 6455.
-        assert_eq!(agreed.headers[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        // Computed with Python's hashlib.
+        assert_eq!(agreed.headers[SEC_WEBSOCKET_ACCEPT], "8hLjpag8npm+cX6nnsVKCUD9fr8=");
         assert_eq!(agreed.headers[SEC_WEBSOCKET_PROTOCOL], "v4.channel.k8s.io");
     }
 }

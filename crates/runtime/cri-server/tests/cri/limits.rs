@@ -34,7 +34,7 @@ async fn exceeding_memory_limit_causes_oom_kill() {
 #[tokio::test(flavor = "multi_thread")]
 async fn shell_propagates_oom_kill_of_last_command() {
     let node = Node::start().await;
-    let hog = "dd if=/dev/zero of=/dev/null bs=20M";
+    let hog = "dd if=/dev/zero of=/dev/null bs=24M count=1";
     let survivor = format!("{hog}; cat /sys/fs/cgroup/memory.events; exit 1");
     let nested = format!("sh -c '{hog}'");
     let later = format!("{hog}; /bin/sh -c 'exit 137'");
