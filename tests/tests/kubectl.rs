@@ -1,10 +1,12 @@
 //! Tests with an unmodified kubectl.
 
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_test_support::{home_variables, tool};
 use coracle_testkit::eventually;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::sync::Mutex;
 
 use crate::cluster::Cluster;
@@ -147,19 +149,40 @@ kind: Pod
 metadata: {name: talker}
 spec:
   restartPolicy: Never
-  containers: [{name: c, image: 'coracle.local/samples/cli:latest', args: ['echo:first', 'sleep:1500', 'echo:last']}]
+  volumes: [{name: gate, emptyDir: {}}]
+  containers:
+  - name: c
+    image: coracle.local/samples/toolbox:latest
+    command: [sh, -c, 'echo first; until test -e /gate/open; do sleep 0.05; done; echo last']
+    volumeMounts: [{name: gate, mountPath: /gate}]
 ",
         )
         .await?;
-    // The pod is ready only briefly, so wait for its first log line instead.
-    eventually("the first log line", || async {
-        ensure!(kubectl(&cluster, &program, "logs talker").await?.starts_with("first"));
+    cluster.ready_pod("default", "talker").await?;
+
+    let mut follower = tokio::process::Command::new(&program)
+        .args(["logs", "-f", "talker"])
+        .env("KUBECONFIG", cluster.kubeconfig())
+        .envs(home_variables(&cluster.data_dir().join("home")))
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let mut output = BufReader::new(follower.stdout.take().context("kubectl has no stdout")?);
+    let mut all = String::new();
+    output.read_line(&mut all).await?;
+    ensure!(all == "first\n", "{all:?}");
+
+    // The exit status is ignored, because the container can exit before the command does.
+    cluster.run_raw(&program, &["exec", "talker", "--", "touch", "/gate/open"]).await?;
+    eventually("the last log line", || async {
+        ensure!(kubectl(&cluster, &program, "logs --tail=1 talker").await? == "last\n");
         Ok(())
     })
     .await?;
-    let all = kubectl(&cluster, &program, "logs -f talker").await?;
+
+    output.read_to_string(&mut all).await?;
     ensure!(all == "first\nlast\n", "{all:?}");
-    ensure!(kubectl(&cluster, &program, "logs --tail=1 talker").await? == "last\n");
+    ensure!(follower.wait().await?.success());
     cluster.stop().await;
     Ok(())
 }

@@ -343,13 +343,24 @@ mod tests {
         let first = DataDir::open(dir.path()).unwrap();
         let error = DataDir::open(dir.path()).unwrap_err();
         assert!(matches!(&error, Error::Locked { pid, .. } if *pid == std::process::id().to_string()));
-        // A holder that exits within the timeout is waited for.
-        let ending = std::thread::spawn(move || {
-            std::thread::sleep(LOCK_TIMEOUT / 10);
-            drop(first);
-        });
-        DataDir::open(dir.path()).unwrap();
-        ending.join().unwrap();
+
+        // A holder that exits within the timeout is waited for. On a slow machine it can exit too late, and
+        // the attempt is repeated.
+        let mut holder = first;
+        loop {
+            let started_at = Instant::now();
+            let exiting = std::thread::spawn(move || {
+                std::thread::sleep(LOCK_TIMEOUT / 10);
+                drop(holder);
+                started_at.elapsed()
+            });
+            let opened = DataDir::open(dir.path());
+            if exiting.join().unwrap() < LOCK_TIMEOUT / 2 {
+                opened.unwrap();
+                break;
+            }
+            holder = opened.or_else(|_| DataDir::open(dir.path())).unwrap();
+        }
     }
 
     #[test]

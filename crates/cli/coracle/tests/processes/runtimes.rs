@@ -68,21 +68,33 @@ fn polls_runtime_without_event_support() {
     let _agent = spawn_agent(&worker, "edge", "127.0.0.12", &join);
     wait_until_ready(&server_dir, started_at);
 
-    let pod = json!({"metadata": {"name": "brief"}, "spec": {"restartPolicy": "Never", "containers": [{
-        "name": "c", "image": "coracle.local/samples/toolbox:latest", "command": ["sleep", "2"]}]}});
+    let container = json!({
+        "name": "c",
+        "image": "coracle.local/samples/toolbox:latest",
+        "command": ["sh", "-c", "until test -e /gate/open; do sleep 0.05; done"],
+        "volumeMounts": [{"name": "gate", "mountPath": "/gate"}],
+    });
+    let pod = json!({"metadata": {"name": "brief"}, "spec": {
+        "restartPolicy": "Never", "containers": [container], "volumes": [{"name": "gate", "emptyDir": {}}]}});
     tokio.block_on(async {
         let client = client_of(&server_dir).await;
         let pods: Api<Pod> = Api::default_namespaced(client);
-        pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
-        let reach = async |phases: &[&str]| {
-            while !phases.contains(&&*pods.get("brief").await.unwrap().status.unwrap().phase.unwrap()) {
+        let created =
+            pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+        let reach = async |phase: &str| {
+            while pods.get("brief").await.unwrap().status.unwrap().phase.as_deref() != Some(phase) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        let started = tokio::time::timeout(TIMEOUT, reach(&["Running", "Succeeded"])).await;
+        let started = tokio::time::timeout(TIMEOUT, reach("Running")).await;
         started.expect("the container did not start");
+
+        // The container exits only after the kubelet has reported it as running.
+        let pod_dir = worker.join("edge/kubelet/pods").join(created.metadata.uid.unwrap());
+        std::fs::write(pod_dir.join("kubernetes.io~empty-dir~gate/open"), "").unwrap();
+
         // Stay below the full relist, which happens every minute anyway.
-        let exited = tokio::time::timeout(TIMEOUT / 3, reach(&["Succeeded"])).await;
+        let exited = tokio::time::timeout(TIMEOUT / 3, reach("Succeeded")).await;
         exited.expect("the kubelet did not detect the container's exit");
     });
 }
