@@ -8,7 +8,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_objects::json::FromJson;
+use coracle_json::FromJson;
 use futures::future::BoxFuture;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Request, Response, request};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use coracle_api::quantity::Quantity;
 use coracle_api::status::Status;
-use coracle_objects::json::FromJson;
+use coracle_json::FromJson;
 use coracle_objects::object;
 use futures::FutureExt as _;
 use jiff::Timestamp;

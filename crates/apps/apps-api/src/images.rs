@@ -11,7 +11,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_images::{CLUSTER_REGISTRY, Digest, Reference, samples};
-use coracle_objects::json::FromJson as _;
+use coracle_json::FromJson as _;
 use http::Request;
 use parking_lot::Mutex;
 use serde_json::Value;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use coracle_api::status::Status;
 use coracle_images::Digest;
-use coracle_objects::json::FromJson;
+use coracle_json::FromJson;
 use coracle_objects::object;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service};

@@ -64,7 +64,7 @@ pub(crate) async fn named_claim(
 }
 
 /// Reads an object whose name a user chose, and which may therefore contain any character.
-pub(crate) async fn read<K: k8s_openapi::Resource + coracle_objects::json::FromJson>(
+pub(crate) async fn read<K: k8s_openapi::Resource + coracle_json::FromJson>(
     client: &Client,
     namespace: Option<&str>,
     name: &str,

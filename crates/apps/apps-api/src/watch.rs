@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coracle_api::status::Status;
 use coracle_client::{Object, watch_objects};
-use coracle_objects::json::ToJson;
+use coracle_json::ToJson;
 use coracle_objects::object;
 use coracle_util::fair::{Quota, Share};
 use futures::stream::{BoxStream, StreamExt as _, select_all};

@@ -2,7 +2,7 @@
 
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_objects::json::FromJson;
+use coracle_json::FromJson;
 use coracle_objects::rollout_status::{RolloutStatus, label_selector};
 use kube_core::ObjectList;
 use serde_json::Value;

@@ -8,7 +8,7 @@ use serde_saphyr::UserMessageFormatter;
 
 /// Parses a YAML document. An empty one is null.
 pub fn parse(text: &str) -> Result<Value> {
-    coracle_objects::yaml::parse(text).map_err(|error| describe(&error))
+    coracle_json::yaml::parse(text).map_err(|error| describe(&error))
 }
 
 /// Parses a YAML document whose string fields also accept unquoted numbers and booleans. This compiles the parser

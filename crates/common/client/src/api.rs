@@ -1,11 +1,11 @@
 //! Typed requests to the API server, with the method names and errors of `kube::Api`.
 //!
 //! `kube::Api` compiles the request's future and the object's serde code again for each kind in each crate. Here all
-//! requests share one function, and objects are converted by [`coracle_objects::json`].
+//! requests share one function, and objects are converted by [`coracle_json`].
 
 use std::marker::PhantomData;
 
-use coracle_objects::json::{FromJson, ToJson};
+use coracle_json::{FromJson, ToJson};
 use futures::future::BoxFuture;
 use k8s_openapi::api::authentication::v1::TokenRequest;
 use k8s_openapi::api::core::v1::ServiceAccount;

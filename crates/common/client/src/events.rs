@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use coracle_objects::json::ToJson as _;
+use coracle_json::ToJson as _;
 use coracle_util::backoff::Backoff;
 use coracle_util::clock::Clock;
 use coracle_util::lru::{self, LruCache};

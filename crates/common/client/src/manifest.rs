@@ -6,8 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use coracle_objects::json::{FromJson as _, ToJson as _};
-use coracle_objects::yaml;
+use coracle_json::{FromJson as _, ToJson as _, yaml};
 use coracle_routing::gateway::api::objects::GROUP;
 use futures::future::BoxFuture;
 use kube::api::{DynamicObject, Patch, PatchParams};

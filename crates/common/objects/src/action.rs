@@ -6,13 +6,13 @@
 
 use std::borrow::Cow;
 
+use coracle_json::ToJson;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::json::ToJson;
 use crate::reason::Reason;
 
 /// The result of a reconcile: the actions to run, when to requeue, and the reasons.

@@ -1,5 +1,7 @@
 //! Helpers for typed Kubernetes objects that several components share: ownership, selectors, pod resources, volume
-//! claims, JSON and YAML encoding, and the plans that controllers return. All functions are pure.
+//! claims, and the plans that controllers return. All functions are pure.
+//!
+//! Most crates depend on this one, so the logic of a single feature belongs in the crate that owns the feature.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -7,7 +9,6 @@ pub mod action;
 pub mod address_ranges;
 pub mod autonomy;
 pub mod cluster_defaults;
-pub mod json;
 pub mod keyvalue;
 pub mod node_registration;
 pub mod node_selector;
@@ -22,4 +23,3 @@ pub mod storage;
 pub mod taint;
 pub mod well_known;
 pub mod work;
-pub mod yaml;

@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use coracle_json::{FromJson as _, ToJson as _};
 use coracle_objects::action::{Plan, TypedObject, Write};
-use coracle_objects::json::{FromJson as _, ToJson as _};
 use coracle_objects::object;
 use coracle_objects::object::{Claim, Labels};
 use coracle_objects::reason::Reason;

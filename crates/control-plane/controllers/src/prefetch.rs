@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coracle_client::Informer;
+use coracle_json::ToJson as _;
 use coracle_objects::action::{Plan, Write};
 use coracle_objects::autonomy::is_autonomous;
-use coracle_objects::json::ToJson as _;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use coracle_objects::rollout::{PREFETCH, PREFETCHED, prefetched_message};

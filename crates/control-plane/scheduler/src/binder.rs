@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use coracle_client::{Api, Informer, Informers};
-use coracle_objects::json::ToJson as _;
+use coracle_json::ToJson as _;
 use coracle_objects::storage::SELECTED_NODE;
 use coracle_objects::storage::claim::{is_bound, selected_node};
 use jiff::Timestamp;

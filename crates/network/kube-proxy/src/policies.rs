@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use coracle_client::events::{Recorder, Type};
 use coracle_client::{Delta, Informer, Informers, Selection, Selections, Subscription};
-use coracle_objects::json::{self, FromJson};
+use coracle_json::{self as json, FromJson};
 use coracle_objects::object;
 use coracle_routing::local::PolicyInputs;
 use coracle_routing::networkpolicy;

@@ -12,7 +12,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coracle_objects::json::{FromJson as _, ToJson as _};
+use coracle_json::{FromJson as _, ToJson as _};
 use coracle_util::{durable, sealed};
 use k8s_openapi::api::core::v1::Pod;
 use serde::de::DeserializeOwned;

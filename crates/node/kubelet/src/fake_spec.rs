@@ -115,7 +115,7 @@ pub(crate) fn parse_stages(text: &str) -> Result<Vec<Stage>, InvalidSpec> {
 
 /// Parses YAML by converting it to JSON first, as Kubernetes does.
 fn parse<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, InvalidSpec> {
-    let value = coracle_objects::yaml::parse(text).map_err(|error| InvalidSpec::Syntax(error.to_string()))?;
+    let value = coracle_json::yaml::parse(text).map_err(|error| InvalidSpec::Syntax(error.to_string()))?;
     serde_json::from_value(value).map_err(|error| InvalidSpec::Syntax(error.to_string()))
 }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use coracle_client::{Api, Delta};
+use coracle_json::yaml;
 use coracle_objects::object::{annotation, is_deleting};
-use coracle_objects::yaml;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use kube::api::{DeleteParams, PostParams, Preconditions};

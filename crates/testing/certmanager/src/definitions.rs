@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use coracle_client::{Api, api_message};
-use coracle_objects::json::FromJson as _;
+use coracle_json::FromJson as _;
 use futures::future::BoxFuture;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{ApiResource, DynamicObject, Patch, PatchParams, PostParams};

@@ -222,7 +222,7 @@ impl fmt::Display for TargetKey {
     }
 }
 
-coracle_objects::impl_from_json!(Target);
+coracle_json::impl_from_json!(Target);
 
 impl Resource for Target {
     type DynamicType = ApiResource;

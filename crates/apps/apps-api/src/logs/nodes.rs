@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coracle_api::status::Status;
 use coracle_client::{Delta, Informers};
-use coracle_objects::json::ToJson as _;
+use coracle_json::ToJson as _;
 use coracle_objects::object;
 use coracle_objects::well_known::RETAIN_LOGS_AS;
 use coracle_util::backoff::Backoff;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
-use coracle_objects::json::FromJson as _;
+use coracle_json::FromJson as _;
 use coracle_objects::well_known::FAKE_NODE;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

@@ -190,7 +190,7 @@ pub(super) fn surplus<'a>(
 
 #[cfg(test)]
 mod tests {
-    use coracle_objects::json::FromJson as _;
+    use coracle_json::FromJson as _;
     use coracle_objects::storage::PROVISIONED_BY;
     use serde_json::json;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use coracle_api::status::Status;
-use coracle_objects::json::ToJson as _;
+use coracle_json::ToJson as _;
 use coracle_objects::object;
 use coracle_objects::storage::claim::{class_of, volume_of};
 use coracle_objects::storage::local_path;

@@ -126,7 +126,7 @@ impl Dump {
                     Some(out) => out,
                     None => written.insert(self.create(file)?),
                 };
-                out.write_all(format!("---\n{}", coracle_objects::yaml::to_string(object)?).as_bytes())?;
+                out.write_all(format!("---\n{}", coracle_json::yaml::to_string(object)?).as_bytes())?;
             }
             match text(&page["metadata"], "continue") {
                 "" => return Ok(()),

@@ -22,7 +22,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use coracle_api::QUIET_WATCH_TIMEOUT_S;
-use coracle_objects::json::FromJson;
+use coracle_json::FromJson;
 use futures::future::BoxFuture;
 use kube::Resource;
 use kube::api::ApiResource;

@@ -11,13 +11,13 @@
 use std::sync::Arc;
 
 use coracle_api::quantity::Quantity;
+use coracle_json::FromJson as _;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
 use super::claim::{capacity_bytes, reference, requested_bytes};
 use super::{BOUND_BY_CONTROLLER, DEFAULT_CLASS, PROVISIONED_BY};
-use crate::json::FromJson as _;
 use crate::object::{annotation, is_deleting, name, uid};
 
 /// The provisioner's name in StorageClasses.

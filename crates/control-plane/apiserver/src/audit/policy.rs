@@ -47,7 +47,7 @@ impl Stage {
 pub enum PolicyError {
     /// Invalid YAML or unknown fields. The parser's message already includes its causes.
     #[error("{0}")]
-    Yaml(coracle_objects::yaml::DecodeError),
+    Yaml(coracle_json::yaml::DecodeError),
     /// The document has the wrong kind or version.
     #[error("expected audit.k8s.io/v1 Policy, found {api_version} {kind}")]
     Kind {
@@ -117,7 +117,7 @@ impl Policy {
     /// # Errors
     /// If it is malformed, of the wrong kind, or has no rules.
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
-        let policy: Self = coracle_objects::yaml::decode(text).map_err(PolicyError::Yaml)?;
+        let policy: Self = coracle_json::yaml::decode(text).map_err(PolicyError::Yaml)?;
         if (policy.api_version.as_str(), policy.kind.as_str()) != ("audit.k8s.io/v1", "Policy") {
             return Err(PolicyError::Kind { api_version: policy.api_version, kind: policy.kind });
         }

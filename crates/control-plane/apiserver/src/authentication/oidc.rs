@@ -134,7 +134,7 @@ struct ExtraMapping {
 pub enum ConfigurationError {
     /// Invalid YAML or unknown fields. The parser's message already includes its causes.
     #[error("{0}")]
-    Yaml(coracle_objects::yaml::DecodeError),
+    Yaml(coracle_json::yaml::DecodeError),
     /// The document has the wrong kind or version.
     #[error("expected apiserver.config.k8s.io/v1 AuthenticationConfiguration")]
     Kind,
@@ -199,7 +199,7 @@ impl Configuration {
     /// # Errors
     /// If it is malformed or of the wrong kind.
     pub fn parse(text: &str) -> Result<Self, ConfigurationError> {
-        let configuration: Self = coracle_objects::yaml::decode(text).map_err(ConfigurationError::Yaml)?;
+        let configuration: Self = coracle_json::yaml::decode(text).map_err(ConfigurationError::Yaml)?;
         let version = configuration.api_version.strip_prefix("apiserver.config.k8s.io/");
         if !matches!(version, Some("v1" | "v1beta1")) || configuration.kind != "AuthenticationConfiguration" {
             return Err(ConfigurationError::Kind);

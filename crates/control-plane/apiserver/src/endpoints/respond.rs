@@ -64,7 +64,7 @@ pub(crate) fn object(code: StatusCode, value: &impl Serialize, format: ObjectFor
         Encoding::Json => json_line(value).map_err(|e| e.to_string()),
         // Go through a `Value` to sort the keys, as in kube-apiserver's YAML.
         Encoding::Yaml => serde_json::to_value(value).map_err(|e| e.to_string()).and_then(|value| {
-            coracle_objects::yaml::to_string(&value).map(String::into_bytes).map_err(|e| e.to_string())
+            coracle_json::yaml::to_string(&value).map(String::into_bytes).map_err(|e| e.to_string())
         }),
         Encoding::Protobuf => serde_json::to_value(value)
             .map_err(|e| e.to_string())

@@ -25,7 +25,7 @@ pub struct ConfigFile {
 pub enum KubeconfigError {
     /// Invalid YAML. The parser's message already includes its causes.
     #[error("{0}")]
-    Yaml(coracle_objects::yaml::Error),
+    Yaml(coracle_json::yaml::Error),
     /// An embedded certificate or key is not valid base64.
     #[error("{key}-data")]
     Base64 {
@@ -77,7 +77,7 @@ impl ReviewWebhook {
     /// # Errors
     /// If the kubeconfig is invalid or a referenced file cannot be read.
     pub(crate) fn from_kubeconfig(yaml: &str, directory: &Path) -> Result<Self, KubeconfigError> {
-        let config = coracle_objects::yaml::parse(yaml).map_err(KubeconfigError::Yaml)?;
+        let config = coracle_json::yaml::parse(yaml).map_err(KubeconfigError::Yaml)?;
         let named = |list: &str, name: &str, what: &str| -> Value {
             let entries = config.get(list).and_then(Value::as_array).into_iter().flatten();
             let found = entries.into_iter().find(|entry| name.is_empty() || text(entry, "name") == name);

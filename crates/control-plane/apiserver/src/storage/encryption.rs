@@ -27,7 +27,7 @@ use kms::{KmsProvider, ProviderError};
 pub enum EncryptionError {
     /// Invalid YAML or unknown fields.
     #[error(transparent)]
-    Yaml(#[from] coracle_objects::yaml::DecodeError),
+    Yaml(#[from] coracle_json::yaml::DecodeError),
     /// The document has the wrong kind or version.
     #[error("expected apiserver.config.k8s.io/v1 EncryptionConfiguration")]
     Kind,
@@ -133,7 +133,7 @@ impl Encryption {
     /// # Errors
     /// If it is invalid or uses an unsupported feature.
     pub fn parse(text: &str) -> Result<Self, EncryptionError> {
-        let config: Configuration = coracle_objects::yaml::decode(text)?;
+        let config: Configuration = coracle_json::yaml::decode(text)?;
         let is_known = matches!(config.api_version.as_str(), "apiserver.config.k8s.io/v1");
         if !is_known || config.kind != "EncryptionConfiguration" {
             return Err(EncryptionError::Kind);

@@ -3,8 +3,8 @@
 //! add-on that served this API restores the built-in one. An APIService that points to another server is left
 //! unchanged.
 
+use coracle_json::FromJson as _;
 use coracle_objects::action::{Plan, Write};
-use coracle_objects::json::FromJson as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};

@@ -58,7 +58,7 @@ struct Subresources {
     scale: Option<ScalePaths>,
 }
 
-coracle_objects::impl_from_json!(Definition);
+coracle_json::impl_from_json!(Definition);
 
 impl k8s_openapi::Resource for Definition {
     const API_VERSION: &'static str = "apiextensions.k8s.io/v1";

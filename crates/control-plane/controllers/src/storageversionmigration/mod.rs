@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use coracle_client::driver::BACKOFF_MIN;
 use coracle_client::{Api, Informers, api_message};
-use coracle_objects::json::ToJson as _;
+use coracle_json::ToJson as _;
 use coracle_objects::object;
 use coracle_util::backoff::Backoff;
 use coracle_util::clock::Clock;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Api, Informer, Informers, ObjectKey};
+use coracle_json::ToJson as _;
 use coracle_objects::action::Plan;
-use coracle_objects::json::ToJson as _;
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;

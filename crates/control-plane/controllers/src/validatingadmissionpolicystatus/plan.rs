@@ -1,8 +1,8 @@
 //! ValidatingAdmissionPolicies: writes the type checking results to the status, once per generation.
 
 use coracle_api_semantics::type_checking;
+use coracle_json::ToJson as _;
 use coracle_objects::action::{Plan, Write};
-use coracle_objects::json::ToJson as _;
 use coracle_objects::object;
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;

@@ -19,7 +19,7 @@ pub(super) struct SavedRoutes {
     format: u32,
     pub(super) table: Table,
     pub(super) backends: Backends,
-    #[serde(with = "coracle_objects::json::vec")]
+    #[serde(with = "coracle_json::vec")]
     pub(super) certificates: Vec<Secret>,
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coracle_api::meta::{self, text};
-use coracle_objects::json::FromJson as _;
+use coracle_json::FromJson as _;
 use coracle_objects::object::annotation;
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};

@@ -16,9 +16,9 @@ use crate::networkpolicy::{self, Pod, Rules};
 /// The objects from which one node's rules are computed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct PolicyInputs {
-    #[serde(with = "coracle_objects::json::vec")]
+    #[serde(with = "coracle_json::vec")]
     policies: Vec<NetworkPolicy>,
-    #[serde(with = "coracle_objects::json::vec")]
+    #[serde(with = "coracle_json::vec")]
     namespaces: Vec<Namespace>,
     pods: Vec<Pod>,
 }

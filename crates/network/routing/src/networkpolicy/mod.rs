@@ -16,7 +16,7 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
-use coracle_objects::json::{FromJson as _, ToJson as _};
+use coracle_json::{FromJson as _, ToJson as _};
 use coracle_objects::object::{Labels, annotation, selects};
 use coracle_objects::well_known::MIRROR;
 use coracle_objects::work::{WorkLimit, decoded_size};

@@ -59,7 +59,7 @@ pub fn peer_scopes(
 
 #[cfg(test)]
 mod tests {
-    use coracle_objects::json::FromJson as _;
+    use coracle_json::FromJson as _;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use coracle_cri::runtime::v1 as cri;
-use coracle_objects::json::ToJson as _;
+use coracle_json::ToJson as _;
 use coracle_objects::storage::local_path;
 use coracle_objects::well_known::FAKE_NODE;
 use coracle_routing::services::{TUNNEL_ADDRESS, UPLINK};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coracle_objects::json::FromJson as _;
+use coracle_json::FromJson as _;
 use coracle_objects::well_known::MIRROR;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use coracle_objects::json::{FromJson as _, ToJson as _};
+use coracle_json::{FromJson as _, ToJson as _};
 use coracle_objects::pod::resources::Resources;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, PodStatus, ResourceRequirements};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_objects::json::FromJson as _;
+use coracle_json::FromJson as _;
 use coracle_objects::{object, rollout};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use tokio::sync::watch;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_objects::json::ToJson as _;
+use coracle_json::ToJson as _;
 use coracle_objects::object::{self, is_finished};
 use coracle_objects::rollout;
 use coracle_util::durable;

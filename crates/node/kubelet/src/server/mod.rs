@@ -239,7 +239,7 @@ struct PodList {
     kind: &'static str,
     api_version: &'static str,
     metadata: Value,
-    #[serde(with = "coracle_objects::json::vec")]
+    #[serde(with = "coracle_json::vec")]
     items: Vec<Pod>,
 }
 

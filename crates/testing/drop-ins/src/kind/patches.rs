@@ -122,7 +122,7 @@ fn rebase<'a>(path: &Path, mounts: impl Iterator<Item = (&'a Path, &'a Path)>) -
 fn merge<'a>(patches: impl Iterator<Item = &'a String>) -> Result<Vec<(String, Value)>> {
     let mut merged = Vec::<(String, Value)>::new();
     for patch in patches {
-        let patch: Value = coracle_objects::yaml::parse(patch).context("failed to parse a patch")?;
+        let patch: Value = coracle_json::yaml::parse(patch).context("failed to parse a patch")?;
         let mut fields = Vec::new();
         flatten(patch["kind"].as_str().context("kind is required")?, &patch, &mut fields);
         merged.retain(|old| fields.iter().all(|new| new.0 != old.0));

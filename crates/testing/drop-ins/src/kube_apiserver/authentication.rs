@@ -47,7 +47,7 @@ pub(super) fn configuration(
     allows_anonymous: bool,
 ) -> Result<String> {
     let mut configuration: Value = match configured {
-        Some(text) => coracle_objects::yaml::parse(text).context("invalid --authentication-config")?,
+        Some(text) => coracle_json::yaml::parse(text).context("invalid --authentication-config")?,
         None => json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration"}),
     };
     ensure!(configuration.is_object(), "invalid --authentication-config: expected a YAML mapping");

@@ -82,7 +82,7 @@ async fn print_objects(plan: &Plan, output: Output) -> Result<()> {
     let text = match output {
         Output::Json => format!("{:#}\n", json!({"apiVersion": "v1", "kind": "List", "items": objects})),
         Output::Yaml => {
-            objects.iter().map(coracle_objects::yaml::to_string).collect::<Result<Vec<_>, _>>()?.join("---\n")
+            objects.iter().map(coracle_json::yaml::to_string).collect::<Result<Vec<_>, _>>()?.join("---\n")
         }
     };
     Ok(std::io::stdout().write_all(text.as_bytes())?)

@@ -1,6 +1,6 @@
 //! Revisions: which ReplicaSet has a template, how a new one is named and numbered.
 
-use coracle_objects::json::ToJson as _;
+use coracle_json::ToJson as _;
 use coracle_objects::object;
 use coracle_objects::well_known::{HASH_LABEL, REVISION, REVISION_HISTORY};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet, ReplicaSetSpec};

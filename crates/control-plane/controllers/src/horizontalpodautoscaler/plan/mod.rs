@@ -12,8 +12,8 @@ mod tests;
 
 use std::sync::Arc;
 
+use coracle_json::ToJson as _;
 use coracle_objects::action::{Plan, ResourceType, Severity, TargetObject, Write, WrittenPart};
-use coracle_objects::json::ToJson as _;
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use jiff::Timestamp;

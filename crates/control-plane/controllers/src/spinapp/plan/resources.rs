@@ -26,7 +26,7 @@ macro_rules! resource {
             pub status: Value,
         }
 
-        coracle_objects::impl_from_json!($kind);
+        coracle_json::impl_from_json!($kind);
 
         impl k8s_openapi::Resource for $kind {
             const API_VERSION: &'static str = "core.spinkube.dev/v1alpha1";

@@ -91,7 +91,7 @@ macro_rules! resource {
         #[serde(transparent)]
         pub struct $type(Object<$spec>);
 
-        coracle_objects::impl_from_json!($type);
+        coracle_json::impl_from_json!($type);
 
         impl Deref for $type {
             type Target = Object<$spec>;

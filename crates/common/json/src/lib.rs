@@ -4,6 +4,10 @@
 //! of input. The methods of [`FromJson`] and [`ToJson`] are not generic and work only on text, so the binary holds
 //! one copy. Conversions from and to [`Value`] go through text for the same reason.
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod yaml;
+
 use k8s_openapi::api::{
     admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates,
     coordination, core, discovery, flowcontrol, networking, node, policy, rbac, storage, storagemigration,
@@ -60,14 +64,14 @@ pub trait ToJson {
     }
 }
 
-/// Implements [`FromJson`](crate::json::FromJson) for types that implement `Deserialize`.
+/// Implements [`FromJson`](crate::FromJson) for types that implement `Deserialize`.
 #[macro_export]
 macro_rules! impl_from_json {
     ($($type:ty),+) => {$(
-        impl $crate::json::FromJson for $type {
+        impl $crate::FromJson for $type {
             #[inline(never)]
-            fn from_json(json: &str) -> $crate::json::Result<Self> {
-                $crate::json::deserialize(json)
+            fn from_json(json: &str) -> $crate::Result<Self> {
+                $crate::deserialize(json)
             }
         }
     )+};
