@@ -2,8 +2,8 @@
 
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_device_rollout::status::{RolloutStatus, label_selector};
 use coracle_json::FromJson;
-use coracle_objects::rollout_status::{RolloutStatus, label_selector};
 use kube_core::ObjectList;
 use serde_json::Value;
 

@@ -31,3 +31,6 @@ pub const FAKE_NODE: &str = "coracle.dev/fake";
 
 /// Annotation that marks a mirror pod and holds the same hash.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
+
+/// Pod annotation: a partial pod spec in JSON, whose images the kubelet pulls and compiles.
+pub const PREFETCH: &str = "coracle.dev/prefetch";

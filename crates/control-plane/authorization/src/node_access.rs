@@ -2,8 +2,8 @@
 //! what they refer to. A stolen one reaches no further.
 
 use coracle_api::meta::text;
-use coracle_objects::rollout::PREFETCH;
 use coracle_objects::storage::local_path;
+use coracle_objects::well_known::PREFETCH;
 use serde_json::Value;
 
 use crate::rbac::{Attributes, Target};

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coracle_client::Informer;
+use coracle_device_rollout::{PREFETCHED, prefetched_message};
 use coracle_json::ToJson as _;
 use coracle_objects::action::{Plan, Write};
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
-use coracle_objects::rollout::{PREFETCH, PREFETCHED, prefetched_message};
+use coracle_objects::well_known::PREFETCH;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec};
 
 /// The names of the autonomous nodes that run any of `pods`.

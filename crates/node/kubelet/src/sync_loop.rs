@@ -9,18 +9,17 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use coracle_client::{Delta, Informer};
-use coracle_objects::rollout;
+use coracle_device_rollout as rollout;
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
-use crate::checkpoint;
 use crate::config::Config;
 use crate::logs::files;
 use crate::node_state::NodeState;
 use crate::pleg::Pleg;
 use crate::pods::{PodManager, RuntimePod};
 use crate::static_pods::MirrorPods;
-use crate::volumes;
+use crate::{checkpoint, volumes};
 
 /// How long a starting kubelet waits for the API server before falling back to its checkpoints.
 const API_SYNC_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_client::Api;
+use coracle_device_rollout::status::{RolloutStatus, label_selector};
 use coracle_hint::WithHint as _;
-use coracle_objects::rollout_status::{RolloutStatus, label_selector};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;

@@ -7,7 +7,7 @@ use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::object;
-use coracle_objects::rollout::PREFETCH;
+use coracle_objects::well_known::PREFETCH;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, Pod};

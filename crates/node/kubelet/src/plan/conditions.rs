@@ -1,7 +1,7 @@
 //! The pod conditions that a kubelet owns: PodReadyToStartContainers, Initialized, ContainersReady and Ready,
 //! and PodScheduled once the pod has come to its node. Conditions of others are left as they are.
 
-use coracle_objects::rollout::PREFETCHED;
+use coracle_device_rollout::PREFETCHED;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodStatus};
 

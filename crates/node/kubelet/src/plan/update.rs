@@ -1,9 +1,10 @@
-//! Decides whether the new version of a DaemonSet's pod works. See [`coracle_objects::rollout`].
+//! Decides whether the new version of a DaemonSet's pod works. See [`coracle_device_rollout`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coracle_objects::{object, rollout};
+use coracle_device_rollout as rollout;
+use coracle_objects::object;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde::{Deserialize, Serialize};
 

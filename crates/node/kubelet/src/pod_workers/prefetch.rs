@@ -5,8 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_device_rollout as rollout;
 use coracle_json::FromJson as _;
-use coracle_objects::{object, rollout};
+use coracle_objects::object;
+use coracle_objects::well_known::PREFETCH;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,8 +36,7 @@ pub(super) fn sync(
     slot: &mut Option<Prefetch>,
 ) {
     let is_active = !state.deleted && object::is_active(&state.pod);
-    let Some(request) = object::annotation(&state.pod.metadata, rollout::PREFETCH).filter(|_| is_active)
-    else {
+    let Some(request) = object::annotation(&state.pod.metadata, PREFETCH).filter(|_| is_active) else {
         *slot = None;
         state.memory.conditions.remove(rollout::PREFETCHED);
         return;
@@ -65,7 +66,7 @@ async fn run(
     };
     let mut spec = match PodSpec::from_json(&request) {
         Ok(spec) => spec,
-        Err(error) => return report(pending("Invalid", format!("invalid {}: {error}", rollout::PREFETCH))),
+        Err(error) => return report(pending("Invalid", format!("invalid {}: {error}", PREFETCH))),
     };
     // Only the pod's own credentials have passed admission.
     spec.image_pull_secrets = state.pod.spec.as_ref().and_then(|own| own.image_pull_secrets.clone());

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
+use coracle_device_rollout as rollout;
 use coracle_json::ToJson as _;
 use coracle_objects::object::{self, is_finished};
-use coracle_objects::rollout;
 use coracle_util::durable;
 use tokio::time::Instant;
 

@@ -1,7 +1,7 @@
 //! The annotations that a node may not add, change or remove.
 
 use coracle_api::meta::annotation;
-use coracle_objects::rollout::PREFETCH;
+use coracle_objects::well_known::PREFETCH;
 use serde_json::Value;
 
 /// By forging a rollback in the order that `coracle upgrade` writes, a node could stop every rollout.

@@ -1,14 +1,15 @@
-//! Rolling updates on autonomous nodes. See [`coracle_objects::rollout`].
+//! Rolling updates on autonomous nodes. See [`coracle_device_rollout`].
 //!
 //! The budget limits the nodes that have an unproven version, online or not. A failed replacement is retained and
 //! uses the budget until it is deleted or the template changes. A crash stops the rollout, whatever budget remains.
 
 use std::collections::BTreeMap;
 
+use coracle_device_rollout as rollout;
 use coracle_objects::action::{Plan, Severity};
 use coracle_objects::autonomy::{is_autonomous, is_node_away, is_serving_offline};
+use coracle_objects::object;
 use coracle_objects::pod::node_name;
-use coracle_objects::{object, rollout};
 use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
 
 use super::{Cx, NewPod, NodePods, PodChanges, hash_of, node};

@@ -16,9 +16,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coracle_device_rollout::{GENERATION_ANNOTATION, GENERATION_LABEL, REVISION_LABEL};
 use coracle_objects::action::{Action, OutcomeEvents, Plan, Severity, Write};
 use coracle_objects::object;
-use coracle_objects::rollout::{GENERATION_ANNOTATION, GENERATION_LABEL, REVISION_LABEL};
 use coracle_objects::work::decoded_size;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};

@@ -1,11 +1,11 @@
 //! A DaemonSet's status: the desired, scheduled, ready, available and updated node counts.
 
+use coracle_device_rollout::is_unconfirmed;
+use coracle_device_rollout::status::{NODES_OFFLINE, offline_condition};
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_node_away;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
-use coracle_objects::rollout::is_unconfirmed;
-use coracle_objects::rollout_status::{NODES_OFFLINE, offline_condition};
 use k8s_openapi::api::apps::v1::DaemonSetStatus;
 
 use super::{Cx, NodePods};

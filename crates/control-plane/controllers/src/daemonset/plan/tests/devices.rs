@@ -1,8 +1,8 @@
 //! Simulated rollouts on autonomous nodes.
 
+use coracle_device_rollout::status::RolloutStatus;
+use coracle_device_rollout::{CONFIRMED, CRASHED, NodeUpdate, classify};
 use coracle_objects::autonomy;
-use coracle_objects::rollout::{CONFIRMED, CRASHED, NodeUpdate, classify};
-use coracle_objects::rollout_status::RolloutStatus;
 use serde_json::{Value, json};
 
 use super::*;

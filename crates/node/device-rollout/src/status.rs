@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use coracle_objects::object;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetCondition};
 use k8s_openapi::api::core::v1::Pod;
 use serde::Serialize;
 
-use crate::object;
-use crate::rollout::{NodeUpdate, REVISION_LABEL, classify, crash_in_rollout, is_unconfirmed};
+use crate::{NodeUpdate, REVISION_LABEL, classify, crash_in_rollout, is_unconfirmed};
 
 /// Condition of a DaemonSet: some offline nodes have no pod. Its message ends with their number.
 pub const NODES_OFFLINE: &str = "coracle.dev/OfflineNodesWithoutPod";
@@ -80,7 +80,7 @@ impl RolloutStatus {
             .and_then(|one| object::label(&one.metadata, REVISION_LABEL));
         let mut by_node = BTreeMap::<&str, Vec<&Pod>>::new();
         for pod in pods.iter().filter(|pod| object::is_controlled_by(&pod.metadata, uid)) {
-            if let Some(node) = crate::pod::node_name(pod) {
+            if let Some(node) = coracle_objects::pod::node_name(pod) {
                 by_node.entry(node).or_default().push(pod);
             }
         }
@@ -146,7 +146,7 @@ mod tests {
         let revisions = [(2, "new"), (1, "old")]
             .map(|(number, hash)| from_value(json!({"metadata": meta(hash), "revision": number})).unwrap());
         let pods = [("a", "new", "True"), ("b", "old", "True"), ("c", "old", "False")].map(|(node, hash, ready)| {
-            let conditions = json!([{"type": "Ready", "status": ready, "reason": crate::autonomy::AWAY}]);
+            let conditions = json!([{"type": "Ready", "status": ready, "reason": coracle_objects::autonomy::AWAY}]);
             from_value(json!({"metadata": meta(hash), "spec": {"nodeName": node}, "status": {"conditions": conditions}})).unwrap()
         });
         for (generation, expected) in [(2, (1, 2, 1)), (3, (0, 3, 1))] {

@@ -4,12 +4,15 @@
 //! A DaemonSet's new pod is a *replacement* for its *predecessor*. Both exist until the kubelet confirms the update.
 //! Other workloads ask the old pod's kubelet to prefetch the new images.
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod status;
+
+use coracle_objects::autonomy::{is_pod_away, is_serving_offline};
+use coracle_objects::object;
+use coracle_objects::pod::reason;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-
-use crate::autonomy::{is_pod_away, is_serving_offline};
-use crate::object;
-use crate::pod::reason;
 
 /// Label of a DaemonSet's pods and ControllerRevisions: the hash of the revision.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
@@ -31,9 +34,8 @@ pub const CONFIRMED: &str = "coracle.dev/UpdateConfirmed";
 pub const CRASHED: &str = "coracle.dev/Crashed";
 /// Status reason of a replacement that the kubelet rolled back.
 pub const UPDATE_FAILED: &str = "UpdateFailed";
-/// Pod annotation: a partial pod spec in JSON, whose images the kubelet pulls and compiles.
-pub const PREFETCH: &str = "coracle.dev/prefetch";
-/// Pod condition: whether the node has the images in [`PREFETCH`]. If so, its message is [`prefetched_message`].
+/// Pod condition: whether the node has the images in [`PREFETCH`](coracle_objects::well_known::PREFETCH).
+/// If so, its message is [`prefetched_message`].
 pub const PREFETCHED: &str = "coracle.dev/Prefetched";
 
 /// The progress of a DaemonSet's rollout on one node.
