@@ -2,7 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use coracle_client::{Api, Informers};
-use coracle_objects::storage::{is_default_class, local_path};
+use coracle_local_path as local_path;
+use coracle_objects::storage::is_default_class;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::PostParams;
 

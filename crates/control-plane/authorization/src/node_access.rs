@@ -2,7 +2,7 @@
 //! what they refer to. A stolen one reaches no further.
 
 use coracle_api::meta::text;
-use coracle_objects::storage::local_path;
+use coracle_local_path as local_path;
 use coracle_objects::well_known::PREFETCH;
 use serde_json::Value;
 

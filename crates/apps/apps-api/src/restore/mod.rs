@@ -21,10 +21,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use coracle_api::status::Status;
+use coracle_local_path as local_path;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
+use coracle_objects::storage::LAST_BACKUP;
 use coracle_objects::storage::claim::volume_of;
-use coracle_objects::storage::{LAST_BACKUP, local_path};
 use coracle_util::fair::Turns;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use coracle_api::quantity::Quantity;
 use coracle_api::user::UserInfo;
+use coracle_local_path as local_path;
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::node_selector::matches_required;
 use coracle_objects::object;
 use coracle_objects::storage::claim::{capacity_bytes, pod_claim_names, requested_bytes, volume_of};
-use coracle_objects::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, local_path};
+use coracle_objects::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE};
 use coracle_objects::taint::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{

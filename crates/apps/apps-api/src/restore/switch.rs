@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_api::status::Status;
+use coracle_local_path as local_path;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use coracle_objects::storage::claim::volume_of;
-use coracle_objects::storage::{local_path, matching};
+use coracle_objects::storage::matching;
 use coracle_util::backoff::Backoff;
 use http::Request;
 use http::header::CONTENT_TYPE;

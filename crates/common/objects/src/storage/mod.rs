@@ -5,10 +5,8 @@
 //! |---|---|
 //! | [`claim`] | what does a claim request, and is it bound? |
 //! | [`matching`] | which volume is the best for a claim? |
-//! | [`local_path`] | how is a volume on a node's own disk defined, and is there capacity for it? |
 
 pub mod claim;
-pub mod local_path;
 pub mod matching;
 
 use k8s_openapi::api::storage::v1::StorageClass;

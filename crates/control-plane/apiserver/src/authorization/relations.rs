@@ -5,7 +5,7 @@ use std::sync::Arc;
 use coracle_api::meta;
 use coracle_api_semantics::managed;
 use coracle_authorization::node_access::{needs_image, pod_refers_to, volume_uses_secret};
-use coracle_objects::storage::local_path;
+use coracle_local_path as local_path;
 use memchr::memmem;
 use serde_json::Value;
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use coracle_client::Api;
+use coracle_local_path as local_path;
 use coracle_objects::storage::claim::volume_claim_name;
-use coracle_objects::storage::local_path;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{fs, io};
 
-use coracle_objects::storage::local_path;
+use coracle_local_path as local_path;
 use coracle_util::fs::remove_tree;
 use coracle_util::{durable, no_follow};
 use k8s_openapi::api::core::v1::{Pod, Volume};

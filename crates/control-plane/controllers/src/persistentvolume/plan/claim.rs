@@ -1,5 +1,6 @@
 //! Reconciles a claim.
 
+use coracle_local_path as local_path;
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
@@ -8,7 +9,7 @@ use coracle_objects::storage::claim::{
 };
 use coracle_objects::storage::matching::{best_match, check, is_prebound, with_claim_ref};
 use coracle_objects::storage::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, PROVISIONER_BETA, SELECTED_NODE, local_path,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, PROVISIONER_BETA, SELECTED_NODE,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};

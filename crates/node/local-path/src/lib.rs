@@ -8,17 +8,18 @@
 //! A node creates a directory only while the volume has the [`CREATE_DIRECTORY`] annotation. The request is stored
 //! in the cluster, so a node that has lost its whole disk can still tell a lost volume from a new one.
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
 use std::sync::Arc;
 
 use coracle_api::quantity::Quantity;
 use coracle_json::FromJson as _;
+use coracle_objects::object::{annotation, is_deleting, name, uid};
+use coracle_objects::storage::claim::{capacity_bytes, reference, requested_bytes};
+use coracle_objects::storage::{BOUND_BY_CONTROLLER, DEFAULT_CLASS, PROVISIONED_BY};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
-
-use super::claim::{capacity_bytes, reference, requested_bytes};
-use super::{BOUND_BY_CONTROLLER, DEFAULT_CLASS, PROVISIONED_BY};
-use crate::object::{annotation, is_deleting, name, uid};
 
 /// The provisioner's name in StorageClasses.
 pub const PROVISIONER: &str = "coracle.dev/local-path";
@@ -266,7 +267,7 @@ mod tests {
         let spec = first.spec.as_ref().unwrap();
         assert_eq!(spec.local.as_ref().unwrap().path, "/var/volumes/pvc-uid-a");
         assert_eq!(spec.claim_ref.as_ref().unwrap().uid.as_deref(), Some("uid-a"));
-        assert!(crate::storage::matching::is_reachable(&first, &node));
+        assert!(coracle_objects::storage::matching::is_reachable(&first, &node));
         assert_eq!(free_bytes(&node, [&first]), 1 << 30);
         let full = provision(&two("b"), &class, &node, [&first]).unwrap_err();
         assert_eq!(
