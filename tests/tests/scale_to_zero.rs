@@ -1,7 +1,7 @@
 //! Scale to zero: idle workloads scale down, and the next connection wakes them and is served.
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_objects::scale_to_zero::Activation;
+use coracle_routing::services::activation::Activation;
 use coracle_testkit::eventually;
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use coracle_images::Digest;
-use coracle_objects::scale_to_zero::IDLE_TIME;
 use coracle_objects::storage::BACKUP_ENABLED;
-use coracle_objects::well_known::{ACCEPT_CLIENT_ERRORS, RETAIN_LOGS_AS};
+use coracle_objects::well_known::{ACCEPT_CLIENT_ERRORS, IDLE_TIME, RETAIN_LOGS_AS};
 use coracle_routing::gateway::ISSUER;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::CronJob;

@@ -8,8 +8,7 @@
 //! - [`events`]: a recorder of Kubernetes Events that never blocks its caller;
 //! - [`leader`]: leader election on Leases;
 //! - [`manifest`]: reading and applying manifest files;
-//! - [`controls`]: the client for an ephemeral cluster's test controls;
-//! - [`load`]: how nodes report the load of Services that scale to zero.
+//! - [`controls`]: the client for an ephemeral cluster's test controls.
 //!
 //! Architecture invariant: nothing here knows the API server's or the store's code. All of it
 //! also works against any other Kubernetes API server.
@@ -26,7 +25,6 @@ mod failover;
 pub mod gateway_api;
 pub mod informer;
 pub mod leader;
-pub mod load;
 pub mod manifest;
 mod metrics;
 

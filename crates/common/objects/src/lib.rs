@@ -16,7 +16,6 @@ pub mod object;
 pub mod pod;
 pub mod pod_limits;
 pub mod reason;
-pub mod scale_to_zero;
 pub mod storage;
 pub mod taint;
 pub mod well_known;

@@ -34,3 +34,6 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Pod annotation: a partial pod spec in JSON, whose images the kubelet pulls and compiles.
 pub const PREFETCH: &str = "coracle.dev/prefetch";
+
+/// On a workload: after how long without load it is scaled to zero. Without it the other annotations have no effect.
+pub const IDLE_TIME: &str = "scale.coracle.dev/idle-time";

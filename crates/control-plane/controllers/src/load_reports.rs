@@ -1,7 +1,7 @@
-//! The load that nodes report in Leases. The format is in `coracle_objects::scale_to_zero`.
+//! The load that nodes report in Leases. The format is in `coracle_routing::services::activation`.
 
 use coracle_client::{Informer, Informers};
-use coracle_objects::scale_to_zero::{REPORT_NAMESPACE, REPORTER, decode_load};
+use coracle_load_reports::lease::{REPORT_NAMESPACE, REPORTER, decode_load};
 use k8s_openapi::api::coordination::v1::Lease;
 
 /// The index of reports by the Services and addresses that they name.

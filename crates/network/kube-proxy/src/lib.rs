@@ -28,15 +28,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use coracle_client::events::Recorder;
-use coracle_client::load::Reporter;
 use coracle_client::{Delta, Informer, Informers, ObjectKey, Subscription};
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
+use coracle_load_reports::Reporter;
 use coracle_metrics::{Component, Definition, MetricSet as _, Registry};
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
-use coracle_objects::scale_to_zero::ACTIVATION;
 use coracle_routing::local::{LocalPods, Selector};
 use coracle_routing::services;
+use coracle_routing::services::activation::ACTIVATION;
 use coracle_routing::services::{Routing, SERVICE_NAME, affects_routing, routing};
 use coracle_util::backoff::Backoff;
 use coracle_util::checkpoint::Checkpoint;

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coracle_client::ObjectKey;
-use coracle_client::load::{Gauge, Reporter};
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_cri::network::v1::{Load, WatchLoadRequest};
+use coracle_load_reports::{Gauge, Reporter};
 use tonic::transport::Channel;
 use tracing::debug;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_objects::scale_to_zero::Activation;
+use coracle_routing::services::activation::Activation;
 use coracle_testkit::{eventually, pod_is_ready};
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::{Pod, Service};

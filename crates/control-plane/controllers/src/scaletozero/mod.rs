@@ -13,11 +13,12 @@ use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, Object, ObjectKey};
+use coracle_load_reports::lease::{REPORT_NAMESPACE, decode_load};
 use coracle_objects::action::{Plan, ResourceType, TargetObject};
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
-use coracle_objects::scale_to_zero::{ACTIVATION, REPORT_NAMESPACE, decode_load};
+use coracle_routing::services::activation::ACTIVATION;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use coracle_objects::scale_to_zero::Activation;
 use coracle_routing::gateway::table::ServicePort;
 use coracle_routing::local::{LocalPods, Selector};
 use coracle_routing::services::Service;
+use coracle_routing::services::activation::Activation;
 use serde::{Deserialize, Serialize};
 
 use crate::upstream::Endpoints;

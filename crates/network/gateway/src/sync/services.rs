@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use coracle_client::{Delta, Informer, Informers, ObjectKey, Subscription};
-use coracle_objects::scale_to_zero::Activation;
 use coracle_routing::gateway::ingress::service_protection;
 use coracle_routing::gateway::table::ServicePort;
 use coracle_routing::local::{LocalPods, Selector};
+use coracle_routing::services::activation::Activation;
 use coracle_routing::services::{SERVICE_NAME, port_routing, service_of_slice, slice_index_keys};
 use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Service;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use coracle_objects::scale_to_zero::Activation;
 use coracle_routing::services;
 use coracle_routing::services::Protocol;
+use coracle_routing::services::activation::Activation;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

@@ -5,6 +5,7 @@
 //! one per connection, by the conditions passed on here. Invalid addresses and ports are skipped without
 //! affecting the rest.
 
+pub mod activation;
 pub mod directory;
 pub mod limits;
 pub mod load_balancer;
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object::is_deleting;
-use coracle_objects::scale_to_zero::Activation;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use self::load_balancer::LoadBalancer;
 use crate::custom_dns::{self, CustomNames};
+use crate::services::activation::Activation;
 
 /// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
 pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";

@@ -8,7 +8,7 @@ use coracle_apps_api::{AppId, pod_failure};
 use coracle_cli_support::lifecycle::shutdown_signal;
 use coracle_client::{Api, api_message};
 use coracle_objects::object;
-use coracle_objects::scale_to_zero::IDLE_TIME;
+use coracle_objects::well_known::IDLE_TIME;
 use futures::{SinkExt as _, StreamExt as _};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;

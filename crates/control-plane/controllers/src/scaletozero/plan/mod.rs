@@ -1,5 +1,5 @@
 //! Scale to zero: a workload with the [`IDLE_TIME`] annotation is scaled by the concurrency at its Services,
-//! and to zero after that long without load. The nodes' side is in [`coracle_objects::scale_to_zero`].
+//! and to zero after that long without load. The nodes' side is in [`coracle_routing::services::activation`].
 //!
 //! There are three decisions: a workload's size ([`plan_workload`]), a Service's activation ([`plan_service`]), and the end
 //! of a report that is not renewed ([`plan_report_expiry`]). Times are kept in memory only. Without them, as after a change of
@@ -13,8 +13,8 @@ mod settings;
 mod tests;
 mod workload;
 
+use coracle_load_reports::lease::REPORT_TTL;
 use coracle_objects::action::{Plan, TargetObject, Write};
-use coracle_objects::scale_to_zero::REPORT_TTL;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 

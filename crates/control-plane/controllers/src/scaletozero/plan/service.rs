@@ -7,7 +7,7 @@ use std::sync::Arc;
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::pod::reason::{COMPILING, CONTAINER_CREATING, POD_INITIALIZING};
-use coracle_objects::scale_to_zero::{ACTIVATION, Activation};
+use coracle_routing::services::activation::{ACTIVATION, Activation};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::json;
 

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use coracle_objects::object;
-use coracle_objects::scale_to_zero::{Activation, IDLE_TIME, TIMEOUT_MAX};
+use coracle_objects::well_known::IDLE_TIME;
+use coracle_routing::services::activation::{Activation, TIMEOUT_MAX};
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_objects::action::{Action, Patch, ResourceType, Severity};
-use coracle_objects::scale_to_zero::{ACTIVATION, Activation};
+use coracle_routing::services::activation::{ACTIVATION, Activation};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, PodSpec, Service};
 use serde_json::{Value, json};

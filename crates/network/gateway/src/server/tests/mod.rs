@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use coracle_client::load::Reporter;
 use coracle_cri::network::v1::{HostRoute, SyncRequest};
+use coracle_load_reports::Reporter;
 use coracle_pod_network::Fabric;
 use coracle_routing::gateway::table::{Backend, Host, Matcher, PathMatch, Route, Rule, ServicePort, Table};
 use coracle_routing::gateway::{CONTROLLER, ingress};

@@ -2,9 +2,13 @@
 //!
 //! A [`Reporter`] writes the peak concurrency of its active [`Gauge`]s to a Lease: at once when one becomes active or
 //! its load doubles, otherwise at most once a second. While none is active it has no timer and writes nothing.
-//! The format is in `coracle_objects::scale_to_zero`.
+//! The format is in [`lease`].
 //!
 //! State owned: the active gauges and what was last written. It never makes a request wait.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod lease;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coracle_objects::scale_to_zero::{LOAD, REPORT_NAMESPACE, REPORT_TTL, REPORTER, encode_load};
+use coracle_client::{Api, ObjectKey};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Patch, PatchParams};
@@ -25,7 +29,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{Api, ObjectKey};
+use crate::lease::{LOAD, REPORT_NAMESPACE, REPORT_TTL, REPORTER, encode_load};
 
 /// The window over which a peak is taken.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -306,7 +310,10 @@ impl Writer {
         let params = PatchParams::apply(&self.component).force();
         let patch = Patch::Apply(lease);
         let response = timeout(WRITE_TIMEOUT, self.leases.patch(&name, &params, &patch)).await;
-        response.map_err(|error| error.to_string())?.map(drop).map_err(|error| crate::api_message(&error))
+        response
+            .map_err(|error| error.to_string())?
+            .map(drop)
+            .map_err(|error| coracle_client::api_message(&error))
     }
 }
 

@@ -1,16 +1,13 @@
-//! The protocol between nodes and the scale-to-zero controller. The controller annotates a Service with an
+//! How nodes route to a Service that scales to zero. The controller annotates a Service with an
 //! [`Activation`]. Nodes hold its requests while it has no endpoint, and report their concurrency in Leases.
 //!
 //! Nodes never scale anything. The controller decides, from the sum of their reports.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::Lease;
+use coracle_objects::object;
 use k8s_openapi::api::core::v1::Service;
 use serde::{Deserialize, Serialize};
-
-use crate::object;
 
 /// On a Service, by the controller: its [`Activation`] as JSON.
 pub const ACTIVATION: &str = "scale.coracle.dev/activation";
@@ -20,19 +17,6 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 const IGNORED_MAX: usize = 64;
 /// How much of a `User-Agent` is searched.
 const USER_AGENT_BYTES_MAX: usize = 512;
-
-/// The namespace of load reports. It always exists and has no other Leases, so the right to write them gives no power
-/// over leader elections or the heartbeats of nodes.
-pub const REPORT_NAMESPACE: &str = "kube-public";
-/// On a Lease that is a load report: the label whose value names the reporting component.
-pub const REPORTER: &str = "scale.coracle.dev/reporter";
-/// On such a Lease: the peak concurrency of active Services, and the current concurrency of their busy endpoints, such
-/// as `10.244.0.5=3,shop/web=12,blog/web=1`.
-pub const LOAD: &str = "scale.coracle.dev/load";
-/// A report that is not renewed for this long has expired: its node is taken to be dead.
-pub const REPORT_TTL: Duration = Duration::from_secs(30);
-/// Services in one report, so that the longest names fit the 256 KiB of an object's annotations. More take further Leases.
-const REPORT_SERVICES_MAX: usize = 1500;
 
 /// How nodes treat requests to a Service whose workload scales to zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,22 +70,6 @@ impl Activation {
     }
 }
 
-/// Encodes the concurrency by `namespace/name` or address as values of [`LOAD`], one per Lease.
-#[must_use]
-pub fn encode_load(load: &BTreeMap<String, u32>) -> Vec<String> {
-    let entries: Vec<String> = load.iter().map(|(service, count)| format!("{service}={count}")).collect();
-    entries.chunks(REPORT_SERVICES_MAX).map(|page| page.join(",")).collect()
-}
-
-/// The concurrency that a Lease reports, by `namespace/name` or address. Malformed entries are skipped.
-pub fn decode_load(lease: &Lease) -> impl Iterator<Item = (&str, u32)> {
-    let entries = object::annotation(&lease.metadata, LOAD).unwrap_or_default().split(',');
-    entries.filter_map(|entry| {
-        let (service, count) = entry.split_once('=')?;
-        Some((service, count.parse().ok()?))
-    })
-}
-
 mod milliseconds {
     use std::time::Duration;
 
@@ -115,9 +83,6 @@ mod milliseconds {
         u64::deserialize(deserializer).map(Duration::from_millis)
     }
 }
-
-/// On a workload: after how long without load it is scaled to zero. Without it the other annotations have no effect.
-pub const IDLE_TIME: &str = "scale.coracle.dev/idle-time";
 
 #[cfg(test)]
 mod tests {
@@ -152,18 +117,5 @@ mod tests {
         ] {
             assert_eq!(activation.ignores(path, agent), is_ignored, "{path} {agent}");
         }
-    }
-
-    #[test]
-    fn load_round_trips() {
-        let load: BTreeMap<String, u32> = (0..2000).map(|number| (format!("ns/s{number}"), number)).collect();
-        let pages = encode_load(&load);
-        assert_eq!(pages.len(), 2);
-        let mut decoded = BTreeMap::new();
-        for page in pages {
-            let lease = serde_json::from_value(json!({"metadata": {"annotations": {LOAD: page}}})).unwrap();
-            decoded.extend(decode_load(&lease).map(|(service, count)| (service.to_owned(), count)));
-        }
-        assert_eq!(decoded, load);
     }
 }
