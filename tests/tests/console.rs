@@ -139,7 +139,7 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
 ---
 {{apiVersion: networking.k8s.io/v1, kind: Ingress, {metadata},
   spec: {{ingressClassName: {}, rules: [{{host: {namespace}.example, http: {{paths: [{backend}]}}}}]}}}}",
-        coracle_routing::gateway::CLASS
+        coracle_objects::gateway::CLASS
     );
     eventually("the namespace to accept pods", || cluster.apply(&manifest)).await?;
     cluster.ready_pod(namespace, "web").await.map(drop)

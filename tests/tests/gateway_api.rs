@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_objects::gateway::nodes::GatewayNode;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
-use coracle_routing::gateway::nodes::GatewayNode;
 use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use coracle_images::Digest;
+use coracle_objects::gateway::ISSUER;
 use coracle_objects::storage::BACKUP_ENABLED;
 use coracle_objects::well_known::{ACCEPT_CLIENT_ERRORS, IDLE_TIME, RETAIN_LOGS_AS};
-use coracle_routing::gateway::ISSUER;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
@@ -244,7 +244,7 @@ pub(crate) fn ingress(id: &AppId, spec: &Spec) -> Value {
     let hosts = spec.hosts(&id.name);
     let rules: Value = hosts.iter().map(|host| json!({"host": host, "http": {"paths": paths}})).collect();
     let mut ingress = id.object::<Ingress>(&id.name, None);
-    ingress["spec"] = json!({"ingressClassName": coracle_routing::gateway::CLASS, "rules": rules});
+    ingress["spec"] = json!({"ingressClassName": coracle_objects::gateway::CLASS, "rules": rules});
     if let Some(issuer) = spec.options.issuer {
         ingress["metadata"]["annotations"] = json!({ISSUER: issuer.as_str()});
         ingress["spec"]["tls"] =

@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::OnceLock;
 
 use coracle_api::status::Status;
+use coracle_objects::gateway::CLASS;
+use coracle_objects::gateway::nodes::GatewayNode;
 use coracle_objects::object;
-use coracle_routing::gateway::CLASS;
-use coracle_routing::gateway::nodes::GatewayNode;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 

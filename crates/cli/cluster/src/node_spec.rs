@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use coracle_client::Api;
 use coracle_kubelet::NodeMount;
 use coracle_local_path::OVERCOMMIT;
-use coracle_routing::gateway::SKIP_DEFAULTS;
+use coracle_objects::gateway::SKIP_DEFAULTS;
 use k8s_openapi::api::core::v1::{self as core, Node, Taint};
 use kube::api::{ObjectMeta, PostParams};
 

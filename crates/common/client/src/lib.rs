@@ -22,7 +22,6 @@ pub mod controls;
 pub mod driver;
 pub mod events;
 mod failover;
-pub mod gateway_api;
 pub mod informer;
 pub mod leader;
 pub mod manifest;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use coracle_json::{FromJson as _, ToJson as _, yaml};
-use coracle_routing::gateway::api::objects::GROUP;
+use coracle_objects::gateway::GROUP;
 use futures::future::BoxFuture;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::core::GroupVersionKind;

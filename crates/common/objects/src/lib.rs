@@ -9,6 +9,7 @@ pub mod action;
 pub mod address_ranges;
 pub mod autonomy;
 pub mod cluster_defaults;
+pub mod gateway;
 pub mod keyvalue;
 pub mod node_registration;
 pub mod node_selector;

@@ -37,3 +37,13 @@ pub const PREFETCH: &str = "coracle.dev/prefetch";
 
 /// On a workload: after how long without load it is scaled to zero. Without it the other annotations have no effect.
 pub const IDLE_TIME: &str = "scale.coracle.dev/idle-time";
+
+/// Annotation on the `default/kubernetes` EndpointSlice: the comma-separated host sockets (`ip:port`) that
+/// its addresses map to, in order.
+pub const HOST_ADDRESS: &str = "network.coracle.dev/host-address";
+
+/// Annotation of a Node whose kubelet is reached through the connection that it has dialed to a server.
+pub const UPLINK: &str = "network.coracle.dev/uplink";
+
+/// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
+pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";

@@ -8,18 +8,19 @@ use std::time::Duration;
 
 use coracle_client::driver::{BACKOFF_MAX, Controller, Driver, Executor, SnapshotError};
 use coracle_client::events::Recorder;
-use coracle_client::gateway_api::{self, GatewayApi, changes};
 use coracle_client::{Api, Delta, Informer, Informers, ObjectKey, api_message};
+use coracle_gateway_informers::{self as gateway_informers, GatewayApi, changes};
 use coracle_objects::action::{Action, Plan};
+use coracle_objects::gateway::nodes::GatewayNode;
+use coracle_objects::gateway::{CLASS, NAMESPACE, SKIP_DEFAULTS};
 use coracle_objects::object::annotation;
 use coracle_pki::{Credential, tls};
 use coracle_routing::gateway::api::objects::{GatewayClass, Objects};
 use coracle_routing::gateway::api::status::StatusPatch;
 use coracle_routing::gateway::api::{Purpose, Translation, definitions, status};
+use coracle_routing::gateway::copies;
 use coracle_routing::gateway::copies::{AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
-use coracle_routing::gateway::nodes::GatewayNode;
 use coracle_routing::gateway::table::Reference;
-use coracle_routing::gateway::{CLASS, NAMESPACE, SKIP_DEFAULTS, copies};
 use coracle_util::backoff::Backoff;
 use futures::future::BoxFuture;
 use futures::stream::{StreamExt as _, select_all};
@@ -115,9 +116,9 @@ impl Stages {
     async fn run_statuses(&self) {
         let client = &self.client;
         let informers = &self.informers;
-        if !gateway_api::is_used(client, informers).await {
+        if !gateway_informers::is_used(client, informers).await {
             self.desired.send_replace(Some(BTreeSet::new()));
-            gateway_api::wait_until_used(client, informers).await;
+            gateway_informers::wait_until_used(client, informers).await;
         }
         let (driver, follow) = status_driver(client, informers, self.desired.clone()).await;
         tokio::join!(follow, self.drive(driver));

@@ -110,7 +110,7 @@ async fn run_route_controllers(mut manager: Manager, mut desired: DesiredCertifi
     let informers = manager.informers.clone();
     let mut ingresses = informers.get::<Ingress>().subscribe();
     let is_gateways = |namespace: &Namespace| {
-        namespace.metadata.name.as_deref() == Some(coracle_routing::gateway::NAMESPACE)
+        namespace.metadata.name.as_deref() == Some(coracle_objects::gateway::NAMESPACE)
     };
     let mut namespaces = informers.get::<Namespace>().filtered(is_gateways).subscribe();
     tokio::select! {

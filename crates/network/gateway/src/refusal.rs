@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-pub use coracle_routing::gateway::SERVER;
+pub use coracle_objects::gateway::SERVER;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use coracle_client::{ApiServers, Delta, Informers, ObjectKey};
-use coracle_routing::services::HOST_ADDRESS;
+use coracle_objects::well_known::HOST_ADDRESS;
 use coracle_util::datadir::create_private_dir;
 use coracle_util::durable;
 use futures::future::BoxFuture;

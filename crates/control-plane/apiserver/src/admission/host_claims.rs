@@ -3,7 +3,8 @@
 
 use coracle_api::meta;
 use coracle_api::status::Status;
-use coracle_routing::gateway::api::objects::{GROUP, GatewayClass};
+use coracle_objects::gateway::GROUP;
+use coracle_routing::gateway::api::objects::GatewayClass;
 use coracle_routing::gateway::claim_times::CLAIMED_AT;
 use coracle_routing::gateway::claims;
 use futures::future::BoxFuture;

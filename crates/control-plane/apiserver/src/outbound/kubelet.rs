@@ -13,7 +13,7 @@ use std::time::Duration;
 use axum::body::Body;
 use coracle_api::meta;
 use coracle_api::status::Status;
-use coracle_routing::services::UPLINK;
+use coracle_objects::well_known::UPLINK;
 use coracle_uplink::{BoxIo, Hub, Port};
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, Response, StatusCode};

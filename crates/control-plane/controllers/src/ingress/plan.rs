@@ -6,12 +6,13 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use coracle_objects::action::{Plan, Severity, Write};
+use coracle_objects::gateway::nodes::GatewayNode;
+use coracle_objects::gateway::{CLASS, CONTROLLER, INGRESS_PORTS};
 use coracle_objects::object;
 use coracle_routing::gateway::htpasswd::Passwords;
+use coracle_routing::gateway::ingress;
 use coracle_routing::gateway::ingress::IS_DEFAULT_CLASS;
-use coracle_routing::gateway::nodes::GatewayNode;
 use coracle_routing::gateway::table::Reference;
-use coracle_routing::gateway::{CLASS, CONTROLLER, INGRESS_PORTS, ingress};
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{
     HTTPIngressPath, Ingress, IngressClass, IngressClassSpec, IngressLoadBalancerIngress,
@@ -217,7 +218,7 @@ fn missing_class(snapshot: &Snapshot) -> Option<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use coracle_objects::action::Action;
-    use coracle_routing::gateway::nodes::OpenPorts;
+    use coracle_objects::gateway::nodes::OpenPorts;
     use serde_json::{Value, json};
 
     use super::*;

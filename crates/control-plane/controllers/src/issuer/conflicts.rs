@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coracle_client::events::{Recorder, Type};
-use coracle_client::gateway_api::{changes, changes_routes, host_owners, watch_when_used};
 use coracle_client::{Informers, ObjectKey};
+use coracle_gateway_informers::{changes, changes_routes, host_owners, watch_when_used};
 use coracle_objects::object;
 use coracle_routing::gateway::claims;
 use coracle_routing::gateway::ingress::is_served;

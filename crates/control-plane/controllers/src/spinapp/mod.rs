@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use coracle_api::names::dns1123_subdomain;
 use coracle_client::driver::{Controller, Driver, PlanOutcome, Queue, SnapshotError};
-use coracle_client::gateway_api::changes;
 use coracle_client::{Api, Delta, Informer, Informers, Object, ObjectKey};
+use coracle_gateway_informers::changes;
 use coracle_json::FromJson;
 use coracle_metrics::Registry;
 use coracle_objects::action::Plan;

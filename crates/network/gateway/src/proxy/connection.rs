@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use coracle_load_reports::Reporter;
-use coracle_routing::gateway::nodes::OpenPorts;
+use coracle_objects::gateway::nodes::OpenPorts;
 use coracle_routing::gateway::table::Reference;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;

@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use coracle_objects::gateway::INGRESS_PORTS;
+use coracle_routing::gateway::table;
 use coracle_routing::gateway::table::{Protocol, Reference, ServerTls, ServicePort, Table};
-use coracle_routing::gateway::{INGRESS_PORTS, table};
 use http::request::Parts;
 
 pub(crate) use self::fields::{cookies, is_alias, is_named, name_starts_with};

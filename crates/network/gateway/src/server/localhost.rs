@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use coracle_routing::gateway::INGRESS_PORTS;
+use coracle_objects::gateway::INGRESS_PORTS;
 
 /// The first preferred port. It is above the ephemeral ports of Linux.
 const FIRST_PORT: u16 = 61_000;

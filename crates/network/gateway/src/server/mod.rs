@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use coracle_http_server::{MemoryLimits, MemoryPool};
-use coracle_routing::gateway::INGRESS_PORTS;
-use coracle_routing::gateway::nodes::OpenPorts;
+use coracle_objects::gateway::INGRESS_PORTS;
+use coracle_objects::gateway::nodes::OpenPorts;
 use coracle_util::fair::{self, Gate, Limits, Share};
 use futures::FutureExt as _;
 use futures::future::join_all;

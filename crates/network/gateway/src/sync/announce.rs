@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use coracle_objects::gateway::nodes::{OpenPorts, PORTS};
 use coracle_objects::object;
-use coracle_routing::gateway::nodes::{OpenPorts, PORTS};
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 use tokio::sync::watch;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use coracle_client::gateway_api::{self, GatewayApi};
 use coracle_client::{Informer, Informers};
-use coracle_routing::gateway::{NAMESPACE, copies};
+use coracle_gateway_informers::{self as gateway_informers, GatewayApi};
+use coracle_objects::gateway::NAMESPACE;
+use coracle_routing::gateway::copies;
 use k8s_openapi::api::core::v1::{Namespace, Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
@@ -34,7 +35,7 @@ pub(super) async fn load(
     informers.get::<Ingress>().synced().await;
     informers.get::<IngressClass>().synced().await;
     // Without these objects, Ingresses would get the hosts of Gateways.
-    let gateway_api = if gateway_api::is_used(client, informers).await {
+    let gateway_api = if gateway_informers::is_used(client, informers).await {
         Some(GatewayApi::start(client, informers).await)
     } else {
         None

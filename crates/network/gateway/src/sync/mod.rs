@@ -20,15 +20,16 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use coracle_client::events::{Recorder, Type};
-use coracle_client::gateway_api::{self, GatewayApi, changes_routes};
 use coracle_client::{Delta, Informer, Informers, Object, Subscription};
+use coracle_gateway_informers::{self as gateway_informers, GatewayApi, changes_routes};
 use coracle_load_reports::Reporter;
 use coracle_objects::autonomy::is_autonomous;
+use coracle_objects::gateway::INGRESS_PORTS;
+use coracle_objects::gateway::nodes::OpenPorts;
 use coracle_routing::gateway::api::objects::Objects;
 use coracle_routing::gateway::api::{Purpose, Translation};
-use coracle_routing::gateway::nodes::OpenPorts;
 use coracle_routing::gateway::table::{Listener, Protocol, Table};
-use coracle_routing::gateway::{INGRESS_PORTS, claims, copies, ingress};
+use coracle_routing::gateway::{claims, copies, ingress};
 use coracle_util::backoff::Backoff;
 use coracle_util::checkpoint::Checkpoint;
 use futures::future::OptionFuture;
@@ -119,7 +120,7 @@ async fn wait_for_first_route(clients: &Clients) -> Option<()> {
     let mut ingresses = clients.informers.get::<Ingress>().subscribe();
     tokio::select! {
         ingress = ingresses.next() => ingress.map(drop),
-        () = gateway_api::wait_until_used(&clients.client, &clients.informers) => Some(()),
+        () = gateway_informers::wait_until_used(&clients.client, &clients.informers) => Some(()),
     }
 }
 
@@ -164,7 +165,10 @@ impl Sync {
             node_ip: config.node_ip,
             recorder: Recorder::new(clients.client.clone(), COMPONENT, &config.node_name),
             gateway_api: None,
-            gateway_api_changes: gateway_api::watch_when_used(clients.client.clone(), informers.clone()),
+            gateway_api_changes: gateway_informers::watch_when_used(
+                clients.client.clone(),
+                informers.clone(),
+            ),
             informers,
             gateway,
             ingresses,

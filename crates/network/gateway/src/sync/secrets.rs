@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use coracle_client::{Informer, Informers, Selection, Selections, Subscription};
 use coracle_objects::autonomy::gets_gateway_certificates;
+use coracle_objects::gateway::NAMESPACE;
 use coracle_objects::object;
-use coracle_routing::gateway::NAMESPACE;
 use k8s_openapi::api::core::v1::{Node, Secret};
 
 /// Starts and stops the watch.

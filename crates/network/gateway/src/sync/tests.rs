@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::Informers;
+use coracle_objects::gateway::NAMESPACE;
 use coracle_pod_network::Fabric;
-use coracle_routing::gateway::NAMESPACE;
 use coracle_test_support::fake_api::FakeApi;
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;

@@ -8,8 +8,8 @@ use std::time::Instant;
 use coracle_metrics::{
     Component, Counter, Family, Histogram, OVERFLOW_LABEL, Registration, Registry, metrics,
 };
+use coracle_objects::gateway::{CONTROLLER, NAMESPACE};
 use coracle_routing::gateway::table::{RuleSource, ServicePort};
-use coracle_routing::gateway::{CONTROLLER, NAMESPACE};
 use parking_lot::Mutex;
 
 use super::RequestOutcome;

@@ -3,11 +3,11 @@
 //! TLS-ALPN-01. Gateways keep ports 80 and 443 open while one exists.
 
 use coracle_objects::action::{ResourceType, Write};
+use coracle_objects::gateway::NAMESPACE;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::NAMESPACE;
 use super::copies::{CERTIFICATE, PRIVATE_KEY};
 
 /// The `type` of these Secrets.

@@ -10,9 +10,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::Value;
 
-use super::claim_times::{self, CLAIMED_AT, ClaimTimes, class_item, parent_item};
 use super::ingress::{self, HOSTS_MAX};
-use super::owners::{ANY, CERTIFICATE, Claim, Claimant, HostOwners, path_name};
+use crate::gateway::claim_times::{self, CLAIMED_AT, ClaimTimes, class_item, parent_item};
+use crate::gateway::owners::{ANY, CERTIFICATE, Claim, Claimant, HostOwners, path_name};
 
 /// The annotation with which an Ingress also serves the `www` counterparts of its hosts.
 const REDIRECTS_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
@@ -120,7 +120,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::gateway::CONTROLLER;
+    use coracle_objects::gateway::CONTROLLER;
 
     /// Creates or replaces an Ingress as the API server does. All were created within the same second.
     fn write(namespace: &str, mut spec: Value, old: Option<&Value>, now_us: i64) -> Value {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coracle_objects::action::{Patch, Plan, ResourceType, TargetObject, Write, WrittenPart};
+use coracle_objects::gateway::NAMESPACE;
 use coracle_objects::object;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret};
@@ -13,7 +14,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::NAMESPACE;
 use super::htpasswd::{self, Passwords};
 use super::table::{Reference, ReferenceKind};
 

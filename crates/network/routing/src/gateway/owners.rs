@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use std::sync::Arc;
 
+use coracle_objects::gateway::{CONTROLLER, SIMULATED};
 use coracle_objects::object::annotation;
 use k8s_openapi::api::networking::v1::IngressClass;
 
 use super::table::{Host, PathMatch, Table};
-use super::{CONTROLLER, SIMULATED};
 
 /// On an IngressClass of ours: the namespaces that may use each domain, such as `example.com=a,b; *=c`. The most
 /// specific domain counts, and `*` matches everything else.

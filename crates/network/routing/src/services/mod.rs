@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object::is_deleting;
+use coracle_objects::well_known::{HOST_ADDRESS, TUNNEL_ADDRESS};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
@@ -27,13 +28,6 @@ use self::load_balancer::LoadBalancer;
 use crate::custom_dns::{self, CustomNames};
 use crate::services::activation::Activation;
 
-/// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
-pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";
-/// Annotation of a Node whose kubelet is reached through the connection that it has dialed to a server.
-pub const UPLINK: &str = "network.coracle.dev/uplink";
-/// Annotation on the `default/kubernetes` EndpointSlice: the comma-separated host sockets (`ip:port`) that
-/// its addresses map to, in order.
-pub const HOST_ADDRESS: &str = "network.coracle.dev/host-address";
 /// On an EndpointSlice: the Service it belongs to.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Labels of Services that this proxy must not serve.

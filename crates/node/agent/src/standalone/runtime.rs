@@ -14,7 +14,7 @@ use coracle_cri::runtime::v1 as cri;
 use coracle_images::local::{open_node_images, puller};
 use coracle_metrics::{Component, Registry};
 use coracle_objects::address_ranges::AddressRanges;
-use coracle_routing::services::TUNNEL_ADDRESS;
+use coracle_objects::well_known::TUNNEL_ADDRESS;
 use coracle_uplink::Port;
 use coracle_util::tasks::Tasks;
 use futures::future::BoxFuture;

@@ -1,7 +1,7 @@
 //! Follows the routes of the gateway, which needs the definitions of their backends before the first request.
 
-use coracle_client::gateway_api::{self, GatewayApi};
 use coracle_client::{Informer, Informers, ObjectKey, Selection};
+use coracle_gateway_informers::{self as gateway_informers, GatewayApi};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use k8s_openapi::api::networking::v1::Ingress;
 
@@ -12,7 +12,7 @@ pub(super) fn backends(client: kube::Client, informers: Informers) -> BoxStream<
     let started = async move {
         let ingresses = informers.get::<Ingress>();
         ingresses.synced().await;
-        let mut api = if gateway_api::is_used(&client, &informers).await {
+        let mut api = if gateway_informers::is_used(&client, &informers).await {
             Some(GatewayApi::start_without_services(&client, &informers).await)
         } else {
             None
@@ -22,7 +22,7 @@ pub(super) fn backends(client: kube::Client, informers: Informers) -> BoxStream<
             while changes.try_next().is_some() {}
             Some((None, changes))
         });
-        let api_changes = gateway_api::watch_when_used(client, informers).map(Some);
+        let api_changes = gateway_informers::watch_when_used(client, informers).map(Some);
         stream::iter([None]).chain(stream::select(ingress_changes, api_changes)).map(
             move |changed: Option<GatewayApi>| {
                 if changed.is_some() {

@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coracle_objects::action::Write;
+use coracle_objects::gateway::ISSUER;
 use coracle_objects::object;
 use coracle_objects::object::annotation;
 use coracle_routing::gateway::api::objects::Objects;
 use coracle_routing::gateway::copies::{AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
+use coracle_routing::gateway::ingress;
 use coracle_routing::gateway::owners::HostOwners;
-use coracle_routing::gateway::{ISSUER, ingress};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};

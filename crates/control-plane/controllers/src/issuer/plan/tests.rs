@@ -1,6 +1,6 @@
 //! Tests of certificate requests, renewal and order rate limits.
 
-use coracle_routing::gateway::CONTROLLER;
+use coracle_objects::gateway::CONTROLLER;
 use serde_json::{Value, json};
 
 use super::*;

@@ -2,14 +2,14 @@
 //! definition that a user or another controller has installed or replaced is never touched.
 
 use coracle_objects::action::{ResourceType, TargetObject, Write, WrittenPart};
+use coracle_objects::gateway::{CLASS, CONTROLLER, GROUP};
 use coracle_objects::object::{annotation, name};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-use super::objects::{GROUP, GatewayClass};
+use super::objects::GatewayClass;
 use super::schema;
-use crate::gateway::{CLASS, CONTROLLER};
 
 /// The Gateway API release of these definitions.
 const BUNDLE: &str = "v1.5.1";

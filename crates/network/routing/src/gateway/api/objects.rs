@@ -4,17 +4,14 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use coracle_objects::gateway::{CONTROLLER, GROUP};
 use coracle_objects::object::name;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::gateway::CONTROLLER;
 use crate::gateway::owners::HostOwners;
-
-/// The API group.
-pub const GROUP: &str = "gateway.networking.k8s.io";
 
 /// All objects of the group, of whichever controller.
 #[derive(Debug, Clone, Default)]

@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
+use coracle_objects::gateway::GROUP;
 use ipnet::IpNet;
 
 use super::addresses::{self, Assignments};
 use super::conditions::Fault;
-use super::objects::{GROUP, Gateway, GatewayClass, ListenerSet, ListenerSpec, ObjectRef, Objects};
+use super::objects::{Gateway, GatewayClass, ListenerSet, ListenerSpec, ObjectRef, Objects};
 use super::references::{Purpose, Reasons, Referrer, Resolver};
 use crate::gateway::owners::Claimant;
 use crate::gateway::table::Reference;

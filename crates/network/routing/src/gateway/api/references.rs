@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use coracle_objects::gateway::GROUP;
 use coracle_objects::object::selects;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 
 use super::conditions::Fault;
-use super::objects::{GROUP, Namespaces, ObjectRef, ReferenceGrant};
+use super::objects::{Namespaces, ObjectRef, ReferenceGrant};
 use crate::gateway::table::{Reference, ReferenceKind};
 
 /// Looks up objects outside the Gateway API.

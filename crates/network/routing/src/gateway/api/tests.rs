@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_objects::action::{Patch, Write};
+use coracle_objects::gateway::CONTROLLER;
+use coracle_objects::gateway::nodes::{GatewayNode, OpenPorts};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use serde_json::{Value, json};
 
 use super::objects::Objects;
 use super::{Lookup, Translation, schema, status};
-use crate::gateway::CONTROLLER;
-use crate::gateway::nodes::{GatewayNode, OpenPorts};
 use crate::gateway::table::{Filter, Host, Listener, PathMatch, Protocol, Route, Trust};
 
 const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));

@@ -28,13 +28,13 @@ use self::hosts::Hosts;
 use self::paths::Path;
 pub use self::paths::Precedence;
 pub use self::reader::Problem;
-use super::owners::{HostOwners, is_our_class};
 use super::pattern::Patterns;
 use super::table::{
     Backend, BackendTls, Canary, Filter, Host, Matcher, PathChange, PathMatch, Redirect, Reference,
     ReferenceKind, Route, Rule, RuleSource, ServicePort, Table, Trust,
 };
-use super::{SIMULATED, WATCH_WITHOUT_CLASS};
+use crate::gateway::owners::{HostOwners, is_our_class};
+use coracle_objects::gateway::{SIMULATED, WATCH_WITHOUT_CLASS};
 
 /// Annotation that marks the default IngressClass.
 pub const IS_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use coracle_objects::gateway::CONTROLLER;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::gateway::CONTROLLER;
 
 fn services(_: &str, name: &str) -> Option<Arc<Service>> {
     let ports = json!([{"name": "http", "port": 80}, {"name": "rpc", "port": 90, "appProtocol": "kubernetes.io/h2c"}]);

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use coracle_objects::action::ResourceType;
+use coracle_objects::gateway::GROUP;
+use coracle_objects::gateway::nodes::GatewayNode;
 use serde_json::{Value, json};
 
 use super::patch::StatusPatch;
@@ -12,10 +14,9 @@ use crate::gateway::api::addresses::status_addresses;
 use crate::gateway::api::conditions::{Fault, condition, true_because, true_unless};
 use crate::gateway::api::hosts;
 use crate::gateway::api::listeners::ResolvedListener;
-use crate::gateway::api::objects::{GROUP, Gateway, ListenerSet};
+use crate::gateway::api::objects::{Gateway, ListenerSet};
 use crate::gateway::api::parents::Parent;
 use crate::gateway::api::translation::Translation;
-use crate::gateway::nodes::GatewayNode;
 
 /// Maximum addresses in a Gateway's status; the lowest are listed.
 const ADDRESSES_MAX: usize = 16;

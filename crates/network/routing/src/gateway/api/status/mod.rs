@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 
 pub use self::patch::{StatusPatch, plan};
 use super::conditions::{true_because, true_unless};
-use super::objects::{BackendTlsPolicy, GROUP, GatewayClass};
+use super::objects::{BackendTlsPolicy, GatewayClass};
 use super::parents::class_rejection;
 use super::routes::Attachment;
 use super::translation::Translation;
-use crate::gateway::CONTROLLER;
-use crate::gateway::nodes::GatewayNode;
+use coracle_objects::gateway::CONTROLLER;
+use coracle_objects::gateway::GROUP;
+use coracle_objects::gateway::nodes::GatewayNode;
 
 /// Our GatewayClasses' `supportedFeatures`: the conformance suite's names, in alphabetical order.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \

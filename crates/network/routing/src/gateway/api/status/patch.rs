@@ -1,11 +1,11 @@
 //! Turns a desired status into a patch, if it differs from the current one.
 
 use coracle_objects::action::{Action, Patch, Plan, ResourceType, TargetObject, Write, WrittenPart};
+use coracle_objects::gateway::CONTROLLER;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-use crate::gateway::CONTROLLER;
 use crate::gateway::api::objects::Object;
 
 /// The fields that identify an entry in a status list.

@@ -5,10 +5,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_client::driver::{Controller, Driver};
+use coracle_client::informer::{Delta, Informer, Informers, Object};
+use coracle_objects::gateway::GROUP;
 use coracle_routing::gateway::api::Lookup;
 use coracle_routing::gateway::api::objects::{
-    BackendTlsPolicy, GROUP, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet, Objects,
-    ReferenceGrant, TlsRoute,
+    BackendTlsPolicy, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet, Objects, ReferenceGrant,
+    TlsRoute,
 };
 use coracle_routing::gateway::owners::HostOwners;
 use coracle_routing::gateway::{api, claims};
@@ -16,9 +19,6 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _, select_all};
 use k8s_openapi::api::core::v1::{Namespace, Node, NodeAddress, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-
-use crate::driver::{Controller, Driver};
-use crate::informer::{Delta, Informer, Informers, Object};
 
 /// How long to wait for a kind to sync before checking by discovery whether it exists.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
@@ -246,7 +246,7 @@ pub fn changes<K: Object>(
     informer: &Informer<K>,
     is_relevant: fn(&Delta<K>) -> bool,
 ) -> BoxStream<'static, ()> {
-    let next = move |mut subscription: crate::Subscription<K>| async move {
+    let next = move |mut subscription: coracle_client::Subscription<K>| async move {
         while !is_relevant(&subscription.next().await?) {}
         while subscription.try_next().is_some() {}
         Some(((), subscription))

@@ -1,0 +1,24 @@
+//! The names by which other components refer to the built-in gateway.
+
+pub mod nodes;
+
+/// The group of the Gateway API.
+pub const GROUP: &str = "gateway.networking.k8s.io";
+/// The namespace of the objects shared between controllers and gateways.
+pub const NAMESPACE: &str = "coracle-gateway";
+/// `spec.controller` of our IngressClasses, and `spec.controllerName` of our GatewayClasses.
+pub const CONTROLLER: &str = "coracle.dev/gateway";
+/// Name of the IngressClass and the GatewayClass that come with the gateway.
+pub const CLASS: &str = "coracle";
+/// The `Server` header of a gateway's own responses, which distinguishes them from an application's.
+pub const SERVER: &str = "coracle-gateway";
+/// The ports at which Ingresses are served: without TLS, and with it.
+pub const INGRESS_PORTS: [u16; 2] = [80, 443];
+/// On a Node: its gateway does not cause the Gateway API to be installed, or our IngressClass to be the default.
+pub const SKIP_DEFAULTS: &str = "gateway.coracle.dev/skip-defaults";
+/// On an IngressClass: its own controller is simulated, so gateways serve the class.
+pub const SIMULATED: &str = "gateway.coracle.dev/simulated-controller";
+/// The value of [`SIMULATED`] if that controller would also serve Ingresses without a class.
+pub const WATCH_WITHOUT_CLASS: &str = "watch-ingress-without-class";
+/// On an Ingress or a Gateway: `acme` or `cluster`.
+pub const ISSUER: &str = "gateway.coracle.dev/issuer";
