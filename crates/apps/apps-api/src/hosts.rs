@@ -4,9 +4,10 @@
 use std::sync::{Arc, LazyLock};
 
 use coracle_api::status::Status;
+use coracle_host_ownership::nginx::is_canary;
+use coracle_host_ownership::owners::Claimant;
+use coracle_host_ownership::{claims, served};
 use coracle_objects::object;
-use coracle_routing::gateway::owners::Claimant;
-use coracle_routing::gateway::{claims, ingress};
 use coracle_util::fair::Turns;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
@@ -43,7 +44,7 @@ fn check(
         }
         let serving = ingresses.iter().filter(|ingress| {
             serves_root(ingress, host)
-                && ingress::is_served(ingress, classes)
+                && served::is_served(ingress, classes)
                 && owners.check(host, Claimant::namespace(namespace(ingress))).is_ok()
         });
         let serving: Vec<_> = serving.collect();
@@ -75,9 +76,8 @@ fn may_overlap(ingress: &Ingress, hosts: &[String]) -> bool {
 }
 
 fn serves_root(ingress: &Ingress, host: &str) -> bool {
-    !ingress::is_canary(ingress)
-        && ingress::paths(ingress)
-            .any(|(own, path)| own == host && path.path.as_deref().unwrap_or("/") == "/")
+    !is_canary(ingress)
+        && served::paths(ingress).any(|(own, path)| own == host && path.path.as_deref().unwrap_or("/") == "/")
 }
 
 fn namespace(ingress: &Ingress) -> &str {

@@ -4,3 +4,4 @@
 
 pub mod node_access;
 pub mod rbac;
+pub mod redaction;

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Informer, Informers, ObjectKey};
+use coracle_host_ownership::served::is_served;
 use coracle_objects::action::Plan;
 use coracle_objects::gateway::NAMESPACE;
 use coracle_routing::gateway::copies;
 use coracle_routing::gateway::copies::Snapshot;
-use coracle_routing::gateway::ingress::{is_served, password_secret, tls_secrets};
+use coracle_routing::gateway::ingress::{password_secret, tls_secrets};
 use coracle_routing::gateway::table::{Reference, ReferenceKind};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret};

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use coracle_client::driver::{Controller, Driver};
 use coracle_client::informer::{Delta, Informer, Informers, Object};
+use coracle_host_ownership::claims;
+use coracle_host_ownership::owners::HostOwners;
 use coracle_objects::gateway::GROUP;
+use coracle_routing::gateway::api;
 use coracle_routing::gateway::api::Lookup;
 use coracle_routing::gateway::api::objects::{
     BackendTlsPolicy, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet, Objects, ReferenceGrant,
     TlsRoute,
 };
-use coracle_routing::gateway::owners::HostOwners;
-use coracle_routing::gateway::{api, claims};
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _, select_all};
 use k8s_openapi::api::core::v1::{Namespace, Node, NodeAddress, Service};

@@ -3,10 +3,9 @@
 
 use coracle_api::meta;
 use coracle_api::status::Status;
-use coracle_objects::gateway::GROUP;
-use coracle_routing::gateway::api::objects::GatewayClass;
-use coracle_routing::gateway::claim_times::CLAIMED_AT;
-use coracle_routing::gateway::claims;
+use coracle_host_ownership::claim_times::CLAIMED_AT;
+use coracle_host_ownership::claims;
+use coracle_objects::gateway::{CONTROLLER, GROUP};
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
@@ -64,6 +63,6 @@ async fn is_served(object: &Value, handles: &Handles) -> Result<bool, Status> {
 /// Whether Coracle's gateway has a GatewayClass.
 async fn has_class(handles: &Handles) -> Result<bool, Status> {
     let classes = handles.lister.list(GROUP, "gatewayclasses").await?;
-    let mut classes = classes.iter().filter_map(|class| serde_json::from_value(class.value()?).ok());
-    Ok(classes.any(|class: GatewayClass| class.is_ours()))
+    let mut classes = classes.iter().filter_map(|class| class.value());
+    Ok(classes.any(|class| class["spec"]["controllerName"] == CONTROLLER))
 }

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
+use coracle_host_ownership::nginx::is_canary;
 use coracle_objects::action::Plan;
 use coracle_objects::gateway::nodes::{GatewayNode, PORTS};
 use coracle_objects::gateway::{CLASS, SKIP_DEFAULTS};
 use coracle_objects::object;
 use coracle_pki::Credential;
 use coracle_routing::gateway::copies::{CERTIFICATE, PRIVATE_KEY};
-use coracle_routing::gateway::ingress::{is_canary, password_secret, service_names, tls_secrets};
+use coracle_routing::gateway::ingress::{password_secret, service_names, tls_secrets};
 use coracle_routing::gateway::table::Reference;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Secret, Service};

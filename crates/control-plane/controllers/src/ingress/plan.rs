@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use coracle_host_ownership::nginx::is_canary;
+use coracle_host_ownership::served;
+use coracle_host_ownership::served::IS_DEFAULT_CLASS;
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::gateway::nodes::GatewayNode;
 use coracle_objects::gateway::{CLASS, CONTROLLER, INGRESS_PORTS};
 use coracle_objects::object;
 use coracle_routing::gateway::htpasswd::Passwords;
 use coracle_routing::gateway::ingress;
-use coracle_routing::gateway::ingress::IS_DEFAULT_CLASS;
 use coracle_routing::gateway::table::Reference;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{
@@ -49,7 +51,7 @@ pub fn route_keys(ingress: &Ingress) -> Vec<String> {
     let key = |(host, path): (&str, &HTTPIngressPath)| {
         format!("{host}{} ({})", path.path.as_deref().unwrap_or("/"), path.path_type)
     };
-    ingress::paths(ingress).map(key).collect::<BTreeSet<_>>().into_iter().collect()
+    served::paths(ingress).map(key).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Plans the status update and warning events of one Ingress.
@@ -60,7 +62,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     let ours = addresses(&snapshot.nodes);
     let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let published = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
-    let is_served = ingress::is_served(ingress, &snapshot.classes);
+    let is_served = served::is_served(ingress, &snapshot.classes);
     // For another controller's Ingress, only clear a status that we wrote.
     let is_stale = if is_served { published != ours } else { !published.is_empty() && published == ours };
     if is_stale {
@@ -141,14 +143,14 @@ fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
         .conflicting
         .iter()
         .filter(|other| seen.insert((&other.metadata.namespace, &other.metadata.name)));
-    let others = others.map(|other| &**other).filter(|other| ingress::is_served(other, &snapshot.classes));
-    if ingress::is_canary(ingress) {
+    let others = others.map(|other| &**other).filter(|other| served::is_served(other, &snapshot.classes));
+    if is_canary(ingress) {
         let local = others.filter(|other| other.metadata.namespace == ingress.metadata.namespace);
-        let (canaries, primaries): (Vec<_>, Vec<_>) = local.partition(|other| ingress::is_canary(other));
+        let (canaries, primaries): (Vec<_>, Vec<_>) = local.partition(|other| is_canary(other));
         problems.extend(canary_problems(ingress, &primaries));
         problems.extend(conflicts(ingress, canaries.into_iter()));
     } else {
-        problems.extend(conflicts(ingress, others.filter(|other| !ingress::is_canary(other))));
+        problems.extend(conflicts(ingress, others.filter(|other| !is_canary(other))));
     }
     problems
 }
@@ -208,7 +210,7 @@ fn conflicts<'a>(
 
 /// Reports a class that does not exist, as in manifests written for another controller.
 fn missing_class(snapshot: &Snapshot) -> Option<(&'static str, String)> {
-    let name = ingress::class_name(&snapshot.ingress)?;
+    let name = served::class_name(&snapshot.ingress)?;
     let exists = snapshot.classes.iter().any(|class| object::name(&class.metadata) == name);
     let advice = format!("use class {CLASS}, or create the IngressClass with spec.controller {CONTROLLER}");
     (!exists && !snapshot.nodes.is_empty())

@@ -3,12 +3,10 @@
 
 pub mod api;
 pub mod challenges;
-pub mod claim_times;
-pub mod claims;
 pub mod copies;
 pub mod htpasswd;
 pub mod ingress;
-pub mod owners;
+mod ownership;
 pub mod pattern;
 pub mod table;
 pub mod template;

@@ -8,14 +8,14 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coracle_host_ownership::owners::HostOwners;
+use coracle_host_ownership::served;
 use coracle_objects::action::Write;
 use coracle_objects::gateway::ISSUER;
 use coracle_objects::object;
 use coracle_objects::object::annotation;
 use coracle_routing::gateway::api::objects::Objects;
 use coracle_routing::gateway::copies::{AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
-use coracle_routing::gateway::ingress;
-use coracle_routing::gateway::owners::HostOwners;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
@@ -105,7 +105,7 @@ pub fn requests(
     has_acme: bool,
 ) -> Vec<Request> {
     let mut all = Vec::new();
-    for ingress in ingresses.iter().filter(|ingress| ingress::is_served(ingress, classes)) {
+    for ingress in ingresses.iter().filter(|ingress| served::is_served(ingress, classes)) {
         let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()).take(REQUESTS_MAX);
         let named =
             entries.filter_map(|tls| Some((tls.secret_name.clone()?, tls.hosts.clone().unwrap_or_default())));

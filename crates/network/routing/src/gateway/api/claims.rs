@@ -1,13 +1,15 @@
-//! The hosts that listeners and routes claim; see [`crate::gateway::owners`].
+//! The hosts that listeners and routes claim; see [`coracle_host_ownership::owners`].
 
 use std::collections::BTreeSet;
+
+use coracle_host_ownership::claim_times::{ClaimTimes, class_item, parent_item};
+use coracle_host_ownership::owners::{Claim, Claimant};
 
 use super::objects::Objects;
 use super::parents::{self, Parent};
 use super::references::{Lookup, Resolver};
 use super::{hosts, routes};
-use crate::gateway::claim_times::{ClaimTimes, class_item, parent_item};
-use crate::gateway::owners::{Claim, Claimant, host_name};
+use crate::gateway::ownership::host_name;
 use crate::gateway::table::Host;
 
 /// The claims of accepted parents, and of the routes that they allow.

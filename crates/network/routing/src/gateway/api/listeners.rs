@@ -3,6 +3,7 @@
 //! Gateways may share addresses. Listeners of different Gateways with the same address, port and host name are merged
 //! if they differ in nothing but their certificates; of any others that cannot be told apart, the older wins.
 
+use coracle_host_ownership::owners::HostOwners;
 use coracle_objects::gateway::GROUP;
 
 use super::conditions::Fault;
@@ -10,7 +11,6 @@ use super::hosts;
 use super::objects::{ListenerSpec, ObjectRef};
 use super::parents::Parent;
 use super::references::{Purpose, Reasons, Referrer, Resolver};
-use crate::gateway::owners::HostOwners;
 use crate::gateway::table::{Host, Reference, ServerTls};
 
 const CERTIFICATE: Reasons =

@@ -4,14 +4,13 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use coracle_host_ownership::owners::HostOwners;
 use coracle_objects::gateway::{CONTROLLER, GROUP};
 use coracle_objects::object::name;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::gateway::owners::HostOwners;
 
 /// All objects of the group, of whichever controller.
 #[derive(Debug, Clone, Default)]

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use coracle_host_ownership::owners::Claimant;
 use coracle_objects::gateway::GROUP;
 use ipnet::IpNet;
 
@@ -9,7 +10,6 @@ use super::addresses::{self, Assignments};
 use super::conditions::Fault;
 use super::objects::{Gateway, GatewayClass, ListenerSet, ListenerSpec, ObjectRef, Objects};
 use super::references::{Purpose, Reasons, Referrer, Resolver};
-use crate::gateway::owners::Claimant;
 use crate::gateway::table::Reference;
 
 const CLIENT_CERTIFICATE: Reasons =

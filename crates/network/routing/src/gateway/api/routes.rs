@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use coracle_host_ownership::owners::HostOwners;
 use coracle_objects::action::ResourceType;
 use coracle_objects::work::{WorkLimit, decoded_size};
 
@@ -14,7 +15,7 @@ use super::objects::{FilterSpec, MatchSpec, Object, ObjectRef, Objects, RouteSpe
 use super::parents::Parent;
 use super::references::{Referrer, Resolver};
 use super::{filters, hosts};
-use crate::gateway::owners::{HostOwners, host_name};
+use crate::gateway::ownership::host_name;
 use crate::gateway::pattern::Patterns;
 use crate::gateway::table::{Backend, Filter, Host, Matcher, Rule, RuleSource, ServicePort};
 

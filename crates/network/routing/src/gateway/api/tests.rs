@@ -559,7 +559,7 @@ fn listeners_and_routes_cannot_take_the_host_of_an_older_ingress() {
             .route("HTTPRoute", "d/neighbor", route(&["own.test"]))
             .objects();
     objects.owners =
-        crate::gateway::claims::host_owners(&ingresses, &classes, super::claims(&objects, &Cluster));
+        coracle_host_ownership::claims::host_owners(&ingresses, &classes, super::claims(&objects, &Cluster));
     let listeners = translate(&objects).listeners(NODE);
     let [Listener { protocol: Protocol::Http(routes), .. }] = &listeners[..] else { panic!("{listeners:?}") };
     let served: Vec<_> =

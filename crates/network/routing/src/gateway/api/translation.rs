@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use coracle_host_ownership::owners::HostOwners;
+
 use super::backends::Policies;
 use super::hosts;
 use super::listeners::{self, ResolvedListener};
@@ -14,7 +16,7 @@ use super::objects::Objects;
 use super::parents::{self, Parent};
 use super::references::{CertificateCheck, Lookup, Resolver};
 use super::routes::{self, ResolvedRoute, Rules};
-use crate::gateway::owners::{HostOwners, host_name};
+use crate::gateway::ownership::host_name;
 use crate::gateway::table::{Host, Listener, Protocol, Reference, Route, ServerTls, TlsRoute};
 
 /// The Gateway API's objects, with references and conflicts resolved.

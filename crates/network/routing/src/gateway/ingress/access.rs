@@ -1,11 +1,12 @@
 //! The ingress-nginx annotations for access control. An Ingress whose access control is invalid or unsupported
 //! fails closed, since serving it would expose what its author meant to protect.
 
+use coracle_host_ownership::nginx::{PREFIX, annotations, boolean, is_canary};
 use coracle_objects::object;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::reader::{PREFIX, Reader, annotations, boolean};
+use super::reader::Reader;
 use super::{canary, external_auth, foreign};
 use crate::gateway::table::{Access, BasicAuth, RateLimits, Reference, ReferenceKind, SourceRanges};
 
@@ -51,7 +52,7 @@ pub(super) fn parse(reader: &mut Reader<'_>, meta: &ObjectMeta, routes: usize) -
 /// The Secret with the password hashes that an Ingress needs.
 pub fn password_secret(ingress: &Ingress) -> Option<Reference> {
     let basic = basic_auth(&mut Reader::new(&ingress.metadata), &ingress.metadata)?;
-    (!canary::is_canary(ingress)).then_some(basic.secret)
+    (!is_canary(ingress)).then_some(basic.secret)
 }
 
 /// The first access control annotation of a canary that its primary Ingress does not have with the same value.

@@ -3,17 +3,12 @@
 
 use k8s_openapi::api::networking::v1::Ingress;
 
-use super::reader::{Problem, Reader, annotations, boolean, token};
+use super::reader::{Problem, Reader, token};
 use crate::gateway::pattern::Patterns;
 use crate::gateway::table::{Canary, ValueMatch};
 
 /// The default total weight. Lower totals count as this, as in ingress-nginx.
 const WEIGHT_TOTAL_MIN: u32 = 100;
-
-/// Whether an Ingress is a canary. An invalid value counts as true, so that a typo cannot send it all traffic.
-pub fn is_canary(ingress: &Ingress) -> bool {
-    annotations(&ingress.metadata).any(|(name, value)| name == "canary" && boolean(value) != Some(false))
-}
 
 /// Reads which requests a canary gets. Its other annotations are not reported: deployment tools copy them from
 /// the primary Ingress.

@@ -2,9 +2,10 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use coracle_host_ownership::nginx::boolean;
 use coracle_objects::cluster_defaults::CLUSTER_DOMAIN;
 
-use super::reader::{BOOLEAN, LIST, Reader, boolean, list, token, word};
+use super::reader::{BOOLEAN, LIST, Reader, list, token, word};
 use crate::gateway::table::{AuthServer, BackendTls, ExternalAuth, ServicePort, Trust};
 use crate::gateway::template::Template;
 

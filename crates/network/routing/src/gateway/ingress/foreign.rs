@@ -2,11 +2,10 @@
 //! applied, and everything else closes the route. Controllers keep adding annotations, so they are recognized by
 //! parts of their names, and a harmless one may be mistaken for access control.
 
+use coracle_host_ownership::nginx::{PREFIX, boolean};
 use coracle_objects::object;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-
-use super::reader::{PREFIX, boolean};
 
 /// Parts of the annotation prefixes of ingress controllers. `ingress` covers the legacy `ingress.kubernetes.io`, and
 /// the prefixes of AWS, Azure, Cilium, Citrix, and others.

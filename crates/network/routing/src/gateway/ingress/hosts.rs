@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coracle_host_ownership::nginx::{annotations, boolean};
+use coracle_host_ownership::owners::{Claimant, HostOwners};
 use k8s_openapi::api::networking::v1::Ingress;
 
 use super::access::{protects_hosts, verifies_backends};
-use super::reader::{annotations, boolean};
-use crate::gateway::owners::{Claimant, HostOwners, host_name};
+use crate::gateway::ownership::host_name;
 use crate::gateway::table::Host;
 
 /// What the Ingresses of one host request for all of its paths.

@@ -16,37 +16,30 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coracle_host_ownership::nginx::is_canary;
+use coracle_host_ownership::served::{HOSTS_MAX, PATHS_MAX, all_paths, is_served, paths};
 use coracle_objects::object;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass};
 
 pub use self::access::{ignored_access_control, password_secret};
 use self::annotations::Annotations;
-pub use self::canary::is_canary;
 pub use self::foreign::service_protection;
 use self::hosts::Hosts;
 use self::paths::Path;
 pub use self::paths::Precedence;
 pub use self::reader::Problem;
+use super::ownership::retain_permitted;
 use super::pattern::Patterns;
 use super::table::{
     Backend, BackendTls, Canary, Filter, Host, Matcher, PathChange, PathMatch, Redirect, Reference,
     ReferenceKind, Route, Rule, RuleSource, ServicePort, Table, Trust,
 };
-use crate::gateway::owners::{HostOwners, is_our_class};
-use coracle_objects::gateway::{SIMULATED, WATCH_WITHOUT_CLASS};
+use coracle_host_ownership::owners::HostOwners;
 
-/// Annotation that marks the default IngressClass.
-pub const IS_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
-/// How an Ingress named its class before Kubernetes 1.18.
-const LEGACY_CLASS: &str = "kubernetes.io/ingress.class";
 /// The response status for a missing backend, as in ingress-nginx.
 const NO_BACKEND: u16 = 503;
 
-/// Maximum served paths per Ingress. Further ones reject all requests if they are protected, and are otherwise ignored.
-const PATHS_MAX: usize = 2000;
-/// Maximum hosts per Ingress, and maximum pairs of a host and its certificate; further ones are ignored.
-pub(super) const HOSTS_MAX: usize = 2000;
 /// Maximum problems reported per Ingress.
 const PROBLEMS_MAX: usize = 32;
 
@@ -70,24 +63,6 @@ pub struct Translation {
 type Canaries<'a> = BTreeMap<BackendKey<'a>, (Canary, &'a IngressBackend, &'a Ingress)>;
 /// A namespace, and the host, path and path type of a backend, unless it is a default backend.
 type BackendKey<'a> = (&'a str, Option<(&'a str, &'a str, &'a str)>);
-
-/// The class that an Ingress names, by its field or by the older annotation.
-pub fn class_name(ingress: &Ingress) -> Option<&str> {
-    let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-    field.or_else(|| object::annotation(&ingress.metadata, LEGACY_CLASS))
-}
-
-/// Whether gateways serve an Ingress: its class is one of ours, or it names none and one of ours is the default.
-pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
-    let named = class_name(ingress);
-    classes.iter().filter(|class| is_our_class(class)).any(|class| match named {
-        Some(name) => object::name(&class.metadata) == name,
-        None => {
-            object::annotation(&class.metadata, IS_DEFAULT_CLASS) == Some("true")
-                || object::annotation(&class.metadata, SIMULATED) == Some(WATCH_WITHOUT_CLASS)
-        }
-    })
-}
 
 /// The sort key for conflicts. The lesser wins: the older, then the first by namespace and name.
 pub fn conflict_rank(ingress: &Ingress) -> impl Ord {
@@ -122,7 +97,7 @@ pub fn table(
     }
     routes.sort_by(|a, b| a.0.cmp(&b.0));
     table.ingress_routes = routes.into_iter().map(|(_, route)| route).chain(default_routes).collect();
-    owners.filter(&mut table);
+    retain_permitted(&mut table, owners);
     table
 }
 
@@ -170,18 +145,6 @@ fn backend_key<'a>(namespace: &'a str, host: &'a str, path: &'a HTTPIngressPath)
 
 fn path_text(path: &HTTPIngressPath) -> &str {
     path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/")
-}
-
-/// Each served path of an Ingress with its host, which is empty for all hosts.
-pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressPath)> {
-    all_paths(ingress).take(PATHS_MAX)
-}
-
-fn all_paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressPath)> {
-    ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()).flat_map(|rule| {
-        let paths = rule.http.iter().flat_map(|http| &http.paths);
-        paths.map(|path| (rule.host.as_deref().unwrap_or_default(), path))
-    })
 }
 
 /// Translates one Ingress, regardless of its class, and without its canaries or the other Ingresses of its hosts.

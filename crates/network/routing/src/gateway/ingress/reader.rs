@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use coracle_host_ownership::nginx::{PREFIX, annotations, boolean};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-pub(super) const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// Limits on a value's bytes and a list's items. Every node has a copy per path of the Ingress.
 const VALUE_BYTES_MAX: usize = 2048;
 const ITEMS_MAX: usize = 64;
@@ -101,23 +101,6 @@ impl<'a> Reader<'a> {
             self.problems.push(Problem { reason: "UnsupportedAnnotation", message });
         }
         self.problems
-    }
-}
-
-/// The names, without their prefix, and values of the ingress-nginx annotations.
-pub(super) fn annotations(meta: &ObjectMeta) -> impl Iterator<Item = (&str, &str)> {
-    meta.annotations
-        .iter()
-        .flatten()
-        .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim())))
-}
-
-/// Accepts the spellings of Go's `strconv.ParseBool`.
-pub(super) fn boolean(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "t" | "1" => Some(true),
-        "false" | "f" | "0" => Some(false),
-        _ => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coracle_host_ownership::served::{IS_DEFAULT_CLASS, LEGACY_CLASS};
 use coracle_objects::gateway::CONTROLLER;
 use serde_json::{Value, json};
 
@@ -325,7 +326,7 @@ fn host_wide_annotations_apply_only_from_namespaces_that_may_serve_the_host() {
             Arc::new(ingress)
         });
         let classes = [class("ours", CONTROLLER, true)];
-        let owners = crate::gateway::claims::host_owners(&ingresses, &classes, Vec::new());
+        let owners = coracle_host_ownership::claims::host_owners(&ingresses, &classes, Vec::new());
         let routes = table(&ingresses, &classes, &services, &owners).ingress_routes;
         let route = routes.iter().find(|route| route.rule.source.name == "a").unwrap();
         assert_eq!(

@@ -13,42 +13,42 @@ pub const CLAIMED_AT: &str = "gateway.coracle.dev/claimed-at";
 const CREATED: &str = "";
 
 /// The times of one object.
-pub(super) struct ClaimTimes {
+pub struct ClaimTimes {
     created: i64,
     added: BTreeMap<String, i64>,
 }
 
 impl ClaimTimes {
     /// Without the annotation, everything is as old as the object.
-    pub(super) fn of(meta: &ObjectMeta) -> Self {
+    pub fn of(meta: &ObjectMeta) -> Self {
         let added = parse(annotation(meta, CLAIMED_AT));
         let created = meta.creation_timestamp.as_ref().map_or(0, |time| time.0.as_microsecond());
         Self { created: added.get(CREATED).map_or(created, |exact| created.max(*exact)), added }
     }
 
     /// Since when the object has had `item`.
-    pub(super) fn since(&self, item: &str) -> i64 {
+    pub fn since(&self, item: &str) -> i64 {
         self.added.get(item).map_or(self.created, |added| self.created.max(*added))
     }
 }
 
 /// The item for an IngressClass or GatewayClass. Hosts count only from when Coracle serves them.
-pub(super) fn class_item(class: &str) -> String {
+pub fn class_item(class: &str) -> String {
     format!("class {class}")
 }
 
 /// The item for an entry of `parentRefs`.
-pub(super) fn parent_item(namespace: &str, name: &str) -> String {
+pub fn parent_item(namespace: &str, name: &str) -> String {
     format!("parent {namespace}/{name}")
 }
 
 /// The annotation of a new object. `creationTimestamp` has only seconds, which would leave ties.
-pub(super) fn on_create(now: Timestamp) -> String {
+pub(crate) fn on_create(now: Timestamp) -> String {
     format(&[(CREATED.to_owned(), now.as_microsecond())].into())
 }
 
 /// The annotation after an update that changes an object's items; `None` if there is nothing to record.
-pub(super) fn on_update(
+pub(crate) fn on_update(
     previous: Option<&str>,
     before: &BTreeSet<String>,
     after: &BTreeSet<String>,

@@ -16,11 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use std::sync::Arc;
 
-use coracle_objects::gateway::{CONTROLLER, SIMULATED};
 use coracle_objects::object::annotation;
 use k8s_openapi::api::networking::v1::IngressClass;
 
-use super::table::{Host, PathMatch, Table};
+use crate::served::is_our_class;
 
 /// On an IngressClass of ours: the namespaces that may use each domain, such as `example.com=a,b; *=c`. The most
 /// specific domain counts, and `*` matches everything else.
@@ -28,9 +27,9 @@ pub const DOMAIN_NAMESPACES: &str = "gateway.coracle.dev/domain-namespaces";
 /// On an IngressClass of ours: the domains whose hosts several namespaces may serve, separated by commas.
 pub const SHARED_DOMAINS: &str = "gateway.coracle.dev/shared-domains";
 /// The domain that matches every name, and the name of the default certificate.
-pub(super) const ANY: &str = "*";
+pub const ANY: &str = "*";
 /// The prefix of a wildcard in `tls.hosts`. Teams often share such a certificate, so it claims no hosts.
-pub(super) const CERTIFICATE: &str = "tls:";
+pub(crate) const CERTIFICATE: &str = "tls:";
 
 /// Who wants to use a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,9 +51,11 @@ impl<'a> Claimant<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim<'a> {
     /// In Unix microseconds.
-    pub(super) since: i64,
-    pub(super) claimant: Claimant<'a>,
-    pub(super) name: String,
+    pub since: i64,
+    /// The namespaces that make the claim.
+    pub claimant: Claimant<'a>,
+    /// One of the names in the [table above](self).
+    pub name: String,
 }
 
 /// Why a namespace may not use a name. It does not identify the owner, which may be another tenant.
@@ -83,15 +84,9 @@ pub struct HostOwners {
     children: BTreeMap<String, Vec<String>>,
 }
 
-/// Whether gateways serve the Ingresses of a class.
-pub(super) fn is_our_class(class: &IngressClass) -> bool {
-    class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
-        || annotation(&class.metadata, SIMULATED).is_some()
-}
-
 impl HostOwners {
     /// Grants claims in the order in which they were made.
-    pub(super) fn new(classes: &[Arc<IngressClass>], mut claims: Vec<Claim<'_>>) -> Self {
+    pub(crate) fn new(classes: &[Arc<IngressClass>], mut claims: Vec<Claim<'_>>) -> Self {
         let mut all = Self::default();
         for class in classes.iter().filter(|class| is_our_class(class)) {
             let value = |key| annotation(&class.metadata, key).unwrap_or_default();
@@ -153,32 +148,8 @@ impl HostOwners {
         self.children.get(domain).into_iter().flatten().try_for_each(|name| self.check(name, claimant))
     }
 
-    /// Removes the Ingress routes and certificates that their namespaces may not serve.
-    pub(super) fn filter(&self, table: &mut Table) {
-        let is_permitted =
-            |name: &str, namespace: &str| self.check(name, Claimant::namespace(namespace)).is_ok();
-        table.ingress_routes.retain(|route| {
-            let name = match (&route.host, &route.matcher.path) {
-                (
-                    Host::Any,
-                    PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::StartsWith(path),
-                ) => path_name(path),
-                (host, _) => host_name(host),
-            };
-            is_permitted(&name, &route.rule.source.namespace)
-        });
-        table.ingress_certificates.retain(|(host, secret)| match host {
-            Host::Any => is_permitted(ANY, &secret.namespace),
-            host => {
-                let name = host_name(host);
-                is_permitted(&name, &secret.namespace)
-                    && !self.has_other_certificate(&name, &secret.namespace)
-            }
-        });
-    }
-
     /// Whether another namespace was first with a certificate for a wildcard that no one serves.
-    fn has_other_certificate(&self, name: &str, namespace: &str) -> bool {
+    pub fn has_other_certificate(&self, name: &str, namespace: &str) -> bool {
         self.certificates.get(name).is_some_and(|first| first != namespace)
             && !self.owners.contains_key(name)
             && !domains(name).any(|domain| self.shared.contains(domain))
@@ -191,17 +162,8 @@ impl HostOwners {
     }
 }
 
-/// The name of a host pattern; empty for all hosts.
-pub(super) fn host_name(host: &Host) -> String {
-    match host {
-        Host::Exact(name) => name.clone(),
-        Host::OneLabel(domain) | Host::Subdomain(domain) => format!("*.{domain}"),
-        Host::Any => String::new(),
-    }
-}
-
 /// The name of a path in a rule without a host.
-pub(super) fn path_name(path: &str) -> String {
+pub fn path_name(path: &str) -> String {
     // Bounds the number and the size of the names that cover it.
     const SEGMENTS_MAX: usize = 16;
     let segments: Vec<&str> = path.trim_matches('/').split('/').take(SEGMENTS_MAX).collect();
@@ -236,6 +198,7 @@ fn words(list: &str) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
+    use coracle_objects::gateway::CONTROLLER;
     use serde_json::json;
 
     use super::Denial::{Restricted, Taken};

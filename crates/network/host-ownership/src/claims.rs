@@ -10,9 +10,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::Value;
 
-use super::ingress::{self, HOSTS_MAX};
-use crate::gateway::claim_times::{self, CLAIMED_AT, ClaimTimes, class_item, parent_item};
-use crate::gateway::owners::{ANY, CERTIFICATE, Claim, Claimant, HostOwners, path_name};
+use crate::claim_times;
+use crate::claim_times::{CLAIMED_AT, ClaimTimes, class_item, parent_item};
+use crate::owners::{ANY, CERTIFICATE, Claim, Claimant, HostOwners, path_name};
+use crate::served::{self, HOSTS_MAX};
 
 /// The annotation with which an Ingress also serves the `www` counterparts of its hosts.
 const REDIRECTS_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
@@ -24,10 +25,10 @@ pub fn host_owners(
     others: Vec<Claim<'_>>,
 ) -> HostOwners {
     let mut claims: Vec<Claim<'_>> = others;
-    for ingress in ingresses.iter().filter(|ingress| ingress::is_served(ingress, classes)) {
+    for ingress in ingresses.iter().filter(|ingress| served::is_served(ingress, classes)) {
         let times = ClaimTimes::of(&ingress.metadata);
         let claimant = claimant(ingress);
-        let served = times.since(&class_item(ingress::class_name(ingress).unwrap_or_default()));
+        let served = times.since(&class_item(served::class_name(ingress).unwrap_or_default()));
         let claim = |name: String| Claim { since: times.since(&name).max(served), claimant, name };
         claims.extend(names(ingress).into_iter().map(claim));
     }
@@ -47,11 +48,11 @@ pub fn conflict(ingress: &Ingress, owners: &HostOwners) -> Option<String> {
     })
 }
 
-/// [`ingress::is_served`] for untyped objects.
+/// [`served::is_served`] for untyped objects.
 pub fn is_served(ingress: &Value, classes: impl Iterator<Item = Value>) -> bool {
     let classes: Vec<_> =
         classes.filter_map(|class| IngressClass::from_value(&class).ok().map(Arc::new)).collect();
-    Ingress::from_value(ingress).is_ok_and(|ingress| ingress::is_served(&ingress, &classes))
+    Ingress::from_value(ingress).is_ok_and(|ingress| served::is_served(&ingress, &classes))
 }
 
 /// The value of [`CLAIMED_AT`] for an Ingress or Gateway API object that is created, or that replaces `old`.
@@ -68,7 +69,7 @@ fn claimant(ingress: &Ingress) -> Claimant<'_> {
 fn names(ingress: &Ingress) -> BTreeSet<String> {
     let Some(spec) = &ingress.spec else { return BTreeSet::new() };
     let hosts = || spec.rules.iter().flatten().map(|rule| rule.host.as_deref().unwrap_or_default());
-    let served = hosts().take(HOSTS_MAX).chain(ingress::paths(ingress).map(|(host, _)| host));
+    let served = hosts().take(HOSTS_MAX).chain(served::paths(ingress).map(|(host, _)| host));
     let mut names: BTreeSet<String> =
         served.filter(|host| !host.is_empty()).map(str::to_ascii_lowercase).collect();
     if annotation(&ingress.metadata, REDIRECTS_WWW) == Some("true") {
@@ -77,7 +78,7 @@ fn names(ingress: &Ingress) -> BTreeSet<String> {
         let others: Vec<String> = names.iter().filter(|name| !name.starts_with('*')).map(other).collect();
         names.extend(others);
     }
-    let without_host = ingress::paths(ingress).filter(|(host, _)| host.is_empty());
+    let without_host = served::paths(ingress).filter(|(host, _)| host.is_empty());
     names.extend(without_host.map(|(_, path)| path_name(path.path.as_deref().unwrap_or_default())));
     names.extend(spec.default_backend.as_ref().map(|_| path_name("/")));
     let serves_all_hosts = hosts().next().is_none() || hosts().any(str::is_empty);
@@ -98,7 +99,7 @@ fn names(ingress: &Ingress) -> BTreeSet<String> {
 fn ingress_items(object: &Value) -> BTreeSet<String> {
     let ingress = Ingress::from_value(object).unwrap_or_default();
     let mut items = names(&ingress);
-    items.insert(class_item(ingress::class_name(&ingress).unwrap_or_default()));
+    items.insert(class_item(served::class_name(&ingress).unwrap_or_default()));
     items
 }
 
@@ -120,74 +121,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use coracle_objects::gateway::CONTROLLER;
-
-    /// Creates or replaces an Ingress as the API server does. All were created within the same second.
-    fn write(namespace: &str, mut spec: Value, old: Option<&Value>, now_us: i64) -> Value {
-        spec.as_object_mut().unwrap().entry("ingressClassName").or_insert(json!("ours"));
-        let metadata =
-            json!({"namespace": namespace, "name": "i", "creationTimestamp": "1970-01-01T00:00:00Z"});
-        let mut object = json!({"metadata": metadata, "spec": spec});
-        let times = claimed_at(&object, old, true, Timestamp::from_microsecond(now_us).unwrap());
-        object["metadata"]["annotations"] = json!({CLAIMED_AT: times.unwrap()});
-        object
-    }
-
-    fn rules(host: &str, path: &str) -> Value {
-        let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
-        json!([{"host": host, "http": {"paths": [{"path": path, "pathType": "Prefix", "backend": backend}]}}])
-    }
-
-    /// The namespaces that have routes or certificates in the table.
-    fn served(objects: [&Value; 2]) -> BTreeSet<String> {
-        let class = json!({"metadata": {"name": "ours"}, "spec": {"controller": CONTROLLER}});
-        let classes = [Arc::new(IngressClass::deserialize(class).unwrap())];
-        let ingresses = objects.map(|object| Arc::new(Ingress::deserialize(object).unwrap()));
-        let owners = host_owners(&ingresses, &classes, Vec::new());
-        let table = ingress::table(&ingresses, &classes, &|_, _| None, &owners);
-        let certificates = table.ingress_certificates.into_iter().map(|(_, secret)| secret.namespace);
-        table
-            .ingress_routes
-            .iter()
-            .map(|route| route.rule.source.namespace.clone())
-            .chain(certificates)
-            .collect()
-    }
-
-    #[test]
-    fn editing_an_older_ingress_takes_nothing_over() {
-        let tls = json!([{"hosts": ["x.test"], "secretName": "s"}]);
-        let other_class = json!({"ingressClassName": "other", "rules": rules("x.test", "/")});
-        for (host, before, after) in [
-            ("x.test", json!({}), json!({"rules": rules("x.test", "/app")})),
-            ("x.test", json!({}), json!({"rules": rules("x.test", "/app/login")})),
-            ("x.test", json!({}), json!({"tls": tls})),
-            ("x.test", other_class, json!({"rules": rules("x.test", "/")})),
-            ("*.x.test", json!({}), json!({"rules": rules("w.x.test", "/")})),
-            ("", json!({}), json!({"rules": rules("", "/app/")})),
-        ] {
-            let old = write("a", before, None, 1);
-            let victim = write("b", json!({"rules": rules(host, "/app")}), None, 2);
-            let edited = write("a", after.clone(), Some(&old), 3);
-            let late = write("a", after, None, 3);
-            let victim = write("b", json!({"rules": rules(host, "/app"), "tls": []}), Some(&victim), 4);
-            for attacker in [edited, late] {
-                assert_eq!(served([&attacker, &victim]), ["b".to_owned()].into(), "{attacker}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_wildcard_certificate_claims_no_hosts() {
-        let tls = json!([{"hosts": ["*.x.test"], "secretName": "s"}]);
-        let first = write("a", json!({"rules": rules("a.x.test", "/"), "tls": tls}), None, 1);
-        for host in ["b.x.test", "*.x.test"] {
-            let second = write("b", json!({"rules": rules(host, "/"), "tls": tls}), None, 2);
-            assert_eq!(served([&first, &second]).len(), 2, "{host}");
-        }
-        let late = write("b", json!({"tls": tls}), None, 2);
-        assert_eq!(served([&late, &first]), ["a".to_owned()].into(), "the first certificate stays");
-    }
 
     #[test]
     fn an_ingress_claims_a_bounded_number_of_hosts() {
