@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_uplink::{Dialer, Uplink};
+use coracle_dialer::{Dialer, Relay};
 use http::Uri;
 use http::uri::{Authority, Scheme};
 use parking_lot::Mutex;
@@ -53,7 +53,7 @@ impl ApiServers {
 
     /// Uses the server at the other end of an uplink, which handles failover itself.
     #[must_use]
-    pub fn via_uplink(uplink: Uplink) -> Self {
+    pub fn via_uplink(uplink: Arc<dyn Relay>) -> Self {
         let servers = vec![Authority::from_static(Dialer::UPLINK_AUTHORITY)];
         let state = State {
             servers,
@@ -78,7 +78,7 @@ impl ApiServers {
 
     fn from_authorities(mut servers: Vec<Authority>) -> Option<Self> {
         deduplicate(&mut servers);
-        let dialer = Dialer::Tcp { dead_peer_timeout: coracle_uplink::API_DEAD_PEER_TIMEOUT };
+        let dialer = Dialer::Tcp { dead_peer_timeout: coracle_dialer::API_DEAD_PEER_TIMEOUT };
         let state = State { servers, failover: CancellationToken::new(), failures: 0, dialer };
         (!state.servers.is_empty()).then(|| Self(Arc::new(Mutex::new(state))))
     }

@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coracle_dialer::Dialer;
 use coracle_http_client::Client as HttpClient;
-use coracle_uplink::Dialer;
 use futures::future::BoxFuture;
 use http::uri::{Authority, Scheme};
 use http::{Request, Response, StatusCode, Uri};

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use coracle_cri::network::v1::{Node, SyncRequest};
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use coracle_pod_network::{AttachSpec, Config, Fabric, PodNet, TunnelConfig};
-use coracle_uplink::{BoxIo, Caller, Hub, Port, ReadAhead, Uplink};
+use coracle_uplink::{Caller, Hub, Port, Uplink};
+use coracle_util::io::{BoxIo, ReadAhead};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -147,8 +148,12 @@ async fn pods(pki: &Pki, server: Option<SocketAddr>) -> Vec<PodNet> {
             uplink.wait_for_connection_state(true).await;
         }
         let listen = server.is_none().then(|| ([127, 0, 0, 1], 0).into());
-        let tunnel =
-            Some(TunnelConfig { listen, uplink, server: Arc::new(server_tls), client: Arc::new(client) });
+        let tunnel = Some(TunnelConfig {
+            listen,
+            uplink: uplink.as_ref().map(Uplink::relay),
+            server: Arc::new(server_tls),
+            client: Arc::new(client),
+        });
         let fabric = Fabric::new(Config { tunnel, ..Config::new(name, [127, 0, 0, 1].into()) }).unwrap();
         fabric.set_pod_cidr(cidr.parse().unwrap());
         tokio::spawn(fabric.clone().run(CancellationToken::new()));

@@ -1,11 +1,11 @@
 //! Egress policy: which addresses outside the cluster a guest may reach over the host network. The host's
 //! loopback and link-local addresses are always denied, because services there trust local clients. Ports
-//! that the administrator exposes are reachable at [`HOST_ADDRESS`], and [kubelets](coracle_uplink::LocalKubelet) at
+//! that the administrator exposes are reachable at [`HOST_ADDRESS`], and [kubelets](coracle_dialer::LocalKubelet) at
 //! their own addresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use coracle_uplink::forbidden_reason;
+use coracle_dialer::forbidden_reason;
 use ipnet::IpNet;
 
 use crate::error::Error;
@@ -81,7 +81,7 @@ mod tests {
         fabric.sync(&coracle_cri::network::v1::SyncRequest { generation: 1, ..Default::default() }).unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap();
-        let kubelet = coracle_uplink::LocalKubelet::register(to);
+        let kubelet = coracle_dialer::LocalKubelet::register(to);
         pod.connect(to).await.unwrap();
         assert!(fabric.dial_for_client(to.ip(), "127.0.0.1", to.port()).await.is_err());
         drop(kubelet);

@@ -72,8 +72,8 @@ mod traffic;
 mod tunnel;
 mod usage;
 
-pub use coracle_uplink::BoxIo;
-pub use coracle_uplink::connect_untrusted;
+pub use coracle_dialer::connect_untrusted;
+pub use coracle_util::io::BoxIo;
 pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};
 pub use egress::Egress;
 pub use error::Error;

@@ -15,10 +15,9 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
 use std::time::Duration;
 
+use coracle_util::io::BoxIo;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
-
-use crate::BoxIo;
 
 /// Maximum line length; a longer line ends the stream.
 const LINE_BYTES_MAX: u64 = 8 * 1024;

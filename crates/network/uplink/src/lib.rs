@@ -8,8 +8,7 @@
 //! - `wire`: paths, control messages and flow control windows;
 //! - `agent`: server selection, failure detection and failover;
 //! - `hub`: stream authorization, and finding the server that has a node's uplink;
-//! - [`Directory`]: where the other nodes are;
-//! - [`Dialer`]: TCP, through a proxy if the environment sets one, or a stream over an uplink.
+//! - [`Directory`]: where the other nodes are.
 //!
 //! # The protocol
 //!
@@ -40,28 +39,18 @@
 
 mod activity;
 mod agent;
-mod dialer;
 mod directory;
 mod error;
 mod hub;
-mod local_kubelet;
-mod read_ahead;
+mod relay;
 mod server_clock;
 mod stream;
-mod tcp;
 #[cfg(test)]
 mod tests;
-mod untrusted;
 mod wire;
 
 pub use agent::{Config, Incoming, Uplink};
-pub use coracle_util::io::{BoxIo, Io};
-pub use dialer::{Dialed, Dialer};
 pub use directory::Directory;
 pub use error::Error;
 pub use hub::{Caller, Hub};
-pub use local_kubelet::LocalKubelet;
-pub use read_ahead::ReadAhead;
-pub use tcp::{API_DEAD_PEER_TIMEOUT, DEAD_PEER_TIMEOUT, connect};
-pub use untrusted::{connect_untrusted, forbidden_reason};
 pub use wire::{ALPN, HEARTBEAT_DEFAULT, HEARTBEAT_MAX, HEARTBEAT_MIN, Port};

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_pki::{CertRequest, Pki, Usage, tls};
+use coracle_util::io::BoxIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::wire::{SEND_BUFFER_BYTES, STREAM_WINDOW_BYTES};
-use crate::{ALPN, BoxIo, Caller, Config, Error, Hub, Port, Uplink};
+use crate::{ALPN, Caller, Config, Error, Hub, Port, Uplink};
 
 struct Cluster(Pki);
 

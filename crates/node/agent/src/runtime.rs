@@ -73,7 +73,7 @@ impl RuntimeConfig<'_> {
         let tunnel = |to: JoinedCluster<'_>| -> Result<TunnelConfig> {
             Ok(TunnelConfig {
                 listen: to.listens.then(|| SocketAddr::new(self.node_ip, 0)),
-                uplink: to.uplink.cloned(),
+                uplink: to.uplink.map(Uplink::relay),
                 server: Arc::new(to.identity.trust.mutual_server(&to.identity.serving)?),
                 client: Arc::new(to.identity.client_tls()?),
             })

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use coracle_uplink::Dialer;
+use coracle_dialer::Dialer;
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use http_body_util::BodyExt as _;

@@ -13,9 +13,7 @@ use anyhow::Result;
 use coracle_client::{Api, Informer, remote_with_tls, user_agent};
 use coracle_objects::well_known::{CERTIFICATE_ISSUER, CLIENT_KEY_SHA256};
 use coracle_pki::tls;
-use coracle_uplink::Uplink;
-use coracle_util::backoff::Backoff;
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
 use kube::ResourceExt as _;
@@ -31,11 +29,6 @@ use crate::live_credentials::{Certificates, LiveCredentials};
 /// The path of the administrator's API.
 pub const PATH: &str = "/coracle/v1/ca-rotation";
 
-/// Exponential backoff between checks while the agent is disconnected, or while servers have yet to restart.
-const BACKOFF_MIN: Duration = Duration::from_secs(2);
-const BACKOFF_MAX: Duration = Duration::from_secs(120);
-/// How often to check whether the uplink has moved. This causes no traffic.
-const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay before retrying a failed Node patch.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -83,64 +76,29 @@ impl From<RotationStatus> for NodeTrust {
     }
 }
 
-/// Reports an agent's certificates on its Node, which `nodes` must include. With an `uplink`, through which `client`
-/// sends its requests, also follows rotations.
-pub fn run(
+/// Applies the cluster's latest rotation. Returns `false` if it has to be checked again later.
+///
+/// Without a `client`, as when the node's certificate is rejected, the request is anonymous.
+///
+/// # Errors
+/// If no server responds, or the new certificates cannot be obtained or stored.
+pub fn sync<'a>(
+    credentials: &'a LiveCredentials,
+    client: Option<&'a kube::Client>,
+) -> BoxFuture<'a, Result<bool>> {
+    Box::pin(sync_inner(credentials, client))
+}
+
+/// Reports an agent's certificates on its Node, which `nodes` must include, whenever they change.
+pub fn report_certificates(
     credentials: Arc<LiveCredentials>,
-    uplink: Option<Uplink>,
     nodes: Informer<Node>,
     client: kube::Client,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(run_inner(credentials, uplink, nodes, client))
+    Box::pin(async move { report(&credentials, &nodes, &client).await })
 }
 
-async fn run_inner(
-    credentials: Arc<LiveCredentials>,
-    uplink: Option<Uplink>,
-    nodes: Informer<Node>,
-    client: kube::Client,
-) {
-    let following = uplink.as_ref().map(|uplink| follow(&credentials, uplink, &client));
-    tokio::join!(OptionFuture::from(following), report(&credentials, &nodes, &client));
-}
-
-/// Keeps an agent's CAs and certificates in line with the cluster's.
-async fn follow(credentials: &LiveCredentials, uplink: &Uplink, client: &kube::Client) {
-    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-    loop {
-        // Jitter spreads out the requests of a fleet that has lost its servers.
-        let delay = backoff.next_delay().mul_f32(0.5 + rand::random::<f32>());
-        let is_connected = timeout(delay, uplink.wait_for_connection_state(true)).await.is_ok();
-        let disconnected = uplink.wait_for_connection_state(false);
-        let check = async {
-            let server = uplink.server();
-            match sync(credentials, is_connected.then_some(client)).await {
-                Ok(true) if is_connected => {
-                    backoff.reset();
-                    // The uplink can move to another server without disconnecting.
-                    while uplink.server() == server {
-                        sleep(SERVER_CHECK_INTERVAL).await;
-                    }
-                    return;
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::debug!(error = format!("{error:#}"), "failed to check for a CA rotation")
-                }
-            }
-            if is_connected {
-                sleep(delay).await;
-            }
-        };
-        tokio::select! {
-            () = disconnected, if is_connected => {}
-            () = check => {}
-        }
-    }
-}
-
-/// Applies the cluster's latest rotation. Returns `false` if it has to be checked again later.
-async fn sync(credentials: &LiveCredentials, client: Option<&kube::Client>) -> Result<bool> {
+async fn sync_inner(credentials: &LiveCredentials, client: Option<&kube::Client>) -> Result<bool> {
     let is_disconnected = client.is_none();
     let client = match client {
         Some(client) => client.clone(),

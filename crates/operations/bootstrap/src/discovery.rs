@@ -57,7 +57,7 @@ pub fn connect<'a>(
 
 async fn connect_inner(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
     let url = format!("https://{host}:{port}").parse().context("invalid server address")?;
-    let stream = coracle_uplink::connect(url, coracle_uplink::DEAD_PEER_TIMEOUT)
+    let stream = coracle_dialer::connect(url, coracle_dialer::DEAD_PEER_TIMEOUT)
         .await
         .context("failed to connect to the server")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');

@@ -12,7 +12,7 @@ use crate::kubeconfig::CurrentContext;
 pub fn use_cluster_registry(puller: &Puller, context: &CurrentContext) -> Result<Credentials> {
     let (ClusterRegistry { url, tls }, credentials) =
         registry_of(context).context("failed to load cluster registry credentials from the kubeconfig")?;
-    puller.set_cluster_registry(coracle_uplink::Dialer::default(), tls, move || vec![url.clone()]);
+    puller.set_cluster_registry(coracle_dialer::Dialer::default(), tls, move || vec![url.clone()]);
     Ok(credentials)
 }
 

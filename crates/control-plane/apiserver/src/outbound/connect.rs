@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
+use coracle_dialer::Dialed;
 use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
-use coracle_uplink::{Dialed, Io};
+use coracle_util::io::Io;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper::client::conn::http1;
@@ -61,7 +62,7 @@ pub(super) async fn open(
 async fn dial(host: &str, port: u16, chosen_by: ChosenBy) -> Result<TcpStream, ConnectError> {
     let stream = match chosen_by {
         ChosenBy::Administrator => TcpStream::connect((host, port)).await,
-        ChosenBy::Tenant => coracle_uplink::connect_untrusted(host, port).await,
+        ChosenBy::Tenant => coracle_dialer::connect_untrusted(host, port).await,
     };
     let stream = stream.map_err(|source| {
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };

@@ -19,6 +19,7 @@ use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use clients::Clients;
 use coracle_api::meta::text;
 use coracle_api::user::UserInfo;
 use coracle_api_semantics::decode;
@@ -32,10 +33,9 @@ use serde_json::Value;
 use tokio_rustls::TlsConnector;
 
 use crate::simulated::{SimulatedServices, Skips};
-use clients::Clients;
 
 pub(crate) use connect::{ChosenBy, http1_client};
-pub(crate) use coracle_uplink::Io;
+pub(crate) use coracle_util::io::Io;
 pub use error::AddressError;
 pub(crate) use error::{CallError, ConnectError, SendError};
 pub(crate) use kubeconfig::ReviewWebhook;

@@ -3,8 +3,9 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use coracle_uplink::Uplink;
+use coracle_dialer::Relay;
 use coracle_util::fair::PodOrigin;
 use tokio::net::TcpSocket;
 use tokio_util::task::AbortOnDropHandle;
@@ -48,7 +49,7 @@ impl Fabric {
 
     async fn connect_through_uplink(
         &self,
-        uplink: Uplink,
+        uplink: Arc<dyn Relay>,
         namespace: &str,
         from: SocketAddr,
         to: SocketAddr,

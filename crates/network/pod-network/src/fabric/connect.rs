@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_cri::network::v1::Protocol;
-use coracle_uplink::LocalKubelet;
+use coracle_dialer::LocalKubelet;
 use futures::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;

@@ -142,7 +142,7 @@ impl Fabric {
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
         let found = found.map_err(|_| Error::LookupTimedOut(name))?.into_iter().flatten();
         let usable: Vec<IpAddr> =
-            found.filter(|address| coracle_uplink::forbidden_reason(*address).is_none()).collect();
+            found.filter(|address| coracle_dialer::forbidden_reason(*address).is_none()).collect();
         Ok((!usable.is_empty()).then_some(usable))
     }
 }

@@ -16,8 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use coracle_uplink::{Port, ReadAhead, Uplink};
+use coracle_dialer::Relay;
 use coracle_util::fair::{Gate, Limits};
+use coracle_util::io::ReadAhead;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -62,7 +63,7 @@ pub struct TunnelConfig {
     /// Where this node accepts tunnels; port 0 chooses one. `None` opens no port.
     pub listen: Option<SocketAddr>,
     /// The relay through the servers, for nodes that cannot connect directly.
-    pub uplink: Option<Uplink>,
+    pub uplink: Option<Arc<dyn Relay>>,
     /// For accepted connections.
     pub server: Arc<rustls::ServerConfig>,
     /// For dialed connections.
@@ -82,7 +83,7 @@ type StreamHandler = dyn Fn(Arc<Identity>, LinkStream) + Send + Sync;
 pub(crate) struct Tunnels {
     address: Option<SocketAddr>,
     listener: Mutex<Option<(StdTcpListener, SocketAddr)>>,
-    uplink: Option<Uplink>,
+    uplink: Option<Arc<dyn Relay>>,
     /// Provides the peers' advertised tunnel addresses.
     routes: ArcSwap<Routes>,
     acceptor: TlsAcceptor,
@@ -133,7 +134,7 @@ impl Tunnels {
         self.address
     }
 
-    pub(crate) fn uplink(&self) -> Option<&Uplink> {
+    pub(crate) fn uplink(&self) -> Option<&Arc<dyn Relay>> {
         self.uplink.as_ref()
     }
 
@@ -180,7 +181,7 @@ impl Tunnels {
             let (Some(uplink), handshakes) = (&self.uplink, Arc::new(Semaphore::new(HANDSHAKES_MAX))) else {
                 return;
             };
-            let mut incoming = uplink.listen(Port::Network);
+            let mut incoming = uplink.accept_tunnels();
             while let (Ok(permit), Some(stream)) =
                 (Arc::clone(&handshakes).acquire_owned().await, incoming.recv().await)
             {

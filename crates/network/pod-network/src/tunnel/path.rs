@@ -8,8 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coracle_uplink::{BoxIo, Port, ReadAhead};
 use coracle_util::backoff::Backoff;
+use coracle_util::io::{BoxIo, ReadAhead};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -192,7 +192,7 @@ impl Tunnels {
                 return Some(Ok(()));
             }
             let dialled = with_handshake_timeout(Path::Relayed, async {
-                let stream = uplink.open(name, Port::Network).await.map_err(io::Error::other)?;
+                let stream = uplink.open_tunnel(name).await?;
                 self.handshake(node, stream, Path::Relayed).await
             });
             Some(dialled.await)

@@ -219,7 +219,7 @@ async fn datagrams_cross_a_relay() {
     let device = |name, cidr| {
         let tunnel = tunnel(&ca, &format!("system:node:{name}"), name);
         node_as(
-            TunnelConfig { listen: None, uplink: Some(hub.attach_local_node(name)), ..tunnel },
+            TunnelConfig { listen: None, uplink: Some(hub.attach_local_node(name).relay()), ..tunnel },
             name,
             cidr,
         )

@@ -10,17 +10,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use coracle_dialer::{API_DEAD_PEER_TIMEOUT, connect};
+use coracle_util::io::BoxIo;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::session::Opener;
-use crate::BoxIo;
 use crate::directory::Directory;
 use crate::error::Error;
 use crate::server_clock::Reading;
-use crate::tcp::{API_DEAD_PEER_TIMEOUT, connect};
 use crate::wire::{Port, StreamTarget};
 
 /// The accept backlog of each port; further streams are closed.

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coracle_dialer::{bare_host, connect_with_heartbeat};
+use coracle_util::io::{BoxIo, ReadAhead};
 use h2::client::SendRequest;
 use http::{HeaderMap, Request, Uri};
 use rustls::pki_types::ServerName;
@@ -14,13 +16,10 @@ use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Listeners, NodeEndpoint};
-use crate::BoxIo;
 use crate::activity::Activity;
 use crate::error::Error;
-use crate::read_ahead::ReadAhead;
 use crate::server_clock::Reading;
 use crate::stream::Stream;
-use crate::tcp::{self, bare_host, connect_with_heartbeat};
 use crate::wire::{self, Notice, Port, StreamTarget};
 
 /// A heartbeat that is unanswered for this long makes the server suspect...
@@ -101,7 +100,7 @@ pub(super) async fn handshake(
     let offline = |reason: &dyn std::fmt::Display| Error::Offline { reason: format!("{server}: {reason}") };
     let url: Uri = server.parse().map_err(|error| offline(&error))?;
     let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
-    let socket = connect_with_heartbeat(url, tcp::DEAD_PEER_TIMEOUT, heartbeat).await;
+    let socket = connect_with_heartbeat(url, coracle_dialer::DEAD_PEER_TIMEOUT, heartbeat).await;
     // Below TLS, because even a single record can take longer than a heartbeat interval.
     let (socket, activity) = Activity::track(socket.map_err(|error| offline(&error))?);
     let socket = tls.connect(name, ReadAhead::new(socket)).await.map_err(|error| offline(&error))?;

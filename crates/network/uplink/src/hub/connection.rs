@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coracle_util::io::BoxIo;
 use futures::FutureExt as _;
 use h2::RecvStream;
 use h2::server::SendResponse;
@@ -20,7 +21,6 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Caller, Hub};
-use crate::BoxIo;
 use crate::activity::Activity;
 use crate::directory;
 use crate::error::Error;

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_util::io::BoxIo;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -20,7 +21,6 @@ use tokio::sync::{Semaphore, broadcast, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::connection::Attachment;
-use crate::BoxIo;
 use crate::agent::{Config, Listeners, Uplink};
 use crate::directory::PublishedDirectory;
 use crate::error::Error;

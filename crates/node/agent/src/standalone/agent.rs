@@ -115,7 +115,10 @@ impl StandaloneAgent {
             let rejection = log_rejection(uplink.clone(), data_dir.join(&node_name));
             tokio::spawn(stop.clone().run_until_cancelled_owned(rejection));
         }
-        let servers = uplink.clone().map_or_else(|| credentials.servers.clone(), ApiServers::via_uplink);
+        let servers = match &uplink {
+            Some(uplink) => ApiServers::via_uplink(uplink.relay()),
+            None => credentials.servers.clone(),
+        };
         let options =
             ClientOptions::instrumented("kubelet", &ClientMetrics::register(&metrics, Component::Kubelet));
         let node = coracle_client::remote_with_tls(&servers, tls, None, options)?;
@@ -182,9 +185,14 @@ impl StandaloneAgent {
         tokio::spawn(renewals.run(stop.clone()));
         tokio::spawn(watch_servers);
         // A kubeconfig determines the CA, so its user has to replace it.
-        let rotation_uplink = uplink.filter(|_| credentials.is_joined);
-        let rotation = ca_rotation::run(live, rotation_uplink, Informer::clone(&nodes), client.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(rotation));
+        if credentials.is_joined
+            && let Some(uplink) = uplink
+        {
+            let rotation = super::ca_rotation::follow(Arc::clone(&live), uplink, client.clone());
+            tokio::spawn(stop.clone().run_until_cancelled_owned(rotation));
+        }
+        let report = ca_rotation::report_certificates(live, Informer::clone(&nodes), client.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(report));
         let range_check =
             address_ranges::wait_for_mismatch(client.clone(), credentials.dir().to_owned(), ranges);
         let range_check = tokio::spawn(stop.clone().run_until_cancelled_owned(range_check));

@@ -1,6 +1,7 @@
 //! Node components that run in a separate process from their servers.
 
 mod agent;
+mod ca_rotation;
 mod machine;
 mod runtime;
 

@@ -182,7 +182,7 @@ impl Puller {
     /// the first call has an effect, since the nodes of a process share their pulls.
     pub fn set_cluster_registry(
         &self,
-        dialer: coracle_uplink::Dialer,
+        dialer: coracle_dialer::Dialer,
         tls: rustls::ClientConfig,
         servers: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) {

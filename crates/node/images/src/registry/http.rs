@@ -5,10 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coracle_dialer::Dialer;
 use coracle_http_client::{Body, Client, Incoming, full};
 use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
-use coracle_uplink::Dialer;
 use http::header::{AUTHORIZATION, HOST, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
 use http_body::Frame;

@@ -58,7 +58,7 @@ pub(crate) async fn dial_untrusted(
     host: &str,
     port: u16,
 ) -> Result<Box<dyn Connection>, DialError> {
-    dial_or(runtime, host, port, coracle_uplink::connect_untrusted(host, port)).await
+    dial_or(runtime, host, port, coracle_dialer::connect_untrusted(host, port)).await
 }
 
 /// Connects through the node network API, or with `from_host` if the runtime has none.

@@ -33,15 +33,22 @@ static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 /// # Errors
 /// If connecting fails. The message names the proxy if one was used.
 pub fn connect(url: Uri, dead_peer_timeout: Duration) -> BoxFuture<'static, io::Result<TcpStream>> {
-    Box::pin(connect_with_heartbeat(url, dead_peer_timeout, Duration::ZERO))
+    connect_with_heartbeat(url, dead_peer_timeout, Duration::ZERO)
 }
 
 /// Like [`connect`], but sends no keepalive probes between heartbeats.
-pub(crate) async fn connect_with_heartbeat(
+///
+/// # Errors
+/// As [`connect`].
+pub fn connect_with_heartbeat(
     url: Uri,
     dead_peer_timeout: Duration,
     heartbeat: Duration,
-) -> io::Result<TcpStream> {
+) -> BoxFuture<'static, io::Result<TcpStream>> {
+    Box::pin(connect_inner(url, dead_peer_timeout, heartbeat))
+}
+
+async fn connect_inner(url: Uri, dead_peer_timeout: Duration, heartbeat: Duration) -> io::Result<TcpStream> {
     let keepalive = dead_peer_timeout / (KEEPALIVE_PROBES + 1);
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
@@ -71,7 +78,7 @@ pub(crate) async fn connect_with_heartbeat(
 }
 
 /// The host without the brackets of an IPv6 address.
-pub(crate) fn bare_host(url: &Uri) -> &str {
+pub fn bare_host(url: &Uri) -> &str {
     url.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']')
 }
 

@@ -1,7 +1,11 @@
 //! Byte streams and buffers.
 
+mod read_ahead;
+
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use self::read_ahead::ReadAhead;
 
 /// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -2,9 +2,11 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use coracle_util::io::BoxIo;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection};
@@ -12,8 +14,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tower::{BoxError, Service};
 
-use crate::BoxIo;
-use crate::agent::Uplink;
+use crate::relay::Relay;
 use crate::tcp::{DEAD_PEER_TIMEOUT, connect};
 
 /// The connector of an HTTP client; TLS goes on top of it.
@@ -25,7 +26,7 @@ pub enum Dialer {
         dead_peer_timeout: Duration,
     },
     /// Connects to the API server at the other end of the uplink, regardless of the URL.
-    Uplink(Uplink),
+    Uplink(Arc<dyn Relay>),
 }
 
 impl Default for Dialer {

@@ -1,0 +1,19 @@
+//! Outbound connections of Coracle's components.
+//!
+//! - [`connect`] opens TCP connections, through a proxy if the environment sets one.
+//! - [`Dialer`] connects HTTP clients that way, or through a [`Relay`].
+//! - [`connect_untrusted`] connects to addresses that tenants choose.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod dialer;
+mod local_kubelet;
+mod relay;
+mod tcp;
+mod untrusted;
+
+pub use dialer::{Dialed, Dialer};
+pub use local_kubelet::LocalKubelet;
+pub use relay::Relay;
+pub use tcp::{API_DEAD_PEER_TIMEOUT, DEAD_PEER_TIMEOUT, bare_host, connect, connect_with_heartbeat};
+pub use untrusted::{connect_untrusted, forbidden_reason};
