@@ -6,12 +6,11 @@ use std::error::Error;
 use std::path::Path;
 
 /// The protocol definitions, relative to `proto/`.
-const CONTRACTS: [&str; 5] = [
+const CONTRACTS: [&str; 4] = [
     "runtime/v1/api.proto",
     "coracle/databases/v1/databases.proto",
     "coracle/network/v1/network.proto",
     "grpc/health/v1/health.proto",
-    "kms/v2/api.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -5,7 +5,6 @@
 //! - [`network::v1`] is Coracle's own node network API, served on the same socket.
 //! - [`databases::v1`] is Coracle's API for the SQLite databases of volumes, also on that socket.
 //! - [`health::v1`] is the gRPC health checking protocol, used by probes.
-//! - [`kms::v2`] is the API server's protocol for KMS plugins.
 //! - [`connect`] and [`bind`] open the socket's two ends; a [`Channel`] reaches a runtime over a socket or
 //!   in-process.
 //! - [`dial`] makes a byte stream of the node network's `Dial`.
@@ -99,15 +98,6 @@ pub mod health {
     #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]
     pub mod v1 {
         tonic::include_proto!("grpc.health.v1");
-    }
-}
-
-/// `v2`: the Kubernetes KMS plugin API.
-pub mod kms {
-    /// Messages, clients and servers of `v2`.
-    #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]
-    pub mod v2 {
-        tonic::include_proto!("v2");
     }
 }
 

@@ -8,9 +8,9 @@ use tokio_stream::wrappers::UnixListenerStream;
 
 use super::*;
 use crate::storage::Stored;
-use coracle_cri::kms::v2::{
-    self as api,
-    key_management_service_server::{KeyManagementService, KeyManagementServiceServer},
+use crate::storage::encryption::kms::v2 as api;
+use crate::storage::encryption::kms::v2::key_management_service_server::{
+    KeyManagementService, KeyManagementServiceServer,
 };
 
 /// One key filled with each byte; the first is the write key.

@@ -19,15 +19,18 @@ use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use coracle_cri::kms::v2::key_management_service_client::KeyManagementServiceClient;
-use coracle_cri::kms::v2::{DecryptRequest, EncryptRequest, StatusRequest};
 use coracle_store::{KeyRange, Kv, RangeRequest};
+use coracle_util::grpc;
+use coracle_util::io::BoxIo;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tonic::transport::Channel;
+use tokio::net::UnixStream;
+use tonic::transport::{Channel, Endpoint};
 
+use self::v2::key_management_service_client::KeyManagementServiceClient;
+use self::v2::{DecryptRequest, EncryptRequest, StatusRequest};
 use super::key::{Method, SealingKey};
 use crate::storage::{self, StorageError, TxnOutcome};
 
@@ -41,6 +44,8 @@ const SEED_BYTES: usize = 32;
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// The default timeout of a plugin call.
 const TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
+/// How long opening the socket may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A provider `kms` of an `EncryptionConfiguration`.
 #[derive(Deserialize)]
@@ -142,7 +147,7 @@ impl KmsProvider {
         let path = path.ok_or_else(|| invalid("endpoint must be unix:// followed by an absolute path"))?;
         let timeout = Duration::try_from(timeout.unwrap_or(TIMEOUT)).ok().filter(|time| !time.is_zero());
         let timeout = timeout.ok_or_else(|| invalid("timeout must be positive"))?;
-        let channel = coracle_cri::connect_lazy(path.as_ref());
+        let channel = connect_lazy(path.to_owned());
         let client = KeyManagementServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Ok(Self {
             timeout,
@@ -304,4 +309,18 @@ impl KmsProvider {
             Err(_) => Err(PluginError::Timeout { limit: self.timeout }),
         }
     }
+}
+
+/// Returns a channel that connects to the plugin's Unix socket on its first call.
+fn connect_lazy(path: String) -> Channel {
+    // The address only fills the `:authority` of requests.
+    let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_TIMEOUT);
+    let open = |path| async { Ok(Box::new(UnixStream::connect(path).await?) as BoxIo) };
+    grpc::connect_lazy(endpoint, grpc::Dialer::new(move || open(path.clone())))
+}
+
+/// Messages, clients and servers of the KMS plugin API.
+#[allow(clippy::all, clippy::unwrap_used)]
+pub(crate) mod v2 {
+    tonic::include_proto!("v2");
 }
