@@ -68,8 +68,7 @@ pub struct SecurityArgs {
     pub max_connections_per_client: Option<u32>,
 }
 
-#[cfg(feature = "server")]
-impl From<SecurityArgs> for coracle_apiserver::config::SecurityConfig {
+impl From<SecurityArgs> for coracle_pki::SecurityConfig {
     fn from(arguments: SecurityArgs) -> Self {
         Self {
             authentication_config: arguments.authentication_config,

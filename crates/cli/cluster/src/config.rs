@@ -9,7 +9,8 @@ use coracle_hint::WithHint as _;
 use coracle_kubelet::plan::eviction;
 use coracle_kubelet::{FakeSpec, Settings};
 use coracle_objects::address_ranges::AddressRanges;
-use coracle_server::{BackupSchedule, ConsoleConfig, Datastore, Overrides, RegistryConfig, SecurityConfig};
+use coracle_pki::SecurityConfig;
+use coracle_server::{BackupSchedule, ConsoleConfig, Datastore, Overrides, RegistryConfig};
 use ipnet::Ipv4Net;
 
 use crate::node_spec::NodeSpec;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use coracle_backup::Destination;
 use coracle_controllers::AcmeConfig;
+use coracle_pki::SecurityConfig;
 use ipnet::Ipv4Net;
 
-use crate::SecurityConfig;
 use crate::console::ConsoleConfig;
 use crate::datastore::Datastore;
 use crate::etcd::EtcdListen;

@@ -42,7 +42,6 @@ mod token_key;
 
 pub use config::{BackupSchedule, RegistryConfig, ServerConfig};
 pub use console::ConsoleConfig;
-pub use coracle_apiserver::config::SecurityConfig;
 pub use coracle_apiserver::simulated;
 pub use coracle_host_interfaces::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 pub use datastore::Datastore;

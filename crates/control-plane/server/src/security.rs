@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result, anyhow};
 use coracle_apiserver::Config;
 use coracle_apiserver::config::{
     AuditConfig, AuditPolicy, Authentication, AuthenticationConfiguration, ConfigFile, Encryption, LogConfig,
-    SecurityConfig, TOKEN_ISSUER,
+    TOKEN_ISSUER,
 };
 use coracle_pki::tokens::{Signer, Verifier};
-use coracle_pki::{Keys, Pki};
+use coracle_pki::{Keys, Pki, SecurityConfig};
 
 const MEGABYTE: u64 = 1024 * 1024;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

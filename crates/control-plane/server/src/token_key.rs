@@ -4,10 +4,10 @@
 //! would trust it again, so the store records the retirement and such a server does not start.
 
 use anyhow::{Context as _, Result, anyhow};
-use coracle_apiserver::config::{SecurityConfig, TOKEN_ISSUER};
+use coracle_apiserver::config::TOKEN_ISSUER;
 use coracle_hint::WithHint as _;
-use coracle_pki::Pki;
 use coracle_pki::tokens::{Signer, Verifier};
+use coracle_pki::{Pki, SecurityConfig};
 use coracle_store::{DeleteRequest, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest};
 
 /// The store has this prefix, followed by the key ID, while a generated key is retired.

@@ -25,7 +25,6 @@ pub use crate::outbound::ConfigFile;
 pub use crate::outbound::kubelet::Kubelets;
 pub use crate::registry::{EVENT_TTL_S, InvalidServiceRanges, ServiceRanges};
 pub use crate::server::embedding::{Access, AuthenticationMethod, Backend};
-pub use crate::server::security::SecurityConfig;
 pub use crate::storage::{Encryption, EncryptionError};
 
 /// A JSON endpoint outside the Kubernetes API, handled by the embedding application.

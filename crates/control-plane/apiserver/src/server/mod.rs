@@ -26,7 +26,6 @@ mod listener;
 mod rbac_informer;
 mod reset;
 mod router;
-mod security;
 mod servers;
 mod service;
 mod token_use;

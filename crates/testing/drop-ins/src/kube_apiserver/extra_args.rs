@@ -5,8 +5,9 @@ use std::ffi::OsString;
 use anyhow::{Result, anyhow, bail};
 use clap::{CommandFactory as _, Parser as _};
 use coracle_api::Version;
-use coracle_apiserver::config::{SecurityConfig, ServiceRanges};
+use coracle_apiserver::config::ServiceRanges;
 use coracle_cluster::ClusterConfig;
+use coracle_pki::SecurityConfig;
 use ipnet::IpNet;
 
 use super::flags::Flags;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use coracle_pki::tls::TlsPolicy;
+use crate::tls::TlsPolicy;
 
 /// Authentication, authorization, audit and TLS settings, named after kube-apiserver's flags.
 #[derive(Debug, Clone, Default)]
