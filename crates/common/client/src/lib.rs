@@ -7,6 +7,7 @@
 //! - [`driver`]: the loop that every controller runs in: watch, de-duplicate, plan, apply;
 //! - [`events`]: a recorder of Kubernetes Events that never blocks its caller;
 //! - [`leader`]: leader election on Leases;
+//! - [`node_lease`]: the heartbeats of nodes;
 //! - [`manifest`]: reading and applying manifest files;
 //! - [`controls`]: the client for an ephemeral cluster's test controls.
 //!
@@ -26,6 +27,7 @@ pub mod informer;
 pub mod leader;
 pub mod manifest;
 mod metrics;
+pub mod node_lease;
 
 use std::error::Error;
 

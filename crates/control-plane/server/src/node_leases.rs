@@ -70,7 +70,7 @@ impl NodeLeaseRenewer {
         let node = UserInfo::new(format!("system:node:{name}"), ["system:nodes"]);
         let client =
             coracle_client::in_process(self.api.router().into_fn(), node, self.client_options.clone());
-        if let Err(error) = coracle_kubelet::renew_lease(&client, &name, &uid, self.clock.now()).await {
+        if let Err(error) = coracle_client::node_lease::renew(&client, &name, &uid, self.clock.now()).await {
             tracing::debug!(node = name, message = api_message(&error), "failed to renew node lease");
         }
     }

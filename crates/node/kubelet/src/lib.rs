@@ -95,7 +95,6 @@ pub use self::fake::{FAKE_NODES_MAX, FakeNodes};
 pub use self::fake_spec::{FakeSpec, InvalidSpec, NodeGroup};
 pub use self::image_pulls::ImagePulls;
 pub use self::informers::NodeInformers;
-pub use self::node::renew_lease;
 pub use self::service::{Handle, Service};
 pub use self::static_pods::COMPONENT_ANNOTATION;
 

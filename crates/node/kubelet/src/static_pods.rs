@@ -13,6 +13,7 @@ use std::{fs, io};
 use coracle_client::{Api, Delta};
 use coracle_json::yaml;
 use coracle_objects::object::{annotation, is_deleting};
+use coracle_objects::pod::is_mirror;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use kube::api::{DeleteParams, PostParams, Preconditions};
@@ -22,7 +23,7 @@ use tokio::sync::watch;
 use crate::api_call::{ApiError, with_timeout};
 use crate::config::Config;
 use crate::node_state::NodeState;
-use crate::plan::static_pod::{ManifestError, from_manifest, is_mirror, is_mirror_of, is_static, mirror_of};
+use crate::plan::static_pod::{ManifestError, from_manifest, is_mirror_of, is_static, mirror_of};
 use crate::pods::PodManager;
 
 /// On a mirror pod: the built-in component that it represents in place of a static pod.

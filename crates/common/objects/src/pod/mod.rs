@@ -77,3 +77,9 @@ pub const SAFE_SYSCTLS: [(&str, u32); 12] = [
 pub fn is_safe_sysctl(name: &str) -> bool {
     SAFE_SYSCTLS.iter().any(|(allowed, _)| *allowed == name)
 }
+
+/// Whether a pod is a mirror pod.
+#[must_use]
+pub fn is_mirror(pod: &Pod) -> bool {
+    crate::object::annotation(&pod.metadata, crate::well_known::MIRROR).is_some()
+}

@@ -25,7 +25,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-pub use self::lease::renew_lease;
 use self::object::{Health, Images};
 use crate::checkpoint;
 use crate::config::Config;

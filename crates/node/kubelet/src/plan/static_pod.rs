@@ -62,12 +62,6 @@ pub fn is_static(pod: &Pod) -> bool {
     annotation(pod, SOURCE) == Some("file") && annotation(pod, MIRROR).is_none()
 }
 
-/// Whether a pod is a mirror pod.
-#[must_use]
-pub fn is_mirror(pod: &Pod) -> bool {
-    annotation(pod, MIRROR).is_some()
-}
-
 /// Whether a mirror pod matches this static pod's hash and is not being deleted.
 #[must_use]
 pub fn is_mirror_of(mirror: &Pod, pod: &Pod) -> bool {
@@ -110,6 +104,7 @@ fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use coracle_objects::pod::is_mirror;
     use serde_json::json;
 
     use super::*;
