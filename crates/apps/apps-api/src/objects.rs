@@ -110,7 +110,7 @@ fn template(id: &AppId, Record { spec, created_at, .. }: &Record, live: Option<&
         annotations[DATABASE] = options.sqlite.as_deref().unwrap_or("default").into();
     }
     if let Some(location) = &options.key_value_store {
-        annotations[coracle_objects::keyvalue::STORE] = location.as_str().into();
+        annotations[coracle_keyvalue_scope::STORE] = location.as_str().into();
     }
     if let Some(count) = options.requests_per_instance {
         annotations[REQUESTS_PER_INSTANCE] = count.to_string().into();

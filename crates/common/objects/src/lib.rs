@@ -10,7 +10,6 @@ pub mod address_ranges;
 pub mod autonomy;
 pub mod cluster_defaults;
 pub mod gateway;
-pub mod keyvalue;
 pub mod node_registration;
 pub mod node_selector;
 pub mod object;

@@ -9,6 +9,7 @@ use coracle_apiserver::config::{
     Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, ServiceRanges, TOKEN_ISSUER,
 };
 use coracle_controllers::TokenSigner;
+use coracle_keyvalue_server::KeyValueApi;
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
 use coracle_uplink::Hub;
@@ -23,7 +24,6 @@ use crate::console::Console;
 use crate::controllers::legacy_token_signer;
 use crate::encryption::{self, KeyManager, RetiredKeyGuard};
 use crate::expired_certs::ExpiredCertApi;
-use crate::keyvalue::KeyValueApi;
 use crate::membership::{MemberIdentity, MembershipApi, claim_fabric_ip};
 use crate::policies::Policies;
 use crate::remote_compile::Compiler;

@@ -2,7 +2,7 @@
 //! namespaces from deletion. It also ties node-local key-value stores to the namespace's UID.
 
 use coracle_api::status::Status;
-use coracle_objects::keyvalue::{self, NAMESPACE_UID};
+use coracle_keyvalue_scope::{self as keyvalue, NAMESPACE_UID};
 use futures::future::BoxFuture;
 use serde_json::Value;
 

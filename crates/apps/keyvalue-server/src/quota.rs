@@ -29,7 +29,7 @@ const IN_FLIGHT_BYTES_MAX: u64 = 64 << 20;
 /// Idle namespaces are forgotten once this many are tracked.
 const NAMESPACES_RETAINED: usize = 1024;
 
-pub(super) struct Quotas {
+pub(crate) struct Quotas {
     bytes_max: u64,
     state: Mutex<State>,
 }
@@ -52,29 +52,29 @@ struct Load {
 struct Rate(Option<Instant>);
 
 /// Counts a request until it is dropped.
-pub(super) struct InFlight {
+pub(crate) struct InFlight {
     quotas: Arc<Quotas>,
     namespace: String,
     bytes: u64,
 }
 
 impl Quotas {
-    pub(super) fn new(bytes_max: u64) -> Self {
+    pub(crate) fn new(bytes_max: u64) -> Self {
         Self { bytes_max, state: Mutex::default() }
     }
 
     /// The size of all stores, in bytes.
-    pub(super) fn bytes_max(&self) -> u64 {
+    pub(crate) fn bytes_max(&self) -> u64 {
         self.bytes_max
     }
 
     /// The size of one namespace's stores, in bytes.
-    pub(super) fn namespace_bytes_max(&self) -> u64 {
+    pub(crate) fn namespace_bytes_max(&self) -> u64 {
         self.bytes_max / 4
     }
 
     /// Admits a request whose body has `bytes`.
-    pub(super) fn admit(self: &Arc<Self>, namespace: &str, bytes: usize) -> Result<InFlight, Failure> {
+    pub(crate) fn admit(self: &Arc<Self>, namespace: &str, bytes: usize) -> Result<InFlight, Failure> {
         let mut request = InFlight { quotas: Arc::clone(self), namespace: namespace.to_owned(), bytes: 0 };
         request.grow(REQUEST_BYTES + bytes as u64, true)?;
         Ok(request)
@@ -82,7 +82,7 @@ impl Quotas {
 
     /// Counts work of the datastore as `bytes` of traffic, which delays the namespace's later requests. It does not
     /// count for the server, where one large scan would delay other namespaces too.
-    pub(super) fn charge_work(&self, namespace: &str, bytes: u64) {
+    pub(crate) fn charge_work(&self, namespace: &str, bytes: u64) {
         let now = Instant::now();
         let mut state = self.state.lock();
         let [_, (load, weight)] = state.loads(namespace, now);
@@ -90,7 +90,7 @@ impl Quotas {
     }
 
     /// Counts a write whose key and value have `bytes`.
-    pub(super) fn charge_write(&self, namespace: &str, bytes: usize, now: Instant) -> Result<(), Failure> {
+    pub(crate) fn charge_write(&self, namespace: &str, bytes: usize, now: Instant) -> Result<(), Failure> {
         // The write also replaces the application's usage, and both keys have a prefix.
         let share = (4 * ENTRY_BYTES + bytes as u64) as f64 / self.bytes_max.max(1) as f64;
         let cost = WRITE_PERIOD.mul_f64(share.min(1.0));
@@ -126,7 +126,7 @@ impl Rate {
 
 impl InFlight {
     /// Counts the response too.
-    pub(super) fn add_response(&mut self, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn add_response(&mut self, bytes: usize) -> Result<(), Failure> {
         self.grow(bytes as u64, false)
     }
 

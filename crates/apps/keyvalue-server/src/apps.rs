@@ -4,7 +4,7 @@ use coracle_api::status::Status;
 use coracle_apps_api::{AppId, KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
 use coracle_host_interfaces::keyvalue::cluster::{self, Operation};
 use coracle_host_interfaces::keyvalue::{KEY_BYTES_MAX, is_cluster_store};
-use coracle_objects::keyvalue::{application_name, is_node_local};
+use coracle_keyvalue_scope::{application_name, is_node_local};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::StatusCode;

@@ -11,12 +11,12 @@ use http::StatusCode;
 use super::Failure;
 
 /// What a key costs the datastore besides its name and value, in bytes.
-pub(super) const ENTRY_BYTES: u64 = 128;
+pub(crate) const ENTRY_BYTES: u64 = 128;
 /// What an application with any data counts as besides that data, in bytes. It bounds the number of applications.
 const APPLICATION_BYTES: u64 = 64 << 10;
 
 /// Writes that are committed together.
-pub(super) struct Batch {
+pub(crate) struct Batch {
     values: BTreeMap<Bytes, Bytes>,
     changed: BTreeSet<Bytes>,
     /// The size of all the application's keys and values.
@@ -25,27 +25,27 @@ pub(super) struct Batch {
 
 impl Batch {
     /// `values` has those of the affected keys that exist, and `bytes` is the application's usage.
-    pub(super) fn new(values: BTreeMap<Bytes, Bytes>, bytes: u64) -> Self {
+    pub(crate) fn new(values: BTreeMap<Bytes, Bytes>, bytes: u64) -> Self {
         Self { values, changed: BTreeSet::new(), data_bytes: bytes.saturating_sub(APPLICATION_BYTES) }
     }
 
     /// The application's usage after the writes so far.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         usage(self.data_bytes)
     }
 
     /// The size of the values that it holds, in bytes.
-    pub(super) fn value_bytes(&self) -> u64 {
+    pub(crate) fn value_bytes(&self) -> u64 {
         self.values.values().map(|value| value.len() as u64).sum()
     }
 
     /// The changed keys, with `None` for deleted ones.
-    pub(super) fn changes(&self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+    pub(crate) fn changes(&self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
         self.changed.iter().map(|key| (key.clone(), self.values.get(key).cloned()))
     }
 
     /// Applies a write, unless it would increase the usage beyond `bytes_max`.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         &mut self,
         key: &Bytes,
         operation: &Operation,

@@ -1,8 +1,9 @@
 //! Determines which key-value stores a pod uses. Pods of one application share their stores.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+#![cfg_attr(test, allow(clippy::unwrap_used))]
 
-use crate::object::controller_of;
+use coracle_objects::object::controller_of;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// Pod annotation: where stores without a configured back end are, either `cluster` or `node`.
 pub const STORE: &str = "keyvalue.coracle.dev/store";

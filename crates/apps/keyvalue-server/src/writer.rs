@@ -23,7 +23,7 @@ const ATTEMPTS_MAX: usize = 8;
 /// How long this server relies on its copy of the other applications' usage.
 const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
 
-pub(super) struct Writer {
+pub(crate) struct Writer {
     storage: Storage,
     quotas: Arc<Quotas>,
     /// Has an entry while a task commits that application's writes. The quota on requests in flight bounds it.
@@ -45,12 +45,12 @@ struct Write {
 }
 
 impl Writer {
-    pub(super) fn new(storage: Storage, quotas: Arc<Quotas>) -> Arc<Self> {
+    pub(crate) fn new(storage: Storage, quotas: Arc<Quotas>) -> Arc<Self> {
         Arc::new(Self { storage, quotas, queues: Mutex::default(), usage: Mutex::default() })
     }
 
     /// Returns once the write is durable.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         self: &Arc<Self>,
         owner: Owner,
         key: Bytes,

@@ -7,6 +7,8 @@
 //! | `GET /coracle/v1/keyvalue/{namespace}` | `list` | the quota, and the size of each application's data |
 //! | `DELETE /coracle/v1/keyvalue/{namespace}/{application}` | `delete` | 204 once all its stores are deleted |
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
 mod apps;
 mod batch;
 mod quota;
@@ -25,8 +27,9 @@ use coracle_apiserver::request::Verb;
 use coracle_authorization::node_access::node_of;
 use coracle_client::Informers;
 use coracle_host_interfaces::keyvalue::KEY_BYTES_MAX;
+pub use coracle_host_interfaces::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 use coracle_host_interfaces::keyvalue::cluster::{self, Operation, PATH_PREFIX, VALUE_BYTES_MAX};
-use coracle_objects::keyvalue::application_name;
+use coracle_keyvalue_scope::application_name;
 use coracle_objects::pod::is_mirror;
 use coracle_store::Kv;
 use coracle_util::fair::Turns;
@@ -60,7 +63,7 @@ const COLLECTION_INTERVAL: Duration = Duration::from_secs(60);
 type Failure = (StatusCode, String);
 
 /// Serves the stores.
-pub(crate) struct KeyValueApi {
+pub struct KeyValueApi {
     storage: Storage,
     quotas: Arc<Quotas>,
     writer: Arc<Writer>,
@@ -80,7 +83,8 @@ impl Drop for Running<'_> {
 }
 
 impl KeyValueApi {
-    pub(crate) fn new(kv: Arc<dyn Kv>, quota_bytes: u64) -> Self {
+    /// Serves the stores in `kv`. Each namespace may hold `quota_bytes`.
+    pub fn new(kv: Arc<dyn Kv>, quota_bytes: u64) -> Self {
         let storage = Storage::new(kv);
         let quotas = Arc::new(Quotas::new(quota_bytes));
         let writer = Writer::new(storage.clone(), Arc::clone(&quotas));
@@ -88,7 +92,16 @@ impl KeyValueApi {
     }
 
     /// Serves requests and deletes the data of deleted namespaces, until `stop`.
-    pub(crate) async fn run(
+    pub fn run(
+        self: Arc<Self>,
+        client: kube::Client,
+        informers: Informers,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, Result<()>> {
+        Box::pin(self.run_inner(client, informers, stop))
+    }
+
+    async fn run_inner(
         self: Arc<Self>,
         client: kube::Client,
         informers: Informers,

@@ -28,15 +28,15 @@ const KEYS_PER_PAGE: usize = 1000;
 
 /// The application that stores belong to. The UID hides them from a later namespace with the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Owner {
-    pub(super) namespace: String,
-    pub(super) namespace_uid: String,
-    pub(super) application: String,
+pub(crate) struct Owner {
+    pub(crate) namespace: String,
+    pub(crate) namespace_uid: String,
+    pub(crate) application: String,
 }
 
 impl Owner {
     /// The datastore key of a key in one of its stores.
-    pub(super) fn key(&self, store: &str, key: &str) -> Bytes {
+    pub(crate) fn key(&self, store: &str, key: &str) -> Bytes {
         format!("{DATA}{}/{store}/{key}", self.path()).into()
     }
 
@@ -50,25 +50,25 @@ impl Owner {
 }
 
 #[derive(Clone)]
-pub(super) struct Storage(Arc<dyn Kv>);
+pub(crate) struct Storage(Arc<dyn Kv>);
 
 impl Storage {
-    pub(super) fn new(kv: Arc<dyn Kv>) -> Self {
+    pub(crate) fn new(kv: Arc<dyn Kv>) -> Self {
         Self(kv)
     }
 
-    pub(super) async fn get(&self, key: Bytes) -> Result<Response, Error> {
+    pub(crate) async fn get(&self, key: Bytes) -> Result<Response, Error> {
         let found = self.0.range(RangeRequest::new(KeyRange::Key(key))).await?.kvs.pop();
         Ok(Response { value: found.map(|found| found.value), ..Response::default() })
     }
 
-    pub(super) async fn exists(&self, key: Bytes) -> Result<Response, Error> {
+    pub(crate) async fn exists(&self, key: Bytes) -> Result<Response, Error> {
         let request = RangeRequest { count_only: true, ..RangeRequest::new(KeyRange::Key(key)) };
         Ok(Response { is_true: self.0.range(request).await?.count > 0, ..Response::default() })
     }
 
     /// Lists the keys of a store from `first` on. Also returns how many keys the datastore visited, which is all the rest.
-    pub(super) async fn list(
+    pub(crate) async fn list(
         &self,
         owner: &Owner,
         store: &str,
@@ -86,7 +86,7 @@ impl Storage {
     }
 
     /// Finds the first store with a `{store}/{key}` at or after `from`. Also returns how many keys the datastore visited.
-    pub(super) async fn next_store(&self, owner: &Owner, from: &str) -> Result<Option<(String, u64)>, Error> {
+    pub(crate) async fn next_store(&self, owner: &Owner, from: &str) -> Result<Option<(String, u64)>, Error> {
         let prefix = format!("{DATA}{}/", owner.path());
         let range =
             KeyRange::Range(format!("{prefix}{from}").into(), [prefix.as_bytes(), b"\xff"].concat().into());
@@ -98,7 +98,7 @@ impl Storage {
     }
 
     /// Returns the size of every application's data, in bytes.
-    pub(super) async fn usage(&self) -> Result<Vec<(Owner, u64)>, Error> {
+    pub(crate) async fn usage(&self) -> Result<Vec<(Owner, u64)>, Error> {
         let found = self.0.range(RangeRequest::new(KeyRange::prefix(USAGE))).await?.kvs;
         let parse = |found: &KeyValue| {
             let mut path =
@@ -111,7 +111,7 @@ impl Storage {
     }
 
     /// Reads `keys` and the application's usage at one revision. Also returns the revision of the usage.
-    pub(super) async fn begin(&self, owner: &Owner, keys: BTreeSet<Bytes>) -> Result<(Batch, i64), Error> {
+    pub(crate) async fn begin(&self, owner: &Owner, keys: BTreeSet<Bytes>) -> Result<(Batch, i64), Error> {
         let usage_key = owner.usage_key();
         let success = keys
             .into_iter()
@@ -130,7 +130,7 @@ impl Storage {
     }
 
     /// Writes a batch unless the application's data has changed since `revision`. Returns whether it did.
-    pub(super) async fn commit(&self, owner: &Owner, batch: &Batch, revision: i64) -> Result<bool, Error> {
+    pub(crate) async fn commit(&self, owner: &Owner, batch: &Batch, revision: i64) -> Result<bool, Error> {
         let write = |key: Bytes, value: Option<Bytes>| match value {
             Some(value) => Op::Put(PutRequest::new(key, value)),
             None => Op::Delete(DeleteRequest { range: KeyRange::Key(key), prev_kv: false }),
@@ -146,7 +146,7 @@ impl Storage {
     }
 
     /// Deletes all stores of an application. Returns whether it had data.
-    pub(super) async fn delete(&self, owner: &Owner) -> Result<bool, Error> {
+    pub(crate) async fn delete(&self, owner: &Owner) -> Result<bool, Error> {
         let ranges = [KeyRange::Key(owner.usage_key()), KeyRange::prefix(format!("{DATA}{}/", owner.path()))];
         let success = ranges.map(|range| Op::Delete(DeleteRequest { range, prev_kv: false })).into();
         let deleted = self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
@@ -159,12 +159,12 @@ fn parse_usage(found: &KeyValue) -> u64 {
 }
 
 /// A failed read has no effect, so the client may repeat it.
-pub(super) fn read_failure(error: Error) -> Failure {
+pub(crate) fn read_failure(error: Error) -> Failure {
     (StatusCode::SERVICE_UNAVAILABLE, format!("failed to read the key-value store: {error}"))
 }
 
 /// Returns a status that permits a retry only if the write certainly had no effect.
-pub(super) fn write_failure(error: Error) -> Failure {
+pub(crate) fn write_failure(error: Error) -> Failure {
     let status = match error {
         Error::NoLeader | Error::TooManyRequests => StatusCode::SERVICE_UNAVAILABLE,
         Error::NoSpace => StatusCode::INSUFFICIENT_STORAGE,
