@@ -12,6 +12,7 @@ use coracle_controllers::TokenSigner;
 use coracle_keyvalue_server::KeyValueApi;
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
+use coracle_remote_compile::Compiler;
 use coracle_uplink::Hub;
 
 use crate::address_ranges::{self, AddressRangesApi};
@@ -26,7 +27,6 @@ use crate::encryption::{self, KeyManager, RetiredKeyGuard};
 use crate::expired_certs::ExpiredCertApi;
 use crate::membership::{MemberIdentity, MembershipApi, claim_fabric_ip};
 use crate::policies::Policies;
-use crate::remote_compile::Compiler;
 use crate::status::ServerStatus;
 use crate::store::Store;
 

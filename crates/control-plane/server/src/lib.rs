@@ -31,7 +31,6 @@ mod overrides;
 mod policies;
 mod progress;
 mod registry;
-mod remote_compile;
 mod security;
 mod server;
 mod status;
