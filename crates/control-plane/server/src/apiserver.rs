@@ -9,6 +9,10 @@ use coracle_apiserver::config::{
     Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, ServiceRanges, TOKEN_ISSUER,
 };
 use coracle_controllers::TokenSigner;
+use coracle_key_rotation::ca_rotation::{CaRotationApi, Servers};
+use coracle_key_rotation::encryption;
+use coracle_key_rotation::encryption::{KeyManager, RetiredKeyGuard};
+use coracle_key_rotation::expired_certs::ExpiredCertApi;
 use coracle_keyvalue_server::KeyValueApi;
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
@@ -19,13 +23,10 @@ use crate::address_ranges::{self, AddressRangesApi};
 use crate::apps::AppsMount;
 use crate::apps_journal::AppsJournal;
 use crate::backup::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
-use crate::ca_rotation::CaRotationApi;
 use crate::config::ServerConfig;
 use crate::console::Console;
 use crate::controllers::legacy_token_signer;
-use crate::encryption::{self, KeyManager, RetiredKeyGuard};
-use crate::expired_certs::ExpiredCertApi;
-use crate::membership::{MemberIdentity, MembershipApi, claim_fabric_ip};
+use crate::membership::{FABRIC_CLAIMS_PREFIX, MemberIdentity, MembershipApi, claim_fabric_ip};
 use crate::policies::Policies;
 use crate::status::ServerStatus;
 use crate::store::Store;
@@ -58,7 +59,11 @@ pub(crate) async fn build_api_server(
     let membership_api =
         store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
     let rotation = membership.rotation.as_ref();
-    let rotation_api = Arc::new(CaRotationApi::new(store.clone(), pki.clone(), rotation));
+    let servers = match store.embedded() {
+        Some(store) => Servers::Members(store.clone()),
+        None => Servers::Claims(FABRIC_CLAIMS_PREFIX),
+    };
+    let rotation_api = Arc::new(CaRotationApi::new(store.kv(), servers, pki.clone(), rotation));
     let retired_cas = rotation.map(Rotation::retired_cas).unwrap_or_default();
     let expired_certs = Arc::new(ExpiredCertApi::new(pki.clone(), retired_cas, rotation_api.clone()));
     if let Some(snapshot) = config.origin() {
@@ -77,7 +82,14 @@ pub(crate) async fn build_api_server(
     if !config.ephemeral {
         let signer = &api.token_signer;
         let verifier = &api.token_verifier;
-        crate::token_key::check_retirement(&*store.kv(), &pki, &config.security, signer, verifier).await?;
+        coracle_key_rotation::token_key::check_retirement(
+            &*store.kv(),
+            &pki,
+            &config.security,
+            signer,
+            verifier,
+        )
+        .await?;
         api.extensions.push(rotation_api);
     }
     let key_values = Arc::new(KeyValueApi::new(store.kv(), config.key_value_quota_bytes));
@@ -104,7 +116,7 @@ pub(crate) async fn build_api_server(
     };
     let mut kv = store.kv();
     if encryption.is_some() {
-        crate::membership::key_files::check_encryption(&config.dir, &api.encryption, &*kv).await?;
+        coracle_key_rotation::key_files::check_encryption(&config.dir, &api.encryption, &*kv).await?;
         kv = Arc::new(RetiredKeyGuard::new(kv));
     }
     let service = coracle_apiserver::Service::new(api, kv)?;

@@ -14,6 +14,8 @@ use coracle_client::events::Recorder;
 use coracle_client::leader::{Durations, Elector};
 use coracle_client::{ClientOptions, Informers, register_build_info, user_agent};
 use coracle_controllers::TokenSigner;
+use coracle_key_rotation::ca_rotation;
+use coracle_key_rotation::ca_rotation::CaState;
 use coracle_metrics::{Component, Registration};
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Credential, Pki};
@@ -26,7 +28,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apiserver::{ApiServerParts, build_api_server};
 use crate::backup::{self, BackupScheduler, BackupSource, VolumeScheduler};
-use crate::ca_rotation::{self, CaState};
 use crate::client_metrics::ServerClientMetrics;
 use crate::config::{ServerConfig, reachable};
 use crate::console::Console;
@@ -495,7 +496,7 @@ async fn update_cas(config: &ServerConfig, store: &Store, pki: &Pki, member: &st
     let kv = store.kv();
     let pki_dir = config.dir.join("pki");
     let loads_files = !config.ephemeral && config.origin().is_none();
-    if loads_files && crate::ca_renewal::apply(&*kv, pki, &pki_dir).await? {
+    if loads_files && coracle_key_rotation::ca_renewal::apply(&*kv, pki, &pki_dir).await? {
         return Ok(CaState::Updated);
     }
     ca_rotation::apply(&*kv, pki, &pki_dir, member).await

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_hint::WithHint as _;
-use coracle_server::encryption::{PATH, Phase, StepRequest, StepResponse};
+use coracle_key_rotation::encryption::{PATH, Phase, StepRequest, StepResponse};
 
 use super::target::Target;
 use crate::cli::{SecretsArgs, SecretsCommand};

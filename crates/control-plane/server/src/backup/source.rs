@@ -7,13 +7,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use coracle_apiserver::config::Encryption;
 use coracle_backup::{Contents, KeyFiles, check_not_restoring, link_external_key};
+use coracle_key_rotation::key_files;
 use coracle_store::{Embedded, KeyRange, Kv as _, RangeRequest, snapshot_stopped_store};
 use coracle_util::host::host_name;
 use futures::future::BoxFuture;
 use tokio::task::spawn_blocking;
 
 use crate::config::ServerConfig;
-use crate::membership::{MemberRecord, key_files};
+use crate::membership::MemberRecord;
 use crate::store::Store;
 
 /// How often to take the snapshot again because the keys changed at the same time.

@@ -15,7 +15,7 @@ use coracle_store::{
 
 /// Maximum number of servers, limited by the last octet.
 const SERVERS_MAX: u8 = 254;
-const PREFIX: &str = "/coracle/fabric/";
+pub(crate) const PREFIX: &str = "/coracle/fabric/";
 
 /// The address that belongs to `owner`; claims the first free one if it has none.
 ///

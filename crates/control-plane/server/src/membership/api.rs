@@ -114,8 +114,9 @@ impl MembershipApi {
             "added server as a learner (non-voting datastore member)"
         );
         let mut keys = self.pki.export_keys();
-        let rotated =
-            crate::encryption::current_config(&*self.store, &keys).await.map_err(Status::internal)?;
+        let rotated = coracle_key_rotation::encryption::current_config(&*self.store, &keys)
+            .await
+            .map_err(Status::internal)?;
         keys.encryption = rotated.or(keys.encryption);
         Ok(JoinResponse { member_id: format!("{id:x}"), keys })
     }

@@ -83,7 +83,7 @@ impl MemberIdentity {
         };
         let saved = if ephemeral { None } else { MemberRecord::load(dir)? };
         if !ephemeral && snapshot_keys.is_none() {
-            super::key_files::prepare(dir, saved.is_some())?;
+            coracle_key_rotation::key_files::prepare(dir, saved.is_some())?;
         }
         let peers = match (peering, &saved) {
             (Peering::Peers(address) | Peering::Join(address, _), _) => Some(bind(*address, saved.as_ref())?),

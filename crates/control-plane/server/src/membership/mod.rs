@@ -9,7 +9,6 @@ mod address;
 mod api;
 mod identity;
 mod join;
-pub(crate) mod key_files;
 mod peers;
 mod promotion;
 pub(crate) mod quorum;
@@ -22,7 +21,7 @@ pub use identity::{PeerAddress, Peering};
 pub use join::JoinTarget;
 pub use recovery::{Recovery, StoreCorrupted, is_store_lost};
 
-pub(crate) use address::{claim_address as claim_fabric_ip, claim_owners};
+pub(crate) use address::{PREFIX as FABRIC_CLAIMS_PREFIX, claim_address as claim_fabric_ip};
 pub(crate) use identity::MemberIdentity;
 pub(crate) use promotion::wait_until_voter;
 pub use record::MemberRecord;

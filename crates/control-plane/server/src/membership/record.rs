@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use coracle_hint::WithHint as _;
+use coracle_key_rotation::key_files::RESTORE_HINT;
 use coracle_util::datadir::MEMBER_FILE;
 use coracle_util::{durable, sealed};
 use serde::{Deserialize, Serialize};
 
 use super::api::{JoinRequest, JoinResponse};
-use super::key_files::RESTORE_HINT;
 
 /// This server's identity, and what it needs to rejoin without its store. Created before the store is first opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

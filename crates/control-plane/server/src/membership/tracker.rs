@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use coracle_key_rotation::encryption::{STATUS_PREFIX, status_key};
 use coracle_store::{
     DeleteRequest, Embedded, Error, KeyRange, Kv as _, MemberInfo, Op, RangeRequest, TxnRequest,
 };
@@ -15,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::address::{claim_owners, release_address};
 use super::record::MemberRecord;
-use crate::encryption::{STATUS_PREFIX, status_key};
 
 /// How often the membership is checked.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Rotation of the Secret encryption key on several servers.
 
 use anyhow::{Result, ensure};
-use coracle_server::encryption::PATH;
+use coracle_key_rotation::encryption::PATH;
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 

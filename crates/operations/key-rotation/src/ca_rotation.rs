@@ -19,7 +19,7 @@ use coracle_apiserver::Extension;
 use coracle_bootstrap::ca_rotation::{NodeTrust, PATH, RotationRequest, RotationStatus};
 use coracle_client::Api;
 use coracle_pki::{Pki, Rotation, tls};
-use coracle_store::{KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest};
+use coracle_store::{Embedded, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest};
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -27,8 +27,6 @@ use kube::api::PostParams;
 use serde_json::Value;
 
 use crate::ca_renewal;
-use crate::membership::claim_owners;
-use crate::store::Store;
 
 const ROTATION_KEY: &str = "/coracle/pki/rotation";
 const SERVERS_PREFIX: &str = "/coracle/pki/servers/";
@@ -36,7 +34,7 @@ const SERVERS_PREFIX: &str = "/coracle/pki/servers/";
 const EXTENSION_AUTHENTICATION: &str = "extension-apiserver-authentication";
 
 /// What a starting server has to do about its CAs.
-pub(crate) enum CaState {
+pub enum CaState {
     /// It has the cluster's CAs, which result from this rotation, if any.
     Current(Option<Box<Rotation>>),
     /// Its files were updated, so it must load them again.
@@ -47,7 +45,7 @@ pub(crate) enum CaState {
 ///
 /// # Errors
 /// If the store fails, a file cannot be written, or the server has missed a rotation.
-pub(crate) async fn apply(kv: &dyn Kv, pki: &Pki, pki_dir: &Path, member: &str) -> Result<CaState> {
+pub async fn apply(kv: &dyn Kv, pki: &Pki, pki_dir: &Path, member: &str) -> Result<CaState> {
     let (Some(rotation), _) = read(kv).await? else { return Ok(CaState::Current(None)) };
     if let Some(keys) = rotation.apply(pki).with_context(|| format!("failed to use {}", pki_dir.display()))? {
         Pki::import(pki_dir, &keys)?;
@@ -64,7 +62,7 @@ pub(crate) async fn apply(kv: &dyn Kv, pki: &Pki, pki_dir: &Path, member: &str) 
 }
 
 /// Makes extension servers stop trusting retired CAs. API servers only ever add to their list.
-pub(crate) async fn remove_retired_cas(client: kube::Client, rotation: &Rotation) -> Result<()> {
+pub async fn remove_retired_cas(client: kube::Client, rotation: &Rotation) -> Result<()> {
     let config_maps = Api::<ConfigMap>::namespaced(client, "kube-system");
     let Some(stored) = config_maps.get_opt(EXTENSION_AUTHENTICATION).await? else { return Ok(()) };
     let mut updated = stored.clone();
@@ -88,22 +86,32 @@ async fn read(kv: &dyn Kv) -> Result<(Option<Rotation>, i64)> {
     Ok((Some(rotation), stored.mod_revision))
 }
 
+/// Where the servers of a cluster are listed.
+pub enum Servers {
+    /// They are the members of the embedded store.
+    Members(Arc<Embedded>),
+    /// With an external etcd, their IDs are the values of the keys with this prefix.
+    Claims(&'static str),
+}
+
 /// `GET` returns the [`RotationStatus`], and `POST` accepts a [`RotationRequest`].
-pub(crate) struct CaRotationApi {
-    store: Store,
+pub struct CaRotationApi {
+    kv: Arc<dyn Kv>,
+    servers: Servers,
     pki: Arc<Pki>,
     /// The stage that `pki` is at.
     stage: u32,
 }
 
 impl CaRotationApi {
-    pub(crate) fn new(store: Store, pki: Arc<Pki>, applied: Option<&Rotation>) -> Self {
-        Self { store, pki, stage: applied.map_or(0, Rotation::stage) }
+    /// Creates the API of a server whose `pki` is the result of the `applied` rotation.
+    pub fn new(kv: Arc<dyn Kv>, servers: Servers, pki: Arc<Pki>, applied: Option<&Rotation>) -> Self {
+        Self { kv, servers, pki, stage: applied.map_or(0, Rotation::stage) }
     }
 
     /// Returns the CAs that agents should trust; `None` if the cluster CA was never rotated or renewed.
     pub(crate) async fn node_trust(&self) -> Result<Option<NodeTrust>> {
-        let (renewed, _) = ca_renewal::read(&*self.store.kv()).await?;
+        let (renewed, _) = ca_renewal::read(&*self.kv).await?;
         let ca_pem = self.pki.ca_pem();
         let mut trust = match self.status().await? {
             Some(status) => NodeTrust::from(status),
@@ -118,7 +126,7 @@ impl CaRotationApi {
 
     /// Returns the status of the latest rotation, if there was one.
     async fn status(&self) -> Result<Option<RotationStatus>> {
-        let (Some(rotation), _) = read(&*self.store.kv()).await? else { return Ok(None) };
+        let (Some(rotation), _) = read(&*self.kv).await? else { return Ok(None) };
         Ok(Some(RotationStatus {
             issuer: rotation.issuer().to_owned(),
             ca_bundle: rotation.ca_bundle(),
@@ -129,14 +137,17 @@ impl CaRotationApi {
 
     /// Returns the names of the servers that have not restarted since `rotation` advanced.
     async fn pending_servers(&self, rotation: &Rotation) -> Result<Vec<String>> {
-        let kv = self.store.kv();
-        let servers: Vec<_> = match self.store.embedded() {
-            Some(store) => {
+        let servers: Vec<_> = match &self.servers {
+            Servers::Members(store) => {
                 store.members().into_iter().map(|member| (format!("{:x}", member.id), member.name)).collect()
             }
-            None => claim_owners(&*kv).await?.into_iter().map(|id| (id.clone(), id)).collect(),
+            Servers::Claims(prefix) => {
+                let claims = self.kv.range(RangeRequest::new(KeyRange::prefix(*prefix))).await?.kvs;
+                let ids = claims.iter().map(|claim| String::from_utf8_lossy(&claim.value).into_owned());
+                ids.map(|id| (id.clone(), id)).collect()
+            }
         };
-        let stages = kv.range(RangeRequest::new(KeyRange::prefix(SERVERS_PREFIX))).await?.kvs;
+        let stages = self.kv.range(RangeRequest::new(KeyRange::prefix(SERVERS_PREFIX))).await?.kvs;
         let is_current = |id: &str| {
             let key = format!("{SERVERS_PREFIX}{id}");
             let stage = rotation.stage().to_string();
@@ -148,7 +159,7 @@ impl CaRotationApi {
 
     async fn advance(&self, request: RotationRequest) -> Result<(), Status> {
         let conflict = |message: &str| Status::failure(409, "Conflict", message);
-        let (current, revision) = read(&*self.store.kv()).await.map_err(internal)?;
+        let (current, revision) = read(&*self.kv).await.map_err(internal)?;
         let is_overlapping = current.as_ref().is_some_and(Rotation::is_overlapping);
         if request.finish != is_overlapping {
             let state = if is_overlapping { "a CA rotation is already" } else { "no CA rotation is" };
@@ -157,7 +168,7 @@ impl CaRotationApi {
         if let Some(current) = &current {
             let pending = self.pending_servers(current).await.map_err(internal)?;
             // Skipping a member would lock it out, which could cost the quorum.
-            let may_skip = request.force && self.store.is_external();
+            let may_skip = request.force && matches!(self.servers, Servers::Claims(_));
             if self.stage != current.stage() || !(pending.is_empty() || may_skip) {
                 return Err(conflict(&format!(
                     "restart or remove these servers first: {}",
@@ -171,7 +182,7 @@ impl CaRotationApi {
         };
         let put = PutRequest::new(ROTATION_KEY, serde_json::to_vec(&next).map_err(Status::internal)?);
         let request = TxnRequest::put_if_unchanged(put, revision);
-        match self.store.kv().txn(request).await.map_err(Status::internal)?.succeeded {
+        match self.kv.txn(request).await.map_err(Status::internal)?.succeeded {
             true => Ok(()),
             false => Err(conflict("the CA rotation was changed concurrently")),
         }

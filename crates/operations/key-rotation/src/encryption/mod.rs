@@ -33,14 +33,14 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use guard::RetiredKeyGuard;
+pub use guard::RetiredKeyGuard;
 pub use record::Phase;
 use record::{KeyRecord, SealingKey};
 
 /// The path that takes a [`StepRequest`] by POST and returns a [`StepResponse`].
 pub const PATH: &str = "/coracle/v1/encryption/rotate";
 /// The prefix of each [`status_key`].
-pub(crate) const STATUS_PREFIX: &str = "/coracle/keyring/members/";
+pub const STATUS_PREFIX: &str = "/coracle/keyring/members/";
 /// How often the record is read again in case a change was missed, and how soon a failure is retried.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of queued requests. Further ones wait.
@@ -65,7 +65,7 @@ pub struct StepResponse {
 type Request = (StepRequest, oneshot::Sender<Result<StepResponse, Status>>);
 
 /// Keeps this server's keys up to date, and executes rotation steps.
-pub(crate) struct KeyManager {
+pub struct KeyManager {
     store: Arc<Embedded>,
     sealing_key: SealingKey,
     /// `pki/encryption.yaml`.
@@ -81,7 +81,7 @@ impl KeyManager {
     ///
     /// # Errors
     /// If the store fails.
-    pub(crate) async fn install(
+    pub async fn install(
         dir: &Path,
         store: &Arc<Embedded>,
         pki: &Pki,
@@ -102,7 +102,12 @@ impl KeyManager {
         }))
     }
 
-    pub(crate) async fn run(mut self, api: Handle, shutdown: CancellationToken) -> Result<(), Infallible> {
+    /// Follows the key record and performs the steps of rotations until `shutdown`.
+    pub fn run(self, api: Handle, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Infallible>> {
+        Box::pin(self.run_inner(api, shutdown))
+    }
+
+    async fn run_inner(mut self, api: Handle, shutdown: CancellationToken) -> Result<(), Infallible> {
         let running = async {
             loop {
                 // Watch first, so that no change after the sync is missed.
@@ -154,7 +159,7 @@ impl KeyManager {
 ///
 /// # Errors
 /// If the store fails.
-pub(crate) async fn withdraw(store: &Embedded) -> Result<()> {
+pub async fn withdraw(store: &Embedded) -> Result<()> {
     let range = KeyRange::Key(status_key(store.member_id()).into());
     let delete = Op::Delete(DeleteRequest { range, prev_kv: false });
     let deleted = store.txn(TxnRequest { success: vec![delete], ..TxnRequest::default() }).await;
@@ -165,7 +170,7 @@ pub(crate) async fn withdraw(store: &Embedded) -> Result<()> {
 ///
 /// # Errors
 /// If the store fails.
-pub(crate) async fn current_config(kv: &dyn Kv, keys: &Keys) -> Result<Option<String>> {
+pub async fn current_config(kv: &dyn Kv, keys: &Keys) -> Result<Option<String>> {
     let (record, revision) = KeyRecord::read(kv, &SealingKey::derive(keys)?).await?;
     if record.is_none() && revision != 0 {
         tracing::warn!(
@@ -176,7 +181,7 @@ pub(crate) async fn current_config(kv: &dyn Kv, keys: &Keys) -> Result<Option<St
 }
 
 /// The store key under which a member reports the generation that it has loaded.
-pub(crate) fn status_key(member: u64) -> String {
+pub fn status_key(member: u64) -> String {
     format!("{STATUS_PREFIX}{member:x}")
 }
 

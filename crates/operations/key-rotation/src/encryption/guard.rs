@@ -20,13 +20,14 @@ pub(super) fn retired_key(id: u32) -> String {
 }
 
 /// The store as the API server sees it.
-pub(crate) struct RetiredKeyGuard {
+pub struct RetiredKeyGuard {
     kv: Arc<dyn Kv>,
     secrets_prefix: String,
 }
 
 impl RetiredKeyGuard {
-    pub(crate) fn new(kv: Arc<dyn Kv>) -> Self {
+    /// Guards the writes to `kv`.
+    pub fn new(kv: Arc<dyn Kv>) -> Self {
         Self { kv, secrets_prefix: coracle_apiserver::key_prefix("", "secrets") }
     }
 

@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use crate::ca_rotation::CaRotationApi;
 
 /// The server's endpoint for renewing expired node certificates.
-pub(crate) struct ExpiredCertApi {
+pub struct ExpiredCertApi {
     pki: Arc<Pki>,
     /// The CAs that rotations have retired, as PEM.
     retired_cas: String,
@@ -37,12 +37,13 @@ pub(crate) struct ExpiredCertApi {
 }
 
 impl ExpiredCertApi {
-    pub(crate) fn new(pki: Arc<Pki>, retired_cas: String, rotation: Arc<CaRotationApi>) -> Self {
+    /// Creates the API. `retired_cas` holds the CAs that rotations have replaced, as PEM.
+    pub fn new(pki: Arc<Pki>, retired_cas: String, rotation: Arc<CaRotationApi>) -> Self {
         Self { pki, retired_cas, rotation, client: OnceLock::new() }
     }
 
     /// Reads Nodes through this client, for as long as the caller keeps it.
-    pub(crate) fn set_client(&self, client: &Arc<kube::Client>) {
+    pub fn set_client(&self, client: &Arc<kube::Client>) {
         self.client.get_or_init(|| Arc::downgrade(client));
     }
 

@@ -27,7 +27,7 @@ enum KeyUse {
 ///
 /// # Errors
 /// If the server would use a retired key by default, or the store cannot be read.
-pub(crate) async fn check_retirement(
+pub async fn check_retirement(
     kv: &dyn Kv,
     pki: &Pki,
     flags: &SecurityConfig,

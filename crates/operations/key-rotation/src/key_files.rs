@@ -14,7 +14,7 @@ use coracle_store::Kv;
 use coracle_util::durable;
 
 /// The remedy for a server file that cannot be rebuilt.
-pub(crate) const RESTORE_HINT: &str = "run `coracle backup restore`, or if other servers are running, \
+pub const RESTORE_HINT: &str = "run `coracle backup restore`, or if other servers are running, \
     remove this one with `coracle store member rm` and join it again with an empty data directory";
 
 const COPY_HINT: &str = "copy the file from another server of this cluster";
@@ -25,7 +25,7 @@ const CAS: [&str; 3] = ["ca", "peer-ca", "front-proxy-ca"];
 ///
 /// # Errors
 /// If the cluster exists and one of its key files is missing, unreadable or corrupt.
-pub(super) fn prepare(dir: &Path, has_record: bool) -> Result<()> {
+pub fn prepare(dir: &Path, has_record: bool) -> Result<()> {
     let pki = dir.join("pki");
     // Both are created only after the keys.
     if !has_record && !dir.join("store").exists() {
@@ -38,7 +38,7 @@ pub(super) fn prepare(dir: &Path, has_record: bool) -> Result<()> {
 ///
 /// # Errors
 /// If one is missing, unreadable or corrupt.
-pub(crate) fn check_all(dir: &Path) -> Result<()> {
+pub fn check_all(dir: &Path) -> Result<()> {
     let pki = dir.join("pki");
     for name in CAS {
         check(&pki.join(format!("{name}.crt")), is_intact_ca)?;
@@ -53,7 +53,7 @@ pub(crate) fn check_all(dir: &Path) -> Result<()> {
 ///
 /// # Errors
 /// If the keys decrypt none of them, or the store fails.
-pub(crate) async fn check_encryption(dir: &Path, encryption: &Encryption, kv: &dyn Kv) -> Result<()> {
+pub async fn check_encryption(dir: &Path, encryption: &Encryption, kv: &dyn Kv) -> Result<()> {
     ensure!(
         !encryption.decrypts_no_secret(kv).await.context("failed to read Secrets from the datastore")?,
         anyhow!(

@@ -18,7 +18,7 @@ const KEY: &str = "/coracle/pki/renewed-cas";
 ///
 /// # Errors
 /// If the store cannot be read, or a file cannot be written.
-pub(crate) async fn apply(kv: &dyn Kv, pki: &Pki, pki_dir: &Path) -> Result<bool> {
+pub async fn apply(kv: &dyn Kv, pki: &Pki, pki_dir: &Path) -> Result<bool> {
     let (mut renewed, revision) = read(kv).await?;
     if renewed.renew_due(pki, Timestamp::now().as_second()).context("failed to renew the CA certificates")? {
         let put = PutRequest::new(KEY, renewed.to_pem());
