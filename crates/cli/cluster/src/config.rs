@@ -4,13 +4,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use anyhow::{anyhow, bail, ensure};
+use coracle_backup::service::BackupSchedule;
 use coracle_cri_server::{Isolation, WorkerConfig};
 use coracle_hint::WithHint as _;
 use coracle_kubelet::plan::eviction;
 use coracle_kubelet::{FakeSpec, Settings};
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::SecurityConfig;
-use coracle_server::{BackupSchedule, ConsoleConfig, Datastore, Overrides, RegistryConfig};
+use coracle_server::{ConsoleConfig, Datastore, Overrides, RegistryConfig};
 use ipnet::Ipv4Net;
 
 use crate::node_spec::NodeSpec;

@@ -8,6 +8,7 @@ use coracle_apiserver::Extension;
 use coracle_apiserver::config::{
     Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, ServiceRanges, TOKEN_ISSUER,
 };
+use coracle_backup::service::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
 use coracle_controllers::TokenSigner;
 use coracle_key_rotation::ca_rotation::{CaRotationApi, Servers};
 use coracle_key_rotation::encryption;
@@ -22,7 +23,7 @@ use coracle_uplink::Hub;
 use crate::address_ranges::{self, AddressRangesApi};
 use crate::apps::AppsMount;
 use crate::apps_journal::AppsJournal;
-use crate::backup::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
+use crate::backup;
 use crate::config::ServerConfig;
 use crate::console::Console;
 use crate::controllers::legacy_token_signer;
@@ -94,7 +95,7 @@ pub(crate) async fn build_api_server(
     }
     let key_values = Arc::new(KeyValueApi::new(store.kv(), config.key_value_quota_bytes));
     api.mounts.push(key_values.clone());
-    let volume_backups = Arc::new(VolumeBackupService::new(config)?);
+    let volume_backups = Arc::new(VolumeBackupService::new(&backup::config(config))?);
     let volume_backup_api = Arc::new(VolumeBackupApi::new(volume_backups.clone(), &api.kubelets));
     api.mounts.push(volume_backup_api.clone());
     let apps = Arc::new(AppsMount(coracle_apps_api::Service::new(coracle_apps_api::Config {
@@ -209,7 +210,8 @@ fn api_config(
         audit: None,
     };
     if !config.ephemeral {
-        api.mounts.push(Arc::new(BackupApi::new(BackupSource::new(config, store, registry.clone()))));
+        let source = BackupSource::new(&backup::config(config), store.embedded().cloned(), registry.clone());
+        api.mounts.push(Arc::new(BackupApi::new(source)));
     }
     if let Some(controls) = &config.test_controls {
         (api.clock, api.faults) = (controls.clock.clone(), Some(controls.faults.clone()));

@@ -1,11 +1,9 @@
 //! The configuration of a server.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use coracle_backup::Destination;
+use coracle_backup::service::BackupSchedule;
 use coracle_controllers::AcmeConfig;
 use coracle_pki::SecurityConfig;
 use ipnet::Ipv4Net;
@@ -90,17 +88,6 @@ impl ServerConfig {
     pub(crate) fn advertise(&self) -> IpAddr {
         self.advertise.unwrap_or_else(|| reachable(self.listen).ip())
     }
-}
-
-/// When and where a server stores backups.
-#[derive(Debug, Clone)]
-pub struct BackupSchedule {
-    /// The time between scheduled backups; zero disables them.
-    pub interval: Duration,
-    /// The number of this server's scheduled backups to retain.
-    pub retention: NonZeroUsize,
-    /// The directory or bucket.
-    pub destination: Destination,
 }
 
 /// Settings of the cluster's image registry.

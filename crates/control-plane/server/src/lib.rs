@@ -33,7 +33,7 @@ mod status;
 mod store;
 pub mod test_controls;
 
-pub use config::{BackupSchedule, RegistryConfig, ServerConfig};
+pub use config::{RegistryConfig, ServerConfig};
 pub use console::ConsoleConfig;
 pub use coracle_apiserver::simulated;
 pub use coracle_keyvalue_server::KEY_VALUE_QUOTA_BYTES;
@@ -46,8 +46,4 @@ pub use server::Server;
 use coracle_metrics::{Definition, MetricSet as _};
 
 /// The metrics that this crate defines.
-pub const METRICS: &[&[Definition]] = &[
-    backup::BackupMetrics::DEFINITIONS,
-    backup::VolumeBackupMetrics::DEFINITIONS,
-    status::UplinkMetrics::DEFINITIONS,
-];
+pub const METRICS: &[&[Definition]] = &[status::UplinkMetrics::DEFINITIONS];

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use coracle_api::user::UserInfo;
+use coracle_backup::service::{BackupScheduler, BackupSource, VolumeScheduler};
 use coracle_bootstrap::kubeconfig::kubeconfig_text;
 use coracle_client::events::Recorder;
 use coracle_client::leader::{Durations, Elector};
@@ -27,7 +28,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::apiserver::{ApiServerParts, build_api_server};
-use crate::backup::{self, BackupScheduler, BackupSource, VolumeScheduler};
+use crate::backup;
 use crate::client_metrics::ServerClientMetrics;
 use crate::config::{ServerConfig, reachable};
 use crate::console::Console;
@@ -206,10 +207,11 @@ impl Server {
             );
         }
         let client = server.client(admin(), server.client_options("backup"));
-        let volumes = VolumeScheduler::new(volume_backups, client.clone(), &config);
+        let backups = backup::config(&config);
+        let volumes = VolumeScheduler::new(volume_backups, client.clone(), &backups);
         server.tasks.spawn("volume backups", volumes.run(server.informers.clone(), server.stop.clone()));
         if let Some((schedule, log)) = config.backups.clone().zip(status.backups.clone()) {
-            let source = BackupSource::new(&config, &server.store, registry);
+            let source = BackupSource::new(&backups, server.store.embedded().cloned(), registry);
             let scheduler = BackupScheduler::new(schedule, source, log, client);
             server.tasks.spawn("backup scheduler", scheduler.run(server.stop.clone()));
         }

@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
+use coracle_backup::service::BackupLog;
 use coracle_bootstrap::expiry::{Certificate, CertificatesInUse};
 use coracle_metrics::{Component, Exposition, MetricSet as _, Registration, Source, metrics};
 use coracle_store::{KeyRange, RangeRequest};
@@ -19,7 +20,6 @@ use futures::future::{BoxFuture, join_all};
 use http::{Method, Request, StatusCode};
 use serde_json::{Map, Value, json};
 
-use crate::backup::BackupLog;
 use crate::config::ServerConfig;
 use crate::membership::MemberIdentity;
 use crate::node_leases::HEARTBEAT_TIMEOUT;

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
+use coracle_backup::service::BackupSchedule;
 use coracle_backup::{Destination, Location};
 use coracle_controllers::AcmeConfig;
 use coracle_hint::WithHint as _;
-use coracle_server::{BackupSchedule, ConsoleConfig, Datastore, RegistryConfig};
+use coracle_server::{ConsoleConfig, Datastore, RegistryConfig};
 
 use crate::cli::{AcmeArgs, BackupScheduleArgs, ConsoleArgs, DatastoreArgs, RegistryArgs};
 

@@ -14,7 +14,6 @@ use coracle_api::status::Status;
 use coracle_apiserver::config::{Access, Kubelets, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_apps_api::{Backup, VolumeBackups};
-use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup};
 use coracle_uplink::Hub;
 use coracle_util::fair::{Quota, Share};
 use futures::StreamExt as _;
@@ -24,7 +23,8 @@ use jiff::Timestamp;
 
 use super::claims::record_backup;
 use super::service::{VolumeBackupService, storage_error};
-use crate::backup::api::RESOURCE;
+use crate::service::api::RESOURCE;
+use crate::volumes::{ClaimId, Kind, VolumeBackup};
 
 const PREFIX: &str = "/coracle/v1/volume-backups/";
 /// Concurrent requests, of which a namespace gets at most half. Further ones get 429.
@@ -37,7 +37,7 @@ const LIST_BYTES_MAX: usize = 1 << 20;
 type Server = Option<SocketAddr>;
 
 /// The volume backups of the cluster.
-pub(crate) struct VolumeBackupApi {
+pub struct VolumeBackupApi {
     service: Arc<VolumeBackupService>,
     hub: Hub,
     /// Authenticates as a server.
@@ -120,7 +120,8 @@ impl Mount for VolumeBackupApi {
 }
 
 impl VolumeBackupApi {
-    pub(crate) fn new(service: Arc<VolumeBackupService>, kubelets: &Kubelets) -> Self {
+    /// Creates the API. It reaches other servers with the credentials in `kubelets`.
+    pub fn new(service: Arc<VolumeBackupService>, kubelets: &Kubelets) -> Self {
         let peer_client = coracle_http_client::Client::direct((*kubelets.tls).clone());
         Self { service, hub: kubelets.hub.clone(), peer_client, requests: Quota::new(REQUESTS_MAX) }
     }

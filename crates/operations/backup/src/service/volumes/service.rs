@@ -8,8 +8,6 @@ use std::time::Duration;
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
 use coracle_api::status::Status;
-use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup, VolumeStore};
-use coracle_backup::{Destination, Error, Location};
 use coracle_client::{Api, error_chain};
 use coracle_objects::storage::claim::volume_of;
 use coracle_util::backoff::Backoff;
@@ -22,8 +20,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::claims::{Volume, is_name, unavailable};
-use crate::backup::scheduler::cluster_id;
-use crate::config::ServerConfig;
+use crate::service::config::Config;
+use crate::service::scheduler::cluster_id;
+use crate::volumes::{ClaimId, Kind, VolumeBackup, VolumeStore};
+use crate::{Destination, Error, Location};
 
 /// Concurrent transfers, each with a thread and up to 16 MiB. Others wait. The limits are staggered so that no
 /// volume, node or namespace can hold up the rest.
@@ -46,7 +46,7 @@ const ERROR_BYTES_MAX: usize = 1 << 10;
 const DEFAULT_RETENTION: usize = 5;
 
 /// This server's volume backups.
-pub(crate) struct VolumeBackupService {
+pub struct VolumeBackupService {
     pub(super) store: VolumeStore,
     /// Weak, since the API server that it calls holds this.
     client: OnceLock<Weak<Client>>,
@@ -57,13 +57,19 @@ pub(crate) struct VolumeBackupService {
 }
 
 impl VolumeBackupService {
-    pub(crate) fn new(config: &ServerConfig) -> Result<Self, Error> {
-        let (destination, retention) = match &config.backups {
+    /// Creates the service.
+    ///
+    /// # Errors
+    /// If the default destination is invalid.
+    pub fn new(config: &Config) -> Result<Self, Error> {
+        let (destination, retention) = match &config.schedule {
             Some(schedule) => (schedule.destination.clone(), schedule.retention.get()),
-            None => (Destination::new(Location::default_in(&config.dir), Vec::new())?, DEFAULT_RETENTION),
+            None => {
+                (Destination::new(Location::default_in(&config.data_dir), Vec::new())?, DEFAULT_RETENTION)
+            }
         };
         Ok(Self {
-            store: VolumeStore::new(destination, &config.name, retention),
+            store: VolumeStore::new(destination, &config.server_name, retention),
             client: OnceLock::new(),
             by_namespace_and_node: Turns::new(Semaphore::MAX_PERMITS, TRANSFERS_PER_NAMESPACE_AND_NODE_MAX),
             by_node: Turns::new(Semaphore::MAX_PERMITS, TRANSFERS_PER_NODE_MAX),

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_backup::schedule::ScheduledBackup;
 use coracle_metrics::{Exposition, MetricSet as _, Source, metrics};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::config::BackupSchedule;
+use crate::schedule::ScheduledBackup;
+use crate::service::config::BackupSchedule;
 
 /// Maximum number of backups in the status. Older ones are omitted.
 const RECENT_MAX: usize = 10;
@@ -36,12 +36,12 @@ metrics! {
 
 /// Records what the scheduler does. Clones share the state.
 #[derive(Clone)]
-pub(crate) struct BackupLog(Arc<Mutex<BackupStatus>>);
+pub struct BackupLog(Arc<Mutex<BackupStatus>>);
 
 /// A schedule and its results. Times are in Unix seconds.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct BackupStatus {
+pub struct BackupStatus {
     interval_seconds: u64,
     retention: usize,
     destination: String,
@@ -73,7 +73,8 @@ struct Archive {
 }
 
 impl BackupLog {
-    pub(crate) fn new(schedule: &BackupSchedule) -> Self {
+    /// Creates a log without any attempts.
+    pub fn new(schedule: &BackupSchedule) -> Self {
         Self(Arc::new(Mutex::new(BackupStatus {
             interval_seconds: schedule.interval.as_secs(),
             retention: schedule.retention.get(),
@@ -82,7 +83,8 @@ impl BackupLog {
         })))
     }
 
-    pub(crate) fn status(&self) -> BackupStatus {
+    /// Returns the current status, for the server status API.
+    pub fn status(&self) -> BackupStatus {
         self.0.lock().clone()
     }
 

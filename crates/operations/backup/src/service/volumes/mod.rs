@@ -10,6 +10,7 @@ mod claims;
 mod scheduler;
 mod service;
 
-pub(crate) use api::VolumeBackupApi;
-pub(crate) use scheduler::{VolumeBackupMetrics, VolumeScheduler};
-pub(crate) use service::VolumeBackupService;
+pub use api::VolumeBackupApi;
+pub(crate) use scheduler::VolumeBackupMetrics;
+pub use scheduler::VolumeScheduler;
+pub use service::VolumeBackupService;

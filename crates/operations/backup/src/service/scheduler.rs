@@ -7,10 +7,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use coracle_backup::schedule::Series;
-use coracle_backup::{Contents, Location};
 use coracle_client::Api;
 use coracle_client::events::{Recorder, Type};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, ObjectReference};
 use tokio::task::spawn_blocking;
@@ -18,7 +17,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::source::BackupSource;
 use super::status::BackupLog;
-use crate::config::BackupSchedule;
+use crate::schedule::Series;
+use crate::service::config::BackupSchedule;
+use crate::{Contents, Location};
 
 /// The delay after startup. It prevents a server that restarts in a loop from spending its time on backups.
 pub(super) const START_DELAY: Duration = Duration::from_secs(60);
@@ -30,7 +31,7 @@ const NAMESPACE: &str = "kube-system";
 const CLUSTER_ID_CHARS: usize = 8;
 
 /// Runs a [`BackupSchedule`].
-pub(crate) struct BackupScheduler {
+pub struct BackupScheduler {
     schedule: BackupSchedule,
     source: BackupSource,
     log: BackupLog,
@@ -39,18 +40,18 @@ pub(crate) struct BackupScheduler {
 }
 
 impl BackupScheduler {
-    pub(crate) fn new(
-        schedule: BackupSchedule,
-        source: BackupSource,
-        log: BackupLog,
-        client: kube::Client,
-    ) -> Self {
+    /// Creates a scheduler that records its attempts in `log`, and as Events through `client`.
+    pub fn new(schedule: BackupSchedule, source: BackupSource, log: BackupLog, client: kube::Client) -> Self {
         let events = Recorder::new(client.clone(), "backup-scheduler", &source.server);
         Self { schedule, source, log, namespaces: Api::all(client), events }
     }
 
     /// Runs until `stop`. Failed backups are reported and retried.
-    pub(crate) async fn run(self, stop: CancellationToken) -> Result<()> {
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<()>> {
+        Box::pin(self.run_inner(stop))
+    }
+
+    async fn run_inner(self, stop: CancellationToken) -> Result<()> {
         let schedule = async {
             // If the destination cannot be listed, the first attempt reports why.
             let until_due = self.list_stored().await.map(|(_, until_due)| until_due).unwrap_or_default();

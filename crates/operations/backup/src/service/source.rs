@@ -6,16 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_apiserver::config::Encryption;
-use coracle_backup::{Contents, KeyFiles, check_not_restoring, link_external_key};
 use coracle_key_rotation::key_files;
 use coracle_store::{Embedded, KeyRange, Kv as _, RangeRequest, snapshot_stopped_store};
-use coracle_util::host::host_name;
 use futures::future::BoxFuture;
 use tokio::task::spawn_blocking;
 
-use crate::config::ServerConfig;
-use crate::membership::MemberRecord;
-use crate::store::Store;
+use crate::service::config::Config;
+use crate::{Contents, KeyFiles};
 
 /// How often to take the snapshot again because the keys changed at the same time.
 const ATTEMPTS_MAX: usize = 5;
@@ -24,7 +21,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server's data.
 #[derive(Clone)]
-pub(crate) struct BackupSource {
+pub struct BackupSource {
     pub(super) server: String,
     dir: PathBuf,
     /// `None` with an external etcd.
@@ -35,14 +32,32 @@ pub(crate) struct BackupSource {
 }
 
 impl BackupSource {
-    pub(crate) fn new(config: &ServerConfig, store: &Store, registry: coracle_registry::Service) -> Self {
+    /// Creates the source of a running server. `store` is `None` with an external etcd.
+    pub fn new(config: &Config, store: Option<Arc<Embedded>>, registry: coracle_registry::Service) -> Self {
         Self {
-            server: config.name.clone(),
-            dir: config.dir.clone(),
-            store: store.embedded().cloned(),
+            server: config.server_name.clone(),
+            dir: config.data_dir.clone(),
+            store,
             registry,
-            uses_generated_keys: config.security.encryption_provider_config.is_none(),
+            uses_generated_keys: config.uses_generated_keys,
         }
+    }
+
+    /// Collects the data of the stopped server in `dir`, which the caller has locked.
+    ///
+    /// # Errors
+    /// If the directory holds no server, or its data is incomplete or corrupt.
+    pub fn stopped_contents(dir: &Path, has_external_store: bool) -> BoxFuture<'static, Result<Contents>> {
+        let dir = dir.to_owned();
+        Box::pin(async move {
+            let keys = read_keys(&dir).await?;
+            let snapshot = if has_external_store {
+                None
+            } else {
+                Some(snapshot_stopped_store(&dir.join("store")).await?)
+            };
+            Ok(spawn_blocking(move || Contents::new(&dir, keys, snapshot)).await??)
+        })
     }
 
     /// Waits until this server has every acknowledged write, and repairs its image blobs. Returns whether it has all
@@ -86,50 +101,6 @@ impl BackupSource {
         }
         bail!("the keys are being rotated; try again")
     }
-}
-
-/// Collects the data of the stopped server in `dir`, which the caller has locked. Needs no quorum.
-///
-/// # Errors
-/// If the directory holds no server, or its data is incomplete or corrupt.
-pub fn stopped_server_contents(dir: &Path) -> BoxFuture<'_, Result<Contents>> {
-    Box::pin(stopped_server_contents_inner(dir))
-}
-
-async fn stopped_server_contents_inner(dir: &Path) -> Result<Contents> {
-    check_not_restoring(dir)?;
-    let keys = read_keys(dir).await?;
-    let store = dir.join("store");
-    // Only a server with an external etcd has a record without a peer address.
-    let is_external =
-        !store.exists() && MemberRecord::load(dir)?.is_some_and(|record| record.peer_address.is_empty());
-    let snapshot = if is_external { None } else { Some(snapshot_stopped_store(&store).await?) };
-    let dir = dir.to_owned();
-    Ok(spawn_blocking(move || Contents::new(&dir, keys, snapshot)).await??)
-}
-
-/// Returns the name of the server in `dir`, for naming its backups.
-///
-/// # Errors
-/// If its member record is corrupt.
-pub fn server_name(dir: &Path) -> Result<String> {
-    Ok(MemberRecord::load(dir)?.map_or_else(host_name, |record| record.name))
-}
-
-/// Checks that no restore is incomplete, and makes the key files that flags refer to part of backups.
-pub(crate) fn prepare_data_dir(config: &ServerConfig) -> Result<()> {
-    if config.ephemeral {
-        return Ok(());
-    }
-    check_not_restoring(&config.dir)?;
-    for (flag, file) in [
-        ("encryption-provider-config", &config.security.encryption_provider_config),
-        ("service-account-signing-key-file", &config.security.service_account_signing_key_file),
-    ] {
-        // A missing file is reported when it is read, and a pipe cannot be backed up.
-        link_external_key(&config.dir, flag, file.as_deref().filter(|file| file.is_file()))?;
-    }
-    Ok(())
 }
 
 async fn read_keys(dir: &Path) -> Result<KeyFiles> {

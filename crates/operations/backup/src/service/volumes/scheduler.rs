@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_api::status::Status;
-use coracle_backup::volumes::{ClaimId, Kind};
 use coracle_client::events::{Recorder, Type};
 use coracle_client::{Api, Informer, Informers, ObjectKey};
 use coracle_metrics::{Component, Exposition, MetricSet as _, Registry, Source, metrics};
@@ -24,8 +23,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::claims::{last_backup, record_backup, unavailable};
 use super::service::VolumeBackupService;
-use crate::backup::scheduler::{RETRY_DELAY, START_DELAY, cluster_id};
-use crate::config::ServerConfig;
+use crate::service::config::Config;
+use crate::service::scheduler::{RETRY_DELAY, START_DELAY, cluster_id};
+use crate::volumes::{ClaimId, Kind};
 
 /// The delay after a first failure. It doubles up to [`RETRY_DELAY`].
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(15);
@@ -45,7 +45,7 @@ metrics! {
 
 /// Runs this server's scheduled volume backups.
 #[derive(Clone)]
-pub(crate) struct VolumeScheduler {
+pub struct VolumeScheduler {
     service: Arc<VolumeBackupService>,
     client: Arc<kube::Client>,
     server: String,
@@ -58,19 +58,16 @@ pub(crate) struct VolumeScheduler {
 
 impl VolumeScheduler {
     /// Lends `client` to the service until the scheduler stops.
-    pub(crate) fn new(
-        service: Arc<VolumeBackupService>,
-        client: kube::Client,
-        config: &ServerConfig,
-    ) -> Self {
+    pub fn new(service: Arc<VolumeBackupService>, client: kube::Client, config: &Config) -> Self {
         let client = Arc::new(client);
-        let interval = config.backup_schedule().map(|schedule| schedule.interval);
+        let interval =
+            config.schedule.as_ref().map(|schedule| schedule.interval).filter(|interval| !interval.is_zero());
         service.set_client(&client);
-        let expires = !config.ephemeral && (config.controllers || interval.is_some());
+        let expires = config.expires_volume_backups;
         Self {
             service,
             client,
-            server: config.name.clone(),
+            server: config.server_name.clone(),
             metrics: config.metrics.clone(),
             interval,
             expires,
@@ -78,7 +75,15 @@ impl VolumeScheduler {
     }
 
     /// Runs until `stop`.
-    pub(crate) async fn run(self, informers: Informers, stop: CancellationToken) -> anyhow::Result<()> {
+    pub fn run(
+        self,
+        informers: Informers,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(self.run_inner(informers, stop))
+    }
+
+    async fn run_inner(self, informers: Informers, stop: CancellationToken) -> anyhow::Result<()> {
         let work = futures::future::join(self.watch_claims(&informers), self.expire_periodically());
         stop.run_until_cancelled(Box::pin(work)).await;
         stop.cancelled().await;

@@ -32,13 +32,14 @@ const DOWNLOADS_MAX: usize = 2;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Serves backups of this server.
-pub(crate) struct BackupApi {
+pub struct BackupApi {
     source: BackupSource,
     downloads: Arc<Semaphore>,
 }
 
 impl BackupApi {
-    pub(crate) fn new(source: BackupSource) -> Self {
+    /// Serves backups of `source` at [`PATH`].
+    pub fn new(source: BackupSource) -> Self {
         Self { source, downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
     }
 

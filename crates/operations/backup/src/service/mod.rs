@@ -1,0 +1,19 @@
+//! Backups of a server: on request (`api`), on a schedule (`scheduler`), and from a stopped server's data directory.
+//! `volumes` backs up the volumes of claims.
+
+mod api;
+mod config;
+mod scheduler;
+mod source;
+mod status;
+mod volumes;
+
+pub use api::{BackupApi, PATH, QUORUM_HEADER, SIZE_HEADER};
+pub use config::{BackupSchedule, Config};
+pub use scheduler::BackupScheduler;
+pub use source::BackupSource;
+pub use status::{BackupLog, BackupStatus};
+pub use volumes::{VolumeBackupApi, VolumeBackupService, VolumeScheduler};
+
+pub(crate) use status::BackupMetrics;
+pub(crate) use volumes::VolumeBackupMetrics;
