@@ -6,16 +6,15 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use coracle_http_client::{Incoming, full, send_over};
 use coracle_objects::gateway::SERVER;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use http::{Request, Response, StatusCode, header};
 use tokio::net::TcpStream;
 
 /// Time to connect. It is short, because every deployment waits this long if a firewall drops the packets.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for the whole probe, which allows for a busy gateway. The gateway counts as unreachable after either timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How much of the response is read, in bytes.
-const RESPONSE_BYTES_MAX: u64 = 4096;
 
 /// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,30 +27,36 @@ pub(crate) enum Route {
 }
 
 pub(crate) async fn probe(gateway: SocketAddr, host: &str) -> Route {
-    let host = host.replace('*', "any");
-    let request =
-        format!("OPTIONS / HTTP/1.1\r\nhost: {host}\r\nmax-forwards: 0\r\nconnection: close\r\n\r\n");
-    let exchange = async {
-        let mut stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(gateway)).await??;
-        let mut response = Vec::new();
-        stream.write_all(request.as_bytes()).await?;
-        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await.map(|_| response)
-    };
-    match tokio::time::timeout(PROBE_TIMEOUT, exchange).await {
-        Ok(Ok(response)) if !response.is_empty() => classify(&String::from_utf8_lossy(&response)),
+    match tokio::time::timeout(PROBE_TIMEOUT, send(gateway, host)).await {
+        Ok(Some(response)) => classify(&response),
         _ => Route::Unreachable,
     }
 }
 
+async fn send(gateway: SocketAddr, host: &str) -> Option<Response<Incoming>> {
+    let request = Request::options("/")
+        .header(header::HOST, host.replace('*', "any"))
+        .header(header::MAX_FORWARDS, 0)
+        .body(full(""))
+        .ok()?;
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(gateway)).await.ok()?.ok()?;
+    send_over(stream, request).await.ok()
+}
+
 /// Redirects and access control show that the route exists.
-fn classify(response: &str) -> Route {
-    let is_own = response.lines().any(|line| line.strip_prefix("server: ") == Some(SERVER));
-    let code = response.split(' ').nth(1).unwrap_or_default();
-    if is_own && (code == "404" || code.starts_with('5')) { Route::Missing } else { Route::Ready }
+fn classify(response: &Response<Incoming>) -> Route {
+    let is_own = response.headers().get(header::SERVER).is_some_and(|server| server == SERVER);
+    let status = response.status();
+    if is_own && (status == StatusCode::NOT_FOUND || status.is_server_error()) {
+        Route::Missing
+    } else {
+        Route::Ready
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt as _;
     use tokio::net::TcpListener;
 
     use super::*;

@@ -10,6 +10,7 @@
 
 mod connector;
 
+use std::path::Path;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use hyper_util::client::legacy::connect::{Connection, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixStream;
 use tower::util::{MapErr, MapResponse};
 use tower::{BoxError, Service};
 
@@ -69,6 +71,17 @@ impl Client {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         Self::new(tcp, tls)
+    }
+
+    /// Creates a client that sends every request to a Unix socket, using HTTP/2 without TLS.
+    #[must_use]
+    pub fn unix_http2(socket: &Path) -> Self {
+        let socket = socket.to_owned();
+        let connector = tower::service_fn(move |_: Uri| {
+            let connecting = UnixStream::connect(socket.clone());
+            async { connecting.await.map(TokioIo::new) }
+        });
+        Self::from_builder(legacy::Builder::new(TokioExecutor::new()).http2_only(true), connector)
     }
 
     /// Creates a client that opens connections with `connector`.

@@ -7,14 +7,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::ArgMatches;
 use coracle_hint::WithHint as _;
-use coracle_http_client::{full, read_body};
+use coracle_http_client::{Client, Incoming, full, read_body};
 use coracle_kubelet::local_api::{ContainerStatus, NodeStatus, SOCKET, StoreUsage};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::UnixStream;
 
 use super::install::SYSTEM_DATA_DIR;
 use super::output;
@@ -118,7 +114,7 @@ pub(super) async fn running_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, NodeS
         let response = tokio::time::timeout(STATUS_TIMEOUT, status(&socket)).await;
         match response.context("request timed out").flatten() {
             Ok(node) => nodes.push((socket, node)),
-            Err(error) if error.downcast_ref::<io::Error>().is_some_and(is_stopped) => {}
+            Err(error) if error.root_cause().downcast_ref().is_some_and(is_stopped) => {}
             Err(error) => {
                 return Err(error.context(format!("failed to query the agent at {}", socket.display())));
             }
@@ -191,11 +187,7 @@ fn select<'a>(all: &[(&'a Path, &ContainerStatus)], target: &DeviceContainer) ->
 
 async fn send(socket: &Path, method: Method, path: &str) -> Result<Incoming> {
     let request = Request::builder().method(method).uri(format!("http://localhost{path}")).body(full(""))?;
-    let stream = TokioIo::new(UnixStream::connect(socket).await?);
-    let (mut sender, connection) =
-        http2::handshake::<_, _, coracle_http_client::Body>(TokioExecutor::new(), stream).await?;
-    tokio::spawn(connection);
-    let (head, body) = sender.send_request(request).await?.into_parts();
+    let (head, body) = Client::unix_http2(socket).send_unchanged(request).await?.into_parts();
     if !head.status.is_success() {
         let text = read_body(body, RESPONSE_BYTES_MAX).await?;
         bail!("{}", String::from_utf8_lossy(&text).trim());

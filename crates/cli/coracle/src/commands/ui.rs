@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_hint::{Message, WithHint as _};
+use coracle_http_client::{full, send_over};
 use coracle_util::fair::{self, Client, Gate, Limits, Socket};
 use coracle_util::host::{is_localhost, loopback_ip};
 use http_body_util::{BodyExt as _, Limited};
@@ -157,11 +158,11 @@ impl Upstream {
     async fn plain_address(&self) -> Option<SocketAddr> {
         let address = SocketAddr::new(loopback_ip(&self.host)?, self.port);
         let probe = async {
-            let mut stream = TcpStream::connect(address).await?;
-            let mut status = [0; 12];
-            stream.write_all(b"GET /ui/api/config HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
-            stream.read_exact(&mut status).await?;
-            ensure!(status.ends_with(b" 200"));
+            let request = http::Request::get("/ui/api/config")
+                .header(http::header::HOST, "localhost")
+                .body(full(""))?;
+            let response = send_over(TcpStream::connect(address).await?, request).await?;
+            ensure!(response.status() == http::StatusCode::OK);
             Ok(address)
         };
         timeout(CONNECT_TIMEOUT, probe).await.ok()?.ok()
