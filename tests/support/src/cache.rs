@@ -13,9 +13,9 @@ pub const CODE_CACHE_VARIABLE: &str = "CORACLE_CODE_CACHE_DIR";
 /// on how the runtime rewrites a module before compiling it.
 const COMPILER_FILES: [&str; 4] = [
     "Cargo.lock",
-    "crates/runtime/cri-server/src/engine.rs",
-    "crates/runtime/cri-server/src/go.rs",
-    "crates/runtime/cri-server/src/release_candidate.rs",
+    "crates/runtime/engine/src/config.rs",
+    "crates/runtime/engine/src/go.rs",
+    "crates/runtime/engine/src/release_candidate.rs",
 ];
 const CODE_DIR_PREFIX: &str = "code-";
 

@@ -14,7 +14,8 @@ use coracle_bootstrap::credentials::node_credential;
 use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_client::{ApiServers, ClientMetrics, ClientOptions, ObjectKey, await_condition, user_agent};
-use coracle_cri_server::{HostCommandRunner, Isolation};
+use coracle_containers::host_container::HostCommandRunner;
+use coracle_cri_server::Isolation;
 use coracle_hint::{Message, WithHint as _};
 use coracle_host_commands::HostCommands;
 use coracle_images::local::{open_ephemeral_images, open_node_images, puller};
@@ -91,7 +92,7 @@ impl Cluster {
         config.check_host_commands()?;
         // Warm up the engine while the servers start. Any failure surfaces when the first node starts.
         let _engine = (config.agents > 0 && !config.safe_mode && config.isolation == Isolation::InProcess)
-            .then(|| tokio::task::spawn_blocking(coracle_cri_server::warm_engine));
+            .then(|| tokio::task::spawn_blocking(coracle_wasi::host::warm_engine));
         let dir = match (&config.data_dir, config.ephemeral) {
             (Some(path), true) => DataDir::open_ephemeral(path)?,
             (Some(path), false) => DataDir::open(path)?,

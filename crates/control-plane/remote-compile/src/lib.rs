@@ -22,7 +22,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::response::IntoResponse as _;
 use coracle_apiserver::config::{Access, Mount};
-use coracle_cri_server::remote::{ForeignTarget, PATH_PREFIX, REPOSITORY_HEADER, SIGNATURE_HEADER};
+use coracle_engine::remote::{ForeignTarget, PATH_PREFIX, REPOSITORY_HEADER, SIGNATURE_HEADER};
 use coracle_images::delta;
 use coracle_images::{Blob, CodeCache, Digest};
 use coracle_pki::Pki;

@@ -10,7 +10,7 @@ use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_apps_api::reason::INVALID_MODULE;
 use coracle_apps_api::{ApiServer, Handler, Service};
-use coracle_cri_server::ValidationError;
+use coracle_wasi::ValidationError;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -68,11 +68,11 @@ impl ApiServer for Api<'_> {
             }
             interrupted => Status::service_unavailable(interrupted.to_string()),
         };
-        coracle_cri_server::validate(module).map(move |result| result.map_err(to_status)).boxed()
+        coracle_wasi::validate(module).map(move |result| result.map_err(to_status)).boxed()
     }
 
     fn describe(&self, module: &coracle_images::ModuleInfo) -> serde_json::Value {
-        coracle_cri_server::describe(module)
+        coracle_wasi::describe(module)
     }
 
     fn client_address(&self) -> Option<IpAddr> {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use coracle_apiserver::config::{PolicyRuntime, PolicyRuntimeError};
-use coracle_cri_server::{Functions, Limits};
 use coracle_images::Store;
 use coracle_images::local::open_images;
+use coracle_wasi::{Functions, Limits};
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 

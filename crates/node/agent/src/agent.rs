@@ -56,7 +56,7 @@ pub struct AgentConfig {
     /// Kubelet settings.
     pub settings: Settings,
     /// Lets the built-in runtime run executables of this machine as containers.
-    pub host_commands: Option<Arc<dyn coracle_cri_server::HostCommandRunner>>,
+    pub host_commands: Option<Arc<dyn coracle_containers::host_container::HostCommandRunner>>,
     /// Where the built-in runtime runs guests.
     pub isolation: Isolation,
     /// Gateway settings.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use coracle_cri_server::remote::{
+use coracle_engine::remote::{
     PATH_PREFIX, REPOSITORY_HEADER, RemoteCompileError, RemoteCompiler, SIGNATURE_HEADER, target_name,
 };
 use coracle_images::{

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use coracle_bootstrap::live_credentials::NodeIdentity;
 use coracle_client::ApiServers;
-use coracle_cri_server::{Capacity, HostCommandRunner, Isolation};
+use coracle_containers::host_container::HostCommandRunner;
+use coracle_cri_server::Isolation;
 use coracle_images::Puller;
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pod_network::{Egress, Fabric, TunnelConfig};
 use coracle_uplink::Uplink;
 use coracle_util::tasks::Tasks;
+use coracle_wasi::account::Capacity;
 use tokio_util::sync::CancellationToken;
 
 /// Configuration of a node's network and runtime.

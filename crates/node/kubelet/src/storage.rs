@@ -1,5 +1,5 @@
 //! Storage limits that CRI has no field for, passed as container annotations. Coracle's runtime enforces them
-//! (`coracle-cri-server` documents the format); other runtimes leave that to the kubelet.
+//! (`coracle-containers` documents the format); other runtimes leave that to the kubelet.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,9 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use crate::{compiler, reexec, worker};
+use coracle_engine::compiler;
+use coracle_engine::reexec;
+use coracle_wasi::static_check;
 
 /// Call this first in a program that runs containers, before it starts a thread. In a compiler or worker process,
 /// it does that work and returns the code that the program must exit with.
@@ -15,12 +17,16 @@ use crate::{compiler, reexec, worker};
 #[must_use]
 pub fn run_if_child(purge_heap: fn()) -> Option<ExitCode> {
     let role = std::env::args_os().next().unwrap_or_default();
-    if role != compiler::ARG0 && role != worker::ARG0 {
+    if role != compiler::ARG0 && role != coracle_worker::ARG0 {
         compiler::set_available();
         return None;
     }
     reexec::inherit_settings();
-    let result = if role == worker::ARG0 { worker::main(purge_heap) } else { compiler::compile_input() };
+    let result = if role == coracle_worker::ARG0 {
+        coracle_worker::main(purge_heap)
+    } else {
+        compiler::compile_input(static_check::check)
+    };
     let Err(error) = result else { return Some(ExitCode::SUCCESS) };
     // The parent may have exited.
     let _ = write!(std::io::stderr(), "{error:#}");

@@ -1,28 +1,10 @@
 //! Merges an image's defaults into a container's configuration, by the Docker and Kubernetes rules for entry
 //! point, arguments, environment and working directory.
 
-use std::path::PathBuf;
-
 use coracle_cri::runtime::v1::{ContainerConfig, KeyValue};
-use coracle_images::{Digest, Image, Module, PATH_DEFAULT};
-use serde::{Deserialize, Serialize};
-
-use crate::program::ProgramSource;
-use crate::spec::{SpecError, UNNAMED_MODULE};
-
-/// The parts of an image that a container needs.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct GuestImage {
-    pub(crate) id: Digest,
-    /// As the user specified it, for error messages.
-    pub(crate) name: String,
-    pub(crate) modules: Vec<Module>,
-    /// The image's `USER`; empty if it has none.
-    pub(crate) user: String,
-    pub(crate) root: Option<PathBuf>,
-    /// The paths in a built-in image, with the text of those that are files.
-    pub(crate) builtin: Vec<(String, Option<String>)>,
-}
+use coracle_images::{Image, PATH_DEFAULT};
+use coracle_wasi::program::ProgramSource;
+use coracle_wasi::spec::{SpecError, UNNAMED_MODULE};
 
 /// The program that a container runs, and its effective configuration.
 pub(crate) struct ResolvedConfig {

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use coracle_confinement::{Level, Support};
+use coracle_containers::backend::Backend;
+use coracle_containers::pod::InProcess;
 use coracle_cri::runtime::v1::RuntimeCondition;
-
-use crate::backend::Backend;
-use crate::engine::HostError;
-use crate::host::Host;
-use crate::pod::InProcess;
-use crate::worker::WorkerPool;
+use coracle_engine::HostError;
+use coracle_wasi::host::Host;
+use coracle_worker::WorkerPool;
 
 /// Where a node runs its guests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

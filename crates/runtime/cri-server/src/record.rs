@@ -27,6 +27,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt as _, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use coracle_containers::mounts::mount_link_path;
 use coracle_cri::runtime::v1 as cri;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
@@ -269,12 +270,6 @@ impl Records {
         let path = self.dir.join(JOURNAL);
         open.journal.append(&path, &entry).map_err(io_error(&path))
     }
-}
-
-/// The path of the hard link that pins a container's file mount `index`. It is next to the container's
-/// directory, which most containers never need.
-pub(crate) fn mount_link_path(dir: &Path, index: usize) -> PathBuf {
-    dir.with_extension(format!("mount-{index}"))
 }
 
 impl Journal {

@@ -4,27 +4,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_containers::backend::Backend;
+use coracle_containers::host_container::HostCommandRunner;
+use coracle_containers::streaming::StreamingServer;
 use coracle_cri::databases::v1::databases_server::DatabasesServer;
 use coracle_cri::{Channel, Services};
+use coracle_engine::HostError;
+use coracle_engine::code::Compilations;
 use coracle_host_interfaces::keyvalue::cluster::Transport;
 use coracle_images::Puller;
 use coracle_metrics::{Component, Exposition, Registration, Registry, Source};
 use coracle_pod_network::{Fabric, node_network_routes};
+use coracle_wasi::account::AccountMetrics;
+use coracle_wasi::account::Capacity;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::account::Capacity;
-use crate::backend::Backend;
-use crate::code::Compilations;
-use crate::engine::HostError;
-use crate::host_container::HostCommandRunner;
 use crate::isolation::{ConfinementError, Isolation};
-use crate::metrics::AccountMetrics;
 use crate::node::{NodeRuntime, NodeSettings};
 use crate::record::{Records, StateError};
 use crate::service::{Cri, DatabaseService};
-use crate::streaming::StreamingServer;
 
 /// How long to wait for guests to exit at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);

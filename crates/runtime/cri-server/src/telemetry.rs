@@ -1,19 +1,13 @@
-//! Identifies a container in traces and exported logs, and finds the request that a host call belongs to.
+//! Identifies a container in traces and exported logs.
 
-use std::collections::HashMap;
 use std::path::Path;
 
 use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
-use coracle_telemetry::{ContainerIdentity, ContainerTelemetry, Scope, Telemetry};
-use coracle_util::budget::{Budget, Reservation, Resource};
-use wasmtime::component::GuestTaskId;
-
-use crate::log::{LocalLogFiles, LogFiles as _};
+use coracle_telemetry::{ContainerIdentity, ContainerTelemetry, Telemetry};
+use coracle_wasi::log::{LocalLogFiles, LogFiles as _};
 
 /// The pod labels that name an application, in order of precedence.
 const SERVICE_LABELS: [&str; 2] = ["app.kubernetes.io/name", "app"];
-/// How many calls between composed components are followed back to their request.
-pub(crate) const CALL_DEPTH_MAX: usize = 64;
 
 /// Starts to export a container's log, and returns its tracer and logger. The service name is the first of
 /// these that is set: the container's `OTEL_SERVICE_NAME` variable, a pod label in [`SERVICE_LABELS`], or the
@@ -46,30 +40,4 @@ pub(crate) fn start(
         tracing::warn!(path = %path.display(), %error, "failed to export container log");
     }
     signals
-}
-
-/// The requests of a WASI 0.3 instance, by the task that handles them.
-///
-/// A task can continue after its response, and wasmtime does not report its exit. An entry therefore remains until
-/// the ID is reused.
-#[derive(Default)]
-pub(crate) struct TaskScopes(HashMap<GuestTaskId, (Scope, Reservation)>);
-
-impl TaskScopes {
-    /// Records the request of a new task. If `budget` has no memory for that, its host calls are not traced.
-    pub(crate) fn set(&mut self, task: GuestTaskId, scope: Option<Scope>, budget: &Budget) {
-        let Some(scope) = scope else { return drop(self.0.remove(&task)) };
-        match budget.reserve(Resource::Memory, scope.bytes_max() as u64) {
-            Ok(memory) => self.0.insert(task, (scope, memory)),
-            Err(_) => self.0.remove(&task),
-        };
-    }
-
-    pub(crate) fn get(&self, task: GuestTaskId) -> Option<&Scope> {
-        self.0.get(&task).map(|(scope, _)| scope)
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
 }

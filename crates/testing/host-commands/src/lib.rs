@@ -33,11 +33,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use async_trait::async_trait;
-use coracle_cri_server::{
-    Exit, HostCommandError, HostCommandRequest, HostCommandRunner, PreparedCommand, ProcessIo,
+use coracle_containers::host_container::{
+    HostCommandError, HostCommandRequest, HostCommandRunner, PreparedCommand, ProcessIo,
 };
 use coracle_image_rules::{Action, HostCommand, ImageRules};
 use coracle_pod_network::PodNet;
+use coracle_wasi::exit::Exit;
 
 use copy::Layout;
 use invocation::{Invocation, Placement};

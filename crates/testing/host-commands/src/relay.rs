@@ -11,8 +11,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use coracle_containers::host_container::ProcessIo;
 use coracle_cri::runtime::v1::ContainerConfig;
-use coracle_cri_server::ProcessIo;
 use coracle_pod_network::{Listener, PodNet, Stream};
 use coracle_util::budget::Resource;
 use rustix::process::Pid;

@@ -8,7 +8,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-use coracle_cri_server::{HostCommandError, HostMount};
+use coracle_containers::host_container::{HostCommandError, HostMount};
 use coracle_util::fs::remove_tree;
 use serde_json::json;
 

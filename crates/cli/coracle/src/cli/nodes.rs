@@ -271,13 +271,13 @@ impl RuntimeArgs {
     /// Applies the settings to this process.
     pub fn apply(self, is_ephemeral: bool) {
         match self.compiler.unwrap_or(if is_ephemeral { Compiler::Auto } else { Compiler::Cranelift }) {
-            Compiler::Auto => coracle_cri_server::set_winch_threshold(AUTO_WINCH_BYTES_MIN),
-            Compiler::Winch => coracle_cri_server::set_winch_threshold(0),
+            Compiler::Auto => coracle_engine::settings::set_winch_threshold(AUTO_WINCH_BYTES_MIN),
+            Compiler::Winch => coracle_engine::settings::set_winch_threshold(0),
             Compiler::Cranelift => {}
         }
         coracle_images::set_module_bytes_max(usize::try_from(self.max_module_size).unwrap_or(usize::MAX));
         if self.disable_wasi_p3 {
-            coracle_cri_server::disable_wasi_p3();
+            coracle_engine::settings::disable_wasi_p3();
         }
     }
 }

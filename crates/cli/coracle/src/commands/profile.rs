@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use coracle_cri_server::PROFILE_COMMAND;
+use coracle_cri::PROFILE_COMMAND;
 use coracle_hint::WithHint as _;
 use futures::StreamExt as _;
 use kube::api::AttachParams;

@@ -149,7 +149,7 @@ fn ready_json(cluster: &Cluster, nodes: &[String], has_console: bool) -> String 
         "nodes": nodes,
         "nodeIPs": (0..).take(nodes.len()).map(|index| cluster.node_ip(index)).collect::<Vec<_>>(),
         "codeCacheDir": cluster.code_cache_dir().map(|dir| dir.display().to_string()),
-        "winchThreshold": coracle_cri_server::winch_threshold(),
+        "winchThreshold": coracle_engine::settings::winch_threshold(),
         "pid": std::process::id(),
     });
     ready.to_string()

@@ -1,6 +1,7 @@
 //! A node that connects to its servers over the network: `coracle agent` and `coracle kubelet`.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -248,7 +249,7 @@ impl Supervised for StandaloneAgent {
 fn use_server_compiler(node: &kube::Client, identity: &NodeIdentity) {
     let server =
         crate::remote_compile::ServerCompiler { client: node.clone(), trust: identity.trust.clone() };
-    coracle_cri_server::remote::use_compiler(server);
+    coracle_engine::remote::use_compiler(server);
 }
 
 /// Logs when the uplink reconnects, to mark the end of an outage's warnings.

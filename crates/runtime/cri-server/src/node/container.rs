@@ -4,19 +4,19 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use coracle_containers::backend::RunningContainer;
 use coracle_cri::runtime::v1 as cri;
 use coracle_images::{ModuleInfo, Reference};
+use coracle_wasi::account::Account;
+use coracle_wasi::account::PodAccount;
+use coracle_wasi::exit::Exit;
+use coracle_wasi::process::Signals;
+use coracle_wasi::usage::Usage;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::launch::{HostPaths, PreparedContainer};
-use crate::account::Account;
-use crate::account::PodAccount;
-use crate::backend::RunningContainer;
-use crate::exit::Exit;
-use crate::process::Signals;
 use crate::record::ContainerRecord;
-use crate::usage::Usage;
 
 /// A container. Of its configuration only the resource limits ever change.
 pub(crate) struct Container {

@@ -4,19 +4,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_containers::backend::{ContainerLimits, KILL_TIMEOUT, StartOptions, Started};
 use coracle_cri::runtime::v1::{
     ContainerConfig, ContainerEventType, LinuxContainerResources, PodSandboxConfig,
 };
+use coracle_wasi::exit::Exit;
+use coracle_wasi::spec::{SpecError, refuse_host_access};
+use coracle_wasi::usage::Usage;
 
 use super::container::index_reference;
 use super::launch::{HostPaths, PreparedContainer};
 use super::{Container, NodeError, NodeRuntime, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
-use crate::backend::{ContainerLimits, KILL_TIMEOUT, StartOptions, Started};
-use crate::exit::Exit;
 use crate::record::ContainerRecord;
-use crate::running::Running;
-use crate::spec::{SpecError, refuse_host_access};
-use crate::usage::Usage;
 
 /// How long to wait for a killed container. It leaves time to kill a worker that has failed to stop it.
 const EXIT_TIMEOUT: Duration = KILL_TIMEOUT.saturating_add(Duration::from_secs(5));
@@ -135,9 +134,7 @@ impl NodeRuntime {
     async fn launch(self: &Arc<Self>, container: &Container) -> Result<Started, NodeError> {
         let sandbox = &*self.sandbox(&container.sandbox_id)?;
         if let Some(selected) = self.host_command_for(&container.config, &sandbox.config)? {
-            let host = self.prepare_host_command(&selected, container, sandbox)?;
-            let container = Arc::new(Running::Host(Arc::clone(&host)));
-            return Ok(Started { container, exit: Box::pin(async { (host.run().await, None) }) });
+            return Ok(self.prepare_host_command(&selected, container, sandbox)?.start());
         }
         let prepared = container.prepared.lock().take();
         let PreparedContainer { created, paths } = match prepared {
@@ -161,7 +158,7 @@ impl NodeRuntime {
             telemetry,
         };
         *container.paths.lock() = paths;
-        created.start(options).await
+        Ok(created.start(options).await?)
     }
 
     /// Asks a container to terminate, and kills it after `grace`. Succeeds if it has already exited or does
@@ -259,7 +256,7 @@ impl NodeRuntime {
         let Some(running) = container.running() else {
             return Err(NodeError::WrongState(format!("container {} is not running", container.id)));
         };
-        running.reopen_log().await
+        Ok(running.reopen_log().await?)
     }
 
     /// Kills all guests and waits for them, without recording their exits. After a restart they are reported

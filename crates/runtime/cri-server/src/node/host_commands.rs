@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
-use coracle_cri::{HOST_COMMAND_RULE, MEMORY_VOLUMES};
-
-use super::{Container, NodeError, NodeRuntime, Sandbox};
-use crate::host_container::{
+use coracle_containers::error::ContainerError;
+use coracle_containers::host_container::{
     HostCommandError, HostCommandRequest, HostCommandRunner, HostContainer, HostMount,
 };
-use crate::log::ContainerLog;
-use crate::mounts::{ResolvedMount, ResolvedSource};
-use crate::stdio::Console;
+use coracle_containers::mounts::{ResolvedMount, ResolvedSource};
+use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
+use coracle_cri::{HOST_COMMAND_RULE, MEMORY_VOLUMES};
+use coracle_wasi::log::ContainerLog;
+use coracle_wasi::stdio::Console;
+
+use super::{Container, NodeError, NodeRuntime, Sandbox};
 
 /// Characters of the container's ID in the name of its directory. The path is kept short, since that of a Unix
 /// socket below it is limited to 107 bytes.
@@ -60,7 +61,7 @@ impl NodeRuntime {
             &sandbox.config,
             container.log_path.as_deref(),
         );
-        let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
+        let log = ContainerLog::open(container.log_path.as_deref()).map_err(ContainerError::Log)?;
         let mounts = self.resolve_mounts(&container.id, &config, sandbox)?.into_iter().map(host_mount);
         let command = selected.runner.prepare(HostCommandRequest {
             rule: selected.rule,

@@ -3,16 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use coracle_containers::backend::{CreatedContainer, Launch, MainSource, Pod, PodParts};
+use coracle_containers::error::ContainerError;
+use coracle_containers::mounts::{MountResolver, ResolvedMount, ResolvedSource};
 use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_images::{Image, ImageInfo, ReadError, Root};
+use coracle_wasi::files;
+use coracle_wasi::image::GuestImage;
+use coracle_wasi::spec::{SpecError, refuse_host_access};
 
 use super::containers::log_path;
 use super::{Container, NodeError, NodeRuntime, Sandbox};
-use crate::backend::{CreatedContainer, Launch, MainSource, Pod, PodParts};
-use crate::files;
-use crate::image::{self, GuestImage, ResolvedConfig};
-use crate::mounts::{MountResolver, ResolvedMount, ResolvedSource};
-use crate::spec::{SpecError, refuse_host_access};
+use crate::image::{self, ResolvedConfig};
 
 /// Everything needed to start a container.
 pub(super) struct PreparedContainer {
@@ -40,8 +42,10 @@ impl NodeRuntime {
         sandbox: &Sandbox,
     ) -> Result<(PreparedContainer, ContainerConfig), NodeError> {
         refuse_host_access(&config, self.allows_privileged)?;
-        let unusable =
-            |error: ReadError| NodeError::Program { image: name.to_owned(), source: Arc::new(error.into()) };
+        let unusable = |error: ReadError| ContainerError::Program {
+            image: name.to_owned(),
+            source: Arc::new(error.into()),
+        };
         let found = self.images.image(image).map_err(unusable)?;
         let (main, config) = match &found.spin {
             Some(manifest) => {

@@ -14,7 +14,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use coracle_containers::backend::Backend;
+use coracle_containers::host_container::HostCommandRunner;
 use coracle_cri::runtime::v1::PodSandboxMetadata;
+use coracle_engine::code::Compilations;
 use coracle_host_interfaces::keyvalue::cluster::Transport;
 use coracle_images::{Puller, Store};
 use coracle_pod_network::Fabric;
@@ -26,10 +29,7 @@ pub(crate) use container::{Container, Phase};
 pub(crate) use events::Events;
 pub(crate) use sandbox::Sandbox;
 
-use crate::backend::Backend;
-use crate::code::Compilations;
 use crate::error::NodeError;
-use crate::host_container::HostCommandRunner;
 use crate::record::{Records, StateError};
 
 /// Maximum sandboxes, and maximum containers, per node, including exited ones.

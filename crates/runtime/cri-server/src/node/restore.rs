@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use coracle_wasi::account::PodAccount;
+use coracle_wasi::exit::Exit;
 use ipnet::IpNet;
 
 use super::containers::log_path;
 use super::{Container, NodeRuntime, Sandbox, now_ns, sandbox_name};
-use crate::account::PodAccount;
-use crate::exit::Exit;
 use crate::record::{ContainerRecord, SandboxRecord};
 
 impl NodeRuntime {

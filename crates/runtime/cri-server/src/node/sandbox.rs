@@ -3,16 +3,16 @@
 use std::fmt;
 use std::sync::Arc;
 
+use coracle_containers::backend::Pod;
 use coracle_cri::runtime::v1 as cri;
 use coracle_pod_network::PodNet;
 use coracle_util::budget::Resource;
+use coracle_wasi::account::PodAccount;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::{Container, NodeError};
-use crate::account::PodAccount;
-use crate::backend::Pod;
 use crate::record::SandboxRecord;
 
 /// A sandbox. Its configuration never changes.

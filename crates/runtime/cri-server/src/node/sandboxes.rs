@@ -5,18 +5,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_containers::dns;
 use coracle_cri::runtime::v1::{
     ContainerEventType, NamespaceMode, NamespaceOption, PodSandboxConfig, Protocol,
 };
 use coracle_cri::{HOST_ALIASES, HOSTNAMES, PREVIOUS_ADDRESS};
 use coracle_pod_network::{AttachSpec, HostPort, PodNet};
+use coracle_wasi::account::PodAccount;
+use coracle_wasi::files::SYSCTLS;
+use coracle_wasi::spec::SpecError;
 
 use super::{NodeError, NodeRuntime, OBJECTS_MAX, Sandbox, new_id, now_ns, sandbox_name};
-use crate::account::PodAccount;
-use crate::dns;
-use crate::files::proc::SYSCTLS;
 use crate::record::SandboxRecord;
-use crate::spec::SpecError;
 
 impl NodeRuntime {
     /// Creates a sandbox and attaches it to the network (CRI `RunPodSandbox`).

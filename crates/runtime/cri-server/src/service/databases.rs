@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
+use coracle_containers::backend::PodParts;
+use coracle_containers::databases::{DatabaseJob, Operation};
 use coracle_cri::databases::v1::databases_server::Databases;
 use coracle_cri::databases::v1::{RunRequest, RunResponse, run_request};
 use coracle_host_interfaces::maintenance::{CONFIG_BYTES_MAX, CONFIG_PATH};
 use coracle_images::Store;
 use coracle_util::fair::Turns;
+use coracle_wasi::files::{FileError, read_image_file};
 use tonic::{Request, Response, Status};
-use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
-use crate::backend::PodParts;
-use crate::databases::{DatabaseJob, Operation};
-use crate::files::read_image_file;
 use crate::node::NodeRuntime;
 
 /// Jobs that run at a time, in total and for one namespace. Others wait.
@@ -66,7 +65,7 @@ fn image_config(images: &Store, id: &str) -> Result<Vec<u8>, Status> {
     let info = images.resolve(id).ok_or_else(|| unreadable("the image is not on this node"))?;
     let Some(root) = images.image(&info).map_err(unreadable)?.root else { return Ok(Vec::new()) };
     match read_image_file(&root.path().canonicalize().map_err(unreadable)?, CONFIG_PATH, CONFIG_BYTES_MAX) {
-        Err(ErrorCode::NoEntry) => Ok(Vec::new()),
+        Err(FileError::NoEntry) => Ok(Vec::new()),
         read => read.map_err(unreadable),
     }
 }

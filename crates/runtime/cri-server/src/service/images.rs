@@ -8,11 +8,11 @@ use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::image_service_server::ImageService;
 use coracle_cri::{COMPILE_FOR, IMAGE_VOLUME};
 use coracle_images::{Credentials, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError};
+use coracle_wasi::program::ProgramSource;
 use tonic::{Request, Response, Status};
 
 use super::{Cri, ResponseStream, stream_chunks, with_causes};
 use crate::node::now_ns;
-use crate::program::ProgramSource;
 
 /// `ImageSpec` annotation: the namespace of the pod that an ImageStatus call is for. CRI has no field for this.
 const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";

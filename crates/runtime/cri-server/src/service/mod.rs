@@ -13,15 +13,15 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use coracle_containers::error::with_causes;
+use coracle_containers::streaming::StreamingServer;
 use futures::Stream;
 use futures::stream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 pub(crate) use self::databases::DatabaseService;
-use crate::error::with_causes;
 use crate::node::NodeRuntime;
-use crate::streaming::StreamingServer;
 
 /// Items in one message of a streamed list.
 const ITEMS_PER_MESSAGE: usize = 200;

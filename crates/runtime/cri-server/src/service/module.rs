@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use coracle_images::{ModuleInfo, Store};
+use coracle_wasi::describe;
 use serde_json::json;
 
-use crate::describe::describe;
 use crate::node::Container;
 
 /// The container's `info` map; empty unless it is running.

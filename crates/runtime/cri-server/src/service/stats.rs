@@ -6,8 +6,8 @@ use std::time::Duration;
 use coracle_cri::REQUESTS_FAILED;
 use coracle_cri::runtime::v1 as cri;
 use coracle_pod_network::Traffic;
+use coracle_wasi::account::REQUEST_BUCKETS;
 
-use crate::account::REQUEST_BUCKETS;
 use crate::node::{Container, Sandbox, now_ns};
 
 /// Names of the metrics that ListPodSandboxMetrics reports.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_containers::backend::{RunningContainer, SessionKind};
+use coracle_containers::streaming::{RequestedStreams, Session};
 use coracle_cri::runtime::v1 as cri;
 
 use super::Cri;
-use crate::backend::{RunningContainer, SessionKind};
 use crate::error::NodeError;
 use crate::node::Container;
-use crate::streaming::{RequestedStreams, Session};
 
 impl Cri {
     fn running_container(&self, id: &str) -> Result<(Arc<Container>, Arc<dyn RunningContainer>), NodeError> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use coracle_cri_server::{FunctionError, Functions, Limits};
 use coracle_images::{Store, samples};
+use coracle_wasi::{FunctionError, Functions, Limits};
 
 const LIMITS: Limits = Limits { timeout: Duration::from_secs(20), memory_bytes: 64 << 20 };
 

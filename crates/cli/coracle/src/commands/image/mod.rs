@@ -128,7 +128,7 @@ async fn pull(
 
 async fn compile(store: &Store, reference: &str) -> Result<()> {
     let _spinner = terminal::spinner(format!("Compiling {reference}"));
-    let compiled = coracle_cri_server::compile(store, reference).await;
+    let compiled = coracle_engine::compile(store, reference).await;
     compiled.with_context(|| format!("failed to compile {reference}"))
 }
 
@@ -145,7 +145,7 @@ pub(super) async fn compile_for(
         return Ok(());
     };
     if let Some(bytes) = cluster.winch_threshold {
-        coracle_cri_server::set_winch_threshold(bytes);
+        coracle_engine::settings::set_winch_threshold(bytes);
     }
     coracle_images::local::set_code_cache_dir(code);
     let store = open_images(Some(&cluster.data_dir.join("images")))?;
@@ -345,7 +345,7 @@ fn module_report(module: &[u8]) -> Result<Value> {
     let report =
         ModuleReport::of(module).map_err(|error| anyhow::anyhow!("invalid WebAssembly module: {error}"))?;
     let unimplemented: Vec<_> =
-        report.imports.iter().filter(|name| coracle_cri_server::is_unimplemented(name)).collect();
+        report.imports.iter().filter(|name| coracle_wasi::is_unimplemented(name)).collect();
     let mut details = serde_json::to_value(&report)?;
     if !unimplemented.is_empty() {
         details["unimplementedImports"] = json!(unimplemented);

@@ -36,7 +36,7 @@ pub(super) fn world() -> Result<(Resolve, WorldId)> {
     }
     let io = resolve.packages.iter().find(|(_, package)| package.name.name == "io");
     let version = io.and_then(|(_, package)| package.name.version.clone()).context("wasi:io is missing")?;
-    for file in wit_files(&Path::new(ROOT).join("crates/runtime/cri-server/wit"))? {
+    for file in wit_files(&Path::new(ROOT).join("crates/runtime/wasi/wit"))? {
         let text = std::fs::read_to_string(&file)?.replace("@0.2.0.{", &format!("@{version}.{{"));
         resolve.push_str(file, &text)?;
     }

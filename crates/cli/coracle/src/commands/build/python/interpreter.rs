@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use coracle_cri_server::BuildTool;
 use coracle_hint::WithHint as _;
+use coracle_wasi::BuildTool;
 
 use super::world::World;
 use super::{create_dir, temporary_dir};

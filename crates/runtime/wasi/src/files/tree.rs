@@ -1,0 +1,791 @@
+//! File trees managed by the runtime: a container's writable overlay on its image, and in-memory volumes.
+//!
+//! Directory entries live in memory. An image directory is loaded on first lookup, after which the tree owns
+//! its entries, so deletes and renames need no overlayfs-style whiteouts. File content is read from the image
+//! until the first write copies it up. All containers of an image thus share its files, and none can modify
+//! them.
+//!
+//! Locking: an operation on two directories holds `rename_lock` exclusively; any other holds it shared and
+//! locks one directory.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::ops::Bound;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use coracle_file_broker::{self as broker, Direction, Location, Open};
+use coracle_util::budget::Budget;
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use rustix::fs::{Dir, FileType, RawMode};
+use rustix::io::Errno;
+use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
+
+use super::chunks::Chunks;
+use super::host::{self, Mount, error_code};
+use super::node::{FileId, Link, NewTimes, Result, stat, stat_of};
+use super::permissions::{Credentials, Permissions};
+use super::quota::Quota;
+use crate::thread_usage::blocked_count;
+
+/// The next tree's device number. Starts above those of real devices, to keep file ids unique.
+static NEXT_DEVICE: AtomicU64 = AtomicU64::new(1 << 63);
+
+/// The permission bits of `st_mode`, without the file type.
+pub(super) const MODE_BITS: u32 = 0o7777;
+/// Largest write performed inline, without switching threads.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+/// Largest file that is opened or removed inline. Freeing its blocks takes time.
+const INLINE_FILE_BYTES_MAX: u64 = 1 << 20;
+/// An inline operation that blocks and takes longer than this has waited for the disk.
+const INLINE_TIME_MAX: Duration = Duration::from_millis(1);
+/// Number of operations sent to the blocking pool after a slow inline one.
+const OFFLOADED_OPERATIONS: u32 = 1000;
+
+/// State shared by all files of one tree.
+pub(super) struct Tree {
+    device: u64,
+    /// The next inode number.
+    next_inode: AtomicU64,
+    rename_lock: RwLock<()>,
+    backing: Backing,
+    quota: Quota,
+    /// Operations still to be sent to the blocking pool after a slow inline one.
+    offloads_left: AtomicU32,
+    /// The UID and GID that own the image's files.
+    owner: (u32, u32),
+}
+
+/// Where a tree stores file contents.
+pub(super) enum Backing {
+    /// In numbered files in this directory, which is created on first use.
+    Disk(PathBuf),
+    Memory,
+}
+
+impl Tree {
+    /// Creates a tree, empty or overlaying `image`, and returns its root. Only the modes of image files are
+    /// known; they get the root's owner.
+    pub(super) fn create_root(
+        backing: Backing,
+        (bytes_max, budget): (u64, &Budget),
+        image: Option<&Path>,
+        permissions: Permissions,
+    ) -> Arc<Directory> {
+        let tree = Arc::new(Self {
+            device: NEXT_DEVICE.fetch_add(1, Ordering::Relaxed),
+            next_inode: AtomicU64::new(1),
+            rename_lock: RwLock::default(),
+            quota: Quota::new(bytes_max, budget, matches!(backing, Backing::Memory) && image.is_none()),
+            backing,
+            offloads_left: AtomicU32::new(0),
+            owner: (permissions.user, permissions.group),
+        });
+        Directory::new(&tree, image.map(Into::into), permissions)
+    }
+
+    /// Runs an operation on this thread, unless the disk was slow recently. A thread switch costs more than most.
+    fn run_inline<T>(&self, operation: impl FnOnce() -> Option<T>) -> Option<T> {
+        let decrement = |left: u32| left.checked_sub(1);
+        if self.offloads_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
+            return None;
+        }
+        let started_at = Instant::now();
+        let blocked = blocked_count();
+        let output = operation();
+        // On a busy machine, most slow operations were only preempted.
+        if started_at.elapsed() > INLINE_TIME_MAX && (blocked.is_none() || blocked_count() != blocked) {
+            self.offloads_left.store(OFFLOADED_OPERATIONS, Ordering::Relaxed);
+        }
+        output
+    }
+
+    fn allocate_inode(&self) -> u64 {
+        self.next_inode.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn new_link(&self, target: String) -> Result<Arc<Link>> {
+        let charge = self.quota.reserve_link(&target)?;
+        Ok(Link::new(target, (self.device, self.allocate_inode()), charge))
+    }
+
+    /// Allocates storage for a new file.
+    fn new_content(&self) -> Result<Content> {
+        let Backing::Disk(dir) = &self.backing else {
+            return Ok(Content::Memory { bytes: Chunks::default(), modified: SystemTime::now() });
+        };
+        let path = dir.join(self.allocate_inode().to_string());
+        let create = || broker::open(Location::Trusted(&path), Open::Create(0o600));
+        let created = match create() {
+            Err(Errno::NOENT) => match broker::create_directory(Location::Trusted(dir), 0o700) {
+                Ok(()) | Err(Errno::EXIST) => create(),
+                Err(error) => Err(error),
+            },
+            created => created,
+        };
+        let file = created.map_err(error_code)?;
+        Ok(Content::Stored { path, is_owned: true, open: Some(Arc::new(file)), size: Some(0) })
+    }
+}
+
+/// The permissions of an image file: its mode on disk, with the given owner.
+fn image_permissions(path: &Path, (user, group): (u32, u32)) -> Result<Permissions> {
+    Ok(Permissions { mode: broker::metadata(path)?.mode() & MODE_BITS, user, group })
+}
+
+/// A directory entry.
+#[derive(Clone)]
+pub(super) enum TreeInode {
+    Directory(Arc<Directory>),
+    File(Arc<File>),
+    Link(Arc<Link>),
+    Mount(Arc<Mount>),
+}
+
+impl TreeInode {
+    fn kind(&self) -> DescriptorType {
+        match self {
+            Self::Directory(_) => DescriptorType::Directory,
+            Self::File(_) => DescriptorType::RegularFile,
+            Self::Link(_) => DescriptorType::SymbolicLink,
+            Self::Mount(mount) => mount.kind(),
+        }
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Directory(one), Self::Directory(other)) => Arc::ptr_eq(one, other),
+            (Self::File(one), Self::File(other)) => Arc::ptr_eq(one, other),
+            (Self::Link(one), Self::Link(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
+    }
+}
+
+pub(crate) struct Directory {
+    tree: Arc<Tree>,
+    inode: u64,
+    state: Mutex<DirectoryState>,
+}
+
+struct DirectoryState {
+    /// The image directory, until its entries are loaded.
+    unloaded: Option<Arc<Path>>,
+    nodes: BTreeMap<Arc<str>, TreeInode>,
+    modified: SystemTime,
+    permissions: Permissions,
+    /// Set once the directory is removed; no entries can be added afterward.
+    removed: bool,
+}
+
+impl DirectoryState {
+    fn get(&self, name: &str) -> Result<&TreeInode> {
+        self.nodes.get(name).ok_or(ErrorCode::NoEntry)
+    }
+
+    fn load(&mut self, tree: &Arc<Tree>) -> Result<()> {
+        let Some(path) = &self.unloaded else { return Ok(()) };
+        let mut nodes = BTreeMap::new();
+        let mut charge = tree.quota.begin_load();
+        let directory = broker::open(Location::Trusted(path), Open::List).map_err(error_code)?;
+        for entry in Dir::new(directory).map_err(error_code)? {
+            let entry = entry.map_err(error_code)?;
+            // WASI names are UTF-8; skip any others.
+            let Some(name) = entry.file_name().to_str().ok().filter(|name| !matches!(*name, "." | ".."))
+            else {
+                continue;
+            };
+            let path = path.join(name);
+            let kind = match entry.file_type() {
+                FileType::Unknown => {
+                    let found = broker::open(Location::Trusted(&path), Open::Inspect).map_err(error_code)?;
+                    FileType::from_raw_mode(found.metadata()?.mode() as RawMode)
+                }
+                kind => kind,
+            };
+            charge.add_entry(path.as_os_str().len())?;
+            let node = if kind.is_dir() {
+                let permissions = image_permissions(&path, tree.owner)?;
+                TreeInode::Directory(Directory::new(tree, Some(path.into()), permissions))
+            } else if kind.is_symlink() {
+                let target = broker::read_link(Location::Trusted(&path)).map_err(error_code)?;
+                let Ok(target) = String::from_utf8(target) else { continue };
+                TreeInode::Link(tree.new_link(target)?)
+            } else {
+                let content = Content::Stored { path, is_owned: false, open: None, size: None };
+                TreeInode::File(File::new(tree, content, None))
+            };
+            nodes.insert(name.into(), node);
+        }
+        charge.commit();
+        self.nodes = nodes;
+        self.unloaded = None;
+        Ok(())
+    }
+}
+
+impl Directory {
+    fn new(tree: &Arc<Tree>, image: Option<Arc<Path>>, permissions: Permissions) -> Arc<Self> {
+        let nodes = BTreeMap::new();
+        let modified = SystemTime::now();
+        let state = DirectoryState { unloaded: image, nodes, modified, permissions, removed: false };
+        Arc::new(Self { tree: Arc::clone(tree), inode: tree.allocate_inode(), state: Mutex::new(state) })
+    }
+
+    pub(super) fn is_in_same_tree(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.tree, &other.tree)
+    }
+
+    /// Bytes that guests have written anywhere in the tree and not removed.
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.tree.quota.bytes()
+    }
+
+    fn lock_loaded(&self) -> Result<MutexGuard<'_, DirectoryState>> {
+        let mut state = self.state.lock();
+        state.load(&self.tree)?;
+        Ok(state)
+    }
+
+    pub(super) fn look_up(&self, name: &str) -> Result<Option<TreeInode>> {
+        let _guard = self.tree.rename_lock.read();
+        Ok(self.lock_loaded()?.nodes.get(name).cloned())
+    }
+
+    /// Runs an operation on `path` on this thread, or returns `None` if it might block: if the path leads through a
+    /// link, a mount or an unloaded directory, or to a file that is large or belongs to the image.
+    pub(super) fn try_at<T>(self: &Arc<Self>, path: &str, operation: impl FnOnce() -> T) -> Option<T> {
+        let mut directory = Arc::clone(self);
+        for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
+            let state =
+                directory.state.try_lock().filter(|state| state.unloaded.is_none() && name != "..")?;
+            let node = state.nodes.get(name).cloned();
+            drop(state);
+            match node {
+                None => break,
+                Some(TreeInode::Directory(next)) => directory = next,
+                Some(TreeInode::File(file)) if file.inner.try_lock()?.is_small_and_owned() => break,
+                Some(_) => return None,
+            }
+        }
+        self.tree.run_inline(|| Some(operation()))
+    }
+
+    /// At most `count` names after `after`, in order.
+    pub(super) fn list(&self, after: Option<&str>, count: usize) -> Result<Vec<(Arc<str>, DescriptorType)>> {
+        let _guard = self.tree.rename_lock.read();
+        let state = self.lock_loaded()?;
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let range = state.nodes.range::<str, _>((from, Bound::Unbounded));
+        Ok(range.take(count).map(|(name, node)| (Arc::clone(name), node.kind())).collect())
+    }
+
+    /// Adds an entry that must not exist yet.
+    pub(super) fn add(&self, name: &str, node: TreeInode) -> Result<()> {
+        let _guard = self.tree.rename_lock.read();
+        let mut state = self.lock_loaded()?;
+        if state.removed {
+            return Err(ErrorCode::NoEntry);
+        }
+        if state.nodes.contains_key(name) {
+            return Err(ErrorCode::Exist);
+        }
+        self.tree.quota.add_entry()?;
+        state.nodes.insert(name.into(), node);
+        state.modified = SystemTime::now();
+        Ok(())
+    }
+
+    /// Mounts at `name`, replacing any existing entry.
+    pub(super) fn mount(&self, name: &str, mount: Arc<Mount>) -> Result<()> {
+        self.lock_loaded()?.nodes.insert(name.into(), TreeInode::Mount(mount));
+        Ok(())
+    }
+
+    pub(super) fn permissions(&self) -> Result<Permissions> {
+        Ok(self.state.lock().permissions)
+    }
+
+    pub(super) fn set_mode(&self, mode: u32) -> Result<()> {
+        self.state.lock().permissions.mode = mode;
+        Ok(())
+    }
+
+    pub(super) fn create_file(&self, name: &str, creator: Option<&Credentials>) -> Result<Arc<File>> {
+        let permissions = self.permissions()?.for_new_entry(creator, false);
+        let file = File::new(&self.tree, self.tree.new_content()?, Some(permissions));
+        self.add(name, TreeInode::File(Arc::clone(&file)))?;
+        Ok(file)
+    }
+
+    pub(super) fn create_directory(&self, name: &str, creator: Option<&Credentials>) -> Result<()> {
+        let permissions = self.permissions()?.for_new_entry(creator, true);
+        self.add(name, TreeInode::Directory(Self::new(&self.tree, None, permissions)))
+    }
+
+    pub(super) fn create_link(&self, name: &str, target: &str) -> Result<()> {
+        self.add(name, TreeInode::Link(self.tree.new_link(target.to_owned())?))
+    }
+
+    pub(super) fn link(&self, name: &str, from: &Self, old_name: &str) -> Result<()> {
+        match from.look_up(old_name)?.ok_or(ErrorCode::NoEntry)? {
+            TreeInode::File(file) => {
+                self.add(name, TreeInode::File(Arc::clone(&file)))?;
+                file.inner.lock().links += 1;
+                Ok(())
+            }
+            TreeInode::Link(link) => {
+                self.add(name, TreeInode::Link(Arc::clone(&link)))?;
+                link.stat.lock().link_count += 1;
+                Ok(())
+            }
+            TreeInode::Mount(_) => Err(ErrorCode::CrossDevice),
+            _ => Err(ErrorCode::NotPermitted),
+        }
+    }
+
+    pub(super) fn remove_file(&self, name: &str) -> Result<()> {
+        let _guard = self.tree.rename_lock.read();
+        let mut state = self.lock_loaded()?;
+        match state.get(name)? {
+            TreeInode::Directory(_) => return Err(ErrorCode::IsDirectory),
+            TreeInode::Mount(_) => return Err(ErrorCode::Busy),
+            TreeInode::File(_) | TreeInode::Link(_) => {}
+        }
+        let removed = state.nodes.remove(name);
+        state.modified = SystemTime::now();
+        drop(state);
+        self.release_entry(removed);
+        Ok(())
+    }
+
+    pub(super) fn remove_directory(&self, name: &str) -> Result<()> {
+        let _guard = self.tree.rename_lock.write();
+        let mut state = self.lock_loaded()?;
+        match state.get(name)? {
+            TreeInode::Directory(directory) => directory.mark_removed()?,
+            TreeInode::Mount(_) => return Err(ErrorCode::Busy),
+            TreeInode::File(_) | TreeInode::Link(_) => return Err(ErrorCode::NotDirectory),
+        }
+        let removed = state.nodes.remove(name);
+        state.modified = SystemTime::now();
+        drop(state);
+        self.release_entry(removed);
+        Ok(())
+    }
+
+    pub(super) fn rename(&self, name: &str, to: &Arc<Self>, new_name: &str) -> Result<()> {
+        let _guard = self.tree.rename_lock.write();
+        let node = self.lock_loaded()?.get(name)?.clone();
+        if let TreeInode::Directory(moved) = &node
+            && moved.contains(to)
+        {
+            return Err(ErrorCode::Invalid);
+        }
+        if !to.prepare_replace(new_name, &node)? {
+            return Ok(());
+        }
+        let mut target = to.lock_loaded()?;
+        let replaced = target.nodes.insert(new_name.into(), node);
+        target.modified = SystemTime::now();
+        drop(target);
+        let mut source = self.lock_loaded()?;
+        source.nodes.remove(name);
+        source.modified = SystemTime::now();
+        drop(source);
+        self.release_entry(replaced);
+        Ok(())
+    }
+
+    /// Checks that `node` may replace the entry `name`, marking an empty directory there as removed. Returns
+    /// `false` if the entry is `node` already.
+    fn prepare_replace(&self, name: &str, node: &TreeInode) -> Result<bool> {
+        let state = self.lock_loaded()?;
+        if state.removed {
+            return Err(ErrorCode::NoEntry);
+        }
+        let existing = state.nodes.get(name).cloned();
+        // The existing entry may be the directory that `node` is moved from.
+        drop(state);
+        match (node, existing) {
+            (TreeInode::Mount(_), _) | (_, Some(TreeInode::Mount(_))) => Err(ErrorCode::Busy),
+            (_, None) => Ok(true),
+            (node, Some(existing)) if node.is_same(&existing) => Ok(false),
+            (TreeInode::Directory(_), Some(TreeInode::Directory(existing))) => {
+                existing.mark_removed().map(|()| true)
+            }
+            (TreeInode::Directory(_), Some(_)) => Err(ErrorCode::NotDirectory),
+            (_, Some(TreeInode::Directory(_))) => Err(ErrorCode::IsDirectory),
+            (_, Some(_)) => Ok(true),
+        }
+    }
+
+    /// Marks the directory as removed; fails unless it is empty.
+    fn mark_removed(&self) -> Result<()> {
+        let mut state = self.lock_loaded()?;
+        if !state.nodes.is_empty() {
+            return Err(ErrorCode::NotEmpty);
+        }
+        state.removed = true;
+        Ok(())
+    }
+
+    /// Whether `other` is this directory or somewhere below it.
+    fn contains(self: &Arc<Self>, other: &Arc<Self>) -> bool {
+        let mut left = vec![Arc::clone(self)];
+        while let Some(directory) = left.pop() {
+            if Arc::ptr_eq(&directory, other) {
+                return true;
+            }
+            left.extend(directory.state.lock().nodes.values().filter_map(|node| match node {
+                TreeInode::Directory(directory) => Some(Arc::clone(directory)),
+                _ => None,
+            }));
+        }
+        false
+    }
+
+    /// Updates the quota and link count for a removed entry.
+    fn release_entry(&self, node: Option<TreeInode>) {
+        if node.is_some() {
+            self.tree.quota.remove_entry();
+        }
+        match node {
+            Some(TreeInode::File(file)) => file.inner.lock().links -= 1,
+            Some(TreeInode::Link(link)) => link.stat.lock().link_count -= 1,
+            _ => {}
+        }
+    }
+
+    pub(super) fn stat(&self) -> DescriptorStat {
+        let modified = self.state.lock().modified;
+        stat(DescriptorType::Directory, 1, 0, Some(modified))
+    }
+
+    pub(super) fn set_modified(&self, modified: Option<SystemTime>) {
+        if let Some(modified) = modified {
+            self.state.lock().modified = modified;
+        }
+    }
+
+    pub(super) fn identity(&self) -> FileId {
+        (self.tree.device, self.inode)
+    }
+}
+
+impl Drop for Directory {
+    /// Drops iteratively, since a guest can nest directories deeply enough to overflow the stack.
+    fn drop(&mut self) {
+        let mut left: Vec<TreeInode> =
+            std::mem::take(&mut self.state.get_mut().nodes).into_values().collect();
+        while let Some(node) = left.pop() {
+            if let TreeInode::Directory(directory) = node
+                && let Some(mut directory) = Arc::into_inner(directory)
+            {
+                left.extend(std::mem::take(&mut directory.state.get_mut().nodes).into_values());
+            }
+        }
+    }
+}
+
+pub(super) struct File {
+    tree: Arc<Tree>,
+    inode: u64,
+    inner: Mutex<Inner>,
+}
+
+struct Inner {
+    content: Content,
+    /// `None` until the image file's permissions are first needed.
+    permissions: Option<Permissions>,
+    links: u64,
+    /// Number of open handles. The backing host file is closed when it drops to zero.
+    open_count: usize,
+}
+
+enum Content {
+    Stored {
+        path: PathBuf,
+        /// `false` for an image file, which is never written.
+        is_owned: bool,
+        open: Option<Arc<fs::File>>,
+        /// The size in bytes, if known. It saves a system call per write.
+        size: Option<u64>,
+    },
+    Memory {
+        bytes: Chunks,
+        modified: SystemTime,
+    },
+}
+
+impl File {
+    fn new(tree: &Arc<Tree>, content: Content, permissions: Option<Permissions>) -> Arc<Self> {
+        let inner = Inner { content, permissions, links: 1, open_count: 0 };
+        Arc::new(Self { tree: Arc::clone(tree), inode: tree.allocate_inode(), inner: Mutex::new(inner) })
+    }
+
+    pub(super) fn identity(&self) -> FileId {
+        (self.tree.device, self.inode)
+    }
+
+    pub(super) fn stat(&self) -> Result<DescriptorStat> {
+        let inner = self.inner.lock();
+        let data = match &inner.content {
+            Content::Memory { bytes, modified } => {
+                let bytes = bytes.len() as u64;
+                return Ok(stat(DescriptorType::RegularFile, inner.links, bytes, Some(*modified)));
+            }
+            Content::Stored { open: Some(file), .. } => file.metadata()?,
+            Content::Stored { path, .. } => broker::metadata(path)?,
+        };
+        Ok(DescriptorStat { link_count: inner.links, ..stat_of(&data) })
+    }
+
+    pub(super) fn permissions(&self) -> Result<Permissions> {
+        self.inner.lock().permissions(self.tree.owner)
+    }
+
+    pub(super) fn set_mode(&self, mode: u32) -> Result<()> {
+        let mut inner = self.inner.lock();
+        let permissions = inner.permissions(self.tree.owner)?;
+        inner.permissions = Some(Permissions { mode, ..permissions });
+        Ok(())
+    }
+
+    pub(super) fn open(self: &Arc<Self>, write: bool, truncate: bool) -> Result<OpenFile> {
+        let mut inner = self.inner.lock();
+        if write || truncate {
+            inner.copy_up(&self.tree, !truncate)?;
+        }
+        if truncate {
+            inner.resize(&self.tree, 0)?;
+        }
+        inner.file()?;
+        inner.open_count += 1;
+        drop(inner);
+        Ok(OpenFile(Arc::clone(self)))
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        let inner = self.inner.get_mut();
+        if matches!(inner.content, Content::Stored { is_owned: false, .. }) {
+            return;
+        }
+        let bytes = inner.bytes().unwrap_or(0);
+        match &inner.content {
+            Content::Stored { path, .. } => {
+                if let Err(error) = broker::remove_file(Location::Trusted(path))
+                    && error != Errno::NOENT
+                {
+                    tracing::debug!(path = %path.display(), %error, "failed to delete file; deferring cleanup until the container is removed");
+                }
+            }
+            Content::Memory { .. } => {}
+        }
+        self.tree.quota.release(bytes);
+    }
+}
+
+impl Inner {
+    fn permissions(&mut self, owner: (u32, u32)) -> Result<Permissions> {
+        match (self.permissions, &self.content) {
+            (None, Content::Stored { path, .. }) => {
+                Ok(*self.permissions.insert(image_permissions(path, owner)?))
+            }
+            (known, _) => Ok(known.unwrap_or(Permissions::root_owned(0o644))),
+        }
+    }
+
+    /// Returns the backing host file, opening it if needed; `None` for in-memory content.
+    fn file(&mut self) -> Result<Option<Arc<fs::File>>> {
+        let Content::Stored { path, is_owned, open, .. } = &mut self.content else { return Ok(None) };
+        if open.is_none() {
+            let how = Open::File(if *is_owned { Direction::ReadWrite } else { Direction::Read });
+            *open = Some(Arc::new(broker::open(Location::Trusted(path), how).map_err(error_code)?));
+        }
+        Ok(open.clone())
+    }
+
+    fn bytes(&self) -> Result<u64> {
+        Ok(match &self.content {
+            Content::Memory { bytes, .. } => bytes.len() as u64,
+            Content::Stored { size: Some(size), .. } => *size,
+            Content::Stored { open: Some(file), .. } => file.metadata()?.len(),
+            Content::Stored { path, .. } => broker::metadata(path)?.len(),
+        })
+    }
+
+    fn remember_size(&mut self, bytes: Option<u64>) {
+        if let Content::Stored { size, .. } = &mut self.content {
+            *size = bytes;
+        }
+    }
+
+    /// Whether opening, truncating and removing the file need neither a copy nor much disk I/O.
+    fn is_small_and_owned(&self) -> bool {
+        match &self.content {
+            Content::Memory { bytes, .. } => bytes.len() as u64 <= INLINE_FILE_BYTES_MAX,
+            Content::Stored { is_owned, size, .. } => {
+                *is_owned && size.is_some_and(|size| size <= INLINE_FILE_BYTES_MAX)
+            }
+        }
+    }
+
+    /// Copies an image file up before its first write, with its data if `keep_content`.
+    fn copy_up(&mut self, tree: &Tree, keep_content: bool) -> Result<()> {
+        if !matches!(self.content, Content::Stored { is_owned: false, .. }) {
+            return Ok(());
+        }
+        let permissions = Some(self.permissions(tree.owner)?);
+        let mut copy = Self {
+            content: tree.new_content()?,
+            permissions,
+            links: self.links,
+            open_count: self.open_count,
+        };
+        if keep_content && let (Some(from), Some(to)) = (self.file()?, copy.file()?) {
+            let bytes = self.bytes()?;
+            let copied = tree.quota.charge(bytes).and_then(|()| {
+                let mut from = &*from;
+                io::Seek::rewind(&mut from)?;
+                let copied = io::copy(&mut from, &mut &*to);
+                copied.map(drop).map_err(|error| {
+                    tree.quota.release(bytes);
+                    error.into()
+                })
+            });
+            if let (Err(error), Content::Stored { path, .. }) = (copied, &copy.content) {
+                let _ = broker::remove_file(Location::Trusted(path));
+                return Err(error);
+            }
+            copy.remember_size(None);
+        }
+        *self = copy;
+        Ok(())
+    }
+
+    fn write(&mut self, data: &[u8], offset: u64) -> Result<()> {
+        if let Content::Memory { bytes, modified } = &mut self.content {
+            *modified = SystemTime::now();
+            return bytes.write(data, usize::try_from(offset)?).map_err(|_| ErrorCode::InsufficientMemory);
+        }
+        self.file()?.map_or(Ok(()), |file| Ok(file.write_all_at(data, offset)?))
+    }
+
+    /// Truncates or extends the file.
+    fn resize(&mut self, tree: &Tree, size: u64) -> Result<()> {
+        let before = self.bytes()?;
+        tree.quota.charge(size.saturating_sub(before))?;
+        let resized = match &mut self.content {
+            Content::Memory { bytes, modified } => {
+                *modified = SystemTime::now();
+                let size = usize::try_from(size).map_err(ErrorCode::from);
+                size.and_then(|size| bytes.resize(size).map_err(|_| ErrorCode::InsufficientMemory))
+            }
+            Content::Stored { .. } => match self.file()? {
+                Some(file) => file.set_len(size).map_err(ErrorCode::from),
+                None => Ok(()),
+            },
+        };
+        self.remember_size(resized.is_ok().then_some(size));
+        match resized {
+            Ok(()) => tree.quota.release(before.saturating_sub(size)),
+            Err(_) => tree.quota.release(size.saturating_sub(before)),
+        }
+        resized
+    }
+}
+
+/// An open file, which stays usable after being unlinked.
+pub struct OpenFile(Arc<File>);
+
+impl OpenFile {
+    pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        let mut inner = self.0.inner.lock();
+        if let Content::Memory { bytes, .. } = &inner.content {
+            return Ok(bytes.read(buffer, usize::try_from(offset).unwrap_or(usize::MAX)));
+        }
+        let file = inner.file()?;
+        drop(inner);
+        file.map_or(Ok(0), |file| Ok(file.read_at(buffer, offset)?))
+    }
+
+    pub(super) fn try_read(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
+        let inner = self.0.inner.try_lock()?;
+        match &inner.content {
+            Content::Memory { .. } => {
+                drop(inner);
+                self.read(buffer, offset).ok()
+            }
+            Content::Stored { open, .. } => super::system::read_nowait(open.as_ref()?, buffer, offset),
+        }
+    }
+
+    pub(super) fn try_write(&self, data: &[u8], offset: Option<u64>) -> Option<Result<()>> {
+        if data.len() > INLINE_BYTES_MAX {
+            return None;
+        }
+        self.0.tree.run_inline(|| Some(self.write_to(&mut *self.0.inner.try_lock()?, data, offset)))
+    }
+
+    pub(super) fn write(&self, data: &[u8], offset: Option<u64>) -> Result<()> {
+        self.write_to(&mut self.0.inner.lock(), data, offset)
+    }
+
+    fn write_to(&self, inner: &mut Inner, data: &[u8], offset: Option<u64>) -> Result<()> {
+        let tree = &self.0.tree;
+        let before = inner.bytes()?;
+        let offset = offset.unwrap_or(before);
+        let end = offset.checked_add(data.len() as u64).ok_or(ErrorCode::FileTooLarge)?.max(before);
+        tree.quota.charge(end - before)?;
+        let written = inner.write(data, offset);
+        // An empty write does not extend a file.
+        inner.remember_size((written.is_ok() && !data.is_empty()).then_some(end));
+        if written.is_err() {
+            let kept = inner.bytes().unwrap_or(end).clamp(before, end);
+            tree.quota.release(end - kept);
+        }
+        written
+    }
+
+    pub(super) fn set_size(&self, bytes: u64) -> Result<()> {
+        self.0.inner.lock().resize(&self.0.tree, bytes)
+    }
+
+    pub(super) fn set_times(&self, times: NewTimes) -> Result<()> {
+        let mut inner = self.0.inner.lock();
+        if let Content::Memory { modified, .. } = &mut inner.content {
+            *modified = times.1.unwrap_or(*modified);
+        }
+        match inner.file()? {
+            Some(file) => host::set_times(&file, times),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn stat(&self) -> Result<DescriptorStat> {
+        self.0.stat()
+    }
+
+    pub(super) fn identity(&self) -> FileId {
+        self.0.identity()
+    }
+}
+
+impl Drop for OpenFile {
+    fn drop(&mut self) {
+        let mut inner = self.0.inner.lock();
+        inner.open_count -= 1;
+        if inner.open_count == 0
+            && let Content::Stored { open, .. } = &mut inner.content
+        {
+            open.take();
+        }
+    }
+}
