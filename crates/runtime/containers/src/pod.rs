@@ -109,14 +109,17 @@ impl Pod for LocalPod {
     ) -> BoxFuture<'static, Result<Box<dyn CreatedContainer>, ContainerError>> {
         Box::pin(async move {
             let mut spec = GuestSpec::new(&launch.config, &self.config)?;
+
+            // Programs are loaded before the file system is built, since a slow compilation repeats this call.
             let load = |source| self.load_program(&launch.image.name, source);
             let (main, files) = match &launch.main {
                 MainSource::Spin(manifest) => {
                     let app = spin::configure(manifest, &mut spec)?;
-                    let programs =
-                        try_join_all(spin::sources(&app, &launch.image)?.into_iter().map(load)).await?;
+                    let sources = spin::sources(&app, &launch.image)?;
+                    let programs = try_join_all(sources.into_iter().map(load)).await?;
                     let files = self.build_root_fs(&mut launch, &net)?;
-                    (Main::Spin(Arc::new(SpinApp::new(app, programs, &launch.image, &spec, &files)?)), files)
+                    let app = SpinApp::new(app, programs, &launch.image, &spec, &files)?;
+                    (Main::Spin(Arc::new(app)), files)
                 }
                 MainSource::Program { source, tools } => {
                     if let Some(tools) = tools {
@@ -149,6 +152,8 @@ impl LocalPod {
         let start = || (Instant::now(), self.host.get_or_load_program(&self.node.code, source.clone()));
         let (started_at, compilation) =
             self.compilations.lock().entry(source.clone()).or_insert_with(start).clone();
+
+        // After a timeout, the entry remains and keeps the compilation running.
         let Ok(result) = tokio::time::timeout_at(started_at + COMPILE_WAIT_MAX, compilation).await else {
             return Err(ContainerError::Compiling(image.to_owned()));
         };
@@ -163,6 +168,7 @@ impl LocalPod {
         if let Some(dns) = &self.config.dns_config {
             mounts.extend(dns::resolv_conf_mount(dns, &mounts));
         }
+
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let writable = !security.is_some_and(|security| security.readonly_rootfs);
         let sysctls = self.config.linux.as_ref().map(|linux| &linux.sysctls);
@@ -171,6 +177,7 @@ impl LocalPod {
             read_only: &security.readonly_paths,
         });
         let Identity { credentials, image_owner } = Identity::new(config, image)?;
+
         let layout = Layout {
             image: image.root.clone(),
             upper_dir,
@@ -213,6 +220,7 @@ impl LocalContainer {
         let account = Arc::new(Account::new(0, Arc::clone(&pod.account)));
         account.set_limits(&limits.resources);
         pod.account.update_sum(limits.pod_memory_sum);
+
         let log = ContainerLog::open_with(pod.node.logs, launch.log_path.as_deref())
             .map_err(ContainerError::Log)?;
         let workload = Arc::new(Workload::new(InstanceTemplate {

@@ -167,6 +167,7 @@ impl CodeLoader {
             count("disk");
             return Ok((code, true));
         }
+
         if let Some(compiler) = remote::compiler() {
             match self.compile_remotely(compiler, module).await {
                 Ok(code) => {
@@ -178,6 +179,7 @@ impl CodeLoader {
                 }
             }
         }
+
         let code = self.compile(module).await?;
         count("compiler");
         Ok((code, false))
@@ -219,12 +221,15 @@ impl CodeLoader {
     async fn compile(&self, module: Digest) -> Result<Vec<u8>, ProgramError> {
         let code_bytes = self.read(move |loader| check_module(&loader.images.module(&module)?)).await?;
         let _turn = self.shared.queue.wait(&self.namespace, code_bytes).await;
+
+        // Read again, so that queued compilations do not hold their modules in memory.
         let images = self.images.clone();
         let wasm = in_thread(move || Ok(images.module(&module)?)).await?;
         let started_at = Instant::now();
         let compiled = self.shared.compile(wasm).await;
         let result = if compiled.is_ok() { "success" } else { "error" };
         self.shared.metrics.compilation.with([result]).observe(started_at.elapsed());
+
         let (code, backend) = compiled?;
         let loader = self.clone();
         in_thread(move || Ok(loader.cache(module, &backend, code))).await

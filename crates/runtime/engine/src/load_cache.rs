@@ -68,20 +68,26 @@ impl<K: Clone + Eq + Hash + Send + 'static, V: Send + Sync + 'static> LoadCache<
         if let Some(failure) = self.failures.lock().get(&key) {
             return ready(Err(Arc::clone(failure))).boxed().shared();
         }
+
+        // Held until the new entry is inserted, so that a fast load cannot store its result first.
         let mut entries = self.entries.lock();
         if let Some(existing) = entries.get(&key).and_then(Entry::share) {
             return existing;
         }
+
         let bytes =
             |entry: &Entry<V>| if let Entry::Loaded(value) = entry { (self.bytes_of)(value) } else { 0 };
         if entries.len() > IDLE_ENTRIES_MAX || entries.values().map(bytes).sum::<u64>() > self.bytes_max {
             entries.retain(|_, entry| entry.is_used());
         }
+
         let task = AbortOnDropHandle::new(runtime.spawn(Arc::clone(self).store(key.clone(), load)));
         let aborted =
             |error: tokio::task::JoinError| Err(Arc::new(ProgramError::Interrupted(error.to_string())));
         let shared = task.map(move |result| result.unwrap_or_else(aborted)).boxed().shared();
-        entries.extend(shared.downgrade().map(|weak| (key, Entry::Loading(weak))));
+        if let Some(weak) = shared.downgrade() {
+            entries.insert(key, Entry::Loading(weak));
+        }
         shared
     }
 

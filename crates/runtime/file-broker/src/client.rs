@@ -46,14 +46,23 @@ impl Client {
 
     pub(crate) fn call(&self, operation: Operation<'_>, locations: &[Location<'_>]) -> Result<Output> {
         let (request, descriptors) = Request::new(operation, locations)?;
+
         let wait = || self.channels[self.waits.fetch_add(1, Ordering::Relaxed) % CHANNELS_MAX].lock();
         let mut slot = self.channels.iter().find_map(Mutex::try_lock).unwrap_or_else(wait);
+
+        // The channel returns to its slot only after a complete exchange. Otherwise, the next caller could receive
+        // this response.
         let failed = |error: io::Error| Errno::from_io_error(&error).unwrap_or(Errno::IO);
-        let channel = slot.take().map_or_else(|| self.node.dial_blocking(), Ok).map_err(failed)?;
+        let channel = match slot.take() {
+            Some(channel) => channel,
+            None => self.node.dial_blocking().map_err(failed)?,
+        };
         channel.send_blocking(&request, &descriptors).map_err(failed)?;
         let (response, mut files) =
             channel.receive_blocking::<Response>(MESSAGE_BYTES_MAX).map_err(failed)?;
         *slot = Some(channel);
-        Ok(Output { bytes: response.map_err(Errno::from_raw_os_error)?, file: files.pop().map(Into::into) })
+
+        let bytes = response.map_err(Errno::from_raw_os_error)?;
+        Ok(Output { bytes, file: files.pop().map(Into::into) })
     }
 }

@@ -24,6 +24,8 @@ pub fn serve(channel: Channel, grants: Grants) -> BoxFuture<'static, io::Result<
 
 async fn run_thread(channel: Channel, grants: Grants) -> io::Result<()> {
     let channel = Arc::new(channel);
+
+    // A thread cannot be canceled, but closing its channel ends its wait for the next request.
     let _close = CloseOnDrop(Arc::clone(&channel));
     let (sender, result) = oneshot::channel();
     thread::Builder::new()

@@ -114,24 +114,29 @@ impl CallHookHandler<Guest> for HostCallMeter {
             CallHook::CallingHost => {}
             CallHook::ReturningFromHost => return Ok(()),
         }
+
         // This also bounds the results of an export.
         let size = usize::try_from(store.data().memory.size()).unwrap_or(usize::MAX);
         store.set_hostcall_fuel(size.saturating_add(ARGUMENT_SLACK_BYTES));
         if !matches!(hook, CallHook::CallingHost) {
             return Ok(());
         }
+
         enter_callers_scope(&mut store)?;
         let guest = store.data_mut();
         guest.host_calls = guest.host_calls.wrapping_add(1);
         if !guest.host_calls.is_multiple_of(CALLS_PER_CHECK) {
             return Ok(());
         }
+
+        // Handles are charged after they are created, since wasmtime's own host functions do not use the budget.
         if guest.footprint.is_due() {
             let items = store.concurrent_resource_table().map_or(0, |table| table.iter_mut().count());
             let guest = store.data_mut();
             let bytes = guest.footprint.measure(&mut guest.table, items + guest.preview1.descriptor_count());
             guest.memory.set_handle_bytes(bytes)?;
         }
+
         let guest = store.data_mut();
         if guest.yielded_at.elapsed() > YIELD_INTERVAL && has_used_time_slice() {
             yield_time_slice().await;
@@ -185,6 +190,7 @@ impl Guest {
         table.set_max_capacity(HANDLES_MAX);
         let mut http = WasiHttpCtx::new();
         http.set_field_size_limit(HEADER_BYTES_MAX);
+
         let mut memory = MemoryLimiter::new(Arc::clone(&capabilities.process))?;
         memory.add_overhead(overhead)?;
         let guest = Self {
@@ -202,14 +208,18 @@ impl Guest {
             sqlite_locks: SqliteLocks::default(),
             has_finished: false,
         };
+
         let mut store = Store::new(engine, guest);
         store.limiter(|guest| &mut guest.memory);
+
+        // Every tick interrupts the guest. Only a guest that has yielded can be throttled or killed.
         store.set_epoch_deadline(1);
         store.epoch_deadline_callback(|store| {
             let sampler = store.data().capabilities.process.account.cpu().sampler();
             sampler.interrupt(|| WasmBacktrace::capture(&store));
             Ok(if has_used_time_slice() { UpdateDeadline::Yield(1) } else { UpdateDeadline::Continue(1) })
         });
+
         store.call_hook_async(HostCallMeter);
         if let Some(table) = store.concurrent_resource_table() {
             table.set_max_capacity(CONCURRENT_ITEMS_MAX);

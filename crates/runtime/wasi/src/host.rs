@@ -26,6 +26,7 @@ const BLOCKING_THREADS_MAX: usize = 256;
 /// Task polls between checks of timers and sockets. Low, because a CPU-bound guest holds the thread for a
 /// whole tick.
 const EVENT_INTERVAL: u32 = 3;
+
 /// What runs the guests of a process.
 pub struct Host {
     engines: Engines,
@@ -139,21 +140,28 @@ impl Host {
         let module = source.module;
         let host = Arc::clone(&self);
         let (native, is_cached) = code_source.code(module).await?;
+
         let memory = self.account.budget().reserve(Resource::Memory, native.private_bytes())?;
         let code = in_thread(move || Code::load(&host.engines, &native)).await?;
         let origin = Origin { module, is_cached, load_time: started_at.elapsed(), memory };
         if Engine::same(code.engine(), &self.engines.pooled) {
             return Program::new(&self.linkers, code, &source, origin);
         }
+
+        // Outside the pool, nothing bounds wasmtime's own data for an instance, so each instance is charged for it.
         let bytes = code_source.instance_bytes(module).await?;
-        let create = || Linkers::new(code.engine()).map_err(|error| format!("{error:#}"));
-        let is_on_demand = Engine::same(code.engine(), &self.engines.on_demand);
-        let linkers = if is_on_demand { &self.on_demand_linkers } else { &self.winch_linkers };
-        let linkers = linkers.get_or_init(create).as_ref();
-        let mut program =
-            Program::new(linkers.map_err(|error| ProgramError::Link(error.clone()))?, code, &source, origin)?;
+        let linkers = self.unpooled_linkers(code.engine())?;
+        let mut program = Program::new(linkers, code, &source, origin)?;
         program.overhead.unpooled_bytes = Some(bytes);
         Ok(program)
+    }
+
+    /// Returns the linkers of the on-demand or the Winch engine. A linker works only with its own engine.
+    fn unpooled_linkers(&self, engine: &Engine) -> Result<&Linkers, ProgramError> {
+        let is_on_demand = Engine::same(engine, &self.engines.on_demand);
+        let cell = if is_on_demand { &self.on_demand_linkers } else { &self.winch_linkers };
+        let linkers = cell.get_or_init(|| Linkers::new(engine).map_err(|error| format!("{error:#}")));
+        linkers.as_ref().map_err(|error| ProgramError::Link(error.clone()))
     }
 }
 

@@ -99,6 +99,8 @@ impl Command {
             }
             Self::Module { linked, start, .. } => (linked, start),
         };
+
+        // The descriptors must exist first, since instantiation runs the module's start section.
         *preview1::View::state(store.data_mut()) = preview1::State::new(store.data_mut(), sockets)?;
         let instance = linked.instantiate_async(&mut *store).await?;
         if start != START
@@ -160,11 +162,13 @@ impl Program {
         imports::check_component(engine, component)?;
         let linker = imports::with_stubs(&linkers.components, component).map_err(link_error)?;
         let linked = linker.instantiate_pre(component).map_err(link_error)?;
+
         let ty = component.component_type();
         let names = || ty.exports(engine).map(|(name, _)| name);
         let exports =
             |interface: &str| names().any(|name| name.starts_with(interface) && !name.contains("-rc-"));
         let exports_p3 = |interface| engine.get_concurrency_support() && exports(interface);
+
         let http = if exports_p3("wasi:http/handler@0.3.") {
             Some(wasmtime_wasi_http::p3::bindings::ServicePre::new(linked.clone()).map(HandlerExport::P3))
         } else {
@@ -179,8 +183,11 @@ impl Program {
             exports("wasi:cli/run@0.2.").then(|| p2::bindings::CommandPre::new(linked).map(Command::P2))
         };
         if http.is_none() && command.is_none() && mqtt.is_none() && cron.is_none() {
-            return Err(check_exports(names()).err().unwrap_or(ProgramError::NoEntryPoint));
+            // An unsupported entry point has a more helpful message than a missing one.
+            check_exports(names())?;
+            return Err(ProgramError::NoEntryPoint);
         }
+
         let is_concurrent =
             ty.imports(engine).any(|(name, _)| name.contains("@0.3.") || name.starts_with("spin:"));
         Ok(Self {
@@ -207,6 +214,7 @@ impl Program {
         for import in module.imports() {
             imports::check_core(import.module(), import.name())?;
         }
+
         let start = function.unwrap_or(START);
         match (module.get_export(start), function) {
             (Some(ExternType::Func(ty)), _) if ty.params().len() == 0 && ty.results().len() == 0 => {}
@@ -221,6 +229,7 @@ impl Program {
                 return Err(ProgramError::Function(name.to_owned(), "the module exports no such function"));
             }
         }
+
         let accepts_connections = module.imports().any(|import| import.name() == preview1::ACCEPT);
         let linked = linkers.modules.instantiate_pre(module).map_err(link_error)?;
         let command = Some(Command::Module { linked, start: start.to_owned(), accepts_connections });
@@ -239,10 +248,13 @@ impl Program {
 }
 
 /// Fails if an export is an entry point that the runtime does not support.
-pub(crate) fn check_exports<'a>(mut names: impl Iterator<Item = &'a str>) -> Result<(), ProgramError> {
-    let unsupported = names.find_map(|name| Some((name, imports::unsupported_entry_point(name)?)));
-    unsupported
-        .map_or(Ok(()), |(name, reason)| Err(ProgramError::UnsupportedEntryPoint(name.to_owned(), reason)))
+pub(crate) fn check_exports<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), ProgramError> {
+    for name in names {
+        if let Some(reason) = imports::unsupported_entry_point(name) {
+            return Err(ProgramError::UnsupportedEntryPoint(name.to_owned(), reason));
+        }
+    }
+    Ok(())
 }
 
 fn link_error(error: wasmtime::Error) -> ProgramError {

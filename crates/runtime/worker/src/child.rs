@@ -43,9 +43,12 @@ pub fn main(purge_heap: fn()) -> wasmtime::Result<()> {
     // Linux compares all of a user's descriptors in transit with the sender's limit, so the node's must be higher.
     let files = getrlimit(Resource::Nofile).current.map(|files| files / 4 * 3);
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files })?;
-    // These two read files in /proc and /sys.
+
+    // These two read files in /proc and /sys, which confinement forbids.
     let (engines, instances) = Engines::new(u32::try_from(init.capacity.instances)?)?;
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
+
+    // No thread may start before this, since Landlock restricts only the caller and the threads it starts later.
     let level = coracle_confinement::confine(Profile::Worker)?;
     wasmtime::ensure!(
         level >= init.confinement,
@@ -82,6 +85,7 @@ async fn serve_worker_call(host: Arc<Host>, purge_heap: fn(), call: Channel) -> 
     }
 }
 
+/// Runs a pod's containers until the node closes `channel`.
 async fn serve_pod(host: Arc<Host>, setup: PodSetup, channel: Channel) -> io::Result<()> {
     let PodSetup { config, ip, has_cluster } = setup;
     let account = Arc::new(PodAccount::new(&config, host.account()).map_err(io::Error::other)?);
@@ -91,6 +95,8 @@ async fn serve_pod(host: Arc<Host>, setup: PodSetup, channel: Channel) -> io::Re
         Box::pin(serve_container(Arc::clone(&pod), Arc::clone(&account), ip, call))
     })
     .await;
+
+    // Blocking host calls outlive their guests. Returning closes the channel, which tells the node that none is left.
     drop(pod);
     account.wait_for_host_calls().await;
     // The node decides which unused code stays in memory.
@@ -98,6 +104,7 @@ async fn serve_pod(host: Arc<Host>, setup: PodSetup, channel: Channel) -> io::Re
     Ok(())
 }
 
+/// Runs one container. Its channel carries the launch, the start, any number of calls, and then the exit status.
 async fn serve_container(
     pod: Arc<LocalPod>,
     account: Arc<PodAccount>,
@@ -106,7 +113,8 @@ async fn serve_container(
 ) -> io::Result<()> {
     let (launch, mut descriptors) = channel.receive(UNLIMITED).await?;
     let net = PodNet::remote(last_channel(&mut descriptors)?, ip, account.budget().clone());
-    let created = acknowledge(&channel, off_thread(pod.create(launch, net)).await?).await?;
+    let created = off_thread(pod.create(launch, net)).await?;
+    let created = acknowledge(&channel, created).await?;
 
     let (Start { limits, telemetry }, mut descriptors) = channel.receive(UNLIMITED).await?;
     let telemetry = match telemetry {
@@ -122,6 +130,7 @@ async fn serve_container(
     let outcome = tokio::select! {
         outcome = &mut exit => outcome,
         () = spawn_calls(&channel, &serve) => {
+            // The node kills a container by closing its side of the channel.
             signals.kill.cancel();
             exit.await
         }
@@ -189,8 +198,14 @@ async fn reply<T: Serialize>(call: &Channel, result: Result<T, ContainerError>) 
 /// Tells the node whether a step has succeeded. Fails if it has not.
 async fn acknowledge<T>(call: &Channel, result: Result<T, ContainerError>) -> io::Result<T> {
     match result {
-        Ok(value) => reply(call, Ok(())).await.map(|()| value),
-        Err(error) => reply::<()>(call, Err(error)).await.and(Err(io::ErrorKind::Other.into())),
+        Ok(value) => {
+            reply(call, Ok(())).await?;
+            Ok(value)
+        }
+        Err(error) => {
+            reply::<()>(call, Err(error)).await?;
+            Err(io::ErrorKind::Other.into())
+        }
     }
 }
 

@@ -61,13 +61,17 @@ pub(crate) async fn create(
     launch: Launch,
     net: PodNet,
 ) -> Result<Box<dyn CreatedContainer>, ContainerError> {
+    // The worker requests code and files while it creates the container, so it needs access to them first.
     pod.modules.lock().extend(launch.image.modules.iter().map(|module| module.digest));
     let resources = launch.config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
     pod.oom_score_adj.store(resources.map_or(0, |resources| resources.oom_score_adj), Ordering::Relaxed);
     let grants = grant_files(&process.grants, &launch);
+
+    // The pod network stays in the node. The worker makes its socket calls over this channel.
     let (near, far) = Channel::pair().map_err(channel_error)?;
     let network = AbortOnDropHandle::new(process.spawn_service(net.serve(near)));
     process.exchange::<()>(&channel, &launch, &[far.as_fd()]).await?;
+
     let entry = Arc::new(ContainerEntry { log_path: launch.log_path });
     let container = RemoteContainer { process, pod, entry, channel, exited: CancellationToken::new() };
     Ok(Box::new(Created { container, network, grants, upper_dir: launch.upper_dir }))
@@ -107,6 +111,7 @@ impl CreatedContainer for Created {
                 // The next container needs the same ports.
                 network.abort();
                 let _ = network.await;
+
                 let worker_exited = container.process.exited.clone();
                 tokio::spawn(async move {
                     worker_exited.run_until_cancelled(sleep(CLEANUP_TIMEOUT)).await;
@@ -124,14 +129,19 @@ impl CreatedContainer for Created {
 impl RemoteContainer {
     /// Returns the task that relays telemetry, if the node exports any.
     async fn start(&self, options: StartOptions) -> Result<Option<AbortOnDropHandle<()>>, ContainerError> {
+        // Registered first, since the node opens log files only for the containers that it knows.
         self.pod.containers.lock().push(Arc::downgrade(&self.entry));
+
         let mut start = Start { limits: options.limits, telemetry: None };
         let Some(relay) = options.telemetry.relay().map_err(channel_error)? else {
-            return self.process.exchange(&self.channel, &start, &[]).await.map(|()| None);
+            self.process.exchange::<()>(&self.channel, &start, &[]).await?;
+            return Ok(None);
         };
+
         start.telemetry = Some(relay.settings);
         let task = AbortOnDropHandle::new(self.process.spawn_service(relay.serve));
-        self.process.exchange(&self.channel, &start, &[relay.socket.as_fd()]).await.map(|()| Some(task))
+        self.process.exchange::<()>(&self.channel, &start, &[relay.socket.as_fd()]).await?;
+        Ok(Some(task))
     }
 
     /// Forwards signals until the container or its worker exits.
@@ -144,6 +154,8 @@ impl RemoteContainer {
         let kill = async {
             signals.kill.run_until_cancelled(terminate).await;
             signals.kill.cancelled().await;
+
+            // The end of the stream is the kill signal. A worker that ignores it is killed as a whole.
             self.channel.close_write();
             self.process.fail_after(KILL_TIMEOUT, "stop a container").await;
         };
@@ -165,6 +177,8 @@ impl RemoteContainer {
             () = self.process.exited.cancelled() => {}
             () = kill => {}
         }
+
+        // Without a valid report, the container has stopped only once its worker has exited.
         (self.process.wait().await, None)
     }
 
@@ -222,11 +236,10 @@ impl RunningContainer for RemoteContainer {
         Box::pin(async {
             match call.await {
                 Ok((reply, _)) => Ok(reply?),
-                Err(error) => Err(self
-                    .exited
-                    .run_until_cancelled(self.process.call_error(error))
-                    .await
-                    .ok_or(ExecError::Exited)?),
+                Err(error) => match self.exited.run_until_cancelled(self.process.call_error(error)).await {
+                    Some(error) => Err(error),
+                    None => Err(ExecError::Exited.into()),
+                },
             }
         })
     }

@@ -141,17 +141,21 @@ impl WorkerPool {
         let namespace = &parts.account.namespace;
         let mut workers = self.workers.lock();
         workers.retain(|worker| worker.strong_count() > 0);
+
         let pods_max = (self.supervisor.worker_slots / SLOTS_PER_POD).max(1) as usize;
         let fits = |process: &WorkerProcess| {
             process.namespace == *namespace
                 && !process.ending.is_cancelled()
                 && process.pods().len() < pods_max
         };
-        let existing = workers.iter().filter_map(Weak::upgrade).find(|worker| fits(&worker.0));
-        let Some(worker) = existing else {
-            return self.start_worker(parts).inspect(|(worker, _)| workers.push(Arc::downgrade(worker)));
-        };
-        let entry = worker.0.add_pod(Arc::clone(parts));
+        if let Some(worker) = workers.iter().filter_map(Weak::upgrade).find(|worker| fits(&worker.0)) {
+            let entry = worker.0.add_pod(Arc::clone(parts));
+            return Ok((worker, entry));
+        }
+
+        // The lock is still held, so that concurrent pods of the namespace share the new worker.
+        let (worker, entry) = self.start_worker(parts)?;
+        workers.push(Arc::downgrade(&worker));
         Ok((worker, entry))
     }
 
@@ -161,17 +165,22 @@ impl WorkerPool {
         let (control, stdin) = Channel::pair()?;
         let (calls, far_calls) = Channel::pair()?;
         let (files, far_files) = Channel::pair()?;
+
         let capacity = Capacity { instances: self.supervisor.worker_slots.into(), ..self.account().capacity };
         // The socket is empty, so this does not block.
         control.send_blocking(
             &Init { capacity, confinement: self.supervisor.confinement },
             &[far_calls.as_fd(), far_files.as_fd()],
         )?;
+
         let mut command = reexec::command(self.executable.as_deref(), ARG0)?;
         command.arg(namespace).stdin(stdin);
         let process = WorkerProcess::new(namespace, control);
+
+        // The worker's memory limit follows from its pods, so it needs one before it is first measured.
         let entry = process.add_pod(Arc::clone(parts));
         self.supervisor.spawn(command, Arc::clone(&process));
+
         process.spawn_service(Box::pin(services::serve(
             Arc::clone(&self.supervisor),
             Arc::clone(&process),
@@ -195,6 +204,7 @@ impl Pod for RemotePod {
         net: PodNet,
     ) -> BoxFuture<'static, Result<Box<dyn CreatedContainer>, ContainerError>> {
         Box::pin(async move {
+            // Held while the pod is placed, so that all its containers go to the same worker.
             let mut current = self.placement.lock().await;
             let placement = match &mut *current {
                 Some(placement) if !placement.process.ending.is_cancelled() => placement,
@@ -207,6 +217,7 @@ impl Pod for RemotePod {
             let entry = Arc::clone(&placement.entry);
             let channel = process.checked(placement.channel.dial()).await?;
             drop(current);
+
             let has_memory_volumes =
                 launch.mounts.iter().any(|mount| matches!(mount.source, ResolvedSource::Memory(_)));
             self.has_memory_volumes.fetch_or(has_memory_volumes, Ordering::Relaxed);
@@ -223,6 +234,8 @@ impl RemotePod {
         let setup =
             PodSetup { config: self.parts.config.clone(), ip, has_cluster: self.parts.cluster.is_some() };
         process.checked(channel.send(&WorkerCall::Pod(Box::new(setup)), &[])).await?;
+
+        // The task owns the lease, because the worker must outlive the placement until the pod has stopped.
         let (_removal, removed) = oneshot::channel();
         let placement =
             Placement { process, entry: Arc::clone(&entry), channel: Arc::clone(&channel), _removal };
@@ -242,12 +255,17 @@ impl RemotePod {
 /// Ensures that nothing of a pod continues to run, and then releases what it has `held` and its worker.
 async fn remove_pod(lease: Arc<Lease>, held: impl Send, channel: Arc<Channel>) {
     let process = &lease.0;
+
+    // The worker closes its side once the pod's last host call has returned.
     channel.close_write();
     tokio::select! {
         () = channel.readable() => {}
         () = process.fail_after(REPLY_TIMEOUT, "stop the host calls of a deleted pod") => {}
     }
+
     drop((held, channel));
     process.release_code();
+
+    // Holding the lease keeps the worker available for the namespace's next pod.
     process.ending.run_until_cancelled(tokio::time::sleep(IDLE_TIMEOUT)).await;
 }

@@ -154,6 +154,7 @@ impl Supervisor {
         }
         let candidate = Candidate { worker_score: Some(0), ..Candidate::default() };
         self.state.lock().workers.push(Measured { process: Arc::clone(process), candidate });
+
         let grown = Notify::new();
         let mut oom_kills = kernel_oom_kills();
         let ping = async {
@@ -172,6 +173,7 @@ impl Supervisor {
             },
             () = ping => {}
         }
+
         self.retire(process);
         // Fails only if it has already exited.
         let _ = child.start_kill();
@@ -219,10 +221,12 @@ impl Supervisor {
             else {
                 return Ok(());
             };
+
             if bytes.abs_diff(pinged_at_bytes) > PING_GROWTH_BYTES {
                 pinged_at_bytes = bytes;
                 grown.notify_one();
             }
+
             let allowance = self.allowance(process);
             limit = memory::next_limit(limit, allowance, bytes);
             if bytes > limit {
@@ -235,6 +239,7 @@ impl Supervisor {
             } else if threads > THREADS_MAX {
                 process.fail(KILLED, "WorkerCrashed", &format!("started more than {THREADS_MAX} threads"));
             }
+
             let candidate = candidate(&process.pods(), bytes, allowance);
             // The kernel must prefer any worker to the node, and a compiler to any worker.
             let wanted =
@@ -244,6 +249,7 @@ impl Supervisor {
             {
                 tracing::debug!(pid, %error, "failed to set oom_score_adj of worker process");
             }
+
             let free = self.relieve_pressure(Measured { process: Arc::clone(process), candidate });
             sleep(memory::period(free.min(limit.saturating_sub(bytes)))).await;
         }
@@ -271,6 +277,8 @@ impl Supervisor {
         let capacity = || {
             self.account.capacity.memory_bytes.saturating_sub(self.account.budget().used(Resource::Memory))
         };
+
+        // Unused code is released first, which may make a kill unnecessary.
         if memory::relieve(&sizes, capacity()).is_some() {
             self.code.evict_unused();
         }
@@ -302,7 +310,7 @@ fn candidate(pods: &[Arc<PodEntry>], bytes: u64, allowance: u64) -> Candidate {
     Candidate {
         bytes,
         container_score: pods.iter().filter(|pod| !pod.containers().is_empty()).map(score).max(),
-        worker_score: pods.iter().map(score).min().filter(|_| bytes <= allowance),
+        worker_score: if bytes <= allowance { pods.iter().map(score).min() } else { None },
     }
 }
 
@@ -335,7 +343,8 @@ async fn forward_log(stderr: ChildStderr, namespace: String) {
         .is_ok_and(|count| count > 0)
     {
         if since.elapsed() > PING_PERIOD {
-            (since, lines) = (Instant::now(), 0);
+            since = Instant::now();
+            lines = 0;
         }
         if lines < LOG_LINES_MAX {
             lines += 1;

@@ -32,6 +32,7 @@ impl NodeRuntime {
             return Err(NodeError::WrongState(format!("pod sandbox {} is not ready", sandbox.id)));
         }
         self.check_name(&sandbox, &config)?;
+
         let image_name = config.image.clone().unwrap_or_default().image;
         let id = new_id();
         let mut record = ContainerRecord {
@@ -55,17 +56,24 @@ impl NodeRuntime {
             {
                 tracing::warn!(image = spec.user_specified_image, %error, "failed to retain a loaded image");
             }
+
+            // A failed preparation may already have created hard links to mounted files.
             let mounts = config.mounts.len();
             let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
             let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
+
             record.image_id = image.id.to_string();
             let index =
                 config.image.as_ref().and_then(|spec| index_reference(&image, &spec.user_specified_image));
             record.image_ref = index.or_else(|| image.repo_tags.first().cloned()).unwrap_or(image_name);
             (Some(prepared), config)
         };
-        (record.created_at, record.config) = (now_ns(), Some(config));
+
+        // Persisted before it is listed, so that a kubelet never sees a container that a restart would forget.
+        record.created_at = now_ns();
+        record.config = Some(config);
         self.records.put_container(&record)?;
+
         let log_path = log_path(&sandbox.config, record.config.as_ref());
         let container = Arc::new(Container::from_record(record, log_path, Arc::clone(&sandbox.account)));
         *container.prepared.lock() = prepared;
@@ -89,7 +97,7 @@ impl NodeRuntime {
             return Err(NodeError::TooMany(OBJECTS_MAX));
         }
         let mut siblings = sandbox.containers().into_iter();
-        match siblings.find(|c| c.config.metadata.as_ref() == Some(metadata)) {
+        match siblings.find(|sibling| sibling.config.metadata.as_ref() == Some(metadata)) {
             Some(existing) => Err(NodeError::Exists {
                 kind: "container",
                 name: format!("{} (attempt {})", metadata.name, metadata.attempt),
@@ -108,6 +116,7 @@ impl NodeRuntime {
             return Err(NodeError::WrongState(format!("container {} is {state}", container.id)));
         }
         let _guard = StartGuard(self, &container);
+
         // Recorded first, so that a container never runs twice.
         let started_at = now_ns();
         self.records.patch_container(&ContainerRecord {
@@ -115,16 +124,20 @@ impl NodeRuntime {
             started_at,
             ..Default::default()
         })?;
-        let stopped = || NodeError::WrongState(format!("container {} is being stopped", container.id));
-        let started = container
-            .signals
-            .kill
-            .run_until_cancelled(self.launch(&container))
-            .await
-            .ok_or_else(stopped)??;
+
+        // A stop request cancels the start, which may be waiting for the compiler or for a worker.
+        let launch = container.signals.kill.run_until_cancelled(self.launch(&container));
+        let Some(started) = launch.await else {
+            return Err(NodeError::WrongState(format!("container {} is being stopped", container.id)));
+        };
+        let started = started?;
+
+        // Nothing below awaits, so a canceled request cannot leave a running container unwatched.
         *container.running.lock() = Some(started.container);
         container.phase.send_replace(Phase::Running { started_at });
         self.emit_container_event(&container, ContainerEventType::ContainerStartedEvent);
+
+        // The exit is awaited only now, so that it cannot be reported before the start.
         let guard =
             ExitGuard { node: Arc::clone(self), container: Arc::clone(&container), started_at, exit: None };
         tokio::spawn(async move { guard.finish(started.exit.await) });
@@ -136,6 +149,7 @@ impl NodeRuntime {
         if let Some(selected) = self.host_command_for(&container.config, &sandbox.config)? {
             return Ok(self.prepare_host_command(&selected, container, sandbox)?.start());
         }
+
         let prepared = container.prepared.lock().take();
         let PreparedContainer { created, paths } = match prepared {
             Some(prepared) => prepared,
@@ -146,6 +160,7 @@ impl NodeRuntime {
                 self.prepare_container(id, &image, image_ref, config.clone(), sandbox).await?.0
             }
         };
+
         let telemetry = crate::telemetry::start(
             &self.telemetry,
             &container.config,
@@ -182,6 +197,7 @@ impl NodeRuntime {
         if !container.is_running() {
             return Ok(());
         }
+
         let mut exits_within = async |timeout| {
             let exited = phase.wait_for(|phase| matches!(phase, Phase::Exited { .. }));
             tokio::time::timeout(timeout, exited).await.is_ok()
@@ -262,7 +278,8 @@ impl NodeRuntime {
     /// Kills all guests and waits for them, without recording their exits. After a restart they are reported
     /// as lost, and the kubelet applies their restart policy.
     pub(crate) async fn shut_down(&self, timeout: Duration) {
-        let running: Vec<_> = self.containers().into_iter().filter(|c| c.is_running()).collect();
+        let running: Vec<_> =
+            self.containers().into_iter().filter(|container| container.is_running()).collect();
         self.containers.write().clear();
         for container in &running {
             container.signals.kill.cancel();

@@ -42,6 +42,7 @@ impl NodeRuntime {
         sandbox: &Sandbox,
     ) -> Result<(PreparedContainer, ContainerConfig), NodeError> {
         refuse_host_access(&config, self.allows_privileged)?;
+
         let unusable = |error: ReadError| ContainerError::Program {
             image: name.to_owned(),
             source: Arc::new(error.into()),
@@ -61,6 +62,8 @@ impl NodeRuntime {
                 (MainSource::Program { source, tools }, config)
             }
         };
+
+        // A worker can use neither the image store nor host paths, so the node resolves both for it.
         let mounts = self.resolve_mounts(id, &config, sandbox)?;
         let paths = HostPaths::new(&found, &mounts);
         let named = config.image.as_ref().map(|image| image.user_specified_image.as_str());
@@ -73,6 +76,7 @@ impl NodeRuntime {
             ca_bundle: files::node_ca_bundle(),
             config: config.clone(),
         };
+
         let net = sandbox.net()?.with_traffic_counter(Arc::clone(&sandbox.account.traffic)).for_container();
         let created = sandbox.pod(|| self.new_pod(sandbox))?.create(launch, net).await?;
         Ok((PreparedContainer { created, paths }, config))

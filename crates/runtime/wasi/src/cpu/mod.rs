@@ -162,10 +162,14 @@ impl Cpu {
             if let Some(cost) = last_cost.take() {
                 poll_fn(|cx| position.poll(cx, &self.vruntime, cost)).await;
             }
+
             let slice = poll_fn(|cx| {
                 if let Some(delay) = self.throttle_delay() {
                     return Poll::Ready(SliceOutcome::Throttled(delay));
                 }
+
+                // A guest that is woken during its own poll has yielded, and is still runnable. Any other pending
+                // guest waits for I/O, and must not hold a place in the run queue.
                 detector.task.register(cx.waker());
                 detector.woken.store(false, Ordering::Relaxed);
                 let (spent, polled) =
@@ -182,6 +186,7 @@ impl Cpu {
                     }
                 }
             });
+
             match slice.await {
                 SliceOutcome::Finished(output) => return output,
                 SliceOutcome::Throttled(delay) => {

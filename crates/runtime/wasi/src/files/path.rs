@@ -80,6 +80,7 @@ pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<
         return Err(ErrorCode::NotPermitted);
     }
     check_path(path)?;
+
     // The directories from the base to the current one, and the remaining components in reverse order.
     let mut stack = vec![base.directory.clone()];
     let mut rest: Vec<Cow<'_, str>> = path.rsplit('/').map(Cow::Borrowed).collect();
@@ -88,6 +89,7 @@ pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<
         let current = &stack[stack.len() - 1];
         match &*name {
             "" | "." => continue,
+            // The host never resolves `..`, so it cannot lead out of a mount's directory there.
             ".." if stack.len() > 1 => {
                 stack.pop();
                 continue;
@@ -97,6 +99,7 @@ pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<
             name if name.len() > NAME_BYTES_MAX => return Err(ErrorCode::NameTooLong),
             _ => {}
         }
+
         if let Some(credentials) = &base.credentials {
             credentials.check(current.permissions(credentials)?, SEARCH)?;
         }
@@ -109,6 +112,8 @@ pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<
                     return Err(ErrorCode::Loop);
                 }
                 check_path(&link.target)?;
+
+                // An absolute target starts at the container's root, which is outside of any other base.
                 if link.target.starts_with('/') {
                     if !base.is_root {
                         return Err(ErrorCode::NotPermitted);
@@ -129,6 +134,8 @@ pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<
             None => return Err(ErrorCode::NoEntry),
         }
     }
+
+    // The path ends in `.`, `..` or a slash.
     Ok(ResolvedPath {
         entry: None,
         node: stack.pop().map(FileNode::Directory),

@@ -56,8 +56,12 @@ pub(super) fn connected(call: &mut Call<'_>, fd: u32) -> Result<()> {
         Descriptor::Connection(_) => return Ok(()),
         _ => return Err(Errno::Notsock.into()),
     };
-    connecting.now_or_never().ok_or(Errno::Again)?;
+    if connecting.now_or_never().is_none() {
+        return Err(Errno::Again.into());
+    }
     let outcome = Pin::new(&mut **connecting).take_output().and_then(|joined| joined.ok());
+
+    // Removed before the outcome is checked, so that a failed attempt closes its descriptor.
     call.descriptors().remove(fd)?;
     let stream = outcome.ok_or(Errno::Io)?.map_err(|error| Errno::from(&error))?;
     call.descriptors().replace(fd, Descriptor::Connection(Connection::new(stream, false)));
@@ -97,6 +101,7 @@ fn start(
     attempt: impl Future<Output = Outcome> + Send + 'static,
     opened: u32,
 ) -> Result<()> {
+    // A task makes progress even while the guest does not poll the socket.
     let connecting = Box::new(maybe_done(AbortOnDropHandle::new(tokio::spawn(attempt))));
     let fd = call.descriptors().add(Descriptor::Connecting(connecting))?;
     call.memory.write_u32(opened, fd)

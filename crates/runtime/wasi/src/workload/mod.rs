@@ -158,6 +158,7 @@ impl Workload {
             tracing::debug!(%error, "failed to mount cgroup files in container");
         }
         host.account().register(&account);
+
         let trust = TrustStore::new(Some(files.clone()), &spec.env);
         let http_client = HttpClient::new(net.clone(), trust, Arc::clone(&account));
         let console = Arc::new(console);
@@ -169,6 +170,7 @@ impl Workload {
             logger,
             cluster,
         };
+
         let variables = Variables::Environment(spec.env.as_slice().into());
         let process = Process::new(MAIN_PID, 0, spec.args.clone(), signals, account);
         Self {
@@ -377,11 +379,10 @@ impl Workload {
         if self.serves_http() {
             return Ok(Sockets::Http(self.net.listen(None, self.spec.port)?));
         }
-        if !self
-            .program()
-            .and_then(|program| program.command.as_ref())
-            .is_some_and(Command::accepts_connections)
-        {
+
+        // WASI 0.1 cannot open a listener, so a core module gets its declared ports as preopened sockets.
+        let command = self.program().and_then(|program| program.command.as_ref());
+        if !command.is_some_and(Command::accepts_connections) {
             return Ok(Sockets::None);
         }
         let bind = |port: &u16| self.net.bind(IpAddr::V4(Ipv4Addr::UNSPECIFIED), *port);
@@ -392,13 +393,17 @@ impl Workload {
     async fn run(self: Arc<Self>, sockets: Sockets) -> Exit {
         let _ended = self.ended.clone().drop_guard();
         let _outbox = OutboxDelivery::new(&self.context, self.main.imports_mqtt());
+
         let exit = self.account().oom_killed().run_until_cancelled(self.run_main(sockets)).await;
         self.console.finish();
-        exit.unwrap_or_else(|| {
-            self.account().count_oom_kill();
-            self.signals().kill.cancel();
-            Exit::node_out_of_memory()
-        })
+        if let Some(exit) = exit {
+            return exit;
+        }
+
+        // The node has selected this container to free memory.
+        self.account().count_oom_kill();
+        self.signals().kill.cancel();
+        Exit::node_out_of_memory()
     }
 
     async fn run_main(self: &Arc<Self>, sockets: Sockets) -> Exit {
@@ -407,30 +412,38 @@ impl Workload {
         {
             return exit;
         }
-        let signals = self.process.signals.clone();
+
         match (&self.main, sockets) {
-            (_, sockets @ Sockets::Http(_)) | (Main::Spin(_), sockets) => {
-                let listener = if let Sockets::Http(listener) = sockets { Some(listener) } else { None };
-                // A server starts tasks, which end only if it is polled.
-                let serving = async { Server::new(Arc::clone(self)).run(listener).await };
-                match signals.kill.run_until_cancelled(Box::pin(serving)).await {
-                    Some(ServerExit::Drained) => Exit::signalled(TERMINATED),
-                    Some(ServerExit::OutOfMemory) => Exit::out_of_memory(self.account().memory_limit()),
-                    Some(ServerExit::Detached) => Exit::detached(),
-                    Some(ServerExit::InvalidTrigger(message)) => Exit::not_started(message),
-                    None => Exit::signalled(KILLED),
-                }
+            (_, Sockets::Http(listener)) => self.serve(Some(listener)).await,
+            (Main::Spin(_), _) => self.serve(None).await,
+            (Main::Program(program), Sockets::Module(sockets)) => {
+                self.run_main_command(program, sockets).await
             }
-            (Main::Program(program), sockets) => {
-                let sockets = if let Sockets::Module(sockets) = sockets { sockets } else { Vec::new() };
-                let stdio = self.stdio();
-                let main = self.main_invocation(program, &stdio);
-                tokio::select! {
-                    biased;
-                    exit = self.wait_for_fatal_signal() => exit,
-                    exit = Box::pin(self.run_command(&main, sockets)) => exit,
-                }
-            }
+            (Main::Program(program), Sockets::None) => self.run_main_command(program, Vec::new()).await,
+        }
+    }
+
+    /// Serves HTTP requests and triggers. A Spin application without HTTP routes may have no `listener`.
+    async fn serve(self: &Arc<Self>, listener: Option<Listener>) -> Exit {
+        // A server starts tasks, which end only if it is polled.
+        let serving = async { Server::new(Arc::clone(self)).run(listener).await };
+        match self.signals().kill.run_until_cancelled(Box::pin(serving)).await {
+            Some(ServerExit::Drained) => Exit::signalled(TERMINATED),
+            Some(ServerExit::OutOfMemory) => Exit::out_of_memory(self.account().memory_limit()),
+            Some(ServerExit::Detached) => Exit::detached(),
+            Some(ServerExit::InvalidTrigger(message)) => Exit::not_started(message),
+            None => Exit::signalled(KILLED),
+        }
+    }
+
+    async fn run_main_command(self: &Arc<Self>, program: &Program, sockets: Vec<BoundSocket>) -> Exit {
+        let stdio = self.stdio();
+        let main = self.main_invocation(program, &stdio);
+        // Signals are polled first, so that a killed guest does not get another time slice.
+        tokio::select! {
+            biased;
+            exit = self.wait_for_fatal_signal() => exit,
+            exit = Box::pin(self.run_command(&main, sockets)) => exit,
         }
     }
 
@@ -446,7 +459,10 @@ impl Workload {
             self.log_error(&exit.message);
             return Err(exit);
         }
-        self.migrated.iter().for_each(CancellationToken::cancel);
+
+        if let Some(migrated) = &self.migrated {
+            migrated.cancel();
+        }
         Ok(())
     }
 
@@ -471,6 +487,8 @@ impl Workload {
         if let Some(migrated) = &self.migrated {
             migrated.cancelled().await;
         }
+
+        // The scope lets host functions charge their blocking work to this container.
         let cpu = self.account().cpu();
         let run = self.process.account.scope(self.invoke(call, sockets));
         cpu.run(self.host.scheduler(), &call.process.cpu, run).await
@@ -482,6 +500,9 @@ impl Workload {
                 if call.program.http.is_some() { "the module is not a WASI command" } else { NEEDS_TRIGGER };
             return Exit::from_result(Err(wasmtime::Error::msg(reason)));
         };
+
+        // A guest sees its memory limit as a failed allocation. That counts as an OOM kill only if the guest then
+        // fails.
         let (exit, was_denied) = match self.store_for(call) {
             Ok(mut store) => {
                 let exit = Exit::from_result(command.run(&mut store, sockets).await);
@@ -494,6 +515,7 @@ impl Workload {
         if was_denied {
             account.count_oom_kill();
         }
+
         // A shell ends with the exit code of its last command.
         let is_child_oom = exit.code == KILLED && call.process.child_oom_killed.load(Ordering::Relaxed);
         if !was_denied && !is_child_oom {

@@ -74,9 +74,7 @@ impl Dispatcher {
     pub(super) fn new(factory: Arc<Factory>) -> Arc<Self> {
         let concurrency = factory.settings.concurrency as usize;
         let backlog = factory.settings.backlog as usize;
-        let [admitted, running, probes, local, abandoned] =
-            [concurrency + backlog, concurrency, PROBES_MAX, LOCAL_REQUESTS_MAX, concurrency]
-                .map(|permits| Arc::new(Semaphore::new(permits)));
+        let semaphore = |permits| Arc::new(Semaphore::new(permits));
         Arc::new_cyclic(|service: &Weak<Self>| {
             let spin_handler = |component: &Arc<SpinComponent>| {
                 let mut handler = Handler::new(&component.program)?;
@@ -88,7 +86,15 @@ impl Dispatcher {
                 Main::Spin(app) => app.components.iter().filter_map(spin_handler).collect(),
             };
             let handlers = handlers.into_iter().map(|handler| start_instances(&factory, handler)).collect();
-            Self { factory, handlers, admitted, running, probes, local, abandoned }
+            Self {
+                factory,
+                handlers,
+                admitted: semaphore(concurrency + backlog),
+                running: semaphore(concurrency),
+                probes: semaphore(PROBES_MAX),
+                local: semaphore(LOCAL_REQUESTS_MAX),
+                abandoned: semaphore(concurrency),
+            }
         })
     }
 
@@ -122,6 +128,7 @@ impl Dispatcher {
         if request.uri().authority().is_none() && !headers.contains_key(header::HOST) {
             return Err(factory.report(Kind::InvalidHost.because("missing Host header")));
         }
+
         let is_head = request.method() == Method::HEAD;
         let (scheme, class, client, component) = match source {
             Source::Network(peer, address) => {
@@ -130,13 +137,17 @@ impl Dispatcher {
             }
             Source::Local(component) => (Scheme::HTTP, Class::Local, CHAINED_CLIENT_ADDR, component),
         };
+
         let mut scope = None;
-        if let Some(tracer) = factory.workload.tracer.as_ref().filter(|_| class != Class::Probe) {
+        if let Some(tracer) = &factory.workload.tracer
+            && class != Class::Probe
+        {
             let (mut head, body) = request.into_parts();
             *span = tracer.start_server(&mut head, scheme.as_str(), client.ip());
             scope = span.as_ref().map(|span| Scope::for_request(tracer, span, &head.headers));
             request = Request::from_parts(head, body);
         }
+
         let index = match &factory.workload.main {
             Main::Program(_) => 0,
             Main::Spin(app) => match spin::route(app, &mut request, &scheme, client, component.as_deref()) {
@@ -144,6 +155,8 @@ impl Dispatcher {
                     if let (Some(span), Some(component)) = (span, app.app.components.get(index)) {
                         span.set_text("coracle.spin.component", &component.id);
                     }
+
+                    // `handlers` omits the components that have no HTTP handler.
                     app.components
                         .iter()
                         .take(index)
@@ -153,6 +166,8 @@ impl Dispatcher {
                 Routed::Response(response) => return Ok(response),
             },
         };
+
+        // Until the handler is spawned, a disconnect drops the request without running it.
         let slot = self.admit(class).await.map_err(|failure| factory.report(failure))?;
         let is_urgent = class != Class::Ordinary;
         let reserved = match &self.handlers[index] {
@@ -161,11 +176,14 @@ impl Dispatcher {
             }
             Instances::Shared(..) => None,
         };
+
+        // Time in the queue does not count toward the timeout.
         let deadline = factory.settings.timeout.map(|timeout| Instant::now() + timeout);
         let (reply, response) = oneshot::channel();
         let progress = watch::Sender::new(Progress::Waiting);
         let call = Call { request, scheme, is_urgent, scope, reply, progress: progress.subscribe() };
         let handler = factory.spawn(Arc::clone(self).supervise(index, call, class, slot, reserved, deadline));
+
         let kind = match response.await {
             Ok(Ok(response)) => return Ok(bodies::track(response, is_head, progress, deadline)),
             Ok(Err(kind)) => kind,
@@ -179,17 +197,21 @@ impl Dispatcher {
     }
 
     async fn admit(&self, class: Class) -> Result<Slot, Failure> {
+        let try_enter = |queue: &Arc<Semaphore>| {
+            Arc::clone(queue)
+                .try_acquire_owned()
+                .map_err(|_| Kind::Overloaded.because("the request queue is full"))
+        };
         // Waiting fails only if a semaphore is closed, and these never are.
-        if class == Class::Probe {
-            return Ok([Arc::clone(&self.probes).acquire_owned().await.ok(), None]);
+        match class {
+            Class::Probe => Ok([Arc::clone(&self.probes).acquire_owned().await.ok(), None]),
+            Class::Local => Ok([None, Some(try_enter(&self.local)?)]),
+            Class::Ordinary => {
+                let admission = try_enter(&self.admitted)?;
+                let running = Arc::clone(&self.running).acquire_owned().await.ok();
+                Ok([running, Some(admission)])
+            }
         }
-        let admission =
-            Arc::clone(if class == Class::Local { &self.local } else { &self.admitted }).try_acquire_owned();
-        let admission = admission.map_err(|_| Kind::Overloaded.because("the request queue is full"))?;
-        if class == Class::Local {
-            return Ok([None, Some(admission)]);
-        }
-        Ok([Arc::clone(&self.running).acquire_owned().await.ok(), Some(admission)])
     }
 
     /// Runs the handler, and reports its failure.
@@ -221,6 +243,7 @@ impl Dispatcher {
             sleep_until(deadline).await;
             format!("timed out after {}s", timeout.as_secs())
         };
+
         let result = tokio::select! {
             biased;
             reason = timed_out => Err(Kind::TimedOut.because(reason)),
@@ -237,12 +260,14 @@ impl Dispatcher {
         slot: &mut Slot,
         is_probe: bool,
     ) -> String {
+        // A disconnect drops the sender before the response is complete.
         if progress.wait_for(|progress| *progress == Progress::Complete).await.is_ok() {
             return pending().await;
         }
         if is_probe {
             return "the probe timed out".to_owned();
         }
+
         if *progress.borrow() == Progress::Streaming
             && let Ok(permit) = Arc::clone(&self.abandoned).try_acquire_owned()
         {
