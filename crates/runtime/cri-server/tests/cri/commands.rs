@@ -138,16 +138,20 @@ async fn traps_report_kind_and_location() {
 async fn logging_continues_after_rotation() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let id = pod.run(container("cli", &["echo:before", "sleep:600", "echo:after"])).await;
+    let data = node.path("data");
+    std::fs::create_dir_all(&data).unwrap();
+    let script = "echo before; until [ -e /data/rotated ]; do sleep 0.01; done; echo after";
+    let id = pod.run(with_mount(container("toolbox", &["sh", "-c", script]), &data, "/data", true)).await;
+    pod.wait_for_log("toolbox", |lines| !lines.is_empty()).await;
+
     let log = std::path::PathBuf::from(node.status(&id).await.log_path);
-    while pod.log("cli").is_empty() {
-        tokio::task::yield_now().await;
-    }
     std::fs::rename(&log, log.with_extension("old")).unwrap();
     let request = ReopenContainerLogRequest { container_id: id.clone() };
     node.runtime.clone().reopen_container_log(request.clone()).await.unwrap();
+    std::fs::write(data.join("rotated"), "").unwrap();
+
     node.exited(&id).await;
-    assert_eq!(pod.log("cli"), ["stdout F after"]);
+    assert_eq!(pod.log("toolbox"), ["stdout F after"]);
     assert!(node.runtime.clone().reopen_container_log(request).await.is_err());
 }
 

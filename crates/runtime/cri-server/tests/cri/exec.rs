@@ -37,13 +37,15 @@ async fn exec_stops_on_timeout_and_container_exit() {
     let late = exec(&node, &id, &["sleep", "3600"], 1).await.unwrap_err();
     assert_eq!(late.code(), Code::DeadlineExceeded);
     assert!(started_at.elapsed() < Duration::from_secs(120));
-    let endless = exec(&node, &id, &["sleep", "3600"], 0);
+
+    let endless = exec(&node, &id, &["sh", "-c", "echo > /tmp/started; sleep 3600"], 0);
     let stop = async {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        let wait = "until [ -e /tmp/started ]; do sleep 0.01; done";
+        exec(&node, &id, &["sh", "-c", wait], 60).await.unwrap();
         node.stop_container(&id, 0).await;
     };
     let (killed, ()) = tokio::join!(endless, stop);
-    // The exec may also have arrived too late to start.
+    // A worker may close the call before it has sent the exit code.
     assert!(killed.map_or(true, |done| done.exit_code == 137));
     let late = exec(&node, &id, &["true"], 0).await.unwrap_err();
     assert_eq!(late.code(), Code::FailedPrecondition, "{}", late.message());

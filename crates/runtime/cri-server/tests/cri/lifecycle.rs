@@ -255,15 +255,22 @@ async fn guest_handles_stop_signal() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     for (attempt, (ms, grace, code, last)) in
-        [("0", 30, 0, "done"), ("60000", 1, 137, "cleaning up")].into_iter().enumerate()
+        [("0", 30, 0, "done"), ("3600000", 1, 137, "cleaning up")].into_iter().enumerate()
     {
         let mut config = container("graceful", &[ms]);
         config.metadata.as_mut().unwrap().attempt = u32::try_from(attempt).unwrap();
         let id = pod.run(config).await;
-        while pod.log("graceful").last().is_none_or(|line| line != "stdout F working") {
-            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-        }
-        node.stop_container(&id, grace).await;
+        let logged = async |text: &str| {
+            pod.wait_for_log("graceful", |lines| lines.last().is_some_and(|line| line.ends_with(text))).await;
+        };
+        logged("working").await;
+
+        // The short grace period starts only once the guest has reacted to the first request.
+        let expire = async {
+            logged(last).await;
+            node.stop_container(&id, grace).await;
+        };
+        tokio::join!(node.stop_container(&id, 3600), expire);
         assert_eq!(node.status(&id).await.exit_code, code);
         assert_eq!(pod.log("graceful").last().unwrap(), &format!("stdout F {last}"));
     }

@@ -116,9 +116,7 @@ async fn a_guest_that_never_yields_is_stopped() {
         let mut config = container("spin", &[]);
         config.metadata.as_mut().unwrap().attempt = u32::try_from(attempt).unwrap();
         let id = pod.run(config).await;
-        while pod.log("spin").len() <= attempt {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        pod.wait_for_log("spin", |lines| lines.len() > attempt).await;
         let stop = tokio::time::timeout(Duration::from_secs(120), node.stop_container(&id, grace));
         stop.await.expect("the guest should stop before its grace period expires");
         let status = node.status(&id).await;

@@ -3,7 +3,7 @@
 use coracle_pod_network::Peer;
 use futures::future::join_all;
 
-use crate::serving::{FOREVER_MS, P2, dial_as, logged, read_until, send, with_guests};
+use crate::serving::{FOREVER_MS, P2, abandon_request, logged, read_until, send, with_guests};
 use crate::support::Pod;
 
 const REUSE: [(&str, &str); 1] = [("http.coracle.dev/requests-per-instance", "1000")];
@@ -133,11 +133,7 @@ async fn reuse_ends_if_second_requests_trap() {
 #[tokio::test(flavor = "multi_thread")]
 async fn initialized_instance_outlasts_a_late_probe() {
     with_guests(&[&with_initializer("")], &[], 0, async |pod, _| {
-        let probe =
-            send(dial_as(pod, Peer::Kubelet).await, "/sleep/1000", "User-Agent: kube-probe/1\r\n").await;
-        logged(pod, "start").await;
-        drop(probe);
-        logged(pod, "end").await;
+        abandon_request(pod, Peer::Kubelet, "User-Agent: kube-probe/1\r\n").await;
     })
     .await;
 }

@@ -55,8 +55,22 @@ pub(crate) async fn read_until(stream: &mut Stream, end: &str) -> String {
 }
 
 pub(crate) async fn logged(pod: &Pod<'_>, text: &str) {
-    while !pod.log("app").concat().contains(text) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
+    pod.wait_for_log("app", |lines| lines.concat().contains(text)).await;
+}
+
+/// Disconnects while a handler runs, and waits for it to finish. Tries again if the handler has finished first.
+pub(crate) async fn abandon_request(pod: &Pod<'_>, peer: Peer, headers: &str) {
+    let count = |lines: &[String], text: &str| lines.iter().filter(|line| line.ends_with(text)).count();
+    for attempt in 1.. {
+        let client = send(dial_as(pod, peer).await, "/sleep/1000", headers).await;
+        pod.wait_for_log("app", |lines| count(lines, " start") >= attempt).await;
+        drop(client);
+        let was_running = count(&pod.log("app"), " end") < attempt;
+
+        pod.wait_for_log("app", |lines| count(lines, " end") >= attempt).await;
+        if was_running {
+            return;
+        }
     }
 }
 
@@ -68,10 +82,7 @@ pub(crate) async fn dial_as(pod: &Pod<'_>, peer: Peer) -> Stream {
 #[tokio::test(flavor = "multi_thread")]
 async fn handler_finishes_after_its_client_disconnects() {
     with_guests(&[P2, P3], &[], 0, async |pod, _| {
-        let client = send(pod.dial(8080).await, "/sleep/1000", "").await;
-        logged(pod, "start").await;
-        drop(client);
-        logged(pod, "end").await;
+        abandon_request(pod, Peer::Other, "").await;
     })
     .await;
 }
@@ -313,6 +324,7 @@ async fn socket_guest_without_a_handler_is_drained() {
     read_until(&mut stream, "one").await;
     let client = async {
         while node.fabric.dial(address, 7000).await.is_ok() {
+            // Each connection prolongs the drain, so this interval exceeds its quiet period.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(node.status(&id).await.state(), ContainerState::ContainerRunning);

@@ -1,7 +1,5 @@
 //! Runs typical BusyBox scripts in the toolbox image and checks their output.
 
-use std::time::Duration;
-
 use crate::support::{Node, container, exec, idle_container};
 
 /// A script, and what it prints on both streams.
@@ -60,7 +58,10 @@ const SCRIPTS: [(&str, &str); 71] = [
     ),
     ("printf '1\\n2\\n' > /tmp/i; exec 3< /tmp/i; read x <&3; read -u 3 y; echo $y$x", "21\n"),
     ("exec 3>&1; echo a | while read x; do echo \"got $x\" >&3; done", "got a\n"),
-    ("sleep 0.2 | { read -t 0.01 x; echo $?; }; echo abc | { read -n 2 x; echo $x; }", "1\nab\n"),
+    (
+        "{ until [ -e /tmp/read-done ]; do sleep 0.01; done; } | { read -t 0.01 x; echo $?; echo > /tmp/read-done; }; rm /tmp/read-done; echo abc | { read -n 2 x; echo $x; }",
+        "1\nab\n",
+    ),
     ("printf 'a\\\\ b:c:\\n' | { IFS=: read x y; echo \"<$x><$y>\"; }", "<a b><c>\n"),
     (
         "printf '%5.2f|%e|%g|%x|%o|%c|%5d|%-5s|%b\\n' 3.14159 1234.5 0.0001 255 8 abc 42 ab 'c\\td'",
@@ -105,14 +106,14 @@ const SCRIPTS: [(&str, &str); 71] = [
     ),
     ("date -u -d @86400 '+%F %T'; basename /a/b.c .c; dirname /a/b", "1970-01-02 00:00:00\nb\n/a\n"),
     ("ps | grep -c '^1 .*sleep infinity'; kill -0 1 && echo there", "1\nthere\n"),
-    ("timeout 0.05 sleep 10; echo $?", "124\n"),
+    ("timeout 0.05 sleep 3600; echo $?", "124\n"),
     (
         "echo a > /tmp/l; ln -s l /tmp/s; readlink /tmp/s; cat /tmp/s; stat -c %F /tmp/s",
         "l\na\nsymbolic link\n",
     ),
     // The server sends EOF before the client has read its own input.
     (
-        "nc -lp1235 > /tmp/nc < /dev/null & until (sleep 0.1; echo hi) | nc -w5 localhost 1235 2> /dev/null; do :; done; wait; cat /tmp/nc",
+        "nc -lp1235 > /tmp/nc < /dev/null & until (sleep 0.1; echo hi) | nc -w60 localhost 1235 2> /dev/null; do :; done; wait; cat /tmp/nc",
         "hi\n",
     ),
     (
@@ -184,9 +185,7 @@ async fn shell_receives_stop_signal() {
     let pod = node.sandbox("p").await;
     let script = "trap 'echo stopping; exit 3' TERM; echo ready; while :; do sleep 0.01; done";
     let id = pod.run(container("toolbox", &["sh", "-c", script])).await;
-    while pod.log("toolbox").is_empty() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    pod.wait_for_log("toolbox", |lines| !lines.is_empty()).await;
     node.stop_container(&id, 60).await;
     assert_eq!(node.exited(&id).await.exit_code, 3);
     assert_eq!(pod.log("toolbox"), ["stdout F ready", "stdout F stopping"]);

@@ -53,7 +53,7 @@ async fn run_scenario(node: &Node, round: usize, number: usize, (sample, args, e
     config.annotations.insert("runtime.coracle.dev/ephemeral-storage-bytes".to_owned(), "100000".to_owned());
     let id = pod.run(config).await;
     if end == Outcome::Stopped {
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        pod.wait_for_log(sample, |lines| !lines.is_empty()).await;
         node.stop_container(&id, 0).await;
     }
     let status = node.exited(&id).await;

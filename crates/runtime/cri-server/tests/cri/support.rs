@@ -302,6 +302,17 @@ impl Pod<'_> {
         text.lines().map(|line| line.split_once(' ').unwrap().1.to_owned()).collect()
     }
 
+    /// Polls until the container's log lines satisfy `condition`.
+    pub(crate) async fn wait_for_log(&self, sample: &str, condition: impl Fn(&[String]) -> bool) {
+        let poll = async {
+            while !condition(&self.log(sample)) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let outcome = tokio::time::timeout(TIMEOUT, poll).await;
+        assert!(outcome.is_ok(), "timed out waiting for the log of {sample}: {:?}", self.log(sample));
+    }
+
     pub(crate) async fn ip(&self) -> IpAddr {
         let request = PodSandboxStatusRequest { pod_sandbox_id: self.id.clone(), verbose: false };
         let reply = self.node.runtime.clone().pod_sandbox_status(request).await.unwrap();
