@@ -150,7 +150,7 @@ mod tests {
     use http::StatusCode;
 
     use super::*;
-    use crate::worker::process::ContainerEntry;
+    use crate::process::ContainerEntry;
     use coracle_containers::backend::PodParts;
     use coracle_engine::code::Compilations;
 

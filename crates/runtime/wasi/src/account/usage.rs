@@ -23,7 +23,7 @@ pub(crate) const REASONS: [(LimitKind, &str); 3] = [
     (LimitKind::Descendant, "workload_limit"),
 ];
 
-/// Indexed as [`RESOURCES`] and [`REASONS`].
+/// Indexed as `RESOURCES` and `REASONS`.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct BudgetUsage {
     pub(crate) used: [u64; RESOURCES.len()],

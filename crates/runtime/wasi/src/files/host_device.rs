@@ -34,7 +34,7 @@ pub struct HostDevice {
 
 /// An open device. Clones share the file descriptor.
 #[derive(Clone)]
-pub(crate) struct OpenDevice {
+pub struct OpenDevice {
     file: Arc<File>,
     /// Absent for a device that cannot be polled.
     async_fd: Option<Arc<AsyncFd<Arc<File>>>>,
