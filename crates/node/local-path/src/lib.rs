@@ -16,27 +16,18 @@ use coracle_api::quantity::Quantity;
 use coracle_json::FromJson as _;
 use coracle_objects::object::{annotation, is_deleting, name, uid};
 use coracle_objects::storage::claim::{capacity_bytes, reference, requested_bytes};
+pub use coracle_objects::storage::local_volume::{CREATE_DIRECTORY, FINALIZER, NODE, PROVISIONER, node_of};
 use coracle_objects::storage::{BOUND_BY_CONTROLLER, DEFAULT_CLASS, PROVISIONED_BY};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
-/// The provisioner's name in StorageClasses.
-pub const PROVISIONER: &str = "coracle.dev/local-path";
 /// The name of the built-in StorageClass.
 pub const CLASS: &str = "local-path";
 /// On a Node: the directory that its volumes are in.
 pub const DIRECTORY: &str = "storage.coracle.dev/local-path";
 /// On a Node: `"true"` lets the capacities of its volumes exceed its disk, as in kind.
 pub const OVERCOMMIT: &str = "storage.coracle.dev/overcommit";
-/// On a volume: the node that has its directory.
-pub const NODE: &str = "storage.coracle.dev/node";
-/// On a volume: `"true"` requests that its node create the directory if it is missing. The provisioner sets it on
-/// a new volume, and an administrator sets it to reset a lost one. The node removes it once the directory
-/// exists.
-pub const CREATE_DIRECTORY: &str = "storage.coracle.dev/create-directory";
-/// Volume finalizer, present while the directory may exist.
-pub const FINALIZER: &str = "storage.coracle.dev/local-path";
 
 /// Why a volume cannot be provisioned for a claim on a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -85,13 +76,6 @@ pub fn class(is_default: bool) -> StorageClass {
 #[must_use]
 pub fn directory(node: &Node) -> Option<&str> {
     annotation(&node.metadata, DIRECTORY).filter(|path| path.starts_with('/'))
-}
-
-/// The node that has a volume's directory, if it is such a volume.
-#[must_use]
-pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
-    let is_ours = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER);
-    volume.metadata.labels.as_ref()?.get(NODE).filter(|_| is_ours).map(String::as_str)
 }
 
 /// Whether `node` has to create a volume's directory and then remove [`CREATE_DIRECTORY`].

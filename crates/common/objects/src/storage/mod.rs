@@ -5,8 +5,10 @@
 //! |---|---|
 //! | [`claim`] | what does a claim request, and is it bound? |
 //! | [`matching`] | which volume is the best for a claim? |
+//! | [`local_volume`] | is a volume on a node's own disk, and on which node? |
 
 pub mod claim;
+pub mod local_volume;
 pub mod matching;
 
 use k8s_openapi::api::storage::v1::StorageClass;
