@@ -50,7 +50,8 @@ impl Builder {
     /// # Errors
     /// If `spec` is invalid.
     pub fn fake_nodes(mut self, count: u16, spec: &str) -> Result<Self> {
-        (self.config.fake_nodes, self.config.fake_spec) = (count, spec.parse()?);
+        self.config.fake_nodes = count;
+        self.config.fake_spec = spec.parse()?;
         Ok(self)
     }
 

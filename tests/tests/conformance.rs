@@ -38,7 +38,8 @@ async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
 /// Creates a single-container pod that runs once. `spec` and `container` supply the other fields.
 pub async fn create(cluster: &Cluster, name: &str, mut spec: Value, mut container: Value) -> Result<()> {
     container["name"] = json!("c");
-    (spec["containers"], spec["restartPolicy"]) = (json!([container]), json!("Never"));
+    spec["containers"] = json!([container]);
+    spec["restartPolicy"] = json!("Never");
     let metadata = json!({"name": name, "labels": {"app": name}});
     cluster
         .apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}).to_string())

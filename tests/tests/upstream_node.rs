@@ -111,7 +111,8 @@ async fn terminating_pod_becomes_unready(cluster: &Cluster) -> Result<()> {
 async fn running_init_container_is_resized(cluster: &Cluster) -> Result<()> {
     let limits = |memory: &str| json!({"requests": {"memory": "16Mi"}, "limits": {"memory": memory}});
     let mut init = shell("until grep -q 134217728 /sys/fs/cgroup/memory.max; do sleep 0.1; done");
-    (init["name"], init["resources"]) = (json!("i"), limits("64Mi"));
+    init["name"] = json!("i");
+    init["resources"] = limits("64Mi");
     create(cluster, "resized", json!({"initContainers": [init]}), shell("true")).await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually("the init container to run", || async {

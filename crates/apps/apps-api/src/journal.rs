@@ -188,7 +188,8 @@ impl Lock {
                 break;
             }
             if revision != last_revision {
-                (last_revision, changed_at) = (revision, Instant::now());
+                last_revision = revision;
+                changed_at = Instant::now();
             }
             let is_free = entry.holder.is_none() || changed_at.elapsed() >= LOCK_DURATION;
             if is_free && self.write(revision, &Entry { holder: Some(self.holder), ..entry }).await? {

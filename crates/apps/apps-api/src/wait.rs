@@ -104,7 +104,8 @@ async fn until_routed(client: &Client, id: &AppId) -> Result<App, Status> {
     let Snapshot { history, claim, .. } = manage::get(client, id).await?;
     let kinds = [Kind::Deployment, Kind::Ingress, Kind::ReplicaSets, Kind::Pods];
     let mut watcher = Watcher::start(client, id, &kinds).await?;
-    (watcher.snapshot.history, watcher.snapshot.claim) = (history, claim);
+    watcher.snapshot.history = history;
+    watcher.snapshot.claim = claim;
     let health_timeout = watcher.snapshot.base_spec().options.health_timeout() + READINESS_PERIOD;
     let mut backoff = Backoff::new(PROBE_PAUSE_MIN, PROBE_PAUSE_MAX);
     loop {

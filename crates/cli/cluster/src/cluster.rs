@@ -400,7 +400,8 @@ impl Cluster {
             for mapping in &spec.port_mappings {
                 mapping.start(node_ip, &self.gateway, self.nodes_stop.clone()).await?;
             }
-            (settings.allow_host_path, settings.node_mounts) = (true, Some(spec.mounts.clone()));
+            settings.allow_host_path = true;
+            settings.node_mounts = Some(spec.mounts.clone());
         }
         let name = node_name.clone();
         let identity =

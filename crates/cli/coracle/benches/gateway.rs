@@ -211,8 +211,9 @@ fn backend(service: &str) -> Value {
 }
 
 fn object(api_version: &str, kind: &str, name: &str, mut rest: Value) -> Value {
-    (rest["apiVersion"], rest["kind"], rest["metadata"]) =
-        (api_version.into(), kind.into(), json!({"name": name}));
+    rest["apiVersion"] = api_version.into();
+    rest["kind"] = kind.into();
+    rest["metadata"] = json!({"name": name});
     rest
 }
 

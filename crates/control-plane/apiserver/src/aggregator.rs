@@ -220,7 +220,8 @@ async fn check_availability(
     let result = discover(registry, spec, &server, &extension).await;
     let (reason, message) = match result {
         Ok(resources) => {
-            (extension.resources, extension.is_available) = (resources, true);
+            extension.resources = resources;
+            extension.is_available = true;
             ("Passed", "all checks passed".to_owned())
         }
         Err((reason, message)) => (reason, message),

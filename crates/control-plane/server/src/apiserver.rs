@@ -214,7 +214,8 @@ fn api_config(
         api.mounts.push(Arc::new(BackupApi::new(source)));
     }
     if let Some(controls) = &config.test_controls {
-        (api.clock, api.faults) = (controls.clock.clone(), Some(controls.faults.clone()));
+        api.clock = controls.clock.clone();
+        api.faults = Some(controls.faults.clone());
         api.extensions.extend(controls.extensions(&store.kv(), pki));
     }
     crate::security::apply(&config.security, &mut api, pki, store.is_external())?;

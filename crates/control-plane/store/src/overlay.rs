@@ -80,7 +80,8 @@ impl StorageBackend for Overlay {
         if let Some(last) = state.blocks.get_mut(&(len - len % BLOCK_BYTES)) {
             last[(len % BLOCK_BYTES) as usize..].fill(0);
         }
-        (state.len, state.file_len) = (len, state.file_len.min(len));
+        state.len = len;
+        state.file_len = state.file_len.min(len);
         Ok(())
     }
 

@@ -137,7 +137,8 @@ impl PortOwners {
     pub(crate) fn save(&self) {
         let mut state = self.state.lock();
         if Instant::now() >= self.held_until && !state.held.is_empty() {
-            (state.held, state.is_unsaved) = (BTreeMap::new(), true);
+            state.held = BTreeMap::new();
+            state.is_unsaved = true;
         }
         if let (Some(file), true) = (&self.file, std::mem::take(&mut state.is_unsaved)) {
             let line = |((protocol, at), owner): (&SocketKey, &String)| {

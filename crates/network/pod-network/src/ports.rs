@@ -183,7 +183,8 @@ impl<T> PortLease<T> {
             .and_then(|slots| slots.iter_mut().find(|slot| slot.address == self.address))
             .ok_or(Error::Detached)?;
         let (queue, accepted) = mpsc::channel(backlog.clamp(1, BACKLOG_MAX));
-        (slot.queue, slot.inbound) = (Some(queue), inbound);
+        slot.queue = Some(queue);
+        slot.inbound = inbound;
         Ok(accepted)
     }
 }

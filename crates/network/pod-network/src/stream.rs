@@ -117,7 +117,9 @@ impl Stream {
 
     /// Stops counting as an open connection, and frees the source port.
     pub(crate) fn release_guards(&mut self) {
-        (self._lease, self._load, self._accepted) = (None, None, None);
+        self._lease = None;
+        self._load = None;
+        self._accepted = None;
     }
 
     /// Who opened a relayed connection, according to the node.

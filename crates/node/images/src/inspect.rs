@@ -129,7 +129,8 @@ impl ModuleReport {
                 _ => {}
             }
         }
-        (facts.languages, facts.tools) = (languages.into_iter().collect(), tools.into_iter().collect());
+        facts.languages = languages.into_iter().collect();
+        facts.tools = tools.into_iter().collect();
         facts.wasi = wasi_version(facts.imports.iter().chain(&facts.exports));
         Ok(facts)
     }

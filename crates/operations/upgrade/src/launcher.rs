@@ -201,7 +201,8 @@ fn adopt_installed(state: &mut State) -> Result<()> {
     let own = Program::default();
     state.installed.clone_from(&own.version);
     if state.current.digest.is_none() || own.version.parse::<Version>()? >= state.current.version.parse()? {
-        (state.current, state.previous) = (own, None);
+        state.current = own;
+        state.previous = None;
     } else if let Some(previous) = state.previous.as_mut().filter(|program| program.digest.is_none()) {
         *previous = own;
     }

@@ -27,10 +27,12 @@ impl Identity {
             security.map(|security| security.run_as_username.as_str()).filter(|name| !name.is_empty());
         let (mut user, mut group) = username.map_or(image_owner, |name| resolve_user(name, image));
         if let Some(requested) = security.and_then(|security| security.run_as_user.as_ref()) {
-            (user, group) = (number(requested.value), primary_group(number(requested.value), image));
+            user = number(requested.value);
+            group = primary_group(number(requested.value), image);
         }
         if user == 0 && config.annotations.contains_key(NON_ROOT) {
-            (user, group) = (NOBODY, NOBODY);
+            user = NOBODY;
+            group = NOBODY;
         }
         if let Some(requested) = security.and_then(|security| security.run_as_group.as_ref()) {
             if username.is_none() && security.is_some_and(|security| security.run_as_user.is_none()) {

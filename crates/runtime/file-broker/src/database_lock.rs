@@ -59,8 +59,10 @@ impl DatabaseLock {
     fn set(&self, (start, length): (off_t, off_t), kind: c_short) -> io::Result<bool> {
         // SAFETY: The structure has only integers.
         let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-        (lock.l_type, lock.l_whence) = (kind, libc::SEEK_SET as c_short);
-        (lock.l_start, lock.l_len) = (start, length);
+        lock.l_type = kind;
+        lock.l_whence = libc::SEEK_SET as c_short;
+        lock.l_start = start;
+        lock.l_len = length;
         // SAFETY: The descriptor is open, and the pointer is valid during the call.
         if unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_OFD_SETLK, &raw mut lock) } == 0 {
             return Ok(true);

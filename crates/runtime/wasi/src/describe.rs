@@ -116,7 +116,8 @@ mod tests {
             ("env.path_open", "_start", None, false),
         ] {
             let mut module = ModuleInfo::of(b"\0asm\x01\0\0\0").unwrap();
-            (module.facts.imports, module.facts.exports) = (vec![import.into()], vec![export.into()]);
+            module.facts.imports = vec![import.into()];
+            module.facts.exports = vec![export.into()];
             let description = describe(&module);
             let granted = description["capabilities"]
                 .as_array()

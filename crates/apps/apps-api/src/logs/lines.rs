@@ -111,7 +111,8 @@ impl Cursors {
 
     /// Makes the logs of these pods continue at `now`.
     pub(super) fn skip_history(&mut self, pods: HashSet<String>, now: Timestamp) {
-        (self.skipped, self.skipped_at) = (pods, now);
+        self.skipped = pods;
+        self.skipped_at = now;
     }
 
     /// Where a pod's log continues; `None` for its start.

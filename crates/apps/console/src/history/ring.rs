@@ -33,7 +33,8 @@ impl Ring {
                 self.series_bytes += series.size_bytes();
                 (Arc::clone(series), 0)
             });
-            (*series, *last) = (Arc::clone(interned), sample.time);
+            *series = Arc::clone(interned);
+            *last = sample.time;
         }
         sample.series.shrink_to_fit();
         sample.values.shrink_to_fit();
@@ -91,7 +92,8 @@ mod tests {
             }
             ring.push(sample);
             assert!(ring.bytes() <= BYTES_MAX);
-            (time, first) = (time + ring.sampling_interval().as_secs() as i64, first + churn);
+            time += ring.sampling_interval().as_secs() as i64;
+            first += churn;
         }
         time - ring.first_after(0).unwrap().time
     }

@@ -73,7 +73,8 @@ impl Histogram {
                 let share = (rank - below) / (count - below);
                 return if upper.is_finite() { lower + (upper - lower) * share } else { lower };
             }
-            (lower, below) = (upper, count);
+            lower = upper;
+            below = count;
         }
         f64::NAN
     }

@@ -51,7 +51,8 @@ pub(super) fn flags(root: &Command, arguments: &[OsString]) -> Result<Vec<String
     while let Some((name, inner)) = matches.subcommand()
         && let Some(subcommand) = command.find_subcommand(name)
     {
-        (command, matches) = (subcommand, inner);
+        command = subcommand;
+        matches = inner;
     }
     convert(&text, command, matches).with_context(|| format!("invalid config file {}", path.display()))
 }

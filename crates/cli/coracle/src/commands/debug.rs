@@ -115,7 +115,8 @@ impl Dump {
             for object in
                 page["items"].as_array_mut().into_iter().flatten().filter(|object| object.is_object())
             {
-                (object["apiVersion"], object["kind"]) = (version.into(), resource["kind"].clone());
+                object["apiVersion"] = version.into();
+                object["kind"] = resource["kind"].clone();
                 object["metadata"].as_object_mut().map(|metadata| metadata.remove("managedFields"));
                 match path {
                     "/api/v1/pods" => self.logs.extend(log_paths(object)),

@@ -23,7 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) fn client(mut config: kube::Config, component: &str) -> Result<kube::Client> {
     config.headers.push((USER_AGENT, coracle_client::user_agent(component).parse()?));
     // A command can be silent, or ignore its input, for any time.
-    (config.read_timeout, config.write_timeout) = (None, None);
+    config.read_timeout = None;
+    config.write_timeout = None;
     Ok(kube::Client::try_from(config)?)
 }
 

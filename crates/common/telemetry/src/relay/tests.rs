@@ -30,8 +30,11 @@ async fn records_are_flushed_unchanged() {
     let mut span = take(&tracer.sink).0.remove(0);
     span.events.events.push(Event::new("event", log.time, log.attributes.clone(), 1));
     span.links.links.push(Link::new(log.span.unwrap(), log.attributes, 2));
-    (span.events.dropped_count, span.links.dropped_count, span.dropped_attributes_count) = (3, 4, 5);
-    (span.status, span.instrumentation_scope) = (Status::error("failed"), *log.scope.unwrap());
+    span.events.dropped_count = 3;
+    span.links.dropped_count = 4;
+    span.dropped_attributes_count = 5;
+    span.status = Status::error("failed");
+    span.instrumentation_scope = *log.scope.unwrap();
     let mut oversized = span.clone();
     oversized.events.events = vec![Event::with_name("event"); 130];
     for span in [oversized, span.clone()] {

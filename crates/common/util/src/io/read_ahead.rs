@@ -40,7 +40,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for ReadAhead<T> {
             }
             let mut buffer = Vec::with_capacity(READ_BYTES);
             let count = ready!(poll_read_buf(Pin::new(&mut this.socket), cx, &mut buffer))?;
-            (this.buffer, this.taken, this.is_behind) = (buffer, 0, count >= buf.remaining());
+            this.buffer = buffer;
+            this.taken = 0;
+            this.is_behind = count >= buf.remaining();
         }
         let count = buf.remaining().min(this.buffer.len() - this.taken);
         buf.put_slice(&this.buffer[this.taken..][..count]);

@@ -123,7 +123,8 @@ fn row(cells: Vec<Value>, object: &Value, include: Include) -> Value {
 /// Columns and rows are moved in; `json!` would copy them.
 fn table(columns: Vec<Value>, rows: Vec<Value>) -> Value {
     let mut table = json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}});
-    (table["columnDefinitions"], table["rows"]) = (columns.into(), rows.into());
+    table["columnDefinitions"] = columns.into();
+    table["rows"] = rows.into();
     table
 }
 

@@ -31,7 +31,8 @@ pub(super) fn request(attributes: &Attributes<'_>, matched: &ResourceRow) -> Val
         if let Some(subresource) = resource.subresource(attributes.subresource) {
             kind = &subresource.kind;
             if !subresource.version.is_empty() {
-                (group, version) = (&subresource.group, &subresource.version);
+                group = &subresource.group;
+                version = &subresource.version;
             }
         }
         json!({ "group": group, "version": version, "kind": kind })

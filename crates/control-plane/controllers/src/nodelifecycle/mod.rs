@@ -249,7 +249,8 @@ impl Controller for NodeLifecycle {
             known.tainted_at = now;
         }
         // If the clock was set back, a dead node would otherwise stay Ready until it catches up.
-        (known.heartbeat_at, known.tainted_at) = (known.heartbeat_at.min(now), known.tainted_at.min(now));
+        known.heartbeat_at = known.heartbeat_at.min(now);
+        known.tainted_at = known.tainted_at.min(now);
         let is_new = !std::mem::replace(&mut known.is_reconciled, true);
         let heartbeat_at = known.heartbeat_at;
         let tainted_at = known.tainted_at;

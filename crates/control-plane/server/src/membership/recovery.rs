@@ -201,7 +201,8 @@ pub(crate) fn check_reset(dir: &Path, record: &mut MemberRecord, recovery: Recov
 /// # Errors
 /// If the record cannot be written.
 pub(crate) fn finish_reset(dir: &Path, record: &mut MemberRecord) -> Result<()> {
-    (record.was_reset, record.other_servers) = (true, Vec::new());
+    record.was_reset = true;
+    record.other_servers = Vec::new();
     record.save(dir)?;
     tracing::warn!("reset the cluster to this server; remove --cluster-reset before the next start");
     Ok(())

@@ -249,7 +249,9 @@ impl Embedded {
         let committed = metrics.cluster_committed.map_or(0, |id| id.index).max(applied);
         self.progress.send_if_modified(|progress| {
             let before = *progress;
-            (progress.role, progress.applied, progress.committed) = (role, applied, committed);
+            progress.role = role;
+            progress.applied = applied;
+            progress.committed = committed;
             *progress != before
         });
         (metrics.state, metrics.current_term)

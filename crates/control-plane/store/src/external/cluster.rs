@@ -132,7 +132,9 @@ impl EtcdCluster {
     pub(super) async fn compact_revision(&self) -> Result<i64, Error> {
         let known = self.compacted.load(Ordering::Relaxed);
         let mut read = RangeRequest::new(KeyRange::Key(Bytes::from_static(PROBE_KEY)));
-        (read.revision, read.count_only, read.serializable) = (known.max(1), true, true);
+        read.revision = known.max(1);
+        read.count_only = true;
+        read.serializable = true;
         match self.range(&read).await {
             Ok(_) | Err(Error::FutureRevision) => Ok(known),
             Err(Error::Compacted { .. }) => {

@@ -145,7 +145,9 @@ impl Watch {
         }
         let (KeyRange::Key(key) | KeyRange::Range(key, _) | KeyRange::From(key)) = &self.request.range;
         let mut read = RangeRequest::new(KeyRange::Range(key.clone(), [key, &b"\0"[..]].concat().into()));
-        (read.revision, read.count_only, read.serializable) = (from - 1, true, true);
+        read.revision = from - 1;
+        read.count_only = true;
+        read.serializable = true;
         let response = kv_client(channel).range(convert::range_to_pb(&read)).await;
         match response.map_err(|status| failure::classify(&status)) {
             Err(Failure::Rejected(Error::Compacted { .. })) => {

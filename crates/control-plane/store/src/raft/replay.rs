@@ -44,8 +44,10 @@ pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, F
     }
     let mut wal = Wal::new(backend, newest.ring, newest.hard_state);
     wal.header_sequence = newest.sequence;
-    (wal.tail, wal.head) = (newest.tail, newest.tail);
-    (wal.tail_chain, wal.chain) = (newest.chain, newest.chain);
+    wal.tail = newest.tail;
+    wal.head = newest.tail;
+    wal.tail_chain = newest.chain;
+    wal.chain = newest.chain;
     replay(&mut wal, newest.ring)?;
     if wal.head < newest.head {
         return Err(missing_commit(wal.head));

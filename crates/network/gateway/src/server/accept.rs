@@ -96,7 +96,8 @@ impl Acceptor {
         let mut io: BoxIo = Box::new(socket);
         if self.gateway.settings.expects_proxy_protocol && self.gateway.settings.trusts(client) {
             let (source, unread) = proxy_protocol::read(&mut io).await?;
-            (client, io) = (source.unwrap_or(client), rewind(io, unread));
+            client = source.unwrap_or(client);
+            io = rewind(io, unread);
             ticket.assign(self.client(client));
         }
         let mut connection =

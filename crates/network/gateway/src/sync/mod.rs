@@ -241,7 +241,8 @@ impl Sync {
                     while ingresses.try_next().is_some() {}
                     let started_at = Instant::now();
                     self.build(server);
-                    (is_stale, next_build) = (false, Instant::now() + (started_at.elapsed() * REBUILD_DELAY_FACTOR).min(REBUILD_DELAY_MAX));
+                    is_stale = false;
+                    next_build = Instant::now() + (started_at.elapsed() * REBUILD_DELAY_FACTOR).min(REBUILD_DELAY_MAX);
                     open_backoff.reset();
                     next_open = Instant::now() + open_backoff.next_delay();
                 }
@@ -251,7 +252,8 @@ impl Sync {
                 }
                 () = sleep_until(next_save), if is_unsaved && !is_stale => {
                     self.update_checkpoint();
-                    (is_unsaved, next_save) = (false, Instant::now() + CHECKPOINT_INTERVAL);
+                    is_unsaved = false;
+                    next_save = Instant::now() + CHECKPOINT_INTERVAL;
                     continue;
                 }
             }

@@ -68,7 +68,8 @@ impl Services {
 
     /// Starts from a checkpoint, which only autonomous nodes have.
     pub(super) fn restore(&mut self, backends: Backends) {
-        (self.stores.saved, self.stores.is_autonomous) = (Some(backends), true);
+        self.stores.saved = Some(backends);
+        self.stores.is_autonomous = true;
     }
 
     /// Takes backends from the informers, which must have synced.

@@ -41,7 +41,9 @@ impl Decoder {
             } else {
                 let count = self.remaining.min(bytes.len() - read);
                 bytes.copy_within(read..read + count, length);
-                (read, length, self.remaining) = (read + count, length + count, self.remaining - count);
+                read += count;
+                length += count;
+                self.remaining -= count;
             }
         }
         length

@@ -99,7 +99,8 @@ impl FramedSocket {
         for part in parts.iter().filter(|part| !part.is_empty()).take(PARTS_MAX) {
             let part = &part[..part.len().min(bytes_max - length)];
             frame[used] = IoSlice::new(part);
-            (used, length) = (used + 1, length + part.len());
+            used += 1;
+            length += part.len();
         }
         if length > 0 {
             let header = frame::header(length);
@@ -191,7 +192,8 @@ impl FramedSocket {
 
     fn register(&mut self, interest: Interest) -> io::Result<()> {
         if self.registration.is_none() || self.interest != interest {
-            (self.registration, self.interest) = (None, interest);
+            self.registration = None;
+            self.interest = interest;
             self.reader.wake_by_ref();
             let _runtime = self.runtime.enter();
             #[expect(unsafe_code, reason = "tokio cannot know that the descriptor stays open")]

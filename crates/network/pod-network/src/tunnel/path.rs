@@ -144,7 +144,8 @@ impl Tunnels {
             let now = Instant::now();
             let is_due = state.needs_dial(&node.tunnel_address, now);
             if is_due {
-                (state.is_dialling, state.probed_at) = (true, Some(now));
+                state.is_dialling = true;
+                state.probed_at = Some(now);
             }
             is_due
         });
@@ -157,7 +158,8 @@ impl Tunnels {
         tokio::spawn(async move {
             let dialled = tunnels.stop.run_until_cancelled(tunnels.dial(&peer, &node)).await;
             peer.send_modify(|state| {
-                (state.is_dialling, state.is_suspect) = (false, false);
+                state.is_dialling = false;
+                state.is_suspect = false;
                 match dialled {
                     Some(Err(reason)) => state.record_failure(&node.tunnel_address, reason),
                     _ => state.failure = None,

@@ -154,7 +154,8 @@ async fn forwards_external_names_to_node_nameservers() {
         let (length, client) = upstream.recv_from(&mut buffer).await.unwrap();
         let mut answer = buffer[..length].to_vec();
         // Answer with one A record for the queried name.
-        (answer[2], answer[7]) = (0x81, 1);
+        answer[2] = 0x81;
+        answer[7] = 1;
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 192, 0, 2, 1]);
         // A forged response with the wrong id arrives first.
         let forged = [&[!answer[0]], &answer[1..answer.len() - 1], &[66]].concat();

@@ -19,7 +19,9 @@ pub(super) fn enforce_namespace_shares(services: &mut [Service]) -> Vec<(String,
         sized.sort_by_key(|(bytes, _)| *bytes);
         let mut limit = WorkLimit::new(NAMESPACE_BYTES_MAX);
         for (_, service) in sized.into_iter().filter(|(bytes, _)| !limit.charge(*bytes)) {
-            (service.ports, service.external_ips, service.load_balancer) = (Vec::new(), Vec::new(), None);
+            service.ports = Vec::new();
+            service.external_ips = Vec::new();
+            service.load_balancer = None;
             unrouted.push((service.namespace.clone(), service.name.clone()));
         }
     }

@@ -24,7 +24,8 @@ pub(super) fn compress(bytes: &[u8]) -> io::Result<Vec<u8>> {
         let (chunk, tail) = rest.split_at(chunk_length(rest));
         let mut encoder = DeflateEncoder::new(output, Compression::fast());
         encoder.write_all(chunk)?;
-        (output, rest) = (encoder.flush_finish()?, tail);
+        output = encoder.flush_finish()?;
+        rest = tail;
     }
     output.extend(EMPTY_FINAL_BLOCK);
     output.extend(crc32fast::hash(bytes).to_le_bytes());

@@ -115,7 +115,8 @@ impl<'a> Download<'a> {
                 Err(error) => return Err(error),
             };
             if self.received > failed_at {
-                (attempts, failed_at) = (0, self.received);
+                attempts = 0;
+                failed_at = self.received;
                 backoff.reset();
                 self.sync().await?;
             }
@@ -220,7 +221,8 @@ impl<'a> Download<'a> {
 
     async fn clear(&mut self) -> Result<(), DiskError> {
         self.progress.subtract_done(self.received);
-        (self.received, self.hasher) = (0, Hasher::default());
+        self.received = 0;
+        self.hasher = Hasher::default();
         self.file.set_len(0).await.map_err(DiskError::new("write", self.path))?;
         self.file.rewind().await.map(drop).map_err(DiskError::new("write", self.path))
     }

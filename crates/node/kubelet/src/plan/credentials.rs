@@ -86,7 +86,8 @@ impl Login {
             && self.username.is_empty()
             && self.password.is_empty()
         {
-            (self.username, self.password) = (name.to_owned(), password.trim_end_matches('\0').to_owned());
+            self.username = name.to_owned();
+            self.password = password.trim_end_matches('\0').to_owned();
         }
         self.auth.clear();
         self
@@ -149,7 +150,8 @@ fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
             _ => match retry {
                 Some((star, from)) => {
                     retry = Some((star, from + 1));
-                    (p, t) = (star + 1, from + 1);
+                    p = star + 1;
+                    t = from + 1;
                 }
                 None => return false,
             },

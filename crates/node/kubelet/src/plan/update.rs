@@ -127,7 +127,8 @@ impl Trial {
         for record in exited(records) {
             if is_unexpected_exit(pod, record) && !self.exited.contains(&record.id) {
                 self.crashes = self.crashes.saturating_add(1);
-                (self.ready_since, last_crash) = (None, Some(record));
+                self.ready_since = None;
+                last_crash = Some(record);
             }
         }
         self.exited = exited(records).map(|record| record.id.clone()).collect();

@@ -246,7 +246,8 @@ fn credentials(auth: cri::AuthConfig, image: &str) -> Result<Credentials, Status
                 "invalid auth field in credentials: expected base64-encoded username:password",
             )
         })?;
-        (username, password) = (name.to_owned(), secret.trim_end_matches('\0').to_owned());
+        username = name.to_owned();
+        password = secret.trim_end_matches('\0').to_owned();
     }
     let identity_token = auth.identity_token;
     let registry_token = auth.registry_token;

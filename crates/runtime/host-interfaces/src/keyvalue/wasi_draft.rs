@@ -44,7 +44,8 @@ impl PagedBucket {
                 let keys = if is_wanted { page.keys } else { Vec::new() };
                 return Ok(KeyResponse { keys, cursor: self.next.is_some().then_some(next) });
             }
-            (at, cursor) = (next, page.cursor);
+            at = next;
+            cursor = page.cursor;
         }
     }
 }

@@ -206,7 +206,8 @@ impl Outbox {
         let mut count = 1;
         loop {
             if progress.restart_at.is_some_and(|time| time <= Instant::now()) {
-                (*progress, count) = (Progress::default(), 1);
+                *progress = Progress::default();
+                count = 1;
             }
             let (messages, last) = self.read(progress.delivered, count, &progress.rejections.skipped).await?;
             if !messages.is_empty() {
@@ -219,7 +220,9 @@ impl Outbox {
                     progress.rejections.clear_suspicion();
                     result?;
                 }
-                (progress.delivered, *retry, count) = (last, Retry::new(), IN_FLIGHT_MAX);
+                progress.delivered = last;
+                *retry = Retry::new();
+                count = IN_FLIGHT_MAX;
             }
             if progress.deleted < last {
                 self.execute_except(DELETE, &[progress.deleted, last], &progress.rejections.skipped).await?;

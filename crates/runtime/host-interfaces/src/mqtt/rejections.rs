@@ -50,7 +50,8 @@ impl Rejections {
 
     /// Records a success, or a failure that does not depend on the message.
     pub(super) fn clear_suspicion(&mut self) {
-        (self.suspected, self.attempts) = (self.skipped.clone(), 0);
+        self.suspected = self.skipped.clone();
+        self.attempts = 0;
     }
 }
 

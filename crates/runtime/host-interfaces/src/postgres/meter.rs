@@ -75,7 +75,9 @@ impl Meter {
 
     /// Renews the allowance. What the previous phase received must have been dropped.
     pub(super) fn begin_phase(&mut self) {
-        (self.phase_bytes, self.phase_round_trips, self.is_reading_rows) = (0, 0, false);
+        self.phase_bytes = 0;
+        self.phase_round_trips = 0;
+        self.is_reading_rows = false;
     }
 
     /// Accepts any number of messages until the next phase.

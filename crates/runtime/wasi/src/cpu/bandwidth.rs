@@ -121,7 +121,8 @@ mod tests {
                     Some(wait) => now += wait,
                     None => {
                         bandwidth.spend(slice * MS);
-                        (now, used) = (now + slice * MS, used + slice * MS);
+                        now += slice * MS;
+                        used += slice * MS;
                     }
                 }
             }

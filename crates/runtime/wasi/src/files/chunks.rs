@@ -36,7 +36,8 @@ impl Chunks {
             let target = &mut self.0[offset / CHUNK_BYTES][offset % CHUNK_BYTES..];
             let count = target.len().min(data.len());
             target[..count].copy_from_slice(&data[..count]);
-            (data, offset) = (&data[count..], offset + count);
+            data = &data[count..];
+            offset += count;
         }
         Ok(())
     }

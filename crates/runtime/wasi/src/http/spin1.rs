@@ -109,6 +109,7 @@ pub(crate) async fn call<T: WasiHttpView + 'static>(
         headers.remove(header::CONTENT_LENGTH);
     }
     let mut response = http::Response::new(Full::new(body).map_err(Error::from).boxed_unsync());
-    (*response.status_mut(), *response.headers_mut()) = (status.try_into()?, headers);
+    *response.status_mut() = status.try_into()?;
+    *response.headers_mut() = headers;
     Ok(response)
 }

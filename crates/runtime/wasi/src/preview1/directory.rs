@@ -133,7 +133,8 @@ pub(super) async fn fd_readdir(
             Ok((listing, bytes, after))
         })
         .await?;
-        (listing, number) = (Some(next), after);
+        listing = Some(next);
+        number = after;
         let count = bytes.len().min(remaining);
         out[filled..filled + count].copy_from_slice(&bytes[..count]);
         filled += count;

@@ -44,7 +44,8 @@ pub(super) fn montgomery_multiply(
         let high = add_multiple(window, a, u64::from_le_bytes(*factor));
         let quotient = u64::from_le_bytes(window[0]).wrapping_mul(inverse);
         let (top, next) = high.carrying_add(add_multiple(window, modulus, quotient), overflow);
-        (window[count], overflow) = (top.to_le_bytes(), next);
+        window[count] = top.to_le_bytes();
+        overflow = next;
     }
     call.memory.write(product, sum[count..2 * count].as_flattened())?;
     call.memory.write_u32(carry, overflow.into())

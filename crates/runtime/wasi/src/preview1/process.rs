@@ -37,7 +37,8 @@ fn write_strings(call: &mut Call<'_>, strings: &[String], mut list: u32, mut tex
         call.memory.write(text, string.as_bytes())?;
         text = text.wrapping_add(string.len() as u32);
         call.memory.write(text, &[0])?;
-        (list, text) = (list.wrapping_add(4), text.wrapping_add(1));
+        list = list.wrapping_add(4);
+        text = text.wrapping_add(1);
     }
     Ok(())
 }

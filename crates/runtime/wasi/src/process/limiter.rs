@@ -201,7 +201,8 @@ impl MemoryLimiter {
     /// Reserves the pool slots for this many memories and tables, and for the stacks.
     fn reserve_slots(&mut self, memories: u64, tables: u64) -> Result<(), Exhausted> {
         self.slots.resize(memories.max(tables.div_ceil(TABLES_PER_SLOT.into())).max(self.stacks))?;
-        (self.memories, self.tables) = (memories, tables);
+        self.memories = memories;
+        self.tables = tables;
         Ok(())
     }
 
@@ -225,7 +226,8 @@ impl MemoryLimiter {
         let mut ledger = self.ledger.lock();
         let missing = (ledger.usage.image + bytes).saturating_sub(charge.amount());
         ledger.denied |= charge.grow(missing).is_err();
-        (self.size, self.last_growth) = (self.size + bytes, 0);
+        self.size += bytes;
+        self.last_growth = 0;
         !ledger.denied && ledger.update(|usage| usage.image += bytes).is_ok()
     }
 }

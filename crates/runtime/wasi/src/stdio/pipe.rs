@@ -129,7 +129,8 @@ impl Pipe {
     /// Closes the read side and discards buffered data.
     pub fn close_read(&self) {
         let mut state = self.0.lock();
-        (state.closed, state.bytes) = (true, 0);
+        state.closed = true;
+        state.bytes = 0;
         state.chunks.clear();
         state.wake();
     }

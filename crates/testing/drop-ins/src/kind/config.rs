@@ -89,7 +89,8 @@ impl Config {
 
     /// Applies `--name` and `--image`, and fills in the defaults.
     pub(super) fn override_with(&mut self, name: Option<&str>, image: Option<&str>) {
-        (self.kind, self.api_version) = ("Cluster".to_owned(), API_VERSION.to_owned());
+        self.kind = "Cluster".to_owned();
+        self.api_version = API_VERSION.to_owned();
         self.name = name.unwrap_or(self.name()).to_owned();
         if self.nodes.is_empty() {
             self.nodes.push(Node::default());

@@ -129,7 +129,8 @@ fn print(get: &Get, status: impl Fn(String)) -> Result<()> {
     let (mut lines, if_none);
     match get {
         Get::Clusters => {
-            (lines, if_none) = (Vec::new(), "No kind clusters found.".to_owned());
+            lines = Vec::new();
+            if_none = "No kind clusters found.".to_owned();
             for cluster in Named::all()? {
                 // Scripts reuse a cluster that is listed, which is impossible once it has stopped.
                 if !cluster.is_persistent() && cluster.status()? != Status::Stopped {

@@ -76,7 +76,8 @@ impl CheckAuthorizer for CelAuthorizer {
             Some(response) => {
                 let reasons = [decision.reason, response.reason];
                 let given: Vec<String> = reasons.into_iter().filter(|reason| !reason.is_empty()).collect();
-                (decision.reason, decision.error) = (given.join("\n"), response.error);
+                decision.reason = given.join("\n");
+                decision.error = response.error;
             }
             None => {
                 decisions.pending.get_or_insert_with(|| check.clone());

@@ -117,7 +117,8 @@ pub(super) async fn call(
     let is_plain = status.reason.is_empty() && response.pointer("/status/code").is_none();
     if is_plain && matches!(hook.backend, Backend::Component(..)) {
         let forbidden = attributes.forbidden("");
-        (status.code, status.reason) = (forbidden.code, forbidden.reason);
+        status.code = forbidden.code;
+        status.reason = forbidden.reason;
         status.details = status.details.or(forbidden.details);
     }
     Err(CallError::Denied(Box::new(status)))

@@ -36,7 +36,8 @@ fn convert(_: &str, _: &str, review: &Value) -> Value {
         } else if let Some((host, port)) =
             object["hostPort"].take().as_str().and_then(|both| both.split_once(':'))
         {
-            (object["host"], object["port"]) = (json!(host), json!(port));
+            object["host"] = json!(host);
+            object["port"] = json!(port);
         }
         object
     };

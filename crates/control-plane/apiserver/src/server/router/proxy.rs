@@ -311,7 +311,8 @@ async fn forward(
     let mut sender = http1_client(stream).await.map_err(unreachable)?;
     let uri: Uri = path.parse().map_err(unreachable)?;
     let mut request = Request::new(body);
-    (*request.method_mut(), *request.uri_mut()) = (parts.method.clone(), uri);
+    *request.method_mut() = parts.method.clone();
+    *request.uri_mut() = uri;
     *request.headers_mut() = forwarded_headers(&parts.headers);
     request.headers_mut().extend(x_forwarded_headers(parts, host));
     request.headers_mut().insert(HOST, host.parse().map_err(unreachable)?);

@@ -183,7 +183,8 @@ fn start_due_job(
     let mut since = last.or(created).unwrap_or(now);
     if since > object::after(now, CLOCK_SKEW_S_MAX) {
         warn("ClockSkew", format!("Last schedule time {since} is in the future; scheduling from now on"));
-        (since, status.last_schedule_time) = (now, Some(Time(now)));
+        since = now;
+        status.last_schedule_time = Some(Time(now));
     }
     let deadline = spec.starting_deadline_seconds.map(|seconds| object::after(now, -seconds));
     let since = deadline.map_or(since, |deadline| deadline.max(since));

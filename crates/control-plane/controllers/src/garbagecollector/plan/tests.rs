@@ -182,7 +182,8 @@ fn looks_up_owner_on_name_or_kind_mismatch() {
     for (kind_name, name) in [("Pod", "other"), ("Widget", "owner")] {
         let mut child = owned("child", &[("owner", false)]);
         let reference = &mut child.owner_references.as_mut().unwrap()[0];
-        (reference.kind, reference.name) = (kind_name.into(), name.into());
+        reference.kind = kind_name.into();
+        reference.name = name.into();
         let absent = HashSet::from([AbsentOwner::of(reference, Some("ns"))]);
         for owner_first in [true, false] {
             let mut graph = Graph::default();

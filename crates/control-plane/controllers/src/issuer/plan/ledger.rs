@@ -135,7 +135,10 @@ impl Ledger {
     /// Records that the latest order was issued.
     pub fn record_success(&mut self, now: Timestamp) {
         if let Some(last) = self.0.last_mut() {
-            (last.at, last.is_issued, last.failures, last.retry_at) = (now.as_second(), Some(true), 0, 0);
+            last.at = now.as_second();
+            last.is_issued = Some(true);
+            last.failures = 0;
+            last.retry_at = 0;
         }
     }
 
@@ -144,8 +147,9 @@ impl Ledger {
         if let Some(last) = self.0.last_mut() {
             let delay_s =
                 (last.retry_at - last.at).max(retry_after_s.try_into().unwrap_or(WEEK_S).min(WEEK_S));
-            (last.at, last.is_issued, last.retry_at) =
-                (now.as_second(), Some(false), now.as_second() + delay_s);
+            last.at = now.as_second();
+            last.is_issued = Some(false);
+            last.retry_at = now.as_second() + delay_s;
         }
     }
 

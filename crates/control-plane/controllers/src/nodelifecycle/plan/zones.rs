@@ -106,7 +106,8 @@ impl Zone {
         if let Some(interval) = interval.filter(|_| waits && interval != self.interval) {
             self.next_at = now.checked_add(interval).unwrap_or(Timestamp::MAX);
         }
-        (self.state, self.interval) = (state, interval);
+        self.state = state;
+        self.interval = interval;
     }
 }
 
@@ -156,7 +157,8 @@ impl Zones {
         let is_cut_off = self.is_fully_disrupted(|_| true, Zone::computed_state);
         if is_cut_off {
             for zone in self.zones.values_mut() {
-                (zone.state, zone.interval) = (ZoneState::FullDisruption, None);
+                zone.state = ZoneState::FullDisruption;
+                zone.interval = None;
             }
             if was_cut_off {
                 return DisruptionChange::Steady;
@@ -182,7 +184,8 @@ impl Zones {
 
     fn count(&mut self, nodes: &[Arc<Node>]) {
         for zone in self.zones.values_mut() {
-            (zone.size, zone.unready) = (0, 0);
+            zone.size = 0;
+            zone.unready = 0;
         }
         let mut before = std::mem::take(&mut self.unready);
         // Autonomous nodes say nothing about their zone's health and are never evicted.

@@ -70,7 +70,8 @@ fn unbind(volume: &PersistentVolume) -> Write {
         free.metadata.annotations.as_mut().and_then(|all| all.remove(BOUND_BY_CONTROLLER)).is_some();
     match &mut spec.claim_ref {
         Some(reference) if !by_controller => {
-            (reference.uid, reference.resource_version) = (None, None);
+            reference.uid = None;
+            reference.resource_version = None;
         }
         reference => *reference = None,
     }

@@ -104,7 +104,8 @@ impl History {
             next.active_at = last.active_at;
         }
         if replicas == last.replicas && needed.max(last.needed) < replicas {
-            (next.saturated_at, next.needed_max) = (last.saturated_at, last.needed_max.max(needed));
+            next.saturated_at = last.saturated_at;
+            next.needed_max = last.needed_max.max(needed);
         }
         next.warning.clone_from(&last.warning);
         next

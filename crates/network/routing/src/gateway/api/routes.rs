@@ -123,8 +123,8 @@ impl<'a> ResolvedRoute<'a> {
             let copies = chosen.iter().flatten().map(hosts).sum::<usize>() * parent.addresses.len();
             if !rules.charge(copies.max(1), &mut limit) {
                 let message = "The route is too large for its number of parents, listeners and hostnames";
-                (chosen, rules) =
-                    (chosen.and(Err(Fault::new("UnsupportedValue", message))), Rules::default());
+                chosen = chosen.and(Err(Fault::new("UnsupportedValue", message)));
+                rules = Rules::default();
             }
             if let Some(fault) = rules.dropped.take_if(|_| rules.entries.is_empty()) {
                 chosen = chosen.and(Err(fault));

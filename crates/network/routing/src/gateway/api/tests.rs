@@ -242,7 +242,8 @@ fn route_reports_attachment_failure() {
         ("HTTPRoute", "b/r", json!({}), "xexample.com", "!Accepted:NoMatchingListenerHostname"),
     ] {
         let mut parent = parent;
-        (parent["name"], parent["namespace"]) = ("g".into(), "a".into());
+        parent["name"] = "g".into();
+        parent["namespace"] = "a".into();
         let spec =
             json!({"parentRefs": [parent], "hostnames": [hostname], "rules": [{"backendRefs": to("s")}]});
         let world = World::with_gateway(gateway.clone()).route(kind, key, spec);
@@ -516,7 +517,8 @@ fn writes_status_once_and_preserves_foreign_entries() {
         (&theirs, 2)
     );
 
-    (world.0[1]["status"], world.0[5]["status"]) = (written["g"].clone(), written["r"].clone());
+    world.0[1]["status"] = written["g"].clone();
+    world.0[5]["status"] = written["r"].clone();
     world.0[5]["status"]["parents"].as_array_mut().unwrap().reverse();
     assert_eq!(world.writes(120), BTreeMap::new());
 

@@ -75,7 +75,8 @@ impl Assembly<'_> {
                     .for_each(|module| module.digest = digest);
                 // Both use the same scratch directory.
                 drop(unpacker);
-                (unpacker, has_root) = (self.unpack(&layers, &files, config)?, true);
+                unpacker = self.unpack(&layers, &files, config)?;
+                has_root = true;
             }
         }
         if has_root {

@@ -75,7 +75,8 @@ impl MemoryGate {
     /// Admits an instance whether or not it fits.
     pub(super) fn admit(self: &Arc<Self>) -> Admission {
         let mut state = self.state.lock();
-        (state.instances, state.last_admitted) = (state.instances + 1, Some(Instant::now()));
+        state.instances += 1;
+        state.last_admitted = Some(Instant::now());
         Admission(Arc::clone(self))
     }
 

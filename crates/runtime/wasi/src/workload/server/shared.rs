@@ -176,7 +176,8 @@ impl SharedInstances {
             if !is_usable(state) {
                 return false;
             }
-            (state.active, state.remaining) = (state.active + 1, state.remaining.saturating_sub(1));
+            state.active += 1;
+            state.remaining = state.remaining.saturating_sub(1);
             true
         });
         is_leased.then(|| Lease::new(worker.clone()))
@@ -276,7 +277,8 @@ async fn expire(factory: &Factory, state: &watch::Sender<State>, closed: &Cancel
 fn with_absolute_uri(mut request: Request, scheme: http::uri::Scheme) -> Result<Request, Failure> {
     let mut uri = request.uri().clone().into_parts();
     let host = || request.headers().get(http::header::HOST)?.as_bytes().try_into().ok();
-    (uri.scheme, uri.authority) = (Some(scheme), uri.authority.or_else(host));
+    uri.scheme = Some(scheme);
+    uri.authority = uri.authority.or_else(host);
     uri.path_and_query.get_or_insert(http::uri::PathAndQuery::from_static("/"));
     *request.uri_mut() =
         http::Uri::from_parts(uri).map_err(|_| Kind::InvalidHost.because("invalid Host header"))?;

@@ -184,7 +184,8 @@ impl http_body::Body for Page {
                 Ok(out) if out.is_empty() => {}
                 Ok(out) => return Poll::Ready(Some(Ok(Frame::data(out.into())))),
                 Err(error) => {
-                    (self.pending, self.is_done) = (Bytes::new(), true);
+                    self.pending = Bytes::new();
+                    self.is_done = true;
                     return Poll::Ready(Some(Err(axum::Error::new(error))));
                 }
             }

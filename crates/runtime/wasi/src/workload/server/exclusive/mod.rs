@@ -161,7 +161,8 @@ async fn call_handler(
 fn repeat(request: &Request<WasiBody>) -> Option<Request<WasiBody>> {
     (request.method().is_safe() && request.body().is_end_stream()).then(|| {
         let mut copy = Request::new(WasiBody::default());
-        (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+        *copy.method_mut() = request.method().clone();
+        *copy.uri_mut() = request.uri().clone();
         copy.headers_mut().clone_from(request.headers());
         copy
     })
