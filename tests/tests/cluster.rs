@@ -11,6 +11,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use coracle_api::{ServedApis, Version};
 use coracle_cluster::{Cluster as Inner, ClusterConfig, LoopbackBlock};
+use coracle_cri_server::{Isolation, WorkerConfig};
 use coracle_kubelet::Settings;
 use coracle_kubelet::plan::image_gc::Policy;
 use coracle_pki::SecurityConfig;
@@ -158,10 +159,16 @@ pub struct Cluster {
 
 impl Cluster {
     /// Returns a builder for an ephemeral single-node cluster; await it to start the cluster.
+    ///
+    /// Pods run in worker processes, as they do in a persistent cluster.
     #[must_use]
     pub fn start() -> Builder {
         let addresses = Arc::new(LoopbackBlock::reserve().expect("a loopback block should be free"));
-        let config = ClusterConfig { port: 0, node_ip: addresses.first(), ..ClusterConfig::ephemeral() };
+        let mut config = ClusterConfig { port: 0, node_ip: addresses.first(), ..ClusterConfig::ephemeral() };
+        if cfg!(target_os = "linux") {
+            let executable = Some(env!("CARGO_BIN_EXE_coracle-e2e-worker").into());
+            config.isolation = Isolation::Workers(WorkerConfig { executable, ..WorkerConfig::default() });
+        }
         Builder { config, addresses }
     }
 

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use self::network::{Home, sh};
 use crate::harness::{
-    Cluster, IGNORE_DISK_USAGE, Process, Shell, agent_token, coracle, coracle_binary, in_own_network, output,
-    retry_within, spawn_until_line, try_stdout,
+    Cluster, IGNORE_DISK_USAGE, Process, Shell, WITH_WORKERS, agent_token, coracle, coracle_binary,
+    in_own_network, output, retry_within, spawn_until_line, try_stdout,
 };
 
 /// TCP doubles its retransmission timeout with each loss, so on the worst link here a request can take a
@@ -268,7 +268,7 @@ fn device_reconnects_after_an_hour_offline() {
     sh("ip address add 192.0.2.1/32 dev lo");
     let home = Home::new(1);
     let cluster = Cluster::start(&|dir| {
-        let mut up = coracle(dir, &["up", "--ephemeral", "--bind-address", "192.0.2.1"]);
+        let mut up = coracle(dir, &["up", "--ephemeral", WITH_WORKERS, "--bind-address", "192.0.2.1"]);
         up.env("TMPDIR", dir);
         up
     });

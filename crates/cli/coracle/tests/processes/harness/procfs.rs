@@ -31,8 +31,20 @@ pub(crate) fn worker_of(node: &Process, namespace: &str) -> Result<i32> {
 
 /// The IDs of the running children whose command line starts with `prefix`.
 pub(crate) fn children_of(parent: &Process, prefix: &str) -> Vec<i32> {
+    children(parent.child.id().cast_signed(), prefix)
+}
+
+/// The sum of the peak memory of a node and of its running workers, in MiB.
+pub(crate) fn peak_memory_with_workers_mib(node: i32) -> Result<u64> {
+    // A worker can exit at any time.
+    let workers =
+        children(node, "coracle-worker").into_iter().filter_map(|worker| peak_memory_mib(worker).ok());
+    Ok(peak_memory_mib(node)? + workers.sum::<u64>())
+}
+
+fn children(parent: i32, prefix: &str) -> Vec<i32> {
     let matches = |pid: &i32| {
-        stat_field::<u32>(*pid, 4) == Some(parent.child.id())
+        stat_field(*pid, 4) == Some(parent)
             && std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
                 .is_ok_and(|line| line.starts_with(prefix))
     };

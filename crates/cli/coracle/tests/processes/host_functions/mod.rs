@@ -15,11 +15,13 @@ use coracle_test_support::core_imports::FUNCTIONS;
 use coracle_testkit::{Cluster, eventually};
 use serde_json::{Value, json};
 
-use crate::harness::{is_full_sweep, output, peak_memory_mib, pid_of, send_json, testkit_cluster};
+use crate::harness::{
+    WITH_WORKERS, is_full_sweep, output, peak_memory_with_workers_mib, pid_of, send_json, testkit_cluster,
+};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const LIMIT_MIB: u64 = 32;
-/// What the process may use besides: the parts of its binary that the calls load, and the allocator's caches.
+/// What the cluster may use besides: the parts of its binary that the calls load, and the allocator's caches.
 const OVERHEAD_MIB: u64 = 40;
 /// Traps that indicate a mistake in the generated arguments, with which the host function never ran.
 const ABI_ERRORS: [&str; 5] = ["handle index", "not aligned", "discriminant", "out of bounds", "invalid utf"];
@@ -56,6 +58,16 @@ async fn component_calls_stay_within_the_memory_limit() -> Result<()> {
 #[tokio::test]
 async fn core_module_calls_stay_within_the_memory_limit() -> Result<()> {
     let subject = Subject::start(&core_module::generate(time_per_case())?).await?;
+    // Without a running pod, the worker would exit before its memory is measured.
+    let idle = json!({"metadata": {"name": "idle"}, "spec": {"containers": [{"name": "c", "image": "coracle.local/samples/hello"}]}});
+    ensure!(send_json(&subject.client, "POST", PODS, &idle).await?.0 == 201);
+    eventually("the idle pod to run", || async {
+        let (_, pod) = subject.get(&format!("{PODS}/idle")).await?;
+        ensure!(coracle_testkit::pod_is_ready(&serde_json::from_str(&pod)?), "{pod}");
+        Ok(())
+    })
+    .await?;
+
     let run = async |index: usize, function: &str| {
         subject.create_pod(&format!("p{index}"), &format!("m#{function}")).await?;
         eventually(function, || async {
@@ -80,7 +92,7 @@ fn time_per_case() -> Duration {
     Duration::from_millis(if is_full_sweep() { 500 } else { 50 })
 }
 
-/// A cluster in one process, with the generated module as an image.
+/// A cluster with worker processes, with the generated module as an image.
 struct Subject {
     cluster: Cluster,
     client: kube::Client,
@@ -88,7 +100,7 @@ struct Subject {
 
 impl Subject {
     async fn start(wasm: &[u8]) -> Result<Self> {
-        let cluster = testkit_cluster().await?;
+        let cluster = testkit_cluster().arg(WITH_WORKERS).await?;
         let file = tempfile::NamedTempFile::with_suffix(".wasm")?;
         std::fs::write(&file, wasm)?;
         output(cluster.data_dir(), &["image", "push", &file.path().to_string_lossy(), "calls:v1"]);
@@ -123,12 +135,12 @@ impl Subject {
     async fn check(&self, baseline: u64) -> Result<()> {
         let peak = self.peak_mib()?;
         let allowed = baseline + OVERHEAD_MIB + LIMIT_MIB * 5 / 4;
-        ensure!(peak <= allowed, "the process grew from {baseline} to {peak} MiB");
+        ensure!(peak <= allowed, "the cluster grew from {baseline} to {peak} MiB");
         ensure!(self.get("/livez").await?.0 == 200, "/livez failed");
         Ok(())
     }
 
     fn peak_mib(&self) -> Result<u64> {
-        peak_memory_mib(pid_of(self.cluster.data_dir())?)
+        peak_memory_with_workers_mib(pid_of(self.cluster.data_dir())?)
     }
 }

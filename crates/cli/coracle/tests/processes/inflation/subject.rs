@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::generate::inflated;
-use crate::harness::{peak_memory_mib, pid_of, testkit_cluster};
+use crate::harness::{WITH_WORKERS, peak_memory_with_workers_mib, pid_of, testkit_cluster};
 
 /// The most resident memory that one object may lead to, in MiB.
 const MEMORY_MIB_MAX: u64 = 768;
@@ -27,7 +27,7 @@ pub(super) struct Subject {
 
 impl Subject {
     pub(super) async fn start() -> Self {
-        let cluster = testkit_cluster().await.unwrap();
+        let cluster = testkit_cluster().arg(WITH_WORKERS).await.unwrap();
         let pid = pid_of(cluster.data_dir()).unwrap();
         Self { cluster, pid }
     }
@@ -112,7 +112,7 @@ impl Subject {
     }
 
     pub(super) fn peak_memory_mib(&self) -> Result<u64> {
-        peak_memory_mib(self.pid)
+        peak_memory_with_workers_mib(self.pid)
     }
 
     fn cpu_ticks(&self) -> Result<u64> {
