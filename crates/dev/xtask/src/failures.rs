@@ -1,39 +1,11 @@
 //! Extracts the messages of failed tests from Cargo's output, for CI systems that show only the end of a log.
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc;
-use std::time::Duration;
-
-use anyhow::{Context as _, Result};
-
 /// How much of each end of a message and of a line is reported. Causes often follow a long log or object.
 const END_LINES: usize = 6;
 const END_CHARS: usize = 500;
-/// How long to wait for output after Cargo exits. A process that a test has leaked can keep the pipe open.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs `cargo test` and forwards its output. Returns its status and a report of the failed tests.
-///
-/// # Errors
-/// If Cargo cannot be run.
-pub fn run(command: &mut Command) -> Result<(ExitStatus, String)> {
-    let mut child = command.stdout(Stdio::piped()).spawn().context("failed to run cargo")?;
-    let stdout = child.stdout.take().context("failed to read the output of cargo")?;
-    let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || {
-        for line in BufReader::new(stdout).split(b'\n').map_while(Result::ok) {
-            let line = format!("{}\n", String::from_utf8_lossy(&line));
-            print!("{line}");
-            let _ = sender.send(line);
-        }
-    });
-    let status = child.wait().context("failed to wait for cargo")?;
-    let output: String = std::iter::from_fn(|| receiver.recv_timeout(DRAIN_TIMEOUT).ok()).collect();
-    Ok((status, report(&output)))
-}
-
-fn report(output: &str) -> String {
+/// Returns the name and the message of each failed test.
+pub fn report(output: &str) -> String {
     let sections = output.split("\n---- ").skip(1).filter_map(|section| section.split_once(" stdout ----\n"));
     let failures: Vec<_> =
         sections.map(|(name, printed)| format!("\nFAILED {name}\n    {}\n", message(printed))).collect();

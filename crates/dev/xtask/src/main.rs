@@ -15,6 +15,7 @@ mod qualify;
 mod release;
 mod test;
 mod tidy;
+mod time_limit;
 mod ui;
 
 use std::ffi::OsString;

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Result, ensure};
 use coracle_hint::Message;
 
-use crate::{cargo_command, compiler, failures};
+use crate::{cargo_command, compiler, failures, time_limit};
 
 /// Test targets and name filters for tests that take minutes on two cores. They run only with `--slow`.
 pub const SLOW_TESTS: [(&str, &str); 11] = [
@@ -42,6 +43,10 @@ pub struct Options {
     /// Fail if a test is skipped because a tool is missing
     #[arg(long)]
     deny_skips: bool,
+    /// Fail a test that runs longer than this
+    #[arg(long, value_name = "SECONDS", default_value = "600", default_value_if("slow", "true", "1800"))]
+    #[arg(value_parser = clap::value_parser!(u64).range(60..=86_400))]
+    timeout: u64,
 }
 
 /// Runs the tests and prints the skipped and failed ones. `CORACLE_TEST_RUNNER` sets a runner for the test binaries,
@@ -49,7 +54,7 @@ pub struct Options {
 ///
 /// # Errors
 /// If a test fails, or if a test is skipped and `deny_skips` is set.
-pub fn run_all(root: &Path, &Options { slow, deny_skips }: &Options) -> Result<()> {
+pub fn run_all(root: &Path, &Options { slow, deny_skips, timeout }: &Options) -> Result<()> {
     let log = tempfile::NamedTempFile::new()?;
     let mut arguments = vec!["test", "--workspace", "--locked", "--no-fail-fast"];
     if !slow {
@@ -65,14 +70,16 @@ pub fn run_all(root: &Path, &Options { slow, deny_skips }: &Options) -> Result<(
         log.as_file().set_permissions(fs::Permissions::from_mode(0o666))?;
     }
     println!("$ cargo {}", arguments.join(" "));
-    let (status, failed) = failures::run(command.env("CORACLE_SKIP_LOG", log.path()))?;
+    command.env("CORACLE_SKIP_LOG", log.path());
+    let outcome = time_limit::run(&mut command, Duration::from_secs(timeout), &mut std::io::stdout())?;
+
     let skipped = fs::read_to_string(log.path())?;
     print!("\n{}", skip_report(&skipped));
     if !slow {
         println!("Add --slow to also run the slow tests.");
     }
-    print!("{failed}");
-    ensure!(status.success(), "cargo test failed");
+    print!("{}{}", failures::report(&outcome.stdout), outcome.timeouts);
+    ensure!(outcome.status.success(), "cargo test failed");
     ensure!(!deny_skips || skipped.is_empty(), "tests were skipped, which --deny-skips does not allow");
     Ok(())
 }

@@ -6,13 +6,14 @@ mod plan;
 mod state;
 
 use std::fs::{self, File, Permissions};
+use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -25,9 +26,11 @@ use self::state::State;
 use crate::conformance::stdout;
 use crate::layers::metadata;
 use crate::test::{SLOW_TESTS, use_runner};
-use crate::{cargo_command, dist};
+use crate::{cargo_command, dist, time_limit};
 
 const REPORT: &str = "docs/concepts/qualification.md";
+/// The time limit of one test. A sweep, or the soak, is a single test.
+const TEST_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 const LOG: &str = "output.log";
 /// The only `CORACLE_` variables that steps inherit. Others could narrow a sweep or select another binary.
 const INHERITED: [&str; 2] = ["CORACLE_PYTHON", "CORACLE_WHEELS"];
@@ -217,10 +220,11 @@ impl Run<'_> {
 
 /// Runs a command with a log file in `dir`. Returns whether it succeeded, and its output.
 fn run_logged(command: &mut Command, dir: &Path) -> Result<(bool, String)> {
-    let log = File::create(dir.join(LOG))?;
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    let status = command.status().context("failed to run cargo")?;
-    Ok((status.success(), String::from_utf8_lossy(&fs::read(dir.join(LOG))?).into_owned()))
+    let mut log = File::create(dir.join(LOG))?;
+    command.stdin(Stdio::null()).stderr(log.try_clone()?);
+    let outcome = time_limit::run(command, TEST_TIMEOUT, &mut log)?;
+    log.write_all(outcome.timeouts.as_bytes())?;
+    Ok((outcome.status.success(), String::from_utf8_lossy(&fs::read(dir.join(LOG))?).into_owned()))
 }
 
 /// Returns the checked-out commit, or an error if any file but the report differs from it.
