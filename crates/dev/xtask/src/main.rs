@@ -2,6 +2,7 @@
 
 mod arm64;
 mod bench;
+mod bindings;
 mod compiler;
 mod conformance;
 mod dist;

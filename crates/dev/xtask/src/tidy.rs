@@ -1,4 +1,4 @@
-//! Style checks that no lint covers: module docs, file length, hints, purity and the use of `kube::Api`.
+//! Style checks that no lint covers: module docs, file length, hints, bindings, purity and the use of `kube::Api`.
 
 use std::path::{Path, PathBuf};
 
@@ -38,6 +38,7 @@ pub fn check(root: &Path) -> Result<()> {
         let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
         violations.extend(check_file(&name, &text));
         violations.extend(check_hints(&name, &text));
+        violations.extend(crate::bindings::check_file(&name, &text));
         violations.extend(crate::purity::check_file(&name, &text));
         // A `mod.rs` takes the name of its directory.
         let named = if file.ends_with("mod.rs") { file.parent().unwrap_or(file) } else { file };
