@@ -1,5 +1,4 @@
-//! Checks crate dependency directions (entry points → assembly → components → pure logic → types) and
-//! which components may depend on each other.
+//! Checks the dependencies between the crates and their groups. See `docs/concepts/architecture.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -9,382 +8,74 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
-/// The workspace crates that each crate may depend on. An unlisted crate fails the check, so new ones must be
-/// added here.
-const ALLOWED: &[(&str, &[&str])] = &[
-    // Types.
-    ("coracle-api", &[]),
-    ("coracle-hint", &[]),
-    // Pure logic.
-    ("coracle-api-semantics", &["coracle-api"]),
-    ("coracle-objects", &["coracle-api"]),
-    ("coracle-authorization", &["coracle-api", "coracle-objects"]),
-    ("coracle-routing", &["coracle-api", "coracle-objects"]),
-    ("coracle-spin", &[]),
-    // Components.
-    ("coracle-confinement", &[]),
-    ("coracle-ipc", &[]),
-    ("coracle-metrics", &[]),
-    ("coracle-telemetry", &["coracle-http-client", "coracle-ipc", "coracle-pki", "coracle-util"]),
-    ("coracle-objectmetrics", &["coracle-api"]),
-    ("coracle-image-rules", &[]),
-    ("coracle-util", &[]),
-    ("coracle-store", &["coracle-http-server", "coracle-util"]),
-    ("coracle-http-client", &[]),
-    ("coracle-http-server", &["coracle-util"]),
-    ("coracle-pki", &["coracle-util"]),
-    ("coracle-acme", &["coracle-http-client", "coracle-pki"]),
-    ("coracle-cri", &["coracle-http-server", "coracle-util"]),
-    ("coracle-uplink", &["coracle-util"]),
+/// The directories of `crates/`, and the groups and single crates that each may depend on besides itself and `common`.
+const GROUPS: [(&str, &[&str]); 10] = [
+    ("common", &["ipc"]),
+    ("dev", &[]),
+    ("network", &["cri", "ipc"]),
+    ("runtime", &["cri", "images", "pod-network", "spin"]),
+    ("node", &["network", "runtime", "bootstrap", "image-rules", "keyvalue-scope", "spin"]),
     (
-        "coracle-images",
-        &["coracle-http-client", "coracle-util", "coracle-pki", "coracle-spin", "coracle-uplink"],
-    ),
-    ("coracle-registry", &["coracle-http-client", "coracle-images", "coracle-store", "coracle-util"]),
-    (
-        "coracle-backup",
+        "apps",
         &[
-            "coracle-http-client",
-            "coracle-images",
-            "coracle-pki",
-            "coracle-registry",
-            "coracle-store",
-            "coracle-uplink",
-            "coracle-util",
+            "apiserver",
+            "authorization",
+            "device-rollout",
+            "host-interfaces",
+            "host-ownership",
+            "images",
+            "local-path",
+            "store",
+            "wasi",
         ],
     ),
     (
-        "coracle-console",
-        &["coracle-http-client", "coracle-api", "coracle-objects", "coracle-pki", "coracle-store"],
-    ),
-    ("coracle-pod-network", &["coracle-cri", "coracle-ipc", "coracle-pki", "coracle-uplink", "coracle-util"]),
-    (
-        "coracle-client",
-        &[
-            "coracle-api",
-            "coracle-http-client",
-            "coracle-objects",
-            "coracle-routing",
-            "coracle-uplink",
-            "coracle-util",
-        ],
+        "operations",
+        &["apiserver", "apps-api", "authorization", "images", "local-path", "registry", "store", "uplink"],
     ),
     (
-        "coracle-apps-api",
-        &[
-            "coracle-api",
-            "coracle-client",
-            "coracle-images",
-            "coracle-objects",
-            "coracle-routing",
-            "coracle-util",
-        ],
+        "control-plane",
+        &["apps", "network", "operations", "device-rollout", "engine", "images", "local-path", "wasi"],
     ),
-    (
-        "coracle-apiserver",
-        &[
-            "coracle-api",
-            "coracle-api-semantics",
-            "coracle-authorization",
-            "coracle-cri",
-            "coracle-http-client",
-            "coracle-http-server",
-            "coracle-objectmetrics",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-routing",
-            "coracle-store",
-            "coracle-uplink",
-            "coracle-util",
-        ],
-    ),
-    (
-        "coracle-controllers",
-        &[
-            "coracle-acme",
-            "coracle-api",
-            "coracle-client",
-            "coracle-api-semantics",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-routing",
-            "coracle-util",
-        ],
-    ),
-    ("coracle-certmanager", &["coracle-api", "coracle-client", "coracle-objects"]),
-    ("coracle-scheduler", &["coracle-api", "coracle-client", "coracle-objects", "coracle-util"]),
-    (
-        "coracle-kubelet",
-        &[
-            "coracle-api",
-            "coracle-client",
-            "coracle-cri",
-            "coracle-file-broker",
-            "coracle-http-client",
-            "coracle-http-server",
-            "coracle-image-rules",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-routing",
-            "coracle-uplink",
-            "coracle-util",
-        ],
-    ),
-    (
-        "coracle-kube-proxy",
-        &[
-            "coracle-client",
-            "coracle-cri",
-            "coracle-http-server",
-            "coracle-objects",
-            "coracle-routing",
-            "coracle-util",
-        ],
-    ),
-    (
-        "coracle-gateway",
-        &[
-            "coracle-client",
-            "coracle-cri",
-            "coracle-http-server",
-            "coracle-pod-network",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-routing",
-            "coracle-util",
-        ],
-    ),
-    ("coracle-file-broker", &["coracle-ipc"]),
-    ("coracle-host-interfaces", &["coracle-file-broker", "coracle-pki", "coracle-spin", "coracle-util"]),
-    ("coracle-engine", &["coracle-confinement", "coracle-images", "coracle-util"]),
-    (
-        "coracle-wasi",
-        &[
-            "coracle-cri",
-            "coracle-engine",
-            "coracle-file-broker",
-            "coracle-host-interfaces",
-            "coracle-http-client",
-            "coracle-http-server",
-            "coracle-images",
-            "coracle-pki",
-            "coracle-pod-network",
-            "coracle-spin",
-            "coracle-util",
-        ],
-    ),
-    (
-        "coracle-containers",
-        &[
-            "coracle-cri",
-            "coracle-engine",
-            "coracle-file-broker",
-            "coracle-host-interfaces",
-            "coracle-http-server",
-            "coracle-images",
-            "coracle-pod-network",
-            "coracle-util",
-            "coracle-wasi",
-        ],
-    ),
-    (
-        "coracle-worker",
-        &[
-            "coracle-confinement",
-            "coracle-containers",
-            "coracle-cri",
-            "coracle-engine",
-            "coracle-file-broker",
-            "coracle-host-interfaces",
-            "coracle-images",
-            "coracle-ipc",
-            "coracle-pki",
-            "coracle-pod-network",
-            "coracle-util",
-            "coracle-wasi",
-        ],
-    ),
-    (
-        "coracle-cri-server",
-        &[
-            "coracle-confinement",
-            "coracle-containers",
-            "coracle-cri",
-            "coracle-engine",
-            "coracle-host-interfaces",
-            "coracle-images",
-            "coracle-pod-network",
-            "coracle-util",
-            "coracle-wasi",
-            "coracle-worker",
-        ],
-    ),
-    (
-        "coracle-host-commands",
-        &[
-            "coracle-cri",
-            "coracle-image-rules",
-            "coracle-pod-network",
-            "coracle-containers",
-            "coracle-wasi",
-            "coracle-util",
-        ],
-    ),
-    // Assembly.
-    (
-        "coracle-bootstrap",
-        &[
-            "coracle-api",
-            "coracle-client",
-            "coracle-images",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-routing",
-            "coracle-uplink",
-            "coracle-util",
-        ],
-    ),
-    ("coracle-upgrade", &["coracle-client", "coracle-images", "coracle-objects", "coracle-util"]),
-    (
-        "coracle-agent",
-        &[
-            "coracle-bootstrap",
-            "coracle-host-interfaces",
-            "coracle-client",
-            "coracle-cri",
-            "coracle-gateway",
-            "coracle-images",
-            "coracle-kubelet",
-            "coracle-pod-network",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-kube-proxy",
-            "coracle-routing",
-            "coracle-containers",
-            "coracle-cri-server",
-            "coracle-engine",
-            "coracle-wasi",
-            "coracle-uplink",
-            "coracle-util",
-        ],
-    ),
-    (
-        "coracle-server",
-        &[
-            "coracle-api",
-            "coracle-apiserver",
-            "coracle-apps-api",
-            "coracle-authorization",
-            "coracle-backup",
-            "coracle-bootstrap",
-            "coracle-host-interfaces",
-            "coracle-client",
-            "coracle-console",
-            "coracle-controllers",
-            "coracle-http-client",
-            "coracle-images",
-            "coracle-kubelet",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-registry",
-            "coracle-routing",
-            "coracle-engine",
-            "coracle-wasi",
-            "coracle-scheduler",
-            "coracle-store",
-            "coracle-upgrade",
-            "coracle-uplink",
-            "coracle-util",
-        ],
-    ),
-    (
-        "coracle-cluster",
-        &[
-            "coracle-agent",
-            "coracle-api",
-            "coracle-bootstrap",
-            "coracle-certmanager",
-            "coracle-client",
-            "coracle-controllers",
-            "coracle-gateway",
-            "coracle-host-commands",
-            "coracle-images",
-            "coracle-kubelet",
-            "coracle-pod-network",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-image-rules",
-            "coracle-routing",
-            "coracle-containers",
-            "coracle-cri-server",
-            "coracle-wasi",
-            "coracle-server",
-            "coracle-util",
-        ],
-    ),
-    // Parts of the command line.
-    (
-        "coracle-cli-support",
-        &[
-            "coracle-apiserver",
-            "coracle-client",
-            "coracle-http-server",
-            "coracle-images",
-            "coracle-objects",
-            "coracle-util",
-        ],
-    ),
-    ("coracle-named-clusters", &["coracle-cli-support", "coracle-image-rules", "coracle-util"]),
-    (
-        "coracle-drop-ins",
-        &[
-            "coracle-api",
-            "coracle-apiserver",
-            "coracle-cli-support",
-            "coracle-cluster",
-            "coracle-controllers",
-            "coracle-gateway",
-            "coracle-image-rules",
-            "coracle-images",
-            "coracle-kubelet",
-            "coracle-named-clusters",
-            "coracle-objects",
-            "coracle-pki",
-            "coracle-server",
-            "coracle-store",
-            "coracle-util",
-        ],
-    ),
-    // Entry points and test support.
-    ("coracle-test-support", &[]),
-    ("coracle", &["*"]),
-    ("coracle-bench", &[]),
-    ("coracle-testkit", &[]),
-    ("e2e", &["*"]),
-    ("xtask", &[]),
+    ("testing", &["cli", "control-plane", "network", "node", "runtime"]),
+    ("cli", &["apps", "control-plane", "network", "node", "operations", "runtime", "testing"]),
 ];
 
-/// Crates that do no I/O and must not depend on any of the `IMPURE` libraries.
-const CORES: [&str; 7] = [
-    "coracle-api",
-    "coracle-hint",
-    "coracle-authorization",
-    "coracle-api-semantics",
-    "coracle-objects",
-    "coracle-routing",
-    "coracle-spin",
+/// Crates, and what they must not depend on, even indirectly.
+const FORBIDDEN: [(&[&str], &[&str]); 6] = [
+    // These are ordinary API clients, which work with any API server.
+    (&["controllers", "scheduler", "kubelet", "kube-proxy", "gateway"], &["apiserver", "store"]),
+    // The kubelet works with any CRI runtime.
+    (&["kubelet"], &["engine"]),
+    (&["server"], &["kubelet", "cri-server"]),
+    (&["apiserver"], &["client", "cri", "engine"]),
+    // Many crates depend on these, and would be rebuilt for every change to a single feature.
+    (&["apiserver", "apps-api"], &["routing", "device-rollout"]),
+    (&["bootstrap", "cli-support", "images", "pod-network"], &["apiserver", "routing", "uplink"]),
+];
+
+/// The prefix of package names, which the names of their directories omit.
+const PREFIX: &str = "coracle-";
+
+/// Crates that do no I/O. They depend only on each other, and on none of the `IMPURE` libraries.
+pub const PURE_CRATES: [&str; 12] = [
+    "api",
+    "api-semantics",
+    "authorization",
+    "device-rollout",
+    "hint",
+    "host-ownership",
+    "json",
+    "keyvalue-scope",
+    "local-path",
+    "objects",
+    "routing",
+    "spin",
 ];
 const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", "redb", "tonic"];
 
-/// Crates that any crate except the `CORES` may depend on.
-const INSTRUMENTATION: [&str; 2] = ["coracle-metrics", "coracle-telemetry"];
-
-/// The crate that any crate may depend on, because every layer reports errors.
-const HINT: &str = "coracle-hint";
-
 /// The only crates that may depend on clap. Libraries accept plain configuration types.
-const COMMAND_LINES: [&str; 5] =
-    ["coracle", "coracle-bench", "coracle-cli-support", "coracle-drop-ins", "xtask"];
+const COMMAND_LINES: [&str; 5] = ["coracle", "bench", "cli-support", "drop-ins", "xtask"];
 /// Crates that the agent-only build must not depend on, even indirectly.
 const FULL_BUILD_ONLY: [&str; 5] =
     ["coracle-apiserver", "coracle-drop-ins", "coracle-host-commands", "openraft", "redb"];
@@ -395,7 +86,6 @@ pub struct Metadata {
     /// The build output directory.
     pub target_directory: PathBuf,
     packages: Vec<Package>,
-    workspace_members: BTreeSet<String>,
 }
 
 impl Metadata {
@@ -408,7 +98,6 @@ impl Metadata {
 #[derive(Deserialize)]
 struct Package {
     manifest_path: PathBuf,
-    id: String,
     name: String,
     dependencies: Vec<Dependency>,
 }
@@ -419,13 +108,24 @@ struct Dependency {
     kind: Option<String>,
 }
 
-/// Checks every crate's dependencies against the table above.
+/// The crates below `crates/`, by their names without [`PREFIX`].
+type Graph<'a> = BTreeMap<&'a str, Crate<'a>>;
+
+struct Crate<'a> {
+    group: &'a str,
+    /// Its direct dependencies within the workspace.
+    dependencies: BTreeSet<&'a str>,
+    /// Its direct dependencies outside the workspace.
+    libraries: BTreeSet<&'a str>,
+}
+
+/// Checks every crate's dependencies against the tables above.
 ///
 /// # Errors
 /// Lists every forbidden dependency.
 pub fn check(root: &Path) -> Result<()> {
     let metadata = metadata(root)?;
-    let graph = graph(&metadata);
+    let graph = graph(&metadata, root);
     let mut violations = check_graph(&graph);
     violations.extend(check_agent_tree(&tree(
         root,
@@ -443,44 +143,69 @@ pub fn check(root: &Path) -> Result<()> {
 /// # Errors
 /// If `cargo metadata` fails.
 pub fn map(root: &Path) -> Result<String> {
-    let graph = graph(&metadata(root)?);
+    let metadata = metadata(root)?;
+    let graph = graph(&metadata, root);
     let mut text = String::new();
-    for (name, _) in ALLOWED {
-        if let Some(dependencies) = graph.get(*name) {
-            let own: Vec<&str> =
-                dependencies.iter().map(String::as_str).filter(|d| graph.contains_key(*d)).collect();
-            writeln!(text, "{name} -> {}", own.join(" "))?;
+    for (group, _) in GROUPS {
+        for (name, member) in graph.iter().filter(|(_, member)| member.group == group) {
+            let dependencies = Vec::from_iter(member.dependencies.iter().copied()).join(" ");
+            let rebuilt = graph.keys().filter(|other| reachable(&graph, other).contains(name)).count();
+            writeln!(text, "{group}/{name} (an edit rebuilds {rebuilt}) -> {dependencies}")?;
         }
     }
     Ok(text)
 }
 
-fn check_graph(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+fn check_graph(graph: &Graph<'_>) -> Vec<String> {
     let mut violations = Vec::new();
-    for (name, dependencies) in graph {
-        let Some((_, allowed)) = ALLOWED.iter().find(|(n, _)| n == name) else {
-            violations.push(format!("{name} is missing from ALLOWED in crates/dev/xtask/src/layers.rs"));
+    for (name, member) in graph {
+        let Some((_, allowed)) = GROUPS.iter().find(|(group, _)| *group == member.group) else {
+            violations.push(format!("{name} is in the unknown group {}", member.group));
             continue;
         };
-        for dependency in dependencies {
-            let ours = graph.contains_key(dependency);
-            let is_instrumentation = INSTRUMENTATION.contains(&dependency.as_str());
-            let is_allowed = allowed.contains(&"*")
-                || allowed.contains(&dependency.as_str())
-                || dependency == HINT
-                || (is_instrumentation && !CORES.contains(&name.as_str()));
-            if ours && !is_allowed {
+        let is_pure = PURE_CRATES.contains(name);
+
+        for dependency in &member.dependencies {
+            let group = graph.get(dependency).map_or("tests", |other| other.group);
+            let is_allowed = [member.group, "common"].contains(&group)
+                || allowed.contains(&group)
+                || allowed.contains(dependency);
+            if !is_allowed || (is_pure && !PURE_CRATES.contains(dependency)) {
                 violations.push(format!("{name} must not depend on {dependency}"));
             }
-            if dependency.starts_with("clap") && !COMMAND_LINES.contains(&name.as_str()) {
-                violations.push(format!("{name} is a library and must not depend on {dependency}"));
+        }
+
+        for library in &member.libraries {
+            if library.starts_with("clap") && !COMMAND_LINES.contains(name) {
+                violations.push(format!("{name} is a library and must not depend on {library}"));
             }
-            if CORES.contains(&name.as_str()) && IMPURE.contains(&dependency.as_str()) {
-                violations.push(format!("{name} is a pure crate and must not depend on {dependency}"));
+            if is_pure && IMPURE.contains(library) {
+                violations.push(format!("{name} is a pure crate and must not depend on {library}"));
+            }
+        }
+
+        let reachable = reachable(graph, name);
+        for (_, forbidden) in FORBIDDEN.iter().filter(|(crates, _)| crates.contains(name)) {
+            for dependency in forbidden.iter().filter(|other| reachable.contains(*other)) {
+                violations.push(format!("{name} must not depend on {dependency}, even indirectly"));
             }
         }
     }
     violations
+}
+
+/// A crate, and the workspace crates that it depends on directly or indirectly.
+fn reachable<'a>(graph: &Graph<'a>, start: &'a str) -> BTreeSet<&'a str> {
+    let mut found = BTreeSet::new();
+    let mut pending = vec![start];
+    while let Some(name) = pending.pop() {
+        if found.insert(name)
+            && let Some(member) = graph.get(name)
+        {
+            pending.extend(&member.dependencies);
+        }
+    }
+    found
 }
 
 /// Runs `cargo tree` with `arguments` and returns one package per line.
@@ -522,52 +247,51 @@ pub fn metadata(root: &Path) -> Result<Metadata> {
     serde_json::from_slice(&output.stdout).context("failed to parse the output of cargo metadata")
 }
 
-fn graph(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
-    let members = metadata.packages.iter().filter(|p| metadata.workspace_members.contains(&p.id));
-    members
-        .map(|p| {
-            // Build dependencies run on the developer's machine, not in the crate.
-            let used = p.dependencies.iter().filter(|d| d.kind.is_none()).map(|d| d.name.clone()).collect();
-            (p.name.clone(), used)
-        })
-        .collect()
+fn graph<'a>(metadata: &'a Metadata, root: &Path) -> Graph<'a> {
+    let mut graph = Graph::new();
+    for package in &metadata.packages {
+        let Ok(path) = package.manifest_path.strip_prefix(root.join("crates")) else { continue };
+        let group = path.iter().next().and_then(|group| group.to_str()).unwrap_or_default();
+        // Build and test dependencies are not part of the crate.
+        let used = package.dependencies.iter().filter(|dependency| dependency.kind.is_none());
+        let names: Vec<&str> = used.map(|dependency| dependency.name.as_str()).collect();
+        graph.insert(package.name.trim_start_matches(PREFIX), Crate::new(group, &names));
+    }
+    graph
+}
+
+impl<'a> Crate<'a> {
+    fn new(group: &'a str, packages: &[&'a str]) -> Self {
+        let dependencies = packages.iter().filter_map(|name| name.strip_prefix(PREFIX)).collect();
+        let libraries = packages.iter().copied().filter(|name| !name.starts_with(PREFIX)).collect();
+        Self { group, dependencies, libraries }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{check_agent_tree, check_graph};
-    use std::collections::{BTreeMap, BTreeSet};
-
-    fn graph(edges: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
-        edges.iter().map(|(n, ds)| ((*n).to_owned(), ds.iter().map(|d| (*d).to_owned()).collect())).collect()
-    }
+    use super::*;
 
     #[test]
-    fn rejects_forbidden_workspace_dependencies() {
-        let bad = graph(&[("coracle-kubelet", &["coracle-cri-server"]), ("coracle-cri-server", &[])]);
-        assert_eq!(check_graph(&bad), ["coracle-kubelet must not depend on coracle-cri-server"]);
-        let good = graph(&[
-            ("coracle-cri-server", &["coracle-images", "tokio"]),
-            ("coracle-images", &["coracle-http-client"]),
-        ]);
-        assert!(check_graph(&good).is_empty());
-    }
-
-    #[test]
-    fn rejects_io_libraries_in_pure_crates() {
-        let bad = graph(&[("coracle-routing", &["tokio"])]);
-        assert_eq!(check_graph(&bad), ["coracle-routing is a pure crate and must not depend on tokio"]);
-    }
-
-    #[test]
-    fn rejects_unlisted_crates() {
-        assert_eq!(check_graph(&graph(&[("coracle-new", &[])])).len(), 1);
-    }
-
-    #[test]
-    fn rejects_clap_in_libraries() {
-        let graph = graph(&[("coracle-server", &["clap"]), ("coracle", &["clap"])]);
-        assert_eq!(check_graph(&graph), ["coracle-server is a library and must not depend on clap"]);
+    fn rejects_dependencies_that_break_a_rule() {
+        for (group, name, dependency, expected) in [
+            ("node", "agent", "coracle-wasi", ""),
+            ("common", "client", "coracle-wasi", "client must not depend on wasi"),
+            ("node", "kubelet", "coracle-wasi", "kubelet must not depend on engine, even indirectly"),
+            ("network", "routing", "coracle-util", "routing must not depend on util"),
+            ("network", "routing", "tokio", "routing is a pure crate and must not depend on tokio"),
+            ("node", "agent", "clap", "agent is a library and must not depend on clap"),
+            ("cli", "coracle", "clap", ""),
+            ("misc", "new", "tokio", "new is in the unknown group misc"),
+        ] {
+            let graph = Graph::from([
+                ("util", Crate::new("common", &[])),
+                ("engine", Crate::new("runtime", &["coracle-util"])),
+                ("wasi", Crate::new("runtime", &["coracle-engine"])),
+                (name, Crate::new(group, &[dependency])),
+            ]);
+            assert_eq!(check_graph(&graph).concat(), expected);
+        }
     }
 
     #[test]

@@ -1,20 +1,11 @@
 //! Checks that pure modules use no I/O, clocks, threads or random numbers.
 //!
-//! A module is pure if it or one of its ancestors is named `plan`, or if [`PURE`] lists it. Tests are exempt.
+//! A module is pure if it or one of its ancestors is named `plan`, or if it is in one of the [`PURE_CRATES`] or the
+//! scheduler. Tests are exempt.
 
-/// Pure crates and modules other than those named `plan`, as paths below `crates/`.
-const PURE: [&str; 8] = [
-    "common/api/src/",
-    "control-plane/api-semantics/src/",
-    "control-plane/authorization/src/",
-    "common/hint/src/",
-    "common/objects/src/",
-    "network/routing/src/",
-    "control-plane/scheduler/src/",
-    "apps/spin/src/",
-];
+use crate::layers::PURE_CRATES;
 
-/// The modules of the [`PURE`] crates that execute their decisions.
+/// The modules of the scheduler that execute its decisions, as paths below `crates/`.
 const DRIVERS: [&str; 5] = [
     "control-plane/scheduler/src/binder.rs",
     "control-plane/scheduler/src/driver/",
@@ -65,8 +56,12 @@ fn is_pure(path: &str) -> bool {
     let Some(path) = path.strip_prefix("crates/") else { return false };
     let mut modules = path.trim_end_matches(".rs").split('/');
     let is_test = modules.clone().any(|module| module.ends_with("tests") || module == "testing");
-    let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| path.starts_with(prefix));
-    !is_test && (modules.any(|module| module == "plan") || (is_in(&PURE) && !is_in(&DRIVERS)))
+    let is_driver = DRIVERS.iter().any(|driver| path.starts_with(driver));
+    let is_in_pure_crate = match path.split('/').collect::<Vec<_>>()[..] {
+        [_group, name, "src", ..] => PURE_CRATES.contains(&name) || name == "scheduler",
+        _ => false,
+    };
+    !is_test && !is_driver && (is_in_pure_crate || modules.any(|module| module == "plan"))
 }
 
 /// Whether `name` occurs in `code` other than as a part of a longer word.

@@ -7,7 +7,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::reader::Reader;
-use super::{canary, external_auth, foreign};
+use super::{external_auth, foreign};
 use crate::gateway::table::{Access, BasicAuth, RateLimits, Reference, ReferenceKind, SourceRanges};
 
 /// Maximum ranges per list, which each request searches. An Ingress with more is closed.
