@@ -1,6 +1,6 @@
 """Generates a CycloneDX SBOM and third-party license notices from `cargo metadata`.
 
-Sample dependencies are included because the binary embeds the samples. The list is a superset: it can include
+The dependencies of the embedded images and samples are included. The list is a superset: it can include
 crates enabled only by tests or, for agent-only binaries, by the server. Vite reports the console's dependencies.
 """
 
@@ -56,8 +56,9 @@ def build(release: Release, saved_metadata: list[Path] | None) -> None:
         if saved_metadata:
             workspaces = [json.loads(file.read_text()) for file in saved_metadata]
         else:
-            samples = _cargo_metadata(ROOT / "wasm-samples", "wasm32-wasip1", "wasm32-wasip2")
-            workspaces = [_cargo_metadata(ROOT, binary.triple), samples]
+            workspaces = [_cargo_metadata(ROOT, binary.triple)]
+            for guests in ("images", "wasm-samples"):
+                workspaces.append(_cargo_metadata(ROOT / guests, "wasm32-wasip1", "wasm32-wasip2"))
         crates: dict[str, Crate] = {}
         for workspace in workspaces:
             _collect(workspace, crates)

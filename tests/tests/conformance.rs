@@ -27,7 +27,7 @@ async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
     }
     let archive = dir.join("images.tar");
     let data = dir.join("data");
-    let script = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/conformance/images.sh");
+    let script = Path::new(env!("CORACLE_ROOT")).join("images/conformance/images.sh");
     let created =
         std::process::Command::new(script).arg(&archive).args([AGNHOST, SAMPLE_APISERVER]).output()?;
     ensure!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));

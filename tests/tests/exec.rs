@@ -105,7 +105,7 @@ async fn any_program_of_an_image_can_be_executed() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
     let image = "example.test/tools:v1";
     let files = [
-        ("bin/toolbox.wasm".to_owned(), &include_bytes!("../../wasm-samples/prebuilt/toolbox.wasm")[..]),
+        ("bin/toolbox.wasm".to_owned(), &include_bytes!("../../images/prebuilt/toolbox.wasm")[..]),
         ("usr/bin/cli.wasm".to_owned(), include_bytes!("../../wasm-samples/prebuilt/cli.wasm")),
     ];
     let config = json!({"os": "wasip1", "architecture": "wasm", "config": {"Entrypoint": ["toolbox", "sleep", "infinity"]}});

@@ -13,7 +13,7 @@ const IMAGE: &str = "example.test/app:v1";
 /// A cluster whose images are the samples and one with files.
 async fn cluster(dir: &std::path::Path) -> Result<Cluster> {
     let files = [
-        ("bin/toolbox.wasm".to_owned(), &include_bytes!("../../wasm-samples/prebuilt/toolbox.wasm")[..]),
+        ("bin/toolbox.wasm".to_owned(), &include_bytes!("../../images/prebuilt/toolbox.wasm")[..]),
         ("etc/app/conf".to_owned(), b"of the image"),
         ("srv/app/data".to_owned(), b"shared"),
     ];

@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
-use coracle_images::{CLUSTER_REGISTRY, Digest, Reference, samples};
+use coracle_images::{CLUSTER_REGISTRY, Digest, Reference, builtin};
 use coracle_json::FromJson as _;
 use http::Request;
 use parking_lot::Mutex;
@@ -68,7 +68,7 @@ pub(crate) async fn resolve(
     let reference = image
         .parse::<Reference>()
         .map_err(|error| Status::bad_request(format!("invalid image {:?}: {}", error.text, error.problem)))?;
-    if samples::is_builtin(&reference) {
+    if builtin::is_builtin(&reference) {
         return Ok(Some(image.to_owned()));
     }
     if reference.owner().is_some_and(|owner| owner != namespace) {

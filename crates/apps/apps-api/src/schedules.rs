@@ -2,7 +2,7 @@
 
 use coracle_api::cron::Schedule;
 use coracle_api::status::Status;
-use coracle_images::{Digest, samples};
+use coracle_images::{Digest, builtin};
 use serde_json::{Value, json};
 
 use crate::query::invalid;
@@ -42,7 +42,7 @@ pub(crate) fn cron_job(app_name: &str, host: &str, text: &str) -> (String, Value
     let header = format!("Host: {host}");
     let container = json!({
         "name": "request",
-        "image": format!("{}/toolbox:latest", samples::REPOSITORY),
+        "image": format!("{}/toolbox:latest", builtin::REPOSITORY),
         "imagePullPolicy": "IfNotPresent",
         "command": ["wget", "-q", "-O", "/dev/null", "-T", DEADLINE_S.to_string(), "-U", "coracle-schedule",
             "--header", header, url],

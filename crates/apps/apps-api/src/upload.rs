@@ -7,8 +7,8 @@ use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_hint::Message;
 use coracle_images::{
-    AppImage, AppKind, CLUSTER_REGISTRY, Digest, Document, ModuleInfo, PackError, Reference,
-    describe_module_limit, embedded, media, module_bytes_max, samples, spin_application,
+    AppImage, AppKind, CLUSTER_REGISTRY, Digest, Document, ModuleInfo, PackError, Reference, builtin,
+    describe_module_limit, embedded, media, module_bytes_max, spin_application,
 };
 use coracle_util::fair::{Quota, Share, Turns};
 use coracle_util::lru::{self, LruCache};
@@ -237,7 +237,7 @@ pub(crate) struct Declared {
 /// What `image` declares, if it is a Spin application in the cluster registry.
 pub(crate) async fn declared(client: &Client, image: &str) -> Result<Declared, Status> {
     let Ok(image) = image.parse::<Reference>() else { return Ok(Declared::default()) };
-    let is_builtin = image.repository().starts_with(&format!("{}/", samples::REPOSITORY));
+    let is_builtin = image.repository().starts_with(&format!("{}/", builtin::REPOSITORY));
     if image.domain() != CLUSTER_REGISTRY || !image.path().contains('/') || is_builtin {
         return Ok(Declared::default());
     }

@@ -124,7 +124,7 @@ fn start_registry(scratch: &Path, reports: &Path) -> Result<(Daemon, SocketAddr)
 fn build_images(root: &Path, suite: &Path, archive: &Path) -> Result<()> {
     let listed = stdout(Command::new(suite).arg("--list-images"))?;
     let names = listed.lines().filter(|name| IMAGES.iter().any(|fragment| name.contains(fragment)));
-    stdout(Command::new(root.join("wasm-samples/conformance/images.sh")).arg(archive).args(names)).map(drop)
+    stdout(Command::new(root.join("images/conformance/images.sh")).arg(archive).args(names)).map(drop)
 }
 
 /// Returns a command that shares its compiled code with every node of the cluster in `data_dir`.

@@ -18,6 +18,7 @@ mod test;
 mod tidy;
 mod time_limit;
 mod ui;
+mod wasm;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -75,6 +76,15 @@ enum Task {
         #[arg(long)]
         check: bool,
     },
+    /// Rebuild the committed WebAssembly modules with pinned toolchains
+    Wasm {
+        /// Modules to build, such as `toolbox` [default: all]
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
+        /// Fail if a module differs from the committed file, instead of writing it
+        #[arg(long)]
+        check: bool,
+    },
     /// Print the dependencies between the workspace's crates
     Map,
 }
@@ -100,6 +110,8 @@ fn run_task() -> Result<()> {
         Task::Arm64 => arm64::check(&root),
         Task::UpdateKubernetes { check: true } => kubernetes::check(&root),
         Task::UpdateKubernetes { check: false } => kubernetes::update(&root),
+        Task::Wasm { names, check: true } => wasm::compare(&root, &names),
+        Task::Wasm { names, check: false } => wasm::rebuild(&root, &names),
         Task::Map => {
             print!("{}", layers::map(&root)?);
             Ok(())
@@ -114,6 +126,7 @@ fn lint(root: &Path) -> Result<()> {
     features::check(root)?;
     modules::check(root)?;
     kubernetes::check(root)?;
+    wasm::check_lock(root)?;
     cargo(root, &["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])?;
     if installed("cargo-deny") {
         cargo(root, &["deny", "check"])?;

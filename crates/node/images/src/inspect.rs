@@ -190,7 +190,7 @@ fn wasi_version<'a>(names: impl Iterator<Item = &'a String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples::ALL;
+    use crate::builtin::ALL;
 
     #[test]
     fn reports_metadata_of_samples() {

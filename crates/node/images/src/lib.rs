@@ -14,7 +14,7 @@
 //! - [`ModuleReport`] is a module's metadata.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
-//! - [`samples`] lists the sample modules embedded in the binary.
+//! - [`builtin`] lists the images and samples embedded in the binary.
 //!
 //! All nodes of a process share one [`Store`] and one [`CodeCache`]. Nothing here runs or
 //! compiles a module.
@@ -42,6 +42,7 @@
 
 mod archive;
 mod built;
+pub mod builtin;
 mod code_cache;
 pub mod delta;
 mod digest;
@@ -61,7 +62,6 @@ mod pull;
 mod push;
 mod reference;
 mod registry;
-pub mod samples;
 mod store;
 mod unpack;
 

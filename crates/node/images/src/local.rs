@@ -57,7 +57,7 @@ pub fn open_ephemeral_images(dir: &Path) -> Result<Store, Error> {
 
 fn with_samples(store: Result<Store, crate::OpenError>) -> Result<Store, Error> {
     let store = store?;
-    crate::samples::register(&store)?;
+    crate::builtin::register(&store)?;
     Ok(store)
 }
 

@@ -325,7 +325,7 @@ mod tests {
 
     fn points_of(dir: &Path, config: &ContainerConfig) -> Result<Vec<ResolvedMount>, SpecError> {
         let images = coracle_images::Store::open(None).unwrap();
-        coracle_images::samples::register(&images).unwrap();
+        coracle_images::builtin::register(&images).unwrap();
         let sources = MountResolver {
             images: &images,
             namespace: "default",

@@ -3,7 +3,7 @@
 
 use std::{env, thread, time::Duration};
 
-// `wit/` contains a copy of the interface in crates/runtime/cri-server/wit/lifecycle.wit.
+// `wit/` contains a copy of the `coracle:lifecycle` interface.
 wit_bindgen::generate!({ path: "wit", world: "graceful", generate_all });
 
 fn main() {

@@ -115,7 +115,7 @@ fn node_flags_disable_wasi_p3_and_limit_the_module_size() {
         for (name, file, expected) in [
             ("p2", "crates/runtime/cri-server/tests/serving/serving-p2.wasm", "Running"),
             ("p3", "crates/runtime/cri-server/tests/serving/serving-p3.wasm", "--disable-wasi-p3"),
-            ("large", "wasm-samples/prebuilt/coreutils.wasm", "limit of 1 MiB (--max-module-size)"),
+            ("large", "images/prebuilt/coreutils.wasm", "limit of 1 MiB (--max-module-size)"),
         ] {
             output(&data, &["image", "push", &format!("{}{file}", env!("CORACLE_ROOT")), name]);
             let container = json!({"name": "c", "image": format!("coracle.local/{name}")});

@@ -22,7 +22,7 @@ async fn supervised_cluster_prints_json_loads_images_and_exits_on_eof() {
     assert_ne!(ready["nodeIPs"][0].as_str().unwrap(), "127.0.0.1");
 
     let data = Path::new(ready["dataDir"].as_str().unwrap());
-    output(data, &["image", "load", &format!("{root}wasm-samples/prebuilt/toolbox.wasm"), "loaded:v1"]);
+    output(data, &["image", "load", &format!("{root}images/prebuilt/toolbox.wasm"), "loaded:v1"]);
     coracle_pki::tls::install();
     let client =
         coracle_client::remote(Path::new(ready["kubeconfig"].as_str().unwrap()), "test").await.unwrap();

@@ -174,6 +174,10 @@ impl Run<'_> {
                 let (is_success, output) = run_logged(&mut command, dir)?;
                 Ok((is_success, Counts::of_cargo(&output, &fs::read_to_string(skip_log)?)))
             }
+            Suite::Wasm => {
+                let (is_success, output) = run_logged(&mut self.cargo(&["xtask", "wasm", "--check"]), dir)?;
+                Ok((is_success, Counts::of_cargo(&output, "")))
+            }
             Suite::Conformance(selection) => {
                 let reports = self.target.join("conformance");
                 dist::remove_dir(&reports)?;

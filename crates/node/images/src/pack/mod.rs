@@ -26,7 +26,7 @@ use crate::pull::{Progress, Puller, assemble, references_to_store};
 use crate::push::{ModuleArtifact, OciImage, PushError};
 use crate::registry::http::Payload;
 use crate::store::check_load;
-use crate::{Credentials, Digest, ImageInfo, LoadError, embedded, module_bytes_max, samples};
+use crate::{Credentials, Digest, ImageInfo, LoadError, builtin, embedded, module_bytes_max};
 pub use bundle::Bundle;
 use bundle::{METADATA_DIR, MODULE, gzip, normalize, to_tar};
 pub use error::PackError;
@@ -152,8 +152,8 @@ impl AppImage {
 
     fn of_site(mut files: BTreeMap<String, Bytes>) -> Result<Self, PackError> {
         files.remove("coracle.toml");
-        let server = samples::ALL.iter().filter(|sample| sample.name == "nginx");
-        let layers = server.map(|sample| hashed((media::WASM, Bytes::from_static(sample.module)))).collect();
+        let server = builtin::ALL.iter().filter(|image| image.name == "nginx");
+        let layers = server.map(|image| hashed((media::WASM, Bytes::from_static(image.module)))).collect();
         let files =
             files.into_iter().map(|(name, content)| (format!("{SITE_DIR}/{name}"), content)).collect();
         Self::new(AppKind::Site, &json!({"Entrypoint": ["nginx", "--site"]}), layers, Vec::new(), files)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use coracle_cri::runtime::v1::runtime_service_client::RuntimeServiceClient;
 use coracle_cri::runtime::v1::*;
 use coracle_cri_server::{Config, Isolation, Service};
-use coracle_images::{Store, samples};
+use coracle_images::{Store, builtin};
 use coracle_pod_network::{Config as FabricConfig, Fabric};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -24,7 +24,7 @@ impl Node {
     pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let images = Store::open(Some(&dir.path().join("images"))).unwrap();
-        samples::register(&images).unwrap();
+        builtin::register(&images).unwrap();
         let fabric = Fabric::new(FabricConfig::new("bench", "127.0.0.1".parse().unwrap())).unwrap();
         fabric.set_pod_cidr("10.128.0.0/16".parse().unwrap());
         let config = Config {

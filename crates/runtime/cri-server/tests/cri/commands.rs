@@ -155,13 +155,13 @@ async fn logging_continues_after_rotation() {
     assert!(node.runtime.clone().reopen_container_log(request).await.is_err());
 }
 
-/// A WASI 0.2 command that succeeds if started in `/work`; its source is next to it.
-const STARTED_IN_WORK: &[u8] = include_bytes!("started-in-work.wasm");
+/// A WASI 0.2 command that succeeds if started in `/work`.
+const STARTED_IN_WORK: &str = include_str!("started-in-work.wat");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_working_directory_of_wasi_0_2() {
     let node = Node::start().await;
-    node.store.load(STARTED_IN_WORK, "cwd:v1").unwrap();
+    node.store.load(&wat::parse_str(STARTED_IN_WORK).unwrap(), "cwd:v1").unwrap();
     let pod = node.sandbox("p").await;
     for (attempt, (dir, code)) in [("/work", 0), ("/other", 1), ("", 1)].into_iter().enumerate() {
         let mut config = container("cwd", &[]);

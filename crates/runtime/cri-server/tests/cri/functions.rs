@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use coracle_images::{Store, samples};
+use coracle_images::{Store, builtin};
 use coracle_wasi::{FunctionError, Functions, Limits};
 
 const LIMITS: Limits = Limits { timeout: Duration::from_secs(20), memory_bytes: 64 << 20 };
 
 fn functions() -> Functions {
     let images = Store::ephemeral(None, Some(coracle_test_support::code_cache_dir())).unwrap();
-    samples::register(&images).unwrap();
+    builtin::register(&images).unwrap();
     Functions::new(images).unwrap()
 }
 

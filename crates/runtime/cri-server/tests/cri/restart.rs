@@ -1,7 +1,7 @@
 //! State recovery after a runtime restart.
 
 use coracle_cri::runtime::v1::*;
-use coracle_images::{Store, samples};
+use coracle_images::{Store, builtin};
 
 use crate::support::{Node, container};
 
@@ -39,7 +39,7 @@ async fn containers_are_exited_and_sandboxes_keep_their_addresses() {
 async fn reuses_cached_compiled_code() {
     let images = tempfile::tempdir().unwrap();
     let store = Store::open(Some(images.path())).unwrap();
-    samples::register(&store).unwrap();
+    builtin::register(&store).unwrap();
     let node = Node::start_in(tempfile::tempdir().unwrap(), store).await;
     let network_config = Some(NetworkConfig { pod_cidr: "10.128.0.0/18".to_owned() });
     let runtime_config = Some(RuntimeConfig { network_config });

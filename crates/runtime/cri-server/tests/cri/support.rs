@@ -10,7 +10,7 @@ use coracle_cri::runtime::v1::runtime_service_client::RuntimeServiceClient;
 use coracle_cri::runtime::v1::*;
 use coracle_cri::{COMPILING, Services};
 use coracle_cri_server::{Config, Isolation, Service, WorkerConfig};
-use coracle_images::{Store, samples};
+use coracle_images::{Store, builtin};
 use coracle_pod_network::{Config as FabricConfig, Fabric, Stream};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -51,7 +51,7 @@ impl Node {
 
     async fn start_with_samples(code_cache: Option<&Path>, has_workers: bool) -> Self {
         let store = Store::ephemeral(None, code_cache).unwrap();
-        samples::register(&store).unwrap();
+        builtin::register(&store).unwrap();
         let node = Self::serve(tempfile::tempdir().unwrap(), store, has_workers).await;
         node.assign_pod_cidr().await;
         node

@@ -1,11 +1,7 @@
 //! A guest that tests WASI 0.1 and 0.2 from the inside, through Rust's standard library. It prints each check
 //! that passes, and exits at the first failure.
 //!
-//! `within-p1.wasm` and `within-p2.wasm` are built from it, with the targets wasm32-wasip1 and wasm32-wasip2:
-//!
-//! ```text
-//! rustc --edition 2024 --target wasm32-wasip1 -Copt-level=s -Cpanic=abort -Cstrip=symbols -Clto within.rs -o within-p1.wasm
-//! ```
+//! `cargo xtask wasm` builds `within-p1.wasm` and `within-p2.wasm` from this file.
 
 use std::collections::BTreeSet;
 use std::env;

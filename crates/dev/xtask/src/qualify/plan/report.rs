@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::outcome::{Counts, Record, Status};
-use super::steps::Step;
+use super::steps::{Step, Suite};
 
 /// What is being qualified.
 pub struct Candidate {
@@ -61,7 +61,11 @@ pub fn verdict(results: &[(&Step, Record)]) -> String {
 }
 
 fn row(step: &Step, record: &Record) -> String {
-    let subject = if step.uses_binary() { "Binary" } else { "In-process" };
+    let subject = match step.suite {
+        Suite::Wasm => "Sources",
+        _ if step.uses_binary() => "Binary",
+        _ => "In-process",
+    };
     let Counts { passed, failed, skipped } = record.counts;
     format!(
         "| `{}` | {subject} | {} | {passed} | {failed} | {skipped} | {} | {} | {:.8} |\n",

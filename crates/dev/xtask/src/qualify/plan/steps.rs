@@ -19,6 +19,8 @@ pub enum Suite {
     Cargo { target: &'static str, filter: &'static str, variables: Vec<(&'static str, u32)> },
     /// `cargo xtask conformance` with a flag that selects tests.
     Conformance(&'static str),
+    /// `cargo xtask wasm --check`, in which each module counts as a test.
+    Wasm,
 }
 
 impl Step {
@@ -36,6 +38,7 @@ impl Step {
 pub fn all(slow_tests: &[(&'static str, &'static str)]) -> Vec<Step> {
     let mut steps = vec![
         processes("soak", SOAK, &[]),
+        Step { name: "wasm".to_owned(), suite: Suite::Wasm },
         processes("corruption/server", "corruption::server_recovers_", &[FULL_SWEEP]),
         processes("corruption/online-agent", "corruption::agent_with_a_server_", &[FULL_SWEEP]),
         processes("corruption/offline-agent", "corruption::offline_agent_", &[FULL_SWEEP]),

@@ -1,4 +1,4 @@
-//! The same HTTP handler for WASI 0.2 and 0.3. `build.sh` builds both. The 0.3 guest is also a command, and uses 0.2
+//! The same HTTP handler for WASI 0.2 and 0.3. The 0.3 guest is also a command, and uses 0.2
 //! through the standard library.
 //!
 //! | Path | Behavior |

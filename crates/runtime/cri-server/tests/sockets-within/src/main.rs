@@ -1,11 +1,7 @@
 //! A guest that tests `wasi:sockets` from the inside by connecting to itself. It prints each check that
 //! passes, and exits at the first failure.
 //!
-//! `../cri/sockets-within.wasm` is built from it:
-//!
-//! ```text
-//! cargo build --release --target wasm32-wasip2
-//! ```
+//! `cargo xtask wasm` builds `sockets-within.wasm` from this package.
 
 use std::fmt::Debug;
 

@@ -35,7 +35,9 @@ fn run(request: &IncomingRequest) -> Result<String, Error> {
     let words: Vec<_> = target.split_once('?').unwrap_or_default().1.split(',').collect();
     Ok(match words[..] {
         ["get", store, key] => text(Store::open(store)?.get(key)?),
-        ["set", store, key, value] => Store::open(store)?.set(key, value.as_bytes()).map(|()| value.into())?,
+        ["set", store, key, value] => {
+            Store::open(store)?.set(key, value.as_bytes()).map(|()| value.into())?
+        }
         ["delete", store, key] => {
             let store = Store::open(store)?;
             store.delete(key)?;
@@ -62,7 +64,10 @@ fn run(request: &IncomingRequest) -> Result<String, Error> {
         ["postgres", url] => {
             let database = postgres::Connection::open(url)?;
             database.execute(CREATE_TABLE, &[])?;
-            database.execute("INSERT INTO visits VALUES ($1)", &[rdbms_types::ParameterValue::Str("note".into())])?;
+            database.execute(
+                "INSERT INTO visits VALUES ($1)",
+                &[rdbms_types::ParameterValue::Str("note".into())],
+            )?;
             database.query("SELECT * FROM visits", &[])?.rows.len().to_string()
         }
         ["blob", name, content] => store_and_read_blob(name, content)?,
@@ -116,5 +121,9 @@ fn store_and_read_blob(name: &str, content: &str) -> Result<String, Error> {
     container.write_data(name, &value)?;
     value.outgoing_value_write_body()?.blocking_write_and_flush(content.as_bytes())?;
     blob::OutgoingValue::finish(value)?;
-    Ok(text(Some(blob::IncomingValue::incoming_value_consume_sync(container.get_data(name, 0, u64::MAX)?)?)))
+    Ok(text(Some(blob::IncomingValue::incoming_value_consume_sync(container.get_data(
+        name,
+        0,
+        u64::MAX,
+    )?)?)))
 }

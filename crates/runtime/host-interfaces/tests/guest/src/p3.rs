@@ -20,7 +20,9 @@ async fn run(request: &Request) -> Result<String, Error> {
     let words: Vec<_> = query.split(',').collect();
     Ok(match words[..] {
         ["get", store, key] => text(Store::open(store).await?.get(key).await?),
-        ["set", store, key, value] => Store::open(store).await?.set(key, value).await.map(|()| value.into())?,
+        ["set", store, key, value] => {
+            Store::open(store).await?.set(key, value).await.map(|()| value.into())?
+        }
         ["delete", store, key] => {
             let store = Store::open(store).await?;
             store.delete(key).await?;

@@ -36,7 +36,13 @@ fn main() -> Result<(), ErrorCode> {
     let mut connections = Vec::new();
     loop {
         while let Ok((_socket, reader, writer)) = listener.accept() {
-            connections.push(Connection { reader, writer, _socket, input: Vec::new(), output: VecDeque::new() });
+            connections.push(Connection {
+                reader,
+                writer,
+                _socket,
+                input: Vec::new(),
+                output: VecDeque::new(),
+            });
         }
         connections.retain_mut(|connection| connection.receive().and_then(|()| connection.send()).is_ok());
         let mut events = vec![listener.subscribe(), subscribe_duration(TICK_NS)];

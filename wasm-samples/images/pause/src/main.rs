@@ -1,9 +1,0 @@
-//! `pause`: a replacement for `registry.k8s.io/pause`. It does nothing until its container stops, and then
-//! exits with code 0.
-
-// `wit/` contains a copy of the interface in crates/runtime/cri-server/wit/lifecycle.wit.
-wit_bindgen::generate!({ path: "wit", world: "pause", generate_all });
-
-fn main() {
-    coracle::lifecycle::stop::subscribe().block();
-}
