@@ -22,7 +22,7 @@ updates:
         update-types: ["version-update:semver-major", "version-update:semver-minor"]
 
   - package-ecosystem: npm
-    directory: /ui
+    directories: [/ui, /languages/javascript]
     schedule:
       interval: weekly
     groups:

@@ -117,6 +117,7 @@ fn install_hint(tool: &str) -> String {
     let apt = |package| format!("on Debian or Ubuntu, run `apt install {package}`");
     match tool {
         "actionlint" => "install actionlint from https://github.com/rhysd/actionlint/releases".into(),
+        "biome" => "run `npm ci` in languages/javascript".into(),
         "client-go" => {
             "run `go mod download` in sdk/go and crates/control-plane/api-semantics/tests/go".into()
         }

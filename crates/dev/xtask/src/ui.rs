@@ -28,8 +28,9 @@ pub fn has_toolchain() -> bool {
 /// If npm is missing or fails.
 pub fn build(root: &Path) -> Result<()> {
     ensure!(has_toolchain(), "building the console requires Node.js {NODE_MIN} or later with npm");
-    install(root)?;
-    npm(root, &["run", "build"])
+    let dir = root.join("ui");
+    install(&dir)?;
+    npm(&dir, &["run", "build"])
 }
 
 /// Checks types, lints and formatting, and runs the unit tests. Browser tests run with the binary's tests.
@@ -37,24 +38,28 @@ pub fn build(root: &Path) -> Result<()> {
 /// # Errors
 /// If a check or test fails.
 pub fn check(root: &Path) -> Result<()> {
-    npm(root, &["run", "check"])?;
-    npm(root, &["test"])
+    let dir = root.join("ui");
+    npm(&dir, &["run", "check"])?;
+    npm(&dir, &["test"])
 }
 
-/// Runs `npm ci` unless this lock file is already installed.
-fn install(root: &Path) -> Result<()> {
-    let lock = fs::read(root.join("ui/package-lock.json"))?;
-    let installed = root.join("ui/node_modules/.installed");
+/// Runs `npm ci` in `dir` unless its lock file is already installed.
+///
+/// # Errors
+/// If npm fails.
+pub fn install(dir: &Path) -> Result<()> {
+    let lock = fs::read(dir.join("package-lock.json"))?;
+    let installed = dir.join("node_modules/.installed");
     if fs::read(&installed).is_ok_and(|known| known == lock) {
         return Ok(());
     }
-    npm(root, &["ci", "--ignore-scripts", "--no-audit", "--no-fund"])?;
+    npm(dir, &["ci", "--ignore-scripts", "--no-audit", "--no-fund"])?;
     Ok(fs::write(installed, lock)?)
 }
 
-fn npm(root: &Path, arguments: &[&str]) -> Result<()> {
+fn npm(dir: &Path, arguments: &[&str]) -> Result<()> {
     println!("$ npm {}", arguments.join(" "));
-    let status = Command::new("npm").args(arguments).current_dir(root.join("ui")).status();
+    let status = Command::new("npm").args(arguments).current_dir(dir).status();
     ensure!(status.context("failed to run npm")?.success(), "npm {} failed", arguments.join(" "));
     Ok(())
 }

@@ -72,3 +72,14 @@ pub enum Language {
     /// Python with Flask.
     Python,
 }
+
+impl From<Language> for coracle_build::Language {
+    fn from(language: Language) -> Self {
+        match language {
+            Language::Rust => Self::Rust,
+            Language::Go => Self::Go,
+            Language::JavaScript => Self::JavaScript,
+            Language::Python => Self::Python,
+        }
+    }
+}

@@ -52,6 +52,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::{ArgMatches, CommandFactory as _};
+use coracle_build::report::Reporter;
 use coracle_cli_support::lifecycle::{self, shutdown_signal};
 use coracle_cli_support::{DEBUG_BUILD_NOTE, listener};
 use coracle_upgrade::{BuildVariant, Launch, Program};
@@ -75,6 +76,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// # Errors
 /// A user-facing error; the process then exits with status 1.
 pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
+    Reporter { note: crate::terminal::note, warning: crate::terminal::warning }.install();
     let matches = cli::innermost(matches);
     match command {
         #[cfg(not(feature = "server"))]

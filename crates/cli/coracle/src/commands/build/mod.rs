@@ -1,28 +1,17 @@
-//! `coracle build`, and the build step of `coracle run DIR`. Each language has a module that runs its toolchain.
+//! `coracle build`: applies the flags and `coracle.toml`, calls `coracle-build`, and writes the result.
 
-mod artifact;
-mod cache;
-pub(super) mod files;
-mod go;
-mod javascript;
-mod javascript_modules;
-pub(super) mod project;
-mod python;
-mod rust;
-pub(super) mod sources;
-pub(super) mod spin;
 mod tagged;
-mod tool;
 
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_build::files::{self, Selection};
+use coracle_build::project::{self, Project};
+use coracle_build::{Language, go, spin};
 use coracle_images::Bundle;
 
-use self::files::Selection;
-use self::project::Project;
 use super::project_file::ProjectFile;
-use crate::cli::{BuildArgs, GoArgs, Language};
+use crate::cli::{BuildArgs, GoArgs};
 
 pub(super) async fn run(
     BuildArgs { dir, output, go, image }: BuildArgs,

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use coracle_build::files::Files;
 use coracle_hint::Message;
 use coracle_images::{AppImage, AppKind, Bundle, Selector};
 
-use super::files::Files;
 use crate::cli::BuildImageArgs;
 use crate::commands::image::built;
 use crate::terminal;

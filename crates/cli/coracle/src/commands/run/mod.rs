@@ -9,11 +9,11 @@ mod source;
 use std::io::Write as _;
 
 use anyhow::{Result, ensure};
+use coracle_build::sources::Sources;
 use serde_json::json;
 
 use self::deployer::Deployer;
 use self::plan::Plan;
-use super::build::sources::Sources;
 use super::connection::Connection;
 use super::shutdown_signal;
 use super::target::Target;

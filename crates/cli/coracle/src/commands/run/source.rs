@@ -8,13 +8,13 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_api::names::LABEL_BYTES_MAX;
+pub(super) use coracle_build::files::Selection;
+use coracle_build::project::{self, Project};
+use coracle_build::sources::Sources;
+use coracle_build::{files, spin};
 use coracle_hint::WithHint as _;
 use coracle_images::{AppImage, Bundle, Digest};
 
-pub(super) use crate::commands::build::files::Selection;
-use crate::commands::build::project::{self, Project};
-use crate::commands::build::sources::Sources;
-use crate::commands::build::{files, spin};
 use crate::terminal;
 
 /// What to deploy.

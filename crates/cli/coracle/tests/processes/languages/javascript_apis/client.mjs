@@ -24,7 +24,7 @@ test('the reference matches the engine', async () => {
   for (const [, names, status] of reference.matchAll(/^\| (.+?) \| (Yes|Partly|No) \|/gm)) {
     for (const [, name] of names.matchAll(/`(.+?)`/g)) documented.set(name, status !== 'No');
   }
-  const { NODE_MODULES } = await import(`${repository}/crates/cli/coracle/assets/javascript/modules/bundler.mjs`);
+  const { NODE_MODULES } = await import(`${repository}/languages/javascript/modules/bundler.mjs`);
   const language = runInNewContext('Object.getOwnPropertyNames(globalThis)');
   const problems = [...JSON.parse(await text('/names')), ...NODE_MODULES.map((name) => `node:${name}`)]
     .filter((name) => !documented.has(name) && !language.includes(name) && !UNLISTED.test(name))

@@ -1,0 +1,34 @@
+//! Builds source code into WebAssembly applications, for `coracle build` and `coracle run DIR`.
+//!
+//! Start at [`project::Project`], which detects a directory's language. Each language has a module that runs its
+//! toolchain and embeds its runtime from the repository's `languages` directory.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod artifact;
+mod cache;
+pub mod files;
+pub mod go;
+mod javascript;
+mod javascript_modules;
+pub mod project;
+mod python;
+pub mod report;
+mod rust;
+pub mod sources;
+pub mod spin;
+pub mod template;
+mod tool;
+
+/// A language that has a template and a supported toolchain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Language {
+    /// Built with Cargo.
+    Rust,
+    /// Built with `go build` and an overlay.
+    Go,
+    /// Bundled with an interpreter that jco builds.
+    JavaScript,
+    /// Bundled with an interpreter that componentize-py builds.
+    Python,
+}

@@ -1,0 +1,183 @@
+//! The interpreter component and its standard library, which all projects with the same world share.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use coracle_hint::WithHint as _;
+use coracle_wasi::BuildTool;
+
+use super::world::World;
+use super::{create_dir, temporary_dir};
+use crate::artifact::write_layer;
+use crate::cache;
+use crate::report;
+use crate::tool::{Tool, generate};
+
+macro_rules! sources {
+    ($($name:literal,)*) => { &[$(($name, include_str!(concat!("../../../../../languages/python/", $name)))),*] };
+}
+
+const SOURCES: &[(&str, &str)] = sources![
+    "coracle_runtime/__init__.py",
+    "coracle_runtime/asgi.py",
+    "coracle_runtime/channels.py",
+    "coracle_runtime/command.py",
+    "coracle_runtime/entry_point.py",
+    "coracle_runtime/event_loop.py",
+    "coracle_runtime/exports.py",
+    "coracle_runtime/frameworks.py",
+    "coracle_runtime/hashing.py",
+    "coracle_runtime/hooks.py",
+    "coracle_runtime/http_client.py",
+    "coracle_runtime/http_core.py",
+    "coracle_runtime/http_socket.py",
+    "coracle_runtime/importer.py",
+    "coracle_runtime/network.py",
+    "coracle_runtime/sockets.py",
+    "coracle_runtime/startup.py",
+    "coracle_runtime/threads.py",
+    "coracle_runtime/tls.py",
+    "coracle_runtime/wasi.py",
+    "coracle_runtime/wsgi.py",
+    "snapshot.py",
+];
+const BUILD_SCRIPT: &str = include_str!("../../../../../languages/python/build.py");
+const EXTENSION: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/send.wasm"));
+/// componentize-py links only files with the suffix of its Python version.
+const EXTENSION_FILE: &str = "_coracle_send.cpython-314-wasm32-wasi.so";
+/// The time zone database. A project can depend on a later version.
+const TZDATA: &str = "tzdata==2026.6";
+const INSTALL_HINT: &str = "run `pip install componentize-py==0.25.1`";
+const MODULE: &str = "python.wasm";
+const STDLIB_LAYER: &str = "stdlib.tar.gz";
+
+pub(super) struct Interpreter {
+    /// A cache entry with the module, `build.py`, and the standard library's sources. Its name identifies its inputs.
+    pub(super) dir: PathBuf,
+    tool: BuildTool,
+}
+
+impl Interpreter {
+    pub(super) async fn for_project(project: &Path, work: &Path) -> Result<Self> {
+        let version = componentize(project).args(["--version"]).output().await?;
+        check_version(version.trim())?;
+        let world = World::of_project(project, work)?;
+        let mut inputs = vec![version.as_bytes(), world.text.as_bytes(), BUILD_SCRIPT.as_bytes(), EXTENSION];
+        inputs.extend(SOURCES.iter().map(|(_, content)| content.as_bytes()));
+        let dir =
+            cache::directory("python", &inputs, async |dir: &Path| snapshot(project, &world, dir).await)
+                .await?;
+        let module = dir.join(MODULE);
+        let wasm = fs::read(&module).with_context(|| format!("failed to read {}", module.display()))?;
+        let tool = BuildTool::load(coracle_images::local::open_images(None)?, wasm).await;
+        Ok(Self { dir, tool: tool.context("failed to load the Python interpreter")? })
+    }
+
+    pub(super) fn module(&self) -> PathBuf {
+        self.dir.join(MODULE)
+    }
+
+    /// The Python version, such as `3.14.0`.
+    pub(super) fn version(&self) -> Result<String> {
+        let path = self.dir.join("stdlib/version");
+        fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
+    }
+
+    pub(super) async fn stdlib_layer(&self, project: &Path) -> Result<PathBuf> {
+        let inputs = [self.dir.as_os_str().as_encoded_bytes(), TZDATA.as_bytes()];
+        let fill = async |dir: &Path| {
+            let wheels = temporary_dir(dir)?;
+            let root = temporary_dir(dir)?;
+            let pip = host_python(project).args([
+                "-m",
+                "pip",
+                "download",
+                "--quiet",
+                "--disable-pip-version-check",
+            ]);
+            pip.args(["--only-binary", ":all:", TZDATA]).option("--dest", wheels.path()).run().await?;
+            self.run(&["stdlib"], wheels.path(), root.path()).await?;
+            write_layer(root.path(), &dir.join(STDLIB_LAYER))
+        };
+        Ok(cache::directory("python-stdlib", &inputs, fill).await?.join(STDLIB_LAYER))
+    }
+
+    /// Runs a step of `build.py`, which prints the cause if it fails.
+    pub(super) async fn run(&self, step: &[&str], input: &Path, output: &Path) -> Result<()> {
+        let output = create_dir(output.to_owned())?;
+        let arguments = [&["python", "/build.py"][..], step].concat();
+        let succeeded =
+            self.tool.run(&arguments, &self.dir, &[("/in", input), ("/out", output.as_path())]).await;
+        ensure!(
+            succeeded.context("failed to run the Python interpreter")?,
+            "failed to prepare the Python sources"
+        );
+        Ok(())
+    }
+}
+
+pub(super) fn host_python(dir: &Path) -> Tool {
+    Tool::new("python3", dir, "install Python with pip from https://www.python.org/downloads/")
+}
+
+fn componentize(project: &Path) -> Tool {
+    Tool::new("componentize-py", project, INSTALL_HINT)
+}
+
+/// The snapshot and the extension depend on the internals of one release series.
+fn check_version(printed: &str) -> Result<()> {
+    let version = printed.trim_start_matches("componentize-py ");
+    if version.starts_with("0.25.") {
+        return Ok(());
+    }
+    Err(anyhow!("unsupported componentize-py version {version}: expected 0.25").hint(INSTALL_HINT))
+}
+
+async fn snapshot(project: &Path, world: &World, dir: &Path) -> Result<()> {
+    report::note("Preparing the Python interpreter, which later builds reuse");
+    let sources = temporary_dir(dir)?;
+    let environment = temporary_dir(dir)?;
+    create_dir(sources.path().join("coracle_runtime"))?;
+    for (name, content) in SOURCES {
+        generate(sources.path(), name, content)?;
+    }
+    fs::write(sources.path().join(EXTENSION_FILE), EXTENSION)
+        .with_context(|| format!("failed to write {EXTENSION_FILE}"))?;
+    generate(dir, "build.py", BUILD_SCRIPT)?;
+
+    let mut tool = componentize(project).args(["--quiet", "--world", "coracle:python/interpreter"]);
+    // Without an empty environment, componentize-py adds the worlds and libraries of all installed packages.
+    create_dir(environment.path().join("lib/site-packages"))?;
+    tool.command.env("VIRTUAL_ENV", environment.path());
+    for path in &world.paths {
+        tool = tool.option("--wit-path", path);
+    }
+    tool.args(["componentize", "snapshot"])
+        // snapshot.py depends on this order.
+        .option("--python-path", sources.path())
+        .option("--python-path", &create_dir(dir.join("stdlib"))?)
+        .option("--output", &dir.join(MODULE))
+        .run()
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_other_toolchain_versions() {
+        check_version("componentize-py 0.25.1").unwrap();
+        assert!(check_version("componentize-py 0.26.0").is_err());
+    }
+
+    #[test]
+    fn embedded_files_are_current() {
+        let runtime = Path::new(concat!(env!("CORACLE_ROOT"), "/languages/python"));
+        for entry in fs::read_dir(runtime.join("coracle_runtime")).unwrap() {
+            let name = format!("coracle_runtime/{}", entry.unwrap().file_name().to_string_lossy());
+            assert!(!name.ends_with(".py") || SOURCES.iter().any(|(source, _)| *source == name), "{name}");
+        }
+    }
+}
