@@ -45,6 +45,17 @@ pub fn check(root: &Path) -> Result<()> {
         let module = named.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         sources.push((module, text));
     }
+
+    let mut guest_files = Vec::new();
+    for directory in ["images", "languages", "wasm-samples"] {
+        collect(&root.join(directory), &mut guest_files)?;
+    }
+    for file in &guest_files {
+        let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
+        let text = std::fs::read_to_string(file).with_context(|| format!("failed to read {name}"))?;
+        violations.extend(crate::bindings::check_file(&name, &text));
+    }
+
     let threat_model = root.join(THREAT_MODEL);
     let text = std::fs::read_to_string(&threat_model)
         .with_context(|| format!("failed to read {}", threat_model.display()))?;
