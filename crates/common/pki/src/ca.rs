@@ -347,7 +347,8 @@ impl Pki {
     ) -> Result<String, Error> {
         let failed = |source| certificate_error("signing request", source);
         nodes::reject_multiple_common_names(request_pem)?;
-        let mut request = CertificateSigningRequestParams::from_pem(request_pem).map_err(failed)?;
+        let mut request = CertificateSigningRequestParams::from_der(&nodes::decode_request(request_pem)?)
+            .map_err(failed)?;
         let params = &mut request.params;
         let uid_type = DnType::CustomDnType(subject::UID_OID.to_vec());
         params.distinguished_name.remove(uid_type.clone());

@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use sha2::{Digest as _, Sha256};
+use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificationRequest};
 
 use crate::{Error, Subject, tls};
@@ -18,6 +19,7 @@ use crate::{Error, Subject, tls};
 const SERVING_SUFFIX: &str = ".node.invalid";
 /// How much of the digest a [`serving_name`] has, in bytes. A DNS label holds at most 31 bytes in hexadecimal.
 const SERVING_DIGEST_BYTES: usize = 20;
+const INVALID_REQUEST: Error = Error::Pem { what: "certificate request" };
 
 /// Returns the only DNS name in a node's serving certificate, which servers and other nodes verify.
 ///
@@ -90,14 +92,21 @@ fn with_request(
     request_pem: &str,
     check: impl FnOnce(&X509CertificationRequest<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let unreadable = || Error::Pem { what: "certificate request" };
-    // Parsers differ in which of several blocks they take.
-    if request_pem.matches("-----BEGIN").count() > 1 {
+    let der = decode_request(request_pem)?;
+    let (_, request) = X509CertificationRequest::from_der(&der).map_err(|_| INVALID_REQUEST)?;
+    check(&request)
+}
+
+/// Decodes a CSR with the PEM parser that approval uses, in `coracle_api::csr`.
+///
+/// Parsers disagree about line endings and about which of several blocks they read. With a second parser, a client
+/// could have one request approved and another one signed.
+pub(crate) fn decode_request(request_pem: &str) -> Result<CertificateSigningRequestDer<'static>, Error> {
+    if request_pem.matches("-----BEGIN").count() > 1 || request_pem.matches("-----END").count() > 1 {
         return Err(Error::Refused("the request contains multiple PEM blocks"));
     }
-    let der =
-        CertificateSigningRequestDer::from_pem_slice(request_pem.as_bytes()).map_err(|_| unreadable())?;
-    check(&X509CertificationRequest::from_der(der.as_ref()).map_err(|_| unreadable())?.1)
+    let (_, block) = parse_x509_pem(request_pem.as_bytes()).map_err(|_| INVALID_REQUEST)?;
+    Ok(block.contents.into())
 }
 
 #[cfg(test)]
@@ -168,5 +177,17 @@ mod tests {
         let twice =
             request_of(&[own, (DnType::CustomDnType(vec![2, 5, 4, 3]), "system:kube-controller-manager")]);
         assert!(matches!(pki.sign(&twice, Usage::Client, 60), Err(Error::Refused(_))));
+    }
+
+    #[test]
+    fn csr_cannot_hide_a_second_request_from_approval() {
+        let pki = Pki::load_or_create(None).unwrap();
+        let (approved, _) = node("a").to_pkcs10().unwrap();
+        let (hidden, _) = CertRequest::client("admin", Some("system:masters")).to_pkcs10().unwrap();
+        // To a parser that splits lines only at `\n`, the hidden request is a part of the header.
+        let (_, rest) = approved.split_once('\n').unwrap();
+        let request = format!("{}\n{rest}", hidden.trim_end().replace('\n', "\r"));
+        assert!(matches!(pki.sign(&request, Usage::Client, 60), Err(Error::Refused(_))));
+        assert!(pki.sign(&approved.replace('\n', "\r\n"), Usage::Client, 60).is_ok());
     }
 }
