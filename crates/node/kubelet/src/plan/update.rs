@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use serde::{Deserialize, Serialize};
 
 use super::probe::Timing;
-use super::view::{ContainerKind, ContainerPhase, ContainerRecord, Sandbox, containers};
+use super::view::{ContainerKind, ContainerPhase, ContainerRecord, containers};
 
 /// The default time to become ready, in addition to the delays that the pod's probes declare.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
@@ -19,6 +19,8 @@ const UNPROBED_READY_MIN: Duration = Duration::from_secs(5);
 const CRASHES_MAX: u32 = 3;
 /// How often a trial can start. A version that takes the whole device down never reaches its deadline.
 const STARTS_MAX: u32 = 5;
+/// The exit reason of a container that was running when the runtime stopped.
+const RUNTIME_RESTARTED: &str = "Unknown";
 
 /// The durable progress of a replacement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,22 +151,38 @@ impl Trial {
     }
 }
 
-/// Finds a container that has crashed or failed a probe.
-///
-/// Containers of an earlier sandbox stopped with the node, and an operator stopped those in `restart_requests`.
-#[must_use]
-pub fn find_crash<'a>(
-    pod: &Pod,
-    sandboxes: &[Sandbox],
-    records: &'a [ContainerRecord],
-    restart_requests: &BTreeSet<String>,
-) -> Option<&'a ContainerRecord> {
-    let sandbox = sandboxes.iter().find(|sandbox| sandbox.ready)?;
-    exited(records).find(|record| {
-        record.sandbox_id == sandbox.id
-            && !restart_requests.contains(&record.id)
-            && is_unexpected_exit(pod, record)
-    })
+/// Distinguishes the crashes of a pod's containers from the exits that the node has caused.
+#[derive(Debug, Clone)]
+pub struct CrashDetector {
+    /// The IDs of the containers whose exits are not crashes.
+    ignored: BTreeSet<String>,
+}
+
+impl CrashDetector {
+    /// Ignores the containers that have already exited, because they may have stopped with the node.
+    #[must_use]
+    pub fn new(records: &[ContainerRecord]) -> Self {
+        Self { ignored: exited(records).map(|record| record.id.clone()).collect() }
+    }
+
+    /// Ignores all current containers, because the kubelet is stopping them.
+    pub fn expect_exits(&mut self, records: &[ContainerRecord]) {
+        self.ignored = records.iter().map(|record| record.id.clone()).collect();
+    }
+
+    /// Finds a container that has crashed or failed a probe. An operator stopped those in `restart_requests`.
+    #[must_use]
+    pub fn find_crash<'a>(
+        &self,
+        pod: &Pod,
+        records: &'a [ContainerRecord],
+        restart_requests: &BTreeSet<String>,
+    ) -> Option<&'a ContainerRecord> {
+        exited(records).find(|record| {
+            let was_stopped = self.ignored.contains(&record.id) || restart_requests.contains(&record.id);
+            !was_stopped && record.reason != RUNTIME_RESTARTED && is_unexpected_exit(pod, record)
+        })
+    }
 }
 
 /// Whether an exited container should have kept running or, if it is an init container, should have succeeded.
@@ -244,6 +262,34 @@ mod tests {
             }
             assert_eq!(outcome.unwrap() == Phase::Confirmed, is_confirmed, "{steps:?}");
         }
+    }
+
+    #[test]
+    fn exits_that_the_node_caused_are_not_crashes() {
+        let spec = json!({"containers": [{"name": "c"}], "initContainers": [{"name": "init"}]});
+        let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let mut detector = CrashDetector::new(&[crash(0)]);
+        let restart_requests = BTreeSet::from([crash(1).id]);
+        for (record, is_crash) in [
+            (crash(0), false),
+            (crash(1), false),
+            (crash(2), true),
+            (ContainerRecord { exit_code: 0, ..crash(2) }, true),
+            (ContainerRecord { reason: RUNTIME_RESTARTED.to_owned(), ..crash(2) }, false),
+            (ContainerRecord { name: "init".to_owned(), ..crash(2) }, true),
+            (ContainerRecord { name: "init".to_owned(), exit_code: 0, ..crash(2) }, false),
+            (ContainerRecord { name: "debugger".to_owned(), ..crash(2) }, false),
+        ] {
+            let records = [record];
+            assert_eq!(
+                detector.find_crash(&pod, &records, &restart_requests).is_some(),
+                is_crash,
+                "{records:?}"
+            );
+        }
+
+        detector.expect_exits(&[ContainerRecord { state: ContainerPhase::Running, ..crash(2) }]);
+        assert!(detector.find_crash(&pod, &[crash(2)], &restart_requests).is_none());
     }
 
     #[test]

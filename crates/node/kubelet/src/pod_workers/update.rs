@@ -17,7 +17,7 @@ use super::PodWorkers;
 use super::worker::PodState;
 use crate::checkpoint;
 use crate::plan::backoff::add_millis;
-use crate::plan::update::{Phase, Trial, Triggers, find_crash};
+use crate::plan::update::{CrashDetector, Phase, Trial, Triggers};
 use crate::plan::{ContainerPhase, Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
 use crate::pods::{PodEntry, PodManager};
 
@@ -41,6 +41,7 @@ pub(super) struct UpdateState {
     awaits_restore: bool,
     has_woken_predecessor: bool,
     trial: Option<Box<(Instant, Trial)>>,
+    crash_detector: Option<CrashDetector>,
 }
 
 impl UpdateState {
@@ -96,19 +97,16 @@ pub(super) fn report_crash(workers: &PodWorkers, state: &mut PodState) {
     if !is_daemon || !workers.node.is_autonomous(&workers.config) {
         return;
     }
-    // In these states, the kubelet stops the containers itself.
-    if state.is_terminating()
-        || state.memory.eviction.is_some()
-        || state.memory.hold.is_some()
-        || state.update.is_fallback
-    {
-        return;
+
+    let is_stopping =
+        state.is_terminating() || state.memory.eviction.is_some() || state.memory.hold.is_some();
+    let detector = state.update.crash_detector.get_or_insert_with(|| CrashDetector::new(&state.containers));
+    if is_stopping {
+        detector.expect_exits(&state.containers);
     }
 
     let memory = &mut state.memory;
-    if let Some(record) =
-        find_crash(&state.pod, &state.sandboxes, &state.containers, &memory.restart_requests)
-    {
+    if let Some(record) = detector.find_crash(&state.pod, &state.containers, &memory.restart_requests) {
         memory.conditions.entry(rollout::CRASHED).or_insert_with(|| ExtraCondition {
             is_true: true,
             reason: "ContainerExited",
