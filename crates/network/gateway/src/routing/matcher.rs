@@ -7,6 +7,7 @@ use coracle_routing::gateway::table::{PathChange, PathMatch, ValueMatch};
 use coracle_routing::gateway::{pattern, table};
 use http::request::Parts;
 use http::{HeaderName, Method};
+use percent_encoding::percent_decode_str;
 use regex::bytes::Regex;
 
 /// A template is not expanded beyond this; no URI may be as long.
@@ -33,6 +34,8 @@ impl Regexes {
 #[derive(Debug, Default)]
 pub(crate) struct Matcher {
     path: PathMatch,
+    /// `path` without percent-encoding, if it has any.
+    decoded_path: Option<Box<PathMatch>>,
     ignores_case: bool,
     /// The compiled `path`, if that is a regex.
     regex: Option<Arc<Regex>>,
@@ -64,6 +67,7 @@ impl Matcher {
         let method = matcher.method.as_deref().map(str::parse).transpose().ok()?;
         Some(Self {
             path: matcher.path.clone(),
+            decoded_path: decode(&matcher.path).map(Box::new),
             ignores_case: matcher.ignores_case,
             regex,
             method,
@@ -74,6 +78,22 @@ impl Matcher {
 
     /// Whether a request matches if its path is `path`.
     pub(super) fn matches(&self, request: &Parts, path: &str) -> bool {
+        self.matches_path(&self.path, path) && self.matches_other_parts(request)
+    }
+
+    /// Like [`Self::matches`], but `path` may also be the decoded form of the route's path.
+    pub(super) fn matches_any_spelling(&self, request: &Parts, path: &str) -> bool {
+        let matches_decoded =
+            self.decoded_path.as_ref().is_some_and(|decoded| self.matches_path(decoded, path));
+        (matches_decoded || self.matches_path(&self.path, path)) && self.matches_other_parts(request)
+    }
+
+    /// Whether the route names one path.
+    pub(super) fn is_exact(&self) -> bool {
+        matches!(self.path, PathMatch::Exact(_))
+    }
+
+    fn matches_other_parts(&self, request: &Parts) -> bool {
         let has_header = |(name, value): &(HeaderName, Value)| {
             request
                 .headers
@@ -85,18 +105,17 @@ impl Matcher {
             let mut parameters = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
             parameters.find(|(given, _)| given == name).is_some_and(|(_, text)| value.matches(&text))
         };
-        self.matches_path(path)
-            && self.method.as_ref().is_none_or(|method| *method == request.method)
+        self.method.as_ref().is_none_or(|method| *method == request.method)
             && self.headers.iter().all(has_header)
             && self.query.iter().all(has_parameter)
     }
 
-    fn matches_path(&self, path: &str) -> bool {
+    fn matches_path(&self, pattern: &PathMatch, path: &str) -> bool {
         let after = |start: &str| {
             let (head, rest) = path.split_at_checked(start.len())?;
             (head == start || (self.ignores_case && head.eq_ignore_ascii_case(start))).then_some(rest)
         };
-        match &self.path {
+        match pattern {
             PathMatch::Exact(exact) => after(exact).is_some_and(str::is_empty),
             PathMatch::Prefix(prefix) => {
                 after(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -157,5 +176,17 @@ impl Value {
             Self::Exact(exact) => text == exact,
             Self::Regex(regex) => regex.is_match(text.as_bytes()),
         }
+    }
+}
+
+/// Removes the percent-encoding from a literal path. Returns `None` if there is none.
+fn decode(path: &PathMatch) -> Option<PathMatch> {
+    let decoded =
+        |text: &str| text.contains('%').then(|| percent_decode_str(text).decode_utf8_lossy().into_owned());
+    match path {
+        PathMatch::Exact(text) => decoded(text).map(PathMatch::Exact),
+        PathMatch::Prefix(text) => decoded(text).map(PathMatch::Prefix),
+        PathMatch::StartsWith(text) => decoded(text).map(PathMatch::StartsWith),
+        PathMatch::Regex(_) => None,
     }
 }

@@ -158,7 +158,7 @@ impl Router {
         host: &str,
         request: &Parts,
     ) -> Option<&'a Route> {
-        self.route_path(listener, host, request, request.uri.path())
+        self.find_route(listener, host, |matcher| matcher.matches(request, request.uri.path()))
     }
 
     /// Whether a backend might read the path of a request for `route` as one that another route protects.
@@ -174,7 +174,8 @@ impl Router {
         }
 
         let protecting_route = |path: &str| {
-            let other = self.route_path(listener, host, request, path)?;
+            let other =
+                self.find_route(listener, host, |matcher| matcher.matches_any_spelling(request, path))?;
             let differs = other.rule.source != route.rule.source || other.rule.access != route.rule.access;
             if other.rule.access.is_some() && differs { Some(other) } else { None }
         };
@@ -182,26 +183,26 @@ impl Router {
             spellings::page_aliases(path).iter().any(|alias| {
                 let Some(other) = protecting_route(alias) else { return false };
                 // An open `/health` below a protected `/` is deliberate, although `/health.html` is protected.
-                let is_exception = other.matcher.matches(request, path);
+                // So is a route for exactly this path.
+                let is_exception =
+                    other.matcher.matches_any_spelling(request, path) || route.matcher.is_exact();
                 // Each URL of a page may also have a protected route for itself.
                 let has_own_protection =
-                    route.rule.access.is_some() && !route.matcher.matches(request, alias);
+                    route.rule.access.is_some() && !route.matcher.matches_any_spelling(request, alias);
                 !is_exception && !has_own_protection
             })
         };
 
+        let is_protected = |path: &str| protecting_route(path).is_some() || has_protected_alias(path);
         let path = request.uri.path();
-        has_protected_alias(path)
-            || spellings::alternatives(path)
-                .any(|spelling| protecting_route(&spelling).is_some() || has_protected_alias(&spelling))
+        is_protected(path) || spellings::alternatives(path).any(|spelling| is_protected(&spelling))
     }
 
-    fn route_path<'a>(
+    fn find_route<'a>(
         &'a self,
         listener: Option<&'a Listener>,
         host: &str,
-        request: &Parts,
-        path: &str,
+        is_match: impl Fn(&Matcher) -> bool,
     ) -> Option<&'a Route> {
         let mut ingresses = self.ingresses.as_deref();
         patterns(host).find_map(|pattern| {
@@ -210,11 +211,7 @@ impl Router {
             // A host named by an Ingress is exclusive: unmatched paths do not fall through to a wildcard
             // Ingress.
             ingresses.take_if(|_| ingress_routes.is_some());
-            listener_routes
-                .into_iter()
-                .chain(ingress_routes)
-                .flatten()
-                .find(|route| route.matcher.matches(request, path))
+            listener_routes.into_iter().chain(ingress_routes).flatten().find(|route| is_match(&route.matcher))
         })
     }
 

@@ -116,17 +116,23 @@ async fn other_urls_of_a_protected_page_do_not_use_an_open_route() {
         ingress_for("b/", "web", &deny),
         ingress_for("b/health", "web", &[]),
     ];
-    for url in ["a/admin.html", "a/staff/index.html", "a/plans", "a/team/", "a/both", "a/both.html"] {
-        let mut exact = ingress_for(url, "web", &deny);
-        exact["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Exact".into();
-        ingresses.push(exact);
+    let exact = |url, annotations| {
+        let mut ingress = ingress_for(url, "web", annotations);
+        ingress["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Exact".into();
+        ingress
+    };
+    for url in ["a/admin.html", "a/staff/index.html", "a/plans", "a/team/", "a/caf%C3%A9.html", "a/api"] {
+        ingresses.push(exact(url, &deny[..]));
     }
+    ingresses.push(exact("a/api.html", &[]));
+    ingresses.extend(["a/both", "a/both.html"].map(|url| ingress_for(url, "web", &deny)));
     let gateway = Gateway::with_ingresses(&ingresses).await;
     for (host, paths, expected) in [
         ("a", &["/admin", "//admin", "/admin?x", "/admin.html.gz", "/admin.html.br"][..], 400),
         ("a", &["/staff/", "/staff/index", "/plans.html", "/team/index.html", "/team/index"], 400),
-        ("a", &["/admin.html", "/both", "/both.html"], 403),
-        ("a", &["/", "/admin/", "/admin.css", "/staff/photo"], 200),
+        ("a", &["/caf%c3%a9.html", "//caf%C3%A9.html", "/caf%C3%A9"], 400),
+        ("a", &["/admin.html", "/both", "/both.html", "/caf%C3%A9.html"], 403),
+        ("a", &["/", "/admin/", "/admin.css", "/staff/photo", "/api.html"], 200),
         ("b", &["/health"], 200),
     ] {
         for path in paths {
