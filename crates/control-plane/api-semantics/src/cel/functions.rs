@@ -105,7 +105,7 @@ list(A).max() A
 list(A).indexOf(A) int
 list(A).lastIndexOf(A) int
 list(A).slice(int,int) list(A)
-list(A).flatten() list(dyn)
+list(list(A)).flatten() list(A)
 list(A).flatten(int) list(dyn)
 list(A).distinct() list(A)
 list(A).reverse() list(A)

@@ -146,6 +146,7 @@ mod tests {
                 let source = format!(
                     "has(self.set.{name}) && self.set.{name} == 'a' && !has(self.unset.{name}) \
                      && self.?set.?{name}.orValue('') == 'a' && self.?set.{name}.orValue('') == 'a' \
+                     && [self.items].flatten().all(item, has(item.{name})) \
                      && self.items.all(i, item, item.{name} == 'a') && self.labels.{name} == '{name}'"
                 );
                 let program = Program::compile(&source, &[("self", Type::from_schema(&schema))]);
