@@ -29,6 +29,7 @@ use crate::request::{Encoding, ObjectFormat, RequestInfo, Shape};
 mod admission;
 mod tables;
 mod versions;
+mod watch_errors;
 mod webhooks;
 
 async fn registry() -> (Registry, CancellationToken) {

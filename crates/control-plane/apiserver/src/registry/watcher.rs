@@ -351,7 +351,7 @@ impl Watch {
         }
 
         let mut chunk = BytesMut::new();
-        while chunk.len() < CHUNK_BYTES {
+        while !self.ended && chunk.len() < CHUNK_BYTES {
             let Some(object) = self.initial.pop_front() else { break };
             let frame = encoder.initial(&self.row, &object);
             self.events_in_chunk += 1;
