@@ -173,7 +173,7 @@ async fn mixed_traffic_survives_rollouts_and_scaling_to_zero() -> Result<()> {
                 let id = sent.fetch_add(1, Ordering::Relaxed);
                 let target = format!("{path}?{id}");
                 post(*http, host, &target, body_bytes).await.with_context(|| format!("{host} {target}"))?;
-                if id % 100 == 0 {
+                if id.is_multiple_of(100) {
                     let head = format!("GET /stream/1000 HTTP/1.1\r\nhost: {host}\r\n\r\n");
                     let mut abandoned = TcpStream::connect(http).await?;
                     abandoned.write_all(head.as_bytes()).await?;
