@@ -90,7 +90,7 @@ def test_console_has_no_docs_paths():
 
 
 def test_sources_have_no_placeholders():
-    patterns = ("*.md", "docs/**/*.md", "crates/*/*/src/**/*.rs", "crates/*/*/assets/**/*", "ui/src/**/*", "sdk/**/*")
+    patterns = ("*.md", "docs/**/*.md", "crates/*/*/src/**/*.rs", "languages/**/*", "ui/src/**/*", "sdk/**/*")
     found = {(path, word) for path, text in sources(*patterns).items() for word in PLACEHOLDER.findall(text)}
     assert found <= {
         # Matched against the proxy settings, and never printed.
@@ -99,10 +99,10 @@ def test_sources_have_no_placeholders():
 
 
 def sources(*patterns):
-    """The text of the matching files, without tests."""
+    """The text of the matching files, without tests and installed packages."""
     files = {str(file.relative_to(ROOT)): file for pattern in patterns for file in ROOT.glob(pattern) if file.is_file()}
     return {
         path: file.read_text("latin-1").partition("#[cfg(test)]\nmod tests {")[0]
         for path, file in files.items()
-        if not re.search(r"\btests?[./]", path)
+        if not re.search(r"\btests?[./]|/node_modules/", path)
     }
