@@ -1,4 +1,4 @@
-//! The load that nodes report in Leases. The format is in `coracle_routing::services::activation`.
+//! The load that nodes report in Leases. The format is in [`coracle_load_reports::lease`].
 
 use coracle_client::{Informer, Informers};
 use coracle_load_reports::lease::{REPORT_NAMESPACE, REPORTER, decode_load};

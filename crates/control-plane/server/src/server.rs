@@ -62,7 +62,7 @@ pub struct Server {
     informers: Informers,
     /// Cleared by a clean stop. `None` if no workloads run, or after a failure.
     start_record: Option<StartRecord>,
-    /// Keeps alive the client that [`ExpiredCertApi`] holds weakly.
+    /// Keeps alive the client that `ExpiredCertApi` holds weakly.
     _node_reader: Arc<kube::Client>,
     /// The registry has only a weak reference.
     _release_images: Arc<dyn coracle_registry::RetainedImages>,

@@ -1,4 +1,5 @@
-//! The syntax of ingress-nginx annotations. Canary Ingresses matter to ownership, because they serve no host themselves.
+//! The syntax of ingress-nginx annotations. Canary Ingresses matter to ownership, because they serve no host
+//! themselves.
 
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

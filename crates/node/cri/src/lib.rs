@@ -11,7 +11,7 @@
 //! - [`Services`] is one interface to both in-process and remote runtimes.
 //!
 //! This crate holds no state and takes no decision: what the messages mean belongs to
-//! the `kubelet` and `kube-proxy` crates on one side and to `runtime` and `network` on the other.
+//! the `kubelet` and `kube-proxy` crates on one side and to `cri-server` and `pod-network` on the other.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,6 +1,6 @@
 //! The boundary between a node and what runs its guests.
 //!
-//! `pod` implements these traits. A node calls it directly, or through the proxies in `worker`.
+//! `pod` implements these traits. A node calls it directly, or through the proxies in `coracle-worker`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Builds a Go command for WASI 0.1, with working sockets and SIGTERM.
 //!
-//! `go build -overlay` supplies what Go's port and common dependencies lack, from the files in `languages/go`. The project,
-//! the module cache and the Go installation are not modified. See decisions 33 and 59.
+//! `go build -overlay` supplies what Go's port and common dependencies lack, from the files in `languages/go`.
+//! The project, the module cache and the Go installation are not modified. See decisions 33 and 59.
 
 mod overlay;
 mod packages;

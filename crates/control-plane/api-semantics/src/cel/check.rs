@@ -44,8 +44,8 @@ impl From<String> for TypeError {
 
 /// Returns the type of `expression`, with `variables` in scope.
 ///
-/// Since Kubernetes 1.31, a field that is named like a reserved word need not be escaped. Objects hold such a field under
-/// its escaped name, but maps do not. The types tell them apart, so this function also escapes those fields.
+/// Since Kubernetes 1.31, a field that is named like a reserved word need not be escaped. Objects hold such a field
+/// under its escaped name, but maps do not. The types tell them apart, so this function also escapes those fields.
 pub(super) fn check<'s>(
     expression: &mut IdedExpr,
     variables: &[(&str, Type<'s>)],

@@ -1,6 +1,6 @@
 //! `kube-system/kube-dns`: the cluster DNS Service.
 //!
-//! It has no endpoints: each node serves DNS on its address (`crates/network/pod-network`), unless users add endpoints or
+//! It has no endpoints: each node serves DNS on its address (`coracle-pod-network`), unless users add endpoints or
 //! a selector. It looks like kubeadm's, so that NetworkPolicies, monitoring and people find it. Like an
 //! add-on, it is created only at startup, so users can replace it.
 

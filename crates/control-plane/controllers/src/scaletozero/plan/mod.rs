@@ -1,4 +1,4 @@
-//! Scale to zero: a workload with the [`IDLE_TIME`] annotation is scaled by the concurrency at its Services,
+//! Scale to zero: a workload with the `IDLE_TIME` annotation is scaled by the concurrency at its Services,
 //! and to zero after that long without load. The nodes' side is in [`coracle_routing::services::activation`].
 //!
 //! There are three decisions: a workload's size ([`plan_workload`]), a Service's activation ([`plan_service`]), and the end
