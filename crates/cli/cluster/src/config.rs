@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use anyhow::{anyhow, bail, ensure};
-use coracle_backup::service::BackupSchedule;
+use coracle_backup_service::BackupSchedule;
 use coracle_cri_server::{Isolation, WorkerConfig};
 use coracle_hint::WithHint as _;
 use coracle_kubelet::plan::eviction;

@@ -25,7 +25,7 @@ type Section = (&'static str, &'static str, &'static [&'static [Definition]]);
 const SECTIONS: &[Section] = &[
     ("Process", "In every `/metrics` response.", coracle_metrics::METRICS),
     ("API server", "Job `kube-apiserver`.", coracle_apiserver::METRICS),
-    ("Backups", "Job `kube-apiserver`.", coracle_backup::METRICS),
+    ("Backups", "Job `kube-apiserver`.", coracle_backup_service::METRICS),
     ("Devices", "Job `kube-apiserver`.", coracle_server::METRICS),
     ("Certificates", "Jobs `kube-apiserver` and `kubelet`.", coracle_bootstrap::METRICS),
     ("Embedded store", "Job `etcd`.", coracle_store::METRICS),

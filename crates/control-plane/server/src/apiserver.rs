@@ -8,7 +8,7 @@ use coracle_apiserver::Extension;
 use coracle_apiserver::config::{
     Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, ServiceRanges, TOKEN_ISSUER,
 };
-use coracle_backup::service::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
+use coracle_backup_service::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
 use coracle_controllers::TokenSigner;
 use coracle_key_rotation::ca_rotation::{CaRotationApi, Servers};
 use coracle_key_rotation::encryption;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Result;
-use coracle_backup::service::{BackupSource, Config};
 use coracle_backup::{Contents, check_not_restoring, link_external_key};
+use coracle_backup_service::{BackupSource, Config};
 use coracle_util::host::host_name;
 
 use crate::config::ServerConfig;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use coracle_backup::service::BackupSchedule;
+use coracle_backup_service::BackupSchedule;
 use coracle_controllers::AcmeConfig;
 use coracle_pki::SecurityConfig;
 use ipnet::Ipv4Net;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use coracle_api::user::UserInfo;
-use coracle_backup::service::{BackupScheduler, BackupSource, VolumeScheduler};
+use coracle_backup_service::{BackupScheduler, BackupSource, VolumeScheduler};
 use coracle_bootstrap::kubeconfig::kubeconfig_text;
 use coracle_client::events::Recorder;
 use coracle_client::leader::{Durations, Elector};

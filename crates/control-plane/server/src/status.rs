@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
-use coracle_backup::service::BackupLog;
+use coracle_backup_service::BackupLog;
 use coracle_bootstrap::expiry::{Certificate, CertificatesInUse};
 use coracle_metrics::{Component, Exposition, MetricSet as _, Registration, Source, metrics};
 use coracle_store::{KeyRange, RangeRequest};

@@ -51,7 +51,7 @@ const FORBIDDEN: [(&[&str], &[&str]); 6] = [
     (&["apiserver"], &["client", "cri", "engine"]),
     // Many crates depend on these, and would be rebuilt for every change to a single feature.
     (&["apiserver", "apps-api"], &["routing", "device-rollout"]),
-    (&["bootstrap", "cli-support", "images", "pod-network"], &["apiserver", "routing", "uplink"]),
+    (&["backup", "bootstrap", "cli-support", "images", "pod-network"], &["apiserver", "routing", "uplink"]),
 ];
 
 /// The prefix of package names, which the names of their directories omit.

@@ -5,9 +5,8 @@
 //! - [`Archive`] verifies or restores one.
 //! - [`schedule`] names scheduled backups and decides which ones to delete.
 //! - [`volumes`] stores the backups of volumes in the same destinations.
-//! - [`service`] runs in a server, and takes backups on request and on a schedule.
 //!
-//! Archives are streamed, so memory use does not depend on their size. Their I/O blocks: call it from
+//! Archives are streamed, so memory use does not depend on their size. All I/O blocks: call it from
 //! `spawn_blocking`, inside a Tokio runtime.
 //!
 //! # Format
@@ -34,7 +33,6 @@ mod location;
 mod restore;
 mod s3;
 pub mod schedule;
-pub mod service;
 #[cfg(test)]
 mod tests;
 pub mod volumes;
@@ -47,9 +45,3 @@ pub use format::Header;
 pub use location::{Destination, Location, NewArchive, StoredArchive};
 pub use restore::{RestoreOptions, Restored, check_not_restoring};
 pub use s3::S3Path;
-
-use coracle_metrics::{Definition, MetricSet as _};
-
-/// The metrics that this crate defines.
-pub const METRICS: &[&[Definition]] =
-    &[service::BackupMetrics::DEFINITIONS, service::VolumeBackupMetrics::DEFINITIONS];

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_backup::schedule::manual_name;
-use coracle_backup::service::{PATH, QUORUM_HEADER, SIZE_HEADER};
 use coracle_backup::volumes::ClaimId;
 use coracle_backup::{
     Archive, Destination, EXTERNAL_KEYS_DIR, Identities, Location, RestoreOptions, Summary,
 };
+use coracle_backup_service::{PATH, QUORUM_HEADER, SIZE_HEADER};
 use coracle_client::user_agent;
 use coracle_hint::{Message, WithHint as _};
 use coracle_server::backup::{server_name, stopped_server_contents};

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
-use coracle_backup::service::BackupSchedule;
 use coracle_backup::{Destination, Location};
+use coracle_backup_service::BackupSchedule;
 use coracle_controllers::AcmeConfig;
 use coracle_hint::WithHint as _;
 use coracle_server::{ConsoleConfig, Datastore, RegistryConfig};

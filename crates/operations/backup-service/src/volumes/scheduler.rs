@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_api::status::Status;
+use coracle_backup::volumes::{ClaimId, Kind};
 use coracle_client::events::{Recorder, Type};
 use coracle_client::{Api, Informer, Informers, ObjectKey};
 use coracle_metrics::{Component, Exposition, MetricSet as _, Registry, Source, metrics};
@@ -23,9 +24,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::claims::{last_backup, record_backup, unavailable};
 use super::service::VolumeBackupService;
-use crate::service::config::Config;
-use crate::service::scheduler::{RETRY_DELAY, START_DELAY, cluster_id};
-use crate::volumes::{ClaimId, Kind};
+use crate::config::Config;
+use crate::scheduler::{RETRY_DELAY, START_DELAY, cluster_id};
 
 /// The delay after a first failure. It doubles up to [`RETRY_DELAY`].
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(15);

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_apiserver::config::Encryption;
+use coracle_backup::{Contents, KeyFiles};
 use coracle_key_rotation::key_files;
 use coracle_store::{Embedded, KeyRange, Kv as _, RangeRequest, snapshot_stopped_store};
 use futures::future::BoxFuture;
 use tokio::task::spawn_blocking;
 
-use crate::service::config::Config;
-use crate::{Contents, KeyFiles};
+use crate::config::Config;
 
 /// How often to take the snapshot again because the keys changed at the same time.
 const ATTEMPTS_MAX: usize = 5;

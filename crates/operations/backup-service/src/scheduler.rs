@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use coracle_backup::schedule::Series;
+use coracle_backup::{Contents, Location};
 use coracle_client::Api;
 use coracle_client::events::{Recorder, Type};
 use futures::future::BoxFuture;
@@ -17,9 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::source::BackupSource;
 use super::status::BackupLog;
-use crate::schedule::Series;
-use crate::service::config::BackupSchedule;
-use crate::{Contents, Location};
+use crate::config::BackupSchedule;
 
 /// The delay after startup. It prevents a server that restarts in a loop from spending its time on backups.
 pub(super) const START_DELAY: Duration = Duration::from_secs(60);

@@ -4,9 +4,8 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use coracle_backup::Destination;
 use coracle_metrics::Registry;
-
-use crate::Destination;
 
 /// What the backup services need to know about their server.
 #[derive(Clone)]

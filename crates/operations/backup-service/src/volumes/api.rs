@@ -14,6 +14,7 @@ use coracle_api::status::Status;
 use coracle_apiserver::config::{Access, Kubelets, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_apps_api::{Backup, VolumeBackups};
+use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup};
 use coracle_uplink::Hub;
 use coracle_util::fair::{Quota, Share};
 use futures::StreamExt as _;
@@ -23,8 +24,7 @@ use jiff::Timestamp;
 
 use super::claims::record_backup;
 use super::service::{VolumeBackupService, storage_error};
-use crate::service::api::RESOURCE;
-use crate::volumes::{ClaimId, Kind, VolumeBackup};
+use crate::api::RESOURCE;
 
 const PREFIX: &str = "/coracle/v1/volume-backups/";
 /// Concurrent requests, of which a namespace gets at most half. Further ones get 429.

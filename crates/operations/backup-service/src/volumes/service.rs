@@ -8,6 +8,8 @@ use std::time::Duration;
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup, VolumeStore};
+use coracle_backup::{Destination, Error, Location};
 use coracle_client::{Api, error_chain};
 use coracle_objects::storage::claim::volume_of;
 use coracle_util::backoff::Backoff;
@@ -20,10 +22,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::claims::{Volume, is_name, unavailable};
-use crate::service::config::Config;
-use crate::service::scheduler::cluster_id;
-use crate::volumes::{ClaimId, Kind, VolumeBackup, VolumeStore};
-use crate::{Destination, Error, Location};
+use crate::config::Config;
+use crate::scheduler::cluster_id;
 
 /// Concurrent transfers, each with a thread and up to 16 MiB. Others wait. The limits are staggered so that no
 /// volume, node or namespace can hold up the rest.

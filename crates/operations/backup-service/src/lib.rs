@@ -1,5 +1,7 @@
 //! Backups of a server: on request (`api`), on a schedule (`scheduler`), and from a stopped server's data directory.
-//! `volumes` backs up the volumes of claims.
+//! `volumes` backs up the volumes of claims. The archive format and storage are in `coracle-backup`.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod api;
 mod config;
@@ -15,5 +17,8 @@ pub use source::BackupSource;
 pub use status::{BackupLog, BackupStatus};
 pub use volumes::{VolumeBackupApi, VolumeBackupService, VolumeScheduler};
 
-pub(crate) use status::BackupMetrics;
-pub(crate) use volumes::VolumeBackupMetrics;
+use coracle_metrics::{Definition, MetricSet as _};
+
+/// The metrics that this crate defines.
+pub const METRICS: &[&[Definition]] =
+    &[status::BackupMetrics::DEFINITIONS, volumes::VolumeBackupMetrics::DEFINITIONS];

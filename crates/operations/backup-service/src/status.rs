@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_backup::schedule::ScheduledBackup;
 use coracle_metrics::{Exposition, MetricSet as _, Source, metrics};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::schedule::ScheduledBackup;
-use crate::service::config::BackupSchedule;
+use crate::config::BackupSchedule;
 
 /// Maximum number of backups in the status. Older ones are omitted.
 const RECENT_MAX: usize = 10;
