@@ -81,7 +81,7 @@ spec:
     resourceRules: [{apiGroups: [example.com], apiVersions: [v1], resources: [harbors], operations: [CREATE]}]
   validations:
   - expression: object.spec.berths > params.spec.berths && has(object.metadata.labels)
-  - expression: object.spec.berths + true == 4
+  - expression: object.spec.berths + 0.5 < 4.0
   - expression: object.spec.pilot.startsWith('Capt')
   - expression: object.spec.berths in params.spec.sizes
 ";
@@ -99,7 +99,7 @@ async fn policies_are_type_checked_against_custom_resources() -> Result<()> {
     let checked = checked.await?;
     let warnings = checked["expressionWarnings"].as_array().context("no warnings")?;
     let expected = [
-        "found no matching overload for '_+_' applied to '(int, bool)'",
+        "found no matching overload for '_+_' applied to '(int, double)'",
         "undefined field 'pilot'",
         "undefined field 'sizes'",
     ];
