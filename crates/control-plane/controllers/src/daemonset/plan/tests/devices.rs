@@ -78,6 +78,9 @@ fn crash_after_confirmation_stops_the_rollout() {
     report(&mut fixture, restarted());
     assert_eq!(fixture.step(), ["delete a"]);
     assert!(fixture.step().is_empty(), "the remaining budget is not used");
+    for pod in &mut fixture.world.pods {
+        pod.spec.get_or_insert_default().node_name = node::target_node(pod).map(str::to_owned);
+    }
     let status = RolloutStatus::new(&fixture.set, &fixture.world.revisions, &fixture.world.pods);
     assert_eq!((status.failed, status.nodes[0].message.as_str()), (1, "crashed"));
 
