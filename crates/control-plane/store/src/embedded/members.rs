@@ -131,6 +131,12 @@ impl Embedded {
         self.progress.subscribe()
     }
 
+    /// The index up to which this member has purged its log. A member that is further behind needs a snapshot.
+    #[must_use]
+    pub fn purged_index(&self) -> Option<u64> {
+        self.log.purged().map(|id| id.index)
+    }
+
     /// Adds a learner, generating an id if none is given. May be called on any member.
     ///
     /// # Errors

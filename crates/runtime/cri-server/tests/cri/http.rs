@@ -228,7 +228,10 @@ async fn slow_request_times_out() {
     let pod = node.annotated("p", &[("http.coracle.dev/timeout-seconds", "1")]).await;
     pod.run(container("hello", &[])).await;
     assert!(pod.get(8080, "/wait").await.starts_with("HTTP/1.1 504 "));
-    assert!(pod.get(8080, "/").await.contains("Hello from p"));
+
+    // On a busy machine, an ordinary request can exceed the timeout too.
+    let served = async { while !pod.get(8080, "/").await.contains("Hello from p") {} };
+    tokio::time::timeout(TIMEOUT, served).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

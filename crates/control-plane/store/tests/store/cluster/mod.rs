@@ -247,6 +247,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         let writer = cluster.members[&rest[0]].clone();
         let leased = PutRequest { lease, ..PutRequest::new("/leased", "v") };
         writer.txn(only(leased)).await.unwrap();
+        let missed = writer.status().await.unwrap().applied_index;
         // Write more than the log retains.
         let value = "x".repeat(1024 * 1024);
         for batch in 0..12 {
@@ -258,7 +259,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         }
         let revision = writer.status().await.unwrap().revision;
         // The log is retained while the connection may still recover.
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        until(async || rest.iter().all(|id| cluster.members[id].purged_index() > Some(missed))).await;
         let mut progress = cluster.members[&offline].watch_member_progress();
         let mut arriving =
             tokio::spawn(
