@@ -26,5 +26,7 @@ pub(crate) async fn daemon_set_rollout(
     let pods =
         api::get(api, user, &format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}")).await?;
     let pods: ObjectList<_> = FromJson::from_slice(&pods).map_err(Status::internal)?;
-    serde_json::to_value(RolloutStatus::new(&set, &revisions.items, &pods.items)).map_err(Status::internal)
+    let revisions: Vec<_> = revisions.items.iter().collect();
+    let pods: Vec<_> = pods.items.iter().collect();
+    serde_json::to_value(RolloutStatus::new(&set, &revisions, &pods)).map_err(Status::internal)
 }

@@ -10,7 +10,7 @@ pub mod status;
 
 use coracle_objects::autonomy::{is_pod_away, is_serving_offline};
 use coracle_objects::object;
-use coracle_objects::pod::reason;
+use coracle_objects::pod::health::{self, FailureReason};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
@@ -32,8 +32,6 @@ pub const MIN_READY: &str = "coracle.dev/update-min-ready-seconds";
 pub const CONFIRMED: &str = "coracle.dev/UpdateConfirmed";
 /// Condition of a DaemonSet's pod: a container has exited without being asked to. It stays true after a restart.
 pub const CRASHED: &str = "coracle.dev/Crashed";
-/// Status reason of a replacement that the kubelet rolled back.
-pub const UPDATE_FAILED: &str = "UpdateFailed";
 /// Pod condition: whether the node has the images in [`PREFETCH`](coracle_objects::well_known::PREFETCH).
 /// If so, its message is [`prefetched_message`].
 pub const PREFETCHED: &str = "coracle.dev/Prefetched";
@@ -59,10 +57,11 @@ pub fn classify(pods: &[&Pod], hash: &str) -> NodeUpdate {
     });
     // After an undo, an offline node may still be running the withdrawn replacement.
     let is_settled = !pods.iter().any(|pod| is_unconfirmed(pod) && !object::is_finished(pod));
-    if is_settled && current.clone().any(|pod| object::is_ready(pod) || is_serving_offline(pod)) {
+    let is_working = |pod| (object::is_ready(pod) || is_serving_offline(pod)) && failure(pod, pods).is_none();
+    if is_settled && current.clone().any(is_working) {
         return NodeUpdate::Updated;
     }
-    match current.find_map(failure) {
+    match current.find_map(|pod| failure(pod, pods)) {
         Some(message) => NodeUpdate::Failed(message),
         None if pods.iter().any(|pod| is_pod_away(pod)) => NodeUpdate::Offline,
         None => NodeUpdate::Pending,
@@ -119,25 +118,76 @@ pub fn prefetched_message(request: &PodSpec) -> String {
     format!("Pulled and compiled {}", images.join(", "))
 }
 
-/// Why a pod is not expected to become ready. Most pull errors are excluded, because a lost link causes them too.
-fn failure(pod: &Pod) -> Option<String> {
-    let status = pod.status.as_ref()?;
+/// Why one of a node's `pods` fails the update of that node.
+fn failure(pod: &Pod, pods: &[&Pod]) -> Option<String> {
+    // The controller stalls the rollout for such a replacement, whatever the cause.
     if has_failed(pod) {
-        return Some(status.message.clone().unwrap_or_else(|| "The pod has terminated".to_owned()));
+        let message = pod.status.as_ref()?.message.clone();
+        return Some(message.unwrap_or_else(|| "The pod has terminated".to_owned()));
     }
-    status.init_container_statuses.iter().chain(&status.container_statuses).flatten().find_map(|container| {
-        let waiting = container.state.as_ref()?.waiting.as_ref()?;
-        let cause = waiting.reason.as_deref()?;
-        let message = waiting.message.as_deref().unwrap_or_default();
-        let is_lasting = match cause {
-            reason::INVALID_IMAGE_NAME | reason::ERR_IMAGE_NEVER_PULL | reason::CREATE_CONTAINER_ERROR => {
-                true
-            }
-            reason::ERR_IMAGE_PULL | reason::IMAGE_PULL_BACK_OFF => message.contains("not found"),
-            // The kubelet decides about a replacement.
-            reason::CRASH_LOOP_BACK_OFF => !is_unconfirmed(pod),
-            _ => false,
+
+    let failure = health::failure(pod)?;
+    let is_fatal = match failure.reason {
+        // A lost link or a reboot causes these.
+        FailureReason::RegistryUnavailable | FailureReason::Interrupted => false,
+        // The kubelet decides about a replacement, and stops its predecessor.
+        FailureReason::Crashed | FailureReason::Completed | FailureReason::TriggersFailing => {
+            !is_unconfirmed(pod) && !pods.iter().any(|new| replaces(new, pod) && !object::is_finished(new))
+        }
+        FailureReason::InvalidImage
+        | FailureReason::InvalidConfiguration
+        | FailureReason::StartFailed
+        | FailureReason::VolumeMissing
+        | FailureReason::UpdateFailed => true,
+    };
+    is_fatal.then_some(failure.message)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(hash: &str, replaces: Option<&str>, status: &Value) -> Pod {
+        let owner = json!({"kind": "DaemonSet", "uid": "set", "controller": true});
+        let metadata = json!({"uid": hash, "labels": {REVISION_LABEL: hash}, "ownerReferences": [owner]});
+        let mut pod: Pod = serde_json::from_value(json!({"metadata": metadata, "status": status})).unwrap();
+        pod.metadata.annotations = replaces.map(|uid| [(REPLACES.to_owned(), uid.to_owned())].into());
+        pod
+    }
+
+    #[test]
+    fn only_defects_that_the_kubelet_does_not_judge_fail_a_device() {
+        let pull = |reason, message| {
+            json!({
+                "containerStatuses": [{"state": {"waiting": {"reason": "ImagePullBackOff", "message": message}}}],
+                "conditions": [{"type": health::IMAGE_PULL_FAILING, "status": "True", "reason": reason}],
+            })
         };
-        is_lasting.then(|| format!("{cause}: {message}"))
-    })
+        let crash = json!({"containerStatuses": [{"state": {"waiting": {"reason": "CrashLoopBackOff"}}}]});
+        let triggers = json!({"conditions": [
+            {"type": "Ready", "status": "True"},
+            {"type": health::TRIGGERS_WORKING, "status": "False", "reason": "Failing"},
+        ]});
+        for (status, replaces, is_failed) in [
+            (&pull("InvalidImage", "no WebAssembly module"), Some("old"), true),
+            (&pull("RegistryUnavailable", "host not found"), Some("old"), false),
+            (&crash, Some("old"), false),
+            (&crash, None, true),
+            (&triggers, Some("old"), false),
+            (&triggers, None, true),
+        ] {
+            let update = classify(&[&pod("new", replaces, status)], "new");
+            assert_eq!(matches!(update, NodeUpdate::Failed(_)), is_failed, "{status} {replaces:?}");
+        }
+    }
+
+    #[test]
+    fn suspended_predecessor_does_not_fail_an_undo() {
+        let stopped = json!({"containerStatuses": [{"state": {"terminated": {"exitCode": 137}}}]});
+        let old = pod("old", None, &stopped);
+        let new = pod("new", Some("old"), &json!({}));
+        assert_eq!(classify(&[&old, &new], "old"), NodeUpdate::Pending);
+    }
 }

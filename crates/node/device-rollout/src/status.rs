@@ -30,7 +30,7 @@ fn offline_count(conditions: &[DaemonSetCondition]) -> Option<usize> {
     condition.message.as_deref()?.rsplit_once(' ')?.1.parse().ok()
 }
 
-/// Why a node's containers are waiting, such as a missing Secret.
+/// Why a node's containers are waiting, such as an unreachable registry.
 fn waiting_message(pods: &[&Pod]) -> Option<String> {
     let statuses = pods.iter().filter_map(|pod| pod.status.as_ref());
     statuses
@@ -69,7 +69,7 @@ pub struct NodeStatus {
 impl RolloutStatus {
     /// Describes the rollout of `set`. Revisions and pods of other controllers are ignored.
     #[must_use]
-    pub fn new(set: &DaemonSet, revisions: &[ControllerRevision], pods: &[Pod]) -> Self {
+    pub fn new(set: &DaemonSet, revisions: &[&ControllerRevision], pods: &[&Pod]) -> Self {
         let uid = object::uid(&set.metadata);
         let reported = set.status.clone().unwrap_or_default();
         let observed = reported.observed_generation >= set.metadata.generation;
@@ -79,7 +79,7 @@ impl RolloutStatus {
             .max_by_key(|one| one.revision)
             .and_then(|one| object::label(&one.metadata, REVISION_LABEL));
         let mut by_node = BTreeMap::<&str, Vec<&Pod>>::new();
-        for pod in pods.iter().filter(|pod| object::is_controlled_by(&pod.metadata, uid)) {
+        for &pod in pods.iter().filter(|pod| object::is_controlled_by(&pod.metadata, uid)) {
             if let Some(node) = coracle_objects::pod::node_name(pod) {
                 by_node.entry(node).or_default().push(pod);
             }
@@ -135,9 +135,9 @@ mod tests {
     fn explains_why_a_node_is_pending() {
         let set = from_value(json!({"metadata": {"uid": "s"}})).unwrap();
         let pod = json!({"metadata": {"ownerReferences": [{"uid": "s", "controller": true}]}, "spec": {"nodeName": "a"},
-            "status": {"containerStatuses": [{"state": {"waiting": {"message": "no Secret"}}}]}});
-        let status = RolloutStatus::new(&set, &[], &[from_value(pod).unwrap()]);
-        assert_eq!((status.pending, status.nodes[0].message.as_str()), (1, "no Secret"));
+            "status": {"containerStatuses": [{"state": {"waiting": {"message": "no route"}}}]}});
+        let status = RolloutStatus::new(&set, &[], &[&from_value(pod).unwrap()]);
+        assert_eq!((status.pending, status.nodes[0].message.as_str()), (1, "no route"));
     }
 
     #[test]
@@ -154,7 +154,7 @@ mod tests {
             let set =
                 from_value(json!({"metadata": {"uid": "s", "generation": generation}, "status": status}))
                     .unwrap();
-            let status = RolloutStatus::new(&set, &revisions, &pods);
+            let status = RolloutStatus::new(&set, &revisions.each_ref(), &pods.each_ref());
             assert_eq!((status.updated, status.pending, status.offline), expected);
         }
     }

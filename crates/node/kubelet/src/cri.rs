@@ -74,6 +74,19 @@ impl CallError {
         matches!(self, Self::Rpc { code: Code::Unavailable, message } if message.starts_with(COMPILING))
     }
 
+    /// Whether a pull or a compilation failed because of the image or the credentials, so that a retry cannot help.
+    pub(crate) fn is_invalid_image(&self) -> bool {
+        let Self::Rpc { code, .. } = self else { return false };
+        matches!(
+            code,
+            Code::InvalidArgument
+                | Code::NotFound
+                | Code::PermissionDenied
+                | Code::Unauthenticated
+                | Code::FailedPrecondition
+        )
+    }
+
     /// Whether the runtime returned `NotFound`.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Rpc { code: Code::NotFound, .. })

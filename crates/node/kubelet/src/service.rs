@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use coracle_client::Informers;
+use coracle_objects::pod::health::PodHealth;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -38,14 +38,19 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Lists the pods that should be running, and whether their containers are ready. Needs no API server. Returns
+    /// Lists the pods that should be running, with their health. Needs no API server. Returns
     /// `None` until the kubelet has loaded its pods.
     #[must_use]
-    pub fn pods(&self) -> Option<Vec<(Arc<Pod>, bool)>> {
+    pub fn pods(&self) -> Option<Vec<PodHealth>> {
         let observed = self.loaded.get()?.upgrade()?.all().into_iter().map(|entry| entry.observed());
         // A pod that this kubelet has evicted or rejected should be running too.
         let wanted = observed.filter(|one| !one.is_ending || one.is_evicted);
-        Some(wanted.map(|one| (Arc::clone(&one.pod), one.is_ready && !one.is_ending)).collect())
+        let pods = wanted.map(|one| PodHealth {
+            pod: Arc::clone(&one.pod),
+            is_ready: one.is_ready && !one.is_ending,
+            failure: one.failure.clone(),
+        });
+        Some(pods.collect())
     }
 
     /// Waits until this kubelet, not an earlier one, has reported its node as Ready. Never returns if the

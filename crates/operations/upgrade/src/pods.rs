@@ -1,56 +1,60 @@
-//! Compares the readiness of a node's pods before and after an upgrade.
+//! Compares the health of a node's pods before and after an upgrade.
 //!
 //! Pods are counted by controller, because a graceful node shutdown replaces them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_objects::object;
+use coracle_objects::pod::health::PodHealth;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::TrialCriteria;
 
-/// The number of ready pods, by the UID of their controller or, without one, of the pod.
+/// The number of ready pods that have not failed, by the UID of their controller or, without one, of the pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ReadyPods(BTreeMap<String, usize>);
 
 impl ReadyPods {
-    pub(crate) fn of(pods: &[(Arc<Pod>, bool)]) -> Self {
+    pub(crate) fn of(pods: &[PodHealth]) -> Self {
         let mut counts = BTreeMap::new();
-        for (pod, _) in pods.iter().filter(|(_, is_ready)| *is_ready) {
-            *counts.entry(workload(pod).to_owned()).or_default() += 1;
+        for health in pods.iter().filter(|health| is_healthy(health)) {
+            *counts.entry(workload(&health.pod).to_owned()).or_default() += 1;
         }
         Self(counts)
     }
 
-    /// Returns the namespace and name of a pod that should be ready again, but is not.
-    pub(crate) fn find_regression(&self, pods: &[(Arc<Pod>, bool)]) -> Option<String> {
+    /// Describes a pod that should be healthy again, but is not.
+    pub(crate) fn find_regression(&self, pods: &[PodHealth]) -> Option<String> {
         let now = Self::of(pods);
         pods.iter()
-            .filter_map(|(pod, is_ready)| (!is_ready).then_some(pod))
-            .filter(|pod| now.0.get(workload(pod)) < self.0.get(workload(pod)))
-            .map(|pod| {
-                format!(
-                    "{}/{}",
-                    pod.metadata.namespace.as_deref().unwrap_or_default(),
-                    object::name(&pod.metadata)
-                )
-            })
+            .filter(|health| !is_healthy(health))
+            .filter(|health| now.0.get(workload(&health.pod)) < self.0.get(workload(&health.pod)))
+            .map(describe_regression)
             .min()
     }
 }
 
 /// Whether the pods have had time to become ready since the agent started. A device that finds an order when it boots
 /// would otherwise have no previously ready pods, and accept any release.
-pub(crate) fn have_settled(
-    pods: Option<&[(Arc<Pod>, bool)]>,
-    uptime: Duration,
-    terms: TrialCriteria,
-) -> bool {
+pub(crate) fn have_settled(pods: Option<&[PodHealth]>, uptime: Duration, terms: TrialCriteria) -> bool {
     uptime >= Duration::from_secs(terms.timeout_seconds) / 2
-        || pods.is_some_and(|pods| pods.iter().all(|(_, is_ready)| *is_ready))
+        || pods.is_some_and(|pods| pods.iter().all(|health| health.is_ready))
+}
+
+fn is_healthy(health: &PodHealth) -> bool {
+    health.is_ready && health.failure.is_none()
+}
+
+fn describe_regression(health: &PodHealth) -> String {
+    let namespace = health.pod.metadata.namespace.as_deref().unwrap_or_default();
+    let name = object::name(&health.pod.metadata);
+    let state = if health.is_ready { "healthy" } else { "ready" };
+    match &health.failure {
+        Some(failure) => format!("pod {namespace}/{name} is no longer {state}: {}", failure.message),
+        None => format!("pod {namespace}/{name} is no longer {state}"),
+    }
 }
 
 fn workload(pod: &Pod) -> &str {
@@ -59,18 +63,22 @@ fn workload(pod: &Pod) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use coracle_objects::pod::health::{Failure, FailureReason};
     use serde_json::json;
 
     use super::*;
 
     /// The first letter of a pod's name is its controller. A ready pod ends in `+`.
-    fn pods(names: &str) -> Vec<(Arc<Pod>, bool)> {
+    fn pods(names: &str) -> Vec<PodHealth> {
         let pod = |name: &str| {
             let owner = json!({"uid": name[..1], "controller": true});
             let pod = json!({
                 "metadata": {"namespace": "n", "name": name, "ownerReferences": [owner]},
             });
-            (Arc::new(serde_json::from_value(pod).unwrap()), name.ends_with('+'))
+            let pod = Arc::new(serde_json::from_value(pod).unwrap());
+            PodHealth { pod, is_ready: name.ends_with('+'), failure: None }
         };
         names.split_whitespace().map(pod).collect()
     }
@@ -97,7 +105,19 @@ mod tests {
             ("a1+ b1+", "a1+", None),
         ] {
             let found = ReadyPods::of(&pods(before)).find_regression(&pods(after));
-            assert_eq!(found.as_deref(), expected, "{before} -> {after}");
+            let expected = expected.map(|pod| format!("pod {pod} is no longer ready"));
+            assert_eq!(found, expected, "{before} -> {after}");
         }
+    }
+
+    #[test]
+    fn ready_pod_that_has_failed_is_a_regression() {
+        let mut failing = pods("a1+");
+        failing[0].failure =
+            Some(Failure { reason: FailureReason::TriggersFailing, message: "trap".to_owned() });
+
+        let found = ReadyPods::of(&pods("a1+")).find_regression(&failing);
+        assert_eq!(found.as_deref(), Some("pod n/a1+ is no longer healthy: trap"));
+        assert_eq!(ReadyPods::of(&failing).find_regression(&failing), None);
     }
 }

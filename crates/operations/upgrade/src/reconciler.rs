@@ -1,15 +1,15 @@
 //! The upgrade loop of a running server or agent. It confirms this binary if it is on trial, executes upgrade
 //! orders, and keeps the status report current. It returns when another binary should start.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use coracle_client::{Api, Delta, Informer, Informers, Object};
+use coracle_objects::pod::health::PodHealth;
 use coracle_util::backoff::Backoff;
 use coracle_util::datadir::create_private_dir;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -39,7 +39,7 @@ pub struct NodeHealth {
     pub pods: PodLister,
 }
 
-type PodLister = Box<dyn Fn() -> Option<Vec<(Arc<Pod>, bool)>> + Send + Sync>;
+type PodLister = Box<dyn Fn() -> Option<Vec<PodHealth>> + Send + Sync>;
 
 /// Fails if the store would lose its quorum without this server.
 pub type QuorumCheck = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
@@ -248,9 +248,7 @@ impl Upgrader<'_> {
                 bail!(WITHDRAWN);
             }
             let problem = match self.pods() {
-                Some(pods) => {
-                    trial.ready_pods.find_regression(&pods).map(|pod| format!("pod {pod} is no longer ready"))
-                }
+                Some(pods) => trial.ready_pods.find_regression(&pods),
                 None => Some("the kubelet has not synchronized its pods".to_owned()),
             };
             if problem.is_some() {
@@ -266,7 +264,7 @@ impl Upgrader<'_> {
         }
     }
 
-    fn pods(&self) -> Option<Vec<(Arc<Pod>, bool)>> {
+    fn pods(&self) -> Option<Vec<PodHealth>> {
         match &self.role {
             Role::Agent(list) => list(),
             Role::Server(_) => Some(Vec::new()),

@@ -66,7 +66,9 @@ async fn fetch(client: &kube::Client, namespace: &str, name: &str) -> Result<Rol
     let selected = ListParams::default().labels(&label_selector(&set));
     let revisions = Api::<ControllerRevision>::namespaced(client.clone(), namespace).list(&selected).await?;
     let pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&selected).await?;
-    Ok(RolloutStatus::new(&set, &revisions.items, &pods.items))
+    let revisions: Vec<_> = revisions.items.iter().collect();
+    let pods: Vec<_> = pods.items.iter().collect();
+    Ok(RolloutStatus::new(&set, &revisions, &pods))
 }
 
 fn should_retry(error: &anyhow::Error, outage: Duration) -> bool {

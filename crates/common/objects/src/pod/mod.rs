@@ -1,5 +1,6 @@
-//! What several components need to know about a pod: its node, host ports, resources and status reasons.
+//! What several components need to know about a pod: its node, health, host ports, resources and status reasons.
 
+pub mod health;
 pub mod reason;
 pub mod resources;
 

@@ -33,12 +33,16 @@ pub const COMPLETED: &str = "Completed";
 pub const ERROR: &str = "Error";
 /// Terminated: the runtime no longer knows the container.
 pub const CONTAINER_STATUS_UNKNOWN: &str = "ContainerStatusUnknown";
+/// Terminated: the container was running when the runtime stopped, as in a reboot.
+pub const RUNTIME_RESTARTED: &str = "Unknown";
 /// Waiting: the directory of a PersistentVolume is missing, and must be restored or reset.
 pub const VOLUME_MISSING: &str = "VolumeMissing";
 /// Pod: activeDeadlineSeconds has passed.
 pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 /// Pod: the kubelet evicted it.
 pub const EVICTED: &str = "Evicted";
+/// Pod: a device rolled this replacement back. Specific to Coracle.
+pub const UPDATE_FAILED: &str = "UpdateFailed";
 /// Event: volumes could not be set up.
 pub const FAILED_MOUNT: &str = "FailedMount";
 /// Event: the sandbox could not be created.

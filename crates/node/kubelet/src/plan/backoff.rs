@@ -72,6 +72,8 @@ pub struct Failure {
     pub message: String,
     /// The image that could not be pulled, if it belongs to an image volume.
     pub volume_image: Option<String>,
+    /// Whether the image cannot be pulled or compiled, however often that is retried.
+    pub is_invalid_image: bool,
     /// When it failed.
     pub failed_at: Timestamp,
     /// The delay before the next attempt, in seconds.
@@ -94,7 +96,15 @@ impl Failure {
             _ => policy.initial_s,
         };
         let retry_at = add_seconds(at, delay_s);
-        Self { reason, message, volume_image: None, failed_at: at, delay_s, retry_at }
+        Self {
+            reason,
+            message,
+            volume_image: None,
+            is_invalid_image: false,
+            failed_at: at,
+            delay_s,
+            retry_at,
+        }
     }
 
     /// The image that failed: the volume's, or else `container`'s.

@@ -2,6 +2,8 @@
 //! and PodScheduled once the pod has come to its node. Conditions of others are left as they are.
 
 use coracle_device_rollout::PREFETCHED;
+use coracle_objects::pod::health::{FailureReason, IMAGE_PULL_FAILING};
+use coracle_objects::pod::reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodStatus};
 
@@ -17,7 +19,8 @@ pub(super) const OWNED: [&str; 4] = ["PodReadyToStartContainers", "Initialized",
 const SCHEDULED: &str = "PodScheduled";
 
 /// The conditions that are removed when they no longer apply.
-pub(super) const TRANSIENT: [&str; 4] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING, PREFETCHED];
+pub(super) const TRANSIENT: [&str; 5] =
+    [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING, PREFETCHED, IMAGE_PULL_FAILING];
 
 /// Marks a pod that is terminated by a disruption, such as an eviction.
 pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";
@@ -79,6 +82,7 @@ pub(super) fn conditions(cx: &Cx<'_>, phase: &str, statuses: &Statuses) -> Vec<P
     if may_restart_all(cx.spec) {
         out.push(build_condition(RESTARTING, restarting(cx, phase), stored, generation, cx.view.now));
     }
+    out.extend(image_pull_failing(cx, statuses));
     let extra = &cx.view.state.conditions;
     for (kind, one) in extra {
         let verdict =
@@ -115,6 +119,21 @@ fn build_condition(
         observed_generation: generation,
         ..PodCondition::default()
     }
+}
+
+/// Reports the kind of a pull error, which the waiting reasons of Kubernetes do not distinguish.
+fn image_pull_failing(cx: &Cx<'_>, statuses: &Statuses) -> Option<PodCondition> {
+    let failures = statuses.init.iter().chain(&statuses.regular).filter_map(|status| {
+        match status.state.as_ref()?.waiting.as_ref()?.reason.as_deref()? {
+            reason::ERR_IMAGE_PULL | reason::IMAGE_PULL_BACK_OFF => cx.view.state.failures.get(&status.name),
+            _ => None,
+        }
+    });
+    let worst = failures.max_by_key(|failure| failure.is_invalid_image)?;
+
+    let reason =
+        if worst.is_invalid_image { FailureReason::InvalidImage } else { FailureReason::RegistryUnavailable };
+    Some(true_condition(cx, IMAGE_PULL_FAILING, Some(reason.as_str()), Some(worst.message.clone())))
 }
 
 fn initialized(cx: &Cx<'_>, phase: &str, statuses: &Statuses) -> Verdict {

@@ -8,6 +8,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use coracle_objects::pod::health::{self, FailureReason};
 use coracle_objects::pod::reason;
 use coracle_objects::pod::resources::Resources;
 use jiff::Timestamp;
@@ -671,4 +672,27 @@ fn autonomous_shutdown_stops_a_pod_without_failing_it() {
     assert_eq!(world.memory.volumes, Volumes::Mounted);
     let unmet = world.status.conditions.iter().flatten().filter(|one| one.status != "True");
     assert_eq!(unmet.map(|one| one.type_.as_str()).collect::<Vec<_>>(), ["Ready"]);
+}
+
+#[test]
+fn status_reports_the_kind_of_a_pull_error_while_it_lasts() {
+    let failure = |world: &World| health::status_failure(&world.status, false).map(|failure| failure.reason);
+    for hold in [None, Some(Hold::Preparing)] {
+        let mut world = World::new(json!({"containers": [{"name": "web", "image": "web:1"}]}));
+        world.memory.hold = hold;
+        world.command("fail pull web");
+        world.run();
+        assert_eq!(failure(&world), Some(FailureReason::RegistryUnavailable), "{hold:?}");
+
+        world.memory.failures.get_mut("web").unwrap().is_invalid_image = true;
+        world.run();
+        assert_eq!(failure(&world), Some(FailureReason::InvalidImage), "{hold:?}");
+
+        world.memory.hold = None;
+        world.command("heal");
+        world.command("advance 10");
+        world.run();
+        let mut conditions = world.status.conditions.iter().flatten();
+        assert!(conditions.all(|condition| condition.type_ != health::IMAGE_PULL_FAILING), "{hold:?}");
+    }
 }

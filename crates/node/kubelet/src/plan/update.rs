@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use coracle_device_rollout as rollout;
 use coracle_objects::object;
+use coracle_objects::pod::reason::RUNTIME_RESTARTED;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +20,6 @@ const UNPROBED_READY_MIN: Duration = Duration::from_secs(5);
 const CRASHES_MAX: u32 = 3;
 /// How often a trial can start. A version that takes the whole device down never reaches its deadline.
 const STARTS_MAX: u32 = 5;
-/// The exit reason of a container that was running when the runtime stopped.
-const RUNTIME_RESTARTED: &str = "Unknown";
 
 /// The durable progress of a replacement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -88,7 +88,10 @@ pub(super) async fn compile(
 ) -> Result<(), StartError> {
     let Some(image) = sync_context.images.get(name) else { return Ok(()) };
     let compiled = workers.runtime.compile_image(image, &entry.id.namespace).await;
-    compiled.map_err(|error| StartError::new(reason::CREATE_CONTAINER_ERROR, error.to_string()))
+    compiled.map_err(|error| StartError {
+        is_invalid_image: error.is_invalid_image(),
+        ..StartError::new(reason::CREATE_CONTAINER_ERROR, error.to_string())
+    })
 }
 
 /// Ensures that one image is present and returns the runtime's reference to it.
@@ -110,7 +113,7 @@ async fn ensure_one(
         let is_simulated = state.rules.simulation(name).is_some();
         let message = if is_simulated { Check::ImageName.explain(message) } else { message };
         event(Type::Warning, "InspectFailed", message.clone());
-        return Err(StartError::new(reason::INVALID_IMAGE_NAME, message));
+        return Err(StartError::invalid_image(reason::INVALID_IMAGE_NAME, message));
     }
     // The update may have moved the tag to the new version.
     if state.update.is_fallback
@@ -162,7 +165,7 @@ async fn ensure_one(
         (ImageStep::Refuse, _) => {
             let message = format!("Container image \"{image}\" is not present with pull policy of Never");
             event(Type::Warning, reason::ERR_IMAGE_NEVER_PULL, message.clone());
-            Err(StartError::new(reason::ERR_IMAGE_NEVER_PULL, message))
+            Err(StartError::invalid_image(reason::ERR_IMAGE_NEVER_PULL, message))
         }
         _ => pull_with_events(workers, entry, state, name, &requested).await,
     }
@@ -239,7 +242,10 @@ async fn pull_with_events(
                 false => error.to_string(),
             };
             event(Type::Warning, "Failed", format!("Failed to pull image \"{image}\": {cause}"));
-            Err(StartError::new(reason::ERR_IMAGE_PULL, cause))
+
+            // The registry may accept the pull secrets that could not be fetched.
+            let is_invalid_image = error.is_invalid_image() && secrets.unavailable.is_empty();
+            Err(StartError { is_invalid_image, ..StartError::new(reason::ERR_IMAGE_PULL, cause) })
         }
     }
 }

@@ -44,11 +44,17 @@ pub(super) struct StartError {
     pub(super) message: String,
     /// The unavailable image, if it belongs to an image volume.
     pub(super) volume_image: Option<String>,
+    /// Whether the image cannot be pulled or compiled, however often that is retried.
+    pub(super) is_invalid_image: bool,
 }
 
 impl StartError {
     pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into(), volume_image: None }
+        Self { reason, message: message.into(), volume_image: None, is_invalid_image: false }
+    }
+
+    pub(super) fn invalid_image(reason: &'static str, message: String) -> Self {
+        Self { is_invalid_image: true, ..Self::new(reason, message) }
     }
 }
 

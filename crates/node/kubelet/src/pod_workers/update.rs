@@ -10,6 +10,7 @@ use coracle_client::events::Type;
 use coracle_device_rollout as rollout;
 use coracle_json::ToJson as _;
 use coracle_objects::object::{self, is_finished};
+use coracle_objects::pod::reason::UPDATE_FAILED;
 use coracle_util::durable;
 use tokio::time::Instant;
 
@@ -132,7 +133,7 @@ fn apply_own_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
         }
         Some(Phase::Confirmed) => ("Available", "The new version became available".to_owned()),
         Some(Phase::Failed(cause)) => {
-            let reason = rollout::UPDATE_FAILED;
+            let reason = UPDATE_FAILED;
             let message = failure_message(cause);
             let grace_s = state.grace_s();
             state.memory.eviction =
@@ -192,13 +193,7 @@ pub(super) async fn advance(
         }
         Phase::Failed(_) if has_ended => {}
         Phase::Failed(cause) => {
-            workers.events.pod_event(
-                &entry.id,
-                None,
-                Type::Warning,
-                rollout::UPDATE_FAILED,
-                &failure_message(&cause),
-            );
+            workers.events.pod_event(&entry.id, None, Type::Warning, UPDATE_FAILED, &failure_message(&cause));
         }
     }
     true

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use coracle_client::events::Type;
 use coracle_objects::object::is_finished;
-use coracle_objects::pod::reason;
 use coracle_objects::pod::resources::Resources;
+use coracle_objects::pod::{health, reason};
 use coracle_routing::local::LocalPod;
 use coracle_util::clock::Clock;
 use jiff::Timestamp;
@@ -147,7 +147,8 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
         let Worker { state, prefetch, .. } = &mut *worker;
         prefetch::sync(&workers, &entry, state, prefetch);
         let result = Box::pin(sync(&workers, &entry, &mut worker)).await;
-        publish(&entry, &worker.state, entry.observed().is_ready);
+        let last = entry.observed();
+        publish(&entry, &worker.state, last.is_ready, last.failure.clone());
 
         let operation = match result {
             SyncResult::Finished => "terminated",
@@ -208,11 +209,11 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
         publish_endpoint(&workers.config, entry, state, &next);
         timing.record_status(&workers.node, entry, next.status.as_ref());
         let mut conditions = next.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        publish(
-            entry,
-            state,
-            conditions.any(|condition| condition.type_ == "ContainersReady" && condition.status == "True"),
-        );
+        let is_ready =
+            conditions.any(|condition| condition.type_ == "ContainersReady" && condition.status == "True");
+        let failure =
+            next.status.as_ref().and_then(|status| health::status_failure(status, state.is_terminating()));
+        publish(entry, state, is_ready, failure);
 
         if update::advance(workers, entry, state, &mut next).await {
             continue;
@@ -416,7 +417,7 @@ fn record_events(events: &EventRecorder, entry: &PodEntry, state: &mut PodState,
     }
 }
 
-fn publish(entry: &PodEntry, state: &PodState, is_ready: bool) {
+fn publish(entry: &PodEntry, state: &PodState, is_ready: bool, failure: Option<health::Failure>) {
     let failures = state.memory.failures.iter();
     let compiling = failures.filter(|(_, failure)| failure.reason == reason::COMPILING);
     let mut reserved_images: Vec<String> =
@@ -435,6 +436,7 @@ fn publish(entry: &PodEntry, state: &PodState, is_ready: bool) {
         probes: state.memory.probes.clone(),
         reserved_images,
         is_ready,
+        failure,
         is_ending: state.is_terminating() || is_finished(&state.pod),
         is_suspended: state.memory.hold == Some(Hold::Suspended),
         // A refresh marks the volumes as unmounted, but leaves them in place.

@@ -16,6 +16,7 @@ use coracle_client::events::Type;
 use coracle_cri::runtime::v1 as cri;
 use coracle_device_rollout as rollout;
 use coracle_objects::object::{self, is_finished};
+use coracle_objects::pod::health::Failure;
 use coracle_objects::pod::host_ports;
 use coracle_objects::pod::resources::{Resources, pod_requests};
 use jiff::Timestamp;
@@ -81,6 +82,8 @@ pub(crate) struct ObservedPod {
     pub(crate) is_evicted: bool,
     /// Whether this kubelet considers all containers ready. The pod's status can be from an earlier one.
     pub(crate) is_ready: bool,
+    /// The failure in the status that this kubelet last computed.
+    pub(crate) failure: Option<Failure>,
     /// Why containers cannot start, by name.
     pub(crate) obstacles: BTreeMap<String, String>,
 }

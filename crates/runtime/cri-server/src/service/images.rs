@@ -7,7 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::image_service_server::ImageService;
 use coracle_cri::{COMPILE_FOR, IMAGE_VOLUME};
-use coracle_images::{Credentials, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError};
+use coracle_engine::ProgramError;
+use coracle_images::{
+    Credentials, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError, UnpackError,
+};
 use coracle_wasi::program::ProgramSource;
 use tonic::{Request, Response, Status};
 
@@ -183,9 +186,7 @@ impl Cri {
             let Some(compilation) = self.node.backend.precompile(code.clone(), source) else { continue };
             compilation.await;
             if needs_all {
-                code.load(module.digest)
-                    .await
-                    .map_err(|error| Status::failed_precondition(error.to_string()))?;
+                code.load(module.digest).await.map_err(|error| compile_status(&error))?;
             }
         }
         Ok(())
@@ -262,7 +263,8 @@ fn matches_registry(server: &str, image: &str) -> bool {
     host.is_empty() || image.parse::<Reference>().is_ok_and(|image| image.domain() == host)
 }
 
-/// Maps a pull error to a status. Kubelets classify errors by these prefixes (cri-api's `errors` package).
+/// Maps a pull error to a status. The code shows whether a retry can help. Kubernetes' kubelet uses the prefixes
+/// instead (cri-api's `errors` package).
 fn pull_status(error: &PullError) -> Status {
     let text = error.with_causes();
     match error {
@@ -273,8 +275,26 @@ fn pull_status(error: &PullError) -> Status {
         }
         PullError::Registry(RegistryError::NotFound { .. }) => Status::not_found(text),
         PullError::Registry(RegistryError::Unauthorized { .. }) => Status::permission_denied(text),
-        PullError::Store(_) | PullError::Aborted(_) => Status::internal(text),
+        // A captive portal or a bad link can cause these.
+        PullError::Registry(RegistryError::Invalid { .. }) | PullError::Corrupt { .. } => {
+            Status::data_loss(text)
+        }
+        PullError::Store(_)
+        | PullError::Unpack(UnpackError::Disk(_))
+        | PullError::Removed
+        | PullError::Aborted(_) => Status::internal(text),
         _ => Status::failed_precondition(text),
+    }
+}
+
+/// Maps a compilation error to a status, whose code shows whether the node or the module is at fault.
+fn compile_status(error: &ProgramError) -> Status {
+    match error {
+        ProgramError::Interrupted(_)
+        | ProgramError::OutOfMemory(_)
+        | ProgramError::Node(_)
+        | ProgramError::Read(_) => Status::internal(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
     }
 }
 
@@ -299,6 +319,16 @@ mod tests {
                 expected,
                 "{code}"
             );
+        }
+    }
+
+    #[test]
+    fn only_defects_of_the_image_are_failed_preconditions() {
+        let portal = RegistryError::Invalid { host: "a.io".to_owned(), problem: String::new() };
+        for (error, expected) in
+            [(PullError::NoModule, true), (PullError::Removed, false), (portal.into(), false)]
+        {
+            assert_eq!(pull_status(&error).code() == tonic::Code::FailedPrecondition, expected, "{error}");
         }
     }
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
-use coracle_objects::pod::reason::{COMPILING, CONTAINER_CREATING, POD_INITIALIZING};
+use coracle_objects::pod::health::{self, FailureReason};
+use coracle_objects::pod::reason::CRASH_LOOP_BACK_OFF;
 use coracle_routing::services::activation::{ACTIVATION, Activation};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::json;
@@ -50,13 +51,16 @@ pub fn blocked_reason(pod: &Pod) -> Option<String> {
     {
         return Some(describe(condition.reason.as_deref().unwrap_or("Unschedulable"), &condition.message));
     }
-    let status = pod.status.as_ref()?;
-    let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    containers.filter_map(|container| container.state.as_ref()?.waiting.as_ref()).find_map(|waiting| {
-        let reason = waiting.reason.as_deref()?;
-        (![CONTAINER_CREATING, POD_INITIALIZING, COMPILING].contains(&reason))
-            .then(|| describe(reason, &waiting.message))
-    })
+
+    let failure = health::failure(pod)?;
+    match failure.reason {
+        // The reason is sent to clients, which must not see the container's termination message.
+        FailureReason::Crashed | FailureReason::Completed => {
+            Some(format!("{CRASH_LOOP_BACK_OFF}: the container keeps exiting"))
+        }
+        FailureReason::Interrupted | FailureReason::TriggersFailing => None,
+        _ => Some(failure.message),
+    }
 }
 
 /// Sets, changes or removes a Service's activation.

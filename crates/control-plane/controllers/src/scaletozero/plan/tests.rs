@@ -252,6 +252,12 @@ fn service_reports_why_pods_cannot_start() {
         (1, json!([]), vec![waiting("ContainerCreating")], None),
         (1, json!([]), vec![waiting("ImagePullBackOff")], Some("ImagePullBackOff")),
         (2, json!([]), vec![waiting("ImagePullBackOff"), ready], None),
+        (
+            1,
+            json!([]),
+            vec![waiting("CrashLoopBackOff")],
+            Some("CrashLoopBackOff: the container keeps exiting"),
+        ),
         (1, json!([]), vec![pending], Some("Unschedulable: 0/1 nodes")),
         (1, quota.clone(), vec![], Some("FailedCreate: exceeded quota")),
         (0, quota, vec![], None),

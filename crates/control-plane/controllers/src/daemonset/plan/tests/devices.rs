@@ -81,7 +81,9 @@ fn crash_after_confirmation_stops_the_rollout() {
     for pod in &mut fixture.world.pods {
         pod.spec.get_or_insert_default().node_name = node::target_node(pod).map(str::to_owned);
     }
-    let status = RolloutStatus::new(&fixture.set, &fixture.world.revisions, &fixture.world.pods);
+    let revisions: Vec<_> = fixture.world.revisions.iter().collect();
+    let pods: Vec<_> = fixture.world.pods.iter().collect();
+    let status = RolloutStatus::new(&fixture.set, &revisions, &pods);
     assert_eq!((status.failed, status.nodes[0].message.as_str()), (1, "crashed"));
 
     fixture.nodes.push(device("d", "True"));
