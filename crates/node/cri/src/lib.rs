@@ -55,9 +55,11 @@ pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
 pub const MQTT_SESSION: &str = "runtime.coracle.dev/mqtt-session";
 /// The exec command with which the runtime reports the state of a container's triggers.
 pub const TRIGGER_STATUS_COMMAND: &str = "coracle:trigger-status";
-/// Prefix of the UNAVAILABLE message that CreateContainer returns while the program is compiling. This is not
-/// a failure; the caller should retry.
-pub const COMPILING: &str = "compiling ";
+/// The status code that CreateContainer returns while the program is compiling. This is not a failure; the caller
+/// should retry.
+pub const COMPILING: tonic::Code = tonic::Code::Aborted;
+/// ContainerStatus annotation that marks a container that exited because its worker process failed.
+pub const WORKER_FAILED: &str = "runtime.coracle.dev/worker-failed";
 /// The directories of a volume in which the runtime stores SQLite databases, and which no guest can access.
 pub const DATABASE_DIRECTORY: &str = ".coracle-db";
 /// A container with a mount at this path has its default key-value stores there, instead of in the cluster.
@@ -67,6 +69,8 @@ pub const NODE_STORES_PATH: &str = "/.key-value";
 pub const RUNTIME_NAME: &str = "coracle";
 /// The Exec command that makes Coracle's runtime profile the container instead of starting a process.
 pub const PROFILE_COMMAND: &str = "coracle:profile";
+/// The exit code of [`PROFILE_COMMAND`] if the container was idle, so that there are no samples.
+pub const PROFILE_IDLE_EXIT_CODE: i32 = 2;
 /// The metric that counts a container's failed HTTP requests.
 pub const REQUESTS_FAILED: &str = "container_http_requests_failed_total";
 

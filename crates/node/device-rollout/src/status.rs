@@ -5,29 +5,29 @@
 use std::collections::BTreeMap;
 
 use coracle_objects::object;
-use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetCondition};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::Pod;
 use serde::Serialize;
 
 use crate::{NodeUpdate, REVISION_LABEL, classify, crash_in_rollout, is_unconfirmed};
 
-/// Condition of a DaemonSet: some offline nodes have no pod. Its message ends with their number.
-pub const NODES_OFFLINE: &str = "coracle.dev/OfflineNodesWithoutPod";
+/// Annotation of a DaemonSet: the number of offline nodes that have no pod, if there are any. A DaemonSet's status has
+/// no field for it, so the controller writes the annotation together with the status.
+pub const NODES_OFFLINE: &str = "coracle.dev/offline-nodes-without-pod";
 
-/// The [`NODES_OFFLINE`] condition for `count` nodes, if there are any.
+/// The number in the [`NODES_OFFLINE`] annotation.
 #[must_use]
-pub fn offline_condition(count: usize) -> Option<DaemonSetCondition> {
-    (count > 0).then(|| DaemonSetCondition {
-        type_: Some(NODES_OFFLINE.to_owned()),
-        status: Some("True".to_owned()),
-        message: Some(format!("Offline nodes without a pod: {count}")),
-        ..DaemonSetCondition::default()
-    })
+pub fn offline_count(set: &DaemonSet) -> usize {
+    object::annotation(&set.metadata, NODES_OFFLINE).and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
-fn offline_count(conditions: &[DaemonSetCondition]) -> Option<usize> {
-    let condition = conditions.iter().find(|one| one.type_.as_deref() == Some(NODES_OFFLINE))?;
-    condition.message.as_deref()?.rsplit_once(' ')?.1.parse().ok()
+/// Sets or removes the [`NODES_OFFLINE`] annotation.
+pub fn set_offline_count(set: &mut DaemonSet, count: usize) {
+    if count > 0 {
+        set.metadata.annotations.get_or_insert_default().insert(NODES_OFFLINE.to_owned(), count.to_string());
+    } else if let Some(annotations) = &mut set.metadata.annotations {
+        annotations.remove(NODES_OFFLINE);
+    }
 }
 
 /// Why a node's containers are waiting, such as an unreachable registry.
@@ -87,7 +87,7 @@ impl RolloutStatus {
 
         let without_pod =
             usize::try_from(reported.desired_number_scheduled).unwrap_or(0).saturating_sub(by_node.len());
-        let offline = reported.conditions.as_deref().and_then(offline_count).unwrap_or(0).min(without_pod);
+        let offline = offline_count(set).min(without_pod);
         let mut status = Self { observed, pending: without_pod - offline, offline, ..Self::default() };
 
         // A past crash matters only while it keeps the revision from other nodes.

@@ -71,7 +71,7 @@ impl CallError {
 
     /// Whether the runtime is still compiling the container's module, so the call should be retried.
     pub(crate) fn is_compiling(&self) -> bool {
-        matches!(self, Self::Rpc { code: Code::Unavailable, message } if message.starts_with(COMPILING))
+        matches!(self, Self::Rpc { code: COMPILING, .. })
     }
 
     /// Whether a pull or a compilation failed because of the image or the credentials, so that a retry cannot help.
@@ -537,5 +537,11 @@ mod tests {
     async fn panic_fails_only_the_current_call() {
         let failed = await_response("Version", QUERY_TIMEOUT, frail()).await.unwrap_err();
         assert!(matches!(failed, CallError::Rpc { code: Code::Internal, .. }), "{failed}");
+    }
+
+    #[test]
+    fn compilation_is_recognized_by_its_code() {
+        assert!(CallError::from(Status::new(COMPILING, "any message")).is_compiling());
+        assert!(!CallError::from(Status::unavailable("compiling a")).is_compiling());
     }
 }

@@ -33,7 +33,7 @@ pub enum ContainerError {
         source: Arc<ProgramError>,
     },
     /// The named image is still compiling, and the caller should retry.
-    #[error("{COMPILING}{0}")]
+    #[error("compiling {0}")]
     Compiling(String),
     /// The pod network rejected an operation, such as listening on a port.
     #[error(transparent)]
@@ -81,9 +81,8 @@ impl From<ContainerError> for Status {
             )
             | ContainerError::HostCommand(_) => Code::FailedPrecondition,
             ContainerError::Exec(ExecError::TimedOut(_)) => Code::DeadlineExceeded,
-            ContainerError::Network(coracle_pod_network::Error::NoPodCidr) | ContainerError::Compiling(_) => {
-                Code::Unavailable
-            }
+            ContainerError::Network(coracle_pod_network::Error::NoPodCidr) => Code::Unavailable,
+            ContainerError::Compiling(_) => COMPILING,
             ContainerError::Network(_) | ContainerError::Log(_) => Code::Internal,
         };
         Self::new(code, with_causes(&error))

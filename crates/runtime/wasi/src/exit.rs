@@ -26,7 +26,7 @@ const NOT_STARTED: i32 = 128;
 const UNKNOWN: i32 = 255;
 
 /// The termination state reported in ContainerStatus.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Exit {
     /// The exit code, or 128 plus the number of a signal.
     pub code: i32,
@@ -34,6 +34,9 @@ pub struct Exit {
     pub reason: String,
     /// Details for users, such as a backtrace. May be empty.
     pub message: String,
+    /// Whether the container exited because its worker process failed. A worker cannot report this itself.
+    #[serde(skip)]
+    pub is_worker_failure: bool,
 }
 
 impl Exit {
@@ -43,7 +46,7 @@ impl Exit {
             let end = message.floor_char_boundary(MESSAGE_BYTES_MAX);
             message.truncate(end);
         }
-        Self { code, reason: reason.to_owned(), message }
+        Self { code, reason: reason.to_owned(), message, is_worker_failure: false }
     }
 
     /// A normal exit with `code`.
@@ -82,7 +85,7 @@ impl Exit {
 
     /// The container's worker has failed. `what` continues the sentence "the worker process".
     pub fn of_worker(code: i32, reason: &str, what: &str) -> Self {
-        Self::new(code, reason, format!("the worker process {what}"))
+        Self { is_worker_failure: true, ..Self::new(code, reason, format!("the worker process {what}")) }
     }
 
     /// Checks what a worker has reported. Returns `None` for a reason that no guest has.

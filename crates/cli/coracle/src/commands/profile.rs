@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use coracle_cri::PROFILE_COMMAND;
+use coracle_cri::{PROFILE_COMMAND, PROFILE_IDLE_EXIT_CODE};
 use coracle_hint::WithHint as _;
 use futures::StreamExt as _;
 use kube::api::AttachParams;
 use kube::client::Connection;
 use serde_json::Value;
 
-use super::remote_command::{self, STATUS, STDERR, STDOUT};
+use super::remote_command::{self, Rejection, STATUS, STDERR, STDOUT};
 use super::target::Target;
 use crate::cli::{ProfileArgs, ProfileFormat};
 use crate::terminal;
@@ -22,17 +22,6 @@ use crate::terminal;
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The node's message is truncated to this many bytes.
 const MESSAGE_BYTES_MAX: usize = 4096;
-
-/// Parts of error messages from the cluster, and their hints.
-const HINTS: [(&str, &str); 4] = [
-    ("cannot create resource", "profiling requires the same permission as `kubectl exec`"),
-    ("container not found", "the container is not running; check its state with `kubectl describe pod`"),
-    ("does not report a kubelet address", "pods on fake nodes run no code, and cannot be profiled"),
-    (
-        "the container was idle",
-        "send requests to the application while you profile it, or increase --duration",
-    ),
-];
 
 pub(super) async fn run(arguments: ProfileArgs) -> Result<()> {
     let (format, extension) = match arguments.format {
@@ -45,7 +34,7 @@ pub(super) async fn run(arguments: ProfileArgs) -> Result<()> {
     check_writable(&path).with_context(|| format!("failed to write {}", path.display()))?;
     let spinner = terminal::spinner(format!("profiling pod {pod} for {duration:?}"));
     let profile = async { receive(connect(&arguments, format).await?, &path, duration).await };
-    let summary = profile.await.map_err(with_hint).with_context(|| format!("failed to profile pod {pod}"))?;
+    let summary = profile.await.with_context(|| format!("failed to profile pod {pod}"))?;
     drop(spinner);
     terminal::note(summary);
     if !is_stdout(&path) {
@@ -62,7 +51,9 @@ async fn connect(arguments: &ProfileArgs, format: &str) -> Result<Connection> {
     let seconds = format!("--seconds={}", arguments.duration.as_secs_f64());
     let command = [PROFILE_COMMAND.to_owned(), seconds, format!("--format={format}")];
     let streams = AttachParams { container: arguments.container.clone(), ..AttachParams::default() };
-    remote_command::connect(&client, namespace, &arguments.pod, &command, &streams).await
+    remote_command::connect(&client, namespace, &arguments.pod, &command, &streams)
+        .await
+        .map_err(with_connect_hint)
 }
 
 /// Writes the session's output to `path`, and returns the node's summary. A session that fails before it has output
@@ -98,6 +89,8 @@ async fn receive(connection: Connection, path: &Path, duration: Duration) -> Res
     match status["status"].as_str() {
         Some("Success") => Ok(text),
         _ if text.is_empty() => bail!("{}", status["message"].as_str().unwrap_or("unknown error")),
+        _ if exit_code(&status) == Some(PROFILE_IDLE_EXIT_CODE) => Err(anyhow!(text)
+            .hint("send requests to the application while you profile it, or increase --duration")),
         _ => bail!(text),
     }
 }
@@ -121,10 +114,31 @@ fn create(path: &Path) -> io::Result<Box<dyn Write + Send>> {
     Ok(if is_stdout(path) { Box::new(io::stdout()) } else { Box::new(File::create(path)?) })
 }
 
-fn with_hint(error: anyhow::Error) -> anyhow::Error {
-    let message = error.to_string();
-    match HINTS.iter().find(|(part, _)| message.contains(part)) {
-        Some((_, hint)) => anyhow!(message).hint(*hint),
-        None => error,
+/// The exit code in the final status of an exec session.
+fn exit_code(status: &Value) -> Option<i32> {
+    let causes = status["details"]["causes"].as_array()?;
+    let cause = causes.iter().find(|cause| cause["reason"] == "ExitCode")?;
+    cause["message"].as_str()?.parse().ok()
+}
+
+fn with_connect_hint(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<Rejection>().map(|rejection| rejection.code) {
+        Some(403) => error.hint("profiling requires the same permission as `kubectl exec`"),
+        Some(500) => error
+            .hint("check with `kubectl describe pod` that the container is running, and not on a fake node"),
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_depend_on_the_status_code() {
+        for (code, has_hint) in [(403, true), (500, true), (404, false)] {
+            let error = with_connect_hint(Rejection { code, message: "any message".to_owned() }.into());
+            assert_eq!(format!("{error:#}") != "any message", has_hint, "{code}");
+        }
     }
 }

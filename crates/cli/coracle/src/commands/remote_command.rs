@@ -1,5 +1,6 @@
 //! Opens exec sessions, which use Kubernetes' remote command protocol: each message starts with its channel.
 
+use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -18,6 +19,22 @@ pub(super) const STATUS: u8 = 3;
 pub(super) const CLOSE: u8 = 255;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The API server's error response to an exec request.
+#[derive(Debug)]
+pub(super) struct Rejection {
+    /// The HTTP status code.
+    pub(super) code: u16,
+    pub(super) message: String,
+}
+
+impl fmt::Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Rejection {}
 
 /// Unlike Coracle's client, this one uses HTTP/1.1, whose connections can be upgraded.
 pub(super) fn client(mut config: kube::Config, component: &str) -> Result<kube::Client> {
@@ -41,5 +58,9 @@ pub(super) async fn connect(
     // A GET would also require the `get` permission, which kubectl does not.
     *request.method_mut() = http::Method::POST;
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, client.connect(request)).await;
-    connected.context("timed out waiting for the API server")?.map_err(|error| anyhow!(api_message(&error)))
+    match connected.context("timed out waiting for the API server")? {
+        Ok(connection) => Ok(connection),
+        Err(kube::Error::Api(status)) => Err(Rejection { code: status.code, message: status.message }.into()),
+        Err(error) => Err(anyhow!(api_message(&error))),
+    }
 }

@@ -8,6 +8,8 @@ use crate::storage::{CORRUPT_OBJECTS_MAX, CorruptObject, EnvelopeError, StorageE
 
 /// The `Retry-After` of a transient failure.
 const RETRY_AFTER_S: u32 = 1;
+/// The reason of a failed list that covers corrupt objects, and of the cause of a failed read of one.
+const STORAGE_READ_ERROR: &str = "StorageReadError";
 
 /// 404 for a resource that the group and version do not have.
 pub(crate) fn resource_not_found() -> Status {
@@ -71,7 +73,8 @@ pub(crate) fn internal_without_reason(message: impl Into<String>) -> Status {
 
 /// Whether a request failed because it had to read a corrupt object.
 pub(crate) fn is_corrupt_object(status: &Status) -> bool {
-    status.message.contains(CorruptObject::MESSAGE_PREFIX)
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    status.reason == STORAGE_READ_ERROR || causes.any(|cause| cause.reason == STORAGE_READ_ERROR)
 }
 
 /// 500 for a list that covers corrupt objects, with one cause per object (KEP-3926).
@@ -83,7 +86,7 @@ fn storage_read_error(prefix: &str, objects: &[CorruptObject]) -> Status {
     let first = objects.first().map(ToString::to_string).unwrap_or_default();
     let more = if objects.len() > 1 { format!(" (and {} more)", objects.len() - 1) } else { String::new() };
     let message = format!("failed to read one or more {resource} from the storage: {first}{more}");
-    let mut status = Status::failure(500, "StorageReadError", message);
+    let mut status = Status::failure(500, STORAGE_READ_ERROR, message);
     status.details = Some(Box::new(Details {
         name: prefix.to_owned(),
         group: group.to_owned(),
@@ -121,7 +124,7 @@ impl From<StorageError> for Status {
                 _ => Self::failure(500, "", source.to_string()),
             },
             StorageError::Envelope(source) => Self::internal(source),
-            StorageError::Corrupt(source) => Self::internal(source),
+            StorageError::Corrupt(source) => source.clone().into(),
             StorageError::CorruptList { prefix, objects } => storage_read_error(prefix, objects),
             StorageError::TooLargeResourceVersion { .. } => Self::timeout(&error, RETRY_AFTER_S).with_cause(
                 "ResourceVersionTooLarge",
@@ -134,7 +137,8 @@ impl From<StorageError> for Status {
 
 impl From<CorruptObject> for Status {
     fn from(error: CorruptObject) -> Self {
-        Self::internal(error)
+        let status = Self { details: None, ..Self::internal(&error) };
+        status.with_cause(STORAGE_READ_ERROR, error.to_string(), "")
     }
 }
 
@@ -153,5 +157,10 @@ mod tests {
         let status = Status::from(StorageError::Store(coracle_store::Error::LeaderChanged));
         assert_eq!(status.code, 504);
         assert!(status.message.ends_with("etcdserver: leader changed"), "{status}");
+    }
+
+    #[test]
+    fn a_message_cannot_imitate_a_corrupt_object() {
+        assert!(!is_corrupt_object(&Status::internal("webhook failed: StorageError: corrupt object")));
     }
 }

@@ -51,8 +51,7 @@ impl StorageError {
 /// A stored object that cannot be decrypted or decoded. The message matches kube-apiserver's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{}, Code: 7, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: {}: {cause}",
-    Self::MESSAGE_PREFIX,
+    "StorageError: corrupt object, Code: 7, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: {}: {cause}",
     self.summary()
 )]
 pub struct CorruptObject {
@@ -62,9 +61,6 @@ pub struct CorruptObject {
 }
 
 impl CorruptObject {
-    /// The start of the error message.
-    pub(crate) const MESSAGE_PREFIX: &str = "StorageError: corrupt object";
-
     /// Describes the failure to read `kv`.
     pub(crate) fn new(kv: &KeyValue, cause: EnvelopeError) -> Self {
         Self { key: String::from_utf8_lossy(&kv.key).into_owned(), revision: kv.mod_revision, cause }

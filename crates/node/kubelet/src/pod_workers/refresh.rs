@@ -1,5 +1,6 @@
 //! Refreshes a pod's cached runtime state, querying only what may have changed.
 
+use coracle_cri::WORKER_FAILED;
 use jiff::Timestamp;
 
 use super::worker::PodState;
@@ -9,9 +10,6 @@ use crate::identity::PodId;
 use crate::plan::{ContainerPhase, ContainerRecord};
 use crate::pods::{PodEntry, RuntimePod};
 use crate::{convert, termination_message};
-
-/// How the runtime's message starts for a container whose worker process died.
-const WORKER_EXIT_PREFIX: &str = "the worker process ";
 
 /// Fetches the statuses that are known to be stale.
 pub(super) async fn refresh(
@@ -62,8 +60,10 @@ pub(super) async fn refresh_container(
         Ok(status) => {
             let mut record = convert::container_record(&status, &sandbox, &state.clock);
             let before = at.map(|at| &state.containers[at]);
-            // This precedes the termination message, with which a guest could forge the event.
-            if is_new_worker_exit(&record, before.map(|before| before.state), state.memory.first_seen) {
+            // This precedes the termination message, with which a guest could add text to the event.
+            if status.annotations.contains_key(WORKER_FAILED)
+                && is_new_exit(&record, before.map(|before| before.state), state.memory.first_seen)
+            {
                 state.worker_exits.push(record.clone());
             }
             match before.filter(|before| before.state == ContainerPhase::Exited) {
@@ -89,14 +89,13 @@ pub(super) async fn refresh_container(
     Ok(())
 }
 
-/// Whether a container exited with its worker process, and neither this kubelet nor an earlier one has seen that.
-fn is_new_worker_exit(
+/// Whether a container has exited, and neither this kubelet nor an earlier one has seen that.
+fn is_new_exit(
     record: &ContainerRecord,
     before: Option<ContainerPhase>,
     pod_first_seen: Option<Timestamp>,
 ) -> bool {
     record.state == ContainerPhase::Exited
-        && record.message.starts_with(WORKER_EXIT_PREFIX)
         && before.map_or(record.finished_at >= pod_first_seen, |phase| phase != ContainerPhase::Exited)
 }
 
@@ -194,21 +193,18 @@ mod tests {
     #[test]
     fn worker_exit_is_reported_once() {
         let at = |second| Timestamp::from_second(second).ok();
-        let crashed = "the worker process crashed";
-        for (message, before, finished_s, expected) in [
-            (crashed, Some(ContainerPhase::Running), 11, true),
-            (crashed, Some(ContainerPhase::Exited), 11, false),
-            (crashed, None, 11, true),
-            (crashed, None, 9, false),
-            ("out of memory", Some(ContainerPhase::Running), 11, false),
+        for (before, finished_s, expected) in [
+            (Some(ContainerPhase::Running), 11, true),
+            (Some(ContainerPhase::Exited), 11, false),
+            (None, 11, true),
+            (None, 9, false),
         ] {
             let record = ContainerRecord {
                 state: ContainerPhase::Exited,
-                message: message.to_owned(),
                 finished_at: at(finished_s),
                 ..convert::container_record(&cri::ContainerStatus::default(), "sandbox", &Clock::default())
             };
-            assert_eq!(is_new_worker_exit(&record, before, at(10)), expected, "{before:?} {record:?}");
+            assert_eq!(is_new_exit(&record, before, at(10)), expected, "{before:?} {record:?}");
         }
     }
 }

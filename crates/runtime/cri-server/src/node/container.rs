@@ -94,7 +94,12 @@ impl Container {
         let config = record.config.unwrap_or_default();
         let linux = config.linux.as_ref().and_then(|linux| linux.resources.clone());
         let resources = linux.unwrap_or_default();
-        let exit = Exit { code: record.exit_code, reason: record.reason, message: record.message };
+        let exit = Exit {
+            code: record.exit_code,
+            reason: record.reason,
+            message: record.message,
+            ..Exit::default()
+        };
         let phase = match (record.started_at, record.finished_at) {
             (0, 0) => Phase::Created,
             (started_at, 0) => Phase::Running { started_at },
@@ -125,7 +130,7 @@ impl Container {
 
     pub(super) fn to_record(&self) -> ContainerRecord {
         let (started_at, finished_at, exit) = self.phase().times();
-        let exit = exit.unwrap_or(Exit { code: 0, reason: String::new(), message: String::new() });
+        let exit = exit.unwrap_or_default();
         let mut config = self.config.clone();
         config.linux.get_or_insert_default().resources = Some(self.resources.lock().clone());
         ContainerRecord {
@@ -238,8 +243,13 @@ impl Container {
         let phase = self.phase();
         let state = phase.state().into();
         let (started_at, finished_at, exit) = phase.times();
-        let (exit_code, reason, message) =
-            exit.map_or_else(Default::default, |exit| (exit.code, exit.reason, exit.message));
+        let Exit { code: exit_code, reason, message, is_worker_failure } = exit.unwrap_or_default();
+
+        let mut annotations = self.config.annotations.clone();
+        if is_worker_failure {
+            annotations.insert(coracle_cri::WORKER_FAILED.to_owned(), "true".to_owned());
+        }
+
         let log_path = self.log_path.as_ref().map(|path| path.display().to_string());
         cri::ContainerStatus {
             id: self.id.clone(),
@@ -254,7 +264,7 @@ impl Container {
             reason,
             message,
             labels: self.config.labels.clone(),
-            annotations: self.config.annotations.clone(),
+            annotations,
             mounts: self.config.mounts.clone(),
             log_path: log_path.unwrap_or_default(),
             resources: Some(cri::ContainerResources {

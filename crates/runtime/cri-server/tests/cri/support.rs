@@ -272,7 +272,7 @@ impl Pod<'_> {
         loop {
             match self.node.runtime.clone().create_container(request.clone()).await {
                 Ok(reply) => return Ok(reply.into_inner().container_id),
-                Err(status) if status.message().starts_with(COMPILING) => {}
+                Err(status) if status.code() == COMPILING => {}
                 Err(status) => return Err(status),
             }
         }

@@ -33,7 +33,10 @@ async fn killed_worker_fails_only_its_containers_and_is_replaced() {
     for id in [first, second] {
         let status = node.exited(&id).await;
         assert_eq!(status.reason, "WorkerCrashed");
-        assert!(status.exit_code != 0 && status.message.starts_with("the worker process "), "{status:?}");
+        assert!(
+            status.exit_code != 0 && status.annotations.contains_key(coracle_cri::WORKER_FAILED),
+            "{status:?}"
+        );
     }
     assert_eq!(node.status(&completed.id).await.exit_code, 5);
     assert_eq!(node.status(&spared).await.state(), ContainerState::ContainerRunning);

@@ -9,7 +9,7 @@ mod pprof;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use coracle_cri::PROFILE_COMMAND;
+use coracle_cri::{PROFILE_COMMAND, PROFILE_IDLE_EXIT_CODE};
 
 use crate::cpu::{CallStacks, FunctionId, Sampling, SamplingError};
 use crate::exec::{ExecError, ExecProcess};
@@ -98,6 +98,7 @@ pub fn start(
             let _streams = streams;
             let (code, message) = match run(workload, &command, &stdout).await {
                 Ok(summary) => (0, summary),
+                Err(error @ ProfileError::Idle(_)) => (PROFILE_IDLE_EXIT_CODE, error.to_string()),
                 Err(error) => (1, error.to_string()),
             };
             stderr.push(format!("{message}\n").into());

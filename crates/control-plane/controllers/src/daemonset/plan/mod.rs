@@ -16,6 +16,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coracle_device_rollout::status::{offline_count, set_offline_count};
 use coracle_device_rollout::{GENERATION_ANNOTATION, GENERATION_LABEL, REVISION_LABEL};
 use coracle_objects::action::{Action, OutcomeEvents, Plan, Severity, Write};
 use coracle_objects::object;
@@ -132,9 +133,11 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     changes.create.truncate(allowed);
     let next = status::compute(&cx, &node_pods, history.collisions, &mut plan);
     let quiet = changes.is_empty() || status.observed_generation != next.observed_generation;
-    if quiet && set.status.as_ref() != Some(&next) {
+    let offline = status::offline_without_pod(&node_pods);
+    if quiet && (set.status.as_ref() != Some(&next) || offline_count(set) != offline) {
         let mut changed = DaemonSet::clone(set);
         changed.status = Some(next);
+        set_offline_count(&mut changed, offline);
         plan.write(Write::update_status(&changed));
     }
     if changes.is_empty() {

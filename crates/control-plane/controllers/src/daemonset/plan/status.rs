@@ -1,7 +1,6 @@
 //! A DaemonSet's status: the desired, scheduled, ready, available and updated node counts.
 
 use coracle_device_rollout::is_unconfirmed;
-use coracle_device_rollout::status::{NODES_OFFLINE, offline_condition};
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_node_away;
 use coracle_objects::object;
@@ -20,7 +19,6 @@ pub(super) fn compute(
     let mut status = DaemonSetStatus::default();
     let mut available = 0;
     let mut updated = 0;
-    let mut offline = 0;
     for entry in node_pods {
         let active: Vec<_> = entry.active().collect();
         if !entry.fit.is_desired {
@@ -29,8 +27,6 @@ pub(super) fn compute(
         }
         status.desired_number_scheduled += 1;
         status.current_number_scheduled += i32::from(!active.is_empty());
-        offline +=
-            usize::from(is_node_away(entry.node) && entry.pods.iter().all(|pod| node_name(pod).is_none()));
         status.number_ready += i32::from(active.iter().any(|pod| object::is_ready(pod)));
         available += i32::from(active.iter().any(|pod| cx.is_available(pod, plan)));
         updated += i32::from(active.iter().any(|pod| cx.is_updated(pod) && !is_unconfirmed(pod)));
@@ -41,10 +37,12 @@ pub(super) fn compute(
     status.updated_number_scheduled = some(updated);
     status.observed_generation = cx.set.metadata.generation;
     status.collision_count = some(collisions);
-    let mut conditions =
-        cx.set.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-    conditions.retain(|one| one.type_.as_deref() != Some(NODES_OFFLINE));
-    conditions.extend(offline_condition(offline));
-    status.conditions = (!conditions.is_empty()).then_some(conditions);
+    status.conditions = cx.set.status.as_ref().and_then(|status| status.conditions.clone());
     status
+}
+
+/// Counts the offline nodes that should have a pod, but do not.
+pub(super) fn offline_without_pod(node_pods: &[NodePods<'_>]) -> usize {
+    let offline = node_pods.iter().filter(|entry| entry.fit.is_desired && is_node_away(entry.node));
+    offline.filter(|entry| entry.pods.iter().all(|pod| node_name(pod).is_none())).count()
 }

@@ -127,11 +127,10 @@ fn offline_device_without_a_pod_is_not_pending() {
     let mut fixture = Fixture::new(&[], |_| {});
     fixture.nodes = vec![device("a", "Unknown")];
     fixture.settle();
-    let set = serde_json::from_value(json!({"metadata": {}, "status": fixture.status()})).unwrap();
-    let status = RolloutStatus::new(&set, &[], &[]);
+    let status = RolloutStatus::new(&fixture.set, &[], &[]);
     assert_eq!((status.pending, status.offline), (0, 1));
 
     fixture.nodes[0] = device("a", "True");
     assert_eq!(fixture.settle(), ["create a"]);
-    assert_eq!(fixture.status().conditions, None);
+    assert_eq!(offline_count(&fixture.set), 0);
 }

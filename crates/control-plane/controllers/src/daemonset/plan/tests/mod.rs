@@ -37,7 +37,15 @@ impl Fixture {
             revisions: World::shared(&self.world.revisions),
         };
         let before = self.world.pods.clone();
-        let summary = self.world.apply(&plan(&snapshot, at(100)));
+        let plan = plan(&snapshot, at(100));
+        let summary = self.world.apply(&plan);
+        for write in plan.writes() {
+            if let Write::Update { target, object, .. } = write
+                && target.resource.kind == "DaemonSet"
+            {
+                self.set.metadata = serde_json::from_value(object["metadata"].clone()).unwrap();
+            }
+        }
         if let Some(status) = self.world.status.take() {
             self.set.status = Some(serde_json::from_value(status).unwrap());
         }
