@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use coracle_client::controls::Fault;
+use coracle_device_rollout::prefetch::{self, Progress};
+use coracle_objects::action::{Plan, Write};
 use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -109,6 +111,35 @@ async fn offline_node_retains_pods_without_blocking_rollouts() -> Result<()> {
     wait_for_pod_fields(&cluster, "db-1", &image).await?;
     let updated = [("/status/updatedNumberScheduled", json!(2)), ("/status/numberAvailable", json!(2))];
     wait_for_fields(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &updated).await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_node_prefetches_images_and_reports_invalid_ones() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let spec = "{containers: [{name: c, image: coracle.local/samples/hello}]}";
+    cluster.apply(&format!("{{apiVersion: v1, kind: Pod, metadata: {{name: web}}, spec: {spec}}}")).await?;
+    let pods: Api<Pod> = Api::default_namespaced(cluster.client());
+
+    for (image, is_valid) in [("INVALID", false), ("coracle.local/samples/toolbox", true)] {
+        let next =
+            serde_json::from_value(serde_json::json!({"containers": [{"name": "c", "image": image}]}))?;
+        let progress = eventually("the prefetch to finish", || async {
+            let pod = pods.get("web").await?;
+            ensure!(coracle_testkit::pod_is_ready(&pod));
+
+            let mut plan = Plan::default();
+            let progress = prefetch::sync(&pod, Some(&next), &mut plan);
+            if let Some(Write::Update { object, .. }) = plan.writes().next() {
+                pods.replace("web", &Default::default(), &serde_json::from_value(object.clone())?).await?;
+            }
+            ensure!(!matches!(progress, Progress::Pending(_)), "{progress:?}");
+            Ok(progress)
+        })
+        .await?;
+        ensure!((progress == Progress::Done) == is_valid, "{image}: {progress:?}");
+    }
     cluster.stop().await;
     Ok(())
 }

@@ -47,3 +47,6 @@ pub const UPLINK: &str = "network.coracle.dev/uplink";
 
 /// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
 pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";
+
+/// Label with the name of the App that an object belongs to.
+pub const APP_LABEL: &str = "apps.coracle.dev/app";

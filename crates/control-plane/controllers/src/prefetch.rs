@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coracle_client::Informer;
-use coracle_device_rollout::{PREFETCHED, prefetched_message};
-use coracle_json::ToJson as _;
-use coracle_objects::action::{Plan, Write};
+use coracle_device_rollout::prefetch::{self, Progress};
+use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
-use coracle_objects::well_known::PREFETCH;
-use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec};
+use coracle_objects::well_known::APP_LABEL;
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
 /// The names of the autonomous nodes that run any of `pods`.
 pub(crate) fn devices(nodes: &Informer<Node>, pods: &[Arc<Pod>]) -> BTreeSet<String> {
@@ -26,82 +25,33 @@ pub(crate) fn devices(nodes: &Informer<Node>, pods: &[Arc<Pod>]) -> BTreeSet<Str
 /// whether the pod must keep running. Pods that are not ready, which includes those on offline nodes, need not.
 pub(crate) fn sync(pod: &Pod, next: Option<&PodSpec>, devices: &BTreeSet<String>, plan: &mut Plan) -> bool {
     let is_on_device = node_name(pod).is_some_and(|name| devices.contains(name));
-    if !is_on_device || !object::is_active(pod) || !object::is_ready(pod) {
+    // The App controller prefetches for its own pods.
+    let belongs_to_app = object::label(&pod.metadata, APP_LABEL).is_some();
+    if !is_on_device || belongs_to_app {
         return false;
     }
-    let request = pod.spec.as_ref().zip(next).and_then(|(current, next)| request(current, next));
-    let text = match request.as_ref().map(PodSpec::to_json).transpose() {
-        Ok(text) => text,
-        Err(error) => {
-            plan.write(Write::unencodable(pod, &error));
-            return true;
-        }
-    };
-    if object::annotation(&pod.metadata, PREFETCH) != text.as_deref() {
-        let mut changed = pod.clone();
-        let annotations = changed.metadata.annotations.get_or_insert_default();
-        annotations.remove(PREFETCH);
-        annotations.extend(text.map(|text| (PREFETCH.to_owned(), text)));
-        // The Deployment controller's role does not allow patching pods.
-        plan.write(Write::update(&changed));
-    }
-    let reported = object::pod_condition(pod, PREFETCHED).filter(|one| one.status == "True");
-    request
-        .is_some_and(|request| reported.is_none_or(|one| one.message != Some(prefetched_message(&request))))
-}
-
-/// The containers of `next` whose images the node may lack.
-fn request(current: &PodSpec, next: &PodSpec) -> Option<PodSpec> {
-    // A node can read only the Secrets of its pods, so such a pull could never succeed.
-    let readable = current.image_pull_secrets.as_deref().unwrap_or_default();
-    if next.image_pull_secrets.iter().flatten().any(|secret| !readable.contains(secret)) {
-        return None;
-    }
-    let needed = all_containers(next).filter(|new| {
-        new.image_pull_policy.as_deref() == Some("Always")
-            || all_containers(current).all(|old| old.image != new.image)
-    });
-    let containers: Vec<Container> = needed
-        .map(|new| Container {
-            name: new.name.clone(),
-            image: new.image.clone(),
-            image_pull_policy: new.image_pull_policy.clone(),
-            ..Container::default()
-        })
-        .collect();
-    (!containers.is_empty()).then(|| PodSpec { containers, ..PodSpec::default() })
-}
-
-fn all_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
-    spec.init_containers.iter().flatten().chain(&spec.containers)
+    prefetch::sync(pod, next, plan) != Progress::Done
 }
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::core::v1::PodCondition;
-
     use super::*;
     use crate::testing::{MakePod, template};
 
     #[test]
-    fn ready_pod_on_a_device_waits_for_the_requested_images() {
+    fn only_pods_on_devices_that_belong_to_no_app_wait() {
         let devices = BTreeSet::from(["device".to_owned()]);
         let next = template(&[], "v2").spec;
-        for (node, reported, waits) in
-            [("device", "v2", false), ("device", "v3", true), ("server", "v3", false)]
+        for (node, label, waits) in
+            [("device", "app", true), ("server", "app", false), ("device", APP_LABEL, false)]
         {
-            let condition = PodCondition {
-                type_: PREFETCHED.to_owned(),
-                status: "True".to_owned(),
-                message: template(&[], reported).spec.as_ref().map(prefetched_message),
-                ..PodCondition::default()
-            };
-            let pod = MakePod::new("web").node(node).ready(0).with(|pod| {
-                pod.status.get_or_insert_default().conditions.get_or_insert_default().push(condition);
-            });
+            let labels = Some([(label.to_owned(), "web".to_owned())].into());
+            let pod =
+                MakePod::new("web").node(node).ready(0).with(|pod| pod.metadata.labels = labels).build();
+
             let mut plan = Plan::default();
-            assert_eq!(sync(&pod.build(), next.as_ref(), &devices, &mut plan), waits, "{node} {reported}");
-            assert_eq!(plan.writes().count(), usize::from(node == "device"));
+            assert_eq!(sync(&pod, next.as_ref(), &devices, &mut plan), waits, "{node} {label}");
+            assert_eq!(plan.writes().count(), usize::from(waits));
         }
     }
 }

@@ -6,13 +6,14 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod prefetch;
 pub mod status;
 
 use coracle_objects::autonomy::{is_pod_away, is_serving_offline};
 use coracle_objects::object;
 use coracle_objects::pod::health::{self, FailureReason};
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::Pod;
 
 /// Label of a DaemonSet's pods and ControllerRevisions: the hash of the revision.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
@@ -32,9 +33,6 @@ pub const MIN_READY: &str = "coracle.dev/update-min-ready-seconds";
 pub const CONFIRMED: &str = "coracle.dev/UpdateConfirmed";
 /// Condition of a DaemonSet's pod: a container has exited without being asked to. It stays true after a restart.
 pub const CRASHED: &str = "coracle.dev/Crashed";
-/// Pod condition: whether the node has the images in [`PREFETCH`](coracle_objects::well_known::PREFETCH).
-/// If so, its message is [`prefetched_message`].
-pub const PREFETCHED: &str = "coracle.dev/Prefetched";
 
 /// The progress of a DaemonSet's rollout on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,13 +107,6 @@ pub fn crash_in_rollout<'a>(set: &DaemonSet, pod: &'a Pod) -> Option<&'a str> {
     }
     let condition = object::pod_condition(pod, CRASHED).filter(|condition| condition.status == "True")?;
     Some(condition.message.as_deref().unwrap_or_default())
-}
-
-/// The message of a true [`PREFETCHED`] condition, which identifies the request.
-#[must_use]
-pub fn prefetched_message(request: &PodSpec) -> String {
-    let images: Vec<&str> = request.containers.iter().filter_map(|one| one.image.as_deref()).collect();
-    format!("Pulled and compiled {}", images.join(", "))
 }
 
 /// Why one of a node's `pods` fails the update of that node.

@@ -4,10 +4,10 @@ pub(crate) mod plan;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
+use coracle_device_rollout::prefetch::is_involved;
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::object;
-use coracle_objects::well_known::PREFETCH;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -56,7 +56,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
                 }
                 Delta::Added(_) => false,
             };
-            if ended || object::annotation(&change.object().metadata, PREFETCH).is_some() {
+            let prefetches = is_involved(change.object()) || change.old().is_some_and(|old| is_involved(old));
+            if ended || prefetches {
                 enqueue_recreating(&known_sets, &recreated, change.object(), queue);
             }
         })

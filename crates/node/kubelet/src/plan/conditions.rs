@@ -1,7 +1,7 @@
 //! The pod conditions that a kubelet owns: PodReadyToStartContainers, Initialized, ContainersReady and Ready,
 //! and PodScheduled once the pod has come to its node. Conditions of others are left as they are.
 
-use coracle_device_rollout::PREFETCHED;
+use coracle_device_rollout::prefetch::PREFETCHED;
 use coracle_objects::pod::health::{FailureReason, IMAGE_PULL_FAILING};
 use coracle_objects::pod::reason;
 use jiff::Timestamp;

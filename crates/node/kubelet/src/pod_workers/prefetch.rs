@@ -5,9 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_device_rollout as rollout;
+use coracle_device_rollout::prefetch::PREFETCHED;
 use coracle_json::FromJson as _;
 use coracle_objects::object;
+use coracle_objects::pod::health::FailureReason;
 use coracle_objects::well_known::PREFETCH;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use tokio::sync::watch;
@@ -38,7 +39,7 @@ pub(super) fn sync(
     let is_active = !state.deleted && object::is_active(&state.pod);
     let Some(request) = object::annotation(&state.pod.metadata, PREFETCH).filter(|_| is_active) else {
         *slot = None;
-        state.memory.conditions.remove(rollout::PREFETCHED);
+        state.memory.conditions.remove(PREFETCHED);
         return;
     };
     slot.take_if(|running| running.request != request);
@@ -49,7 +50,7 @@ pub(super) fn sync(
         Prefetch { request: request.to_owned(), progress, _task: AbortOnDropHandle::new(tokio::spawn(task)) }
     });
     let progress = running.progress.borrow().clone();
-    state.memory.conditions.insert(rollout::PREFETCHED, progress);
+    state.memory.conditions.insert(PREFETCHED, progress);
 }
 
 /// Retries until the node has all images. `state` is a copy.
@@ -64,9 +65,10 @@ async fn run(
         progress.send_replace(condition);
         workers.pods.wake(&entry.id.uid);
     };
+    let invalid = FailureReason::InvalidImage.as_str();
     let mut spec = match PodSpec::from_json(&request) {
         Ok(spec) => spec,
-        Err(error) => return report(pending("Invalid", format!("invalid {}: {error}", PREFETCH))),
+        Err(error) => return report(pending(invalid, format!("invalid {}: {error}", PREFETCH))),
     };
     // Only the pod's own credentials have passed admission.
     spec.image_pull_secrets = state.pod.spec.as_ref().and_then(|own| own.image_pull_secrets.clone());
@@ -85,14 +87,19 @@ async fn run(
                 failed => failed,
             };
             let Err(error) = result else { break };
-            report(pending(error.reason, error.message));
+            let reason = if error.is_invalid_image { invalid } else { error.reason };
+            report(pending(reason, error.message));
             tokio::time::sleep(Duration::from_secs(delay_s.unsigned_abs())).await;
             delay_s = IMAGE_PULL.max_s.min(delay_s * 2);
             // Fetch the pull secrets again, in case they were fixed.
             state.since = tokio::time::Instant::now();
         }
     }
-    report(ExtraCondition { is_true: true, reason: "Pulled", message: rollout::prefetched_message(&spec) });
+
+    let images: Vec<&str> =
+        spec.containers.iter().filter_map(|container| container.image.as_deref()).collect();
+    let message = format!("Pulled and compiled {}", images.join(", "));
+    report(ExtraCondition { is_true: true, reason: "Pulled", message });
 }
 
 fn pending(reason: &'static str, message: String) -> ExtraCondition {
