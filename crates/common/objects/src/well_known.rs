@@ -50,3 +50,7 @@ pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";
 
 /// Label with the name of the App that an object belongs to.
 pub const APP_LABEL: &str = "apps.coracle.dev/app";
+
+/// Pod annotation. If it is `true`, the kubelet reports the condition
+/// [`TRIGGERS_WORKING`](crate::pod::health::TRIGGERS_WORKING).
+pub const REPORT_TRIGGERS: &str = "coracle.dev/report-triggers";

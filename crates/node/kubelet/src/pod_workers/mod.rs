@@ -15,6 +15,7 @@ mod start;
 mod status;
 mod stop;
 mod timing;
+mod triggers;
 mod update;
 mod worker;
 

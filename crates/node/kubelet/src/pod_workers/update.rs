@@ -14,12 +14,12 @@ use coracle_objects::pod::reason::UPDATE_FAILED;
 use coracle_util::durable;
 use tokio::time::Instant;
 
-use super::PodWorkers;
 use super::worker::PodState;
+use super::{PodWorkers, triggers};
 use crate::checkpoint;
 use crate::plan::backoff::add_millis;
 use crate::plan::update::{CrashDetector, Phase, Trial, Triggers};
-use crate::plan::{ContainerPhase, Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
+use crate::plan::{Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
 use crate::pods::{PodEntry, PodManager};
 
 /// The interval between syncs while a pod is on trial or waits for the other one, in milliseconds.
@@ -28,9 +28,6 @@ const POLL_MS: i64 = 200;
 const RETRY_MS: i64 = 10_000;
 /// How long a suspended pod waits at startup for its replacement to be restored too.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
-const TRIGGER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How much of a handler's error is reported, in characters.
-const TRIGGER_ERROR_CHARS_MAX: usize = 512;
 
 /// A worker's state of the updates that its pod takes part in.
 #[derive(Clone, Default)]
@@ -172,7 +169,8 @@ pub(super) async fn advance(
         && rollout::is_unconfirmed(&pod)
         && let Some((started_at, trial)) = state.update.trial.as_deref()
     {
-        phase = Box::pin(triggers(workers, state)).await.next_phase(started_at.elapsed() >= trial.deadline);
+        let triggers = Box::pin(triggers::check(workers, state)).await.unwrap_or_else(Triggers::Failing);
+        phase = triggers.next_phase(started_at.elapsed() >= trial.deadline);
     }
     let Some(phase) = phase else { return false };
     let is_switch = phase == Phase::Trial(0);
@@ -260,30 +258,6 @@ fn next_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState, plan: &
         return has_stopped.then(|| Phase::next_trial(starts));
     };
     trial.observe(&state.pod, &state.containers, is_ready, started_at.elapsed())
-}
-
-/// The worst state of the pod's triggers. Readiness does not reflect it, so that a bad message cannot stop HTTP traffic.
-async fn triggers(workers: &PodWorkers, state: &PodState) -> Triggers {
-    let mut worst = Triggers::Working;
-    if workers.node.facts().runtime_name != coracle_cri::RUNTIME_NAME {
-        return worst;
-    }
-    for record in &state.containers {
-        if record.state != ContainerPhase::Running || state.rules.simulation(&record.name).is_some() {
-            continue;
-        }
-        let command = vec![coracle_cri::TRIGGER_STATUS_COMMAND.to_owned()];
-        let found = match workers.runtime.exec(&record.id, command, TRIGGER_STATUS_TIMEOUT).await {
-            Ok(output) if output.exit_code == 0 => Triggers::Working,
-            Ok(output) if output.exit_code == 1 => Triggers::Failing(
-                String::from_utf8_lossy(&output.stdout).chars().take(TRIGGER_ERROR_CHARS_MAX).collect(),
-            ),
-            Ok(_) => Triggers::Untested,
-            Err(error) => Triggers::Failing(format!("failed to check container {}: {error}", record.name)),
-        };
-        worst = worst.max(found);
-    }
-    worst
 }
 
 /// Stores a phase. Before the predecessor stops, everything that the replacement needs is made durable too.

@@ -21,7 +21,7 @@ use super::prefetch::{self, Prefetch};
 use super::status::ReportedStatus;
 use super::timing::SyncTiming;
 use super::update::{self, UpdateState};
-use super::{PodWorkers, execute, image, refresh};
+use super::{PodWorkers, execute, image, refresh, triggers};
 use crate::config::Config;
 use crate::events::EventRecorder;
 use crate::logs::files;
@@ -203,8 +203,10 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
             state.memory.hold = Some(Hold::Shutdown);
         }
         update::report_crash(workers, state);
+        let next_trigger_check = triggers::report(workers, state).await;
 
         let mut next = next_plan(&workers.node, &workers.pods, state, written);
+        next.requeue_at = earliest(next.requeue_at, next_trigger_check);
         record_events(&workers.events, entry, state, &next);
         publish_endpoint(&workers.config, entry, state, &next);
         timing.record_status(&workers.node, entry, next.status.as_ref());

@@ -53,3 +53,36 @@ async fn failed_message_is_retried_and_reaches_the_next_release() {
     let error = machine.try_run("coracle run spin.toml --scale-to-zero 1m").unwrap_err();
     assert!(format!("{error:#}").contains("need a running pod"), "{error:#}");
 }
+
+#[tokio::test]
+async fn pod_condition_reports_whether_handlers_work() {
+    let Some(machine) = Cluster::local(&[], &[]) else { return };
+    let working = include_str!("handler.wat");
+    let trapping = working.replace("(call $print (i32.const 32) (i32.const 5))", "unreachable");
+    for (name, handler, schedule, expected) in [
+        ("working", working, "* * * * * *", "True Working"),
+        ("trapping", &trapping, "* * * * * *", "False Failing"),
+        ("rare", working, "0 0 0 29 2 *", "False Untested"),
+    ] {
+        machine.write(
+            "spin.toml",
+            &format!(
+                "spin_manifest_version = 2
+             application.name = '{name}'
+             trigger.cron = [{{component = 'c', cron_expression = '{schedule}'}}]
+             component.c.source = 'handler.wasm'"
+            ),
+        );
+        fs::write(machine.path("handler.wasm"), typed_module(handler, include_str!("handler.wit"))).unwrap();
+        machine.run("coracle run spin.toml");
+
+        let pods = format!("pods -l app.kubernetes.io/name={name}");
+        let condition = r#".items[*].status.conditions[?(@.type=="coracle.dev/TriggersWorking")]"#;
+        let report = format!(
+            "kubectl annotate --overwrite {pods} coracle.dev/report-triggers=true
+             kubectl get {pods} -o jsonpath='{{{condition}.status}} {{{condition}.reason}}'"
+        );
+        machine.until(&report, expected).await;
+        machine.run(&format!("kubectl wait {pods} --for condition=Ready --timeout 0"));
+    }
+}
