@@ -340,6 +340,44 @@ async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_workload_holds_requests_while_its_pod_terminates_and_afterward() -> Result<()> {
+    // The hook keeps the terminating pod serving until it is deleted by force.
+    let manifest = |replicas, timeout| {
+        let annotations =
+            format!("scale.coracle.dev/paused: 'true', scale.coracle.dev/activation-timeout: {timeout}");
+        application(replicas, 1, &annotations)
+            .replace("      containers:", "      terminationGracePeriodSeconds: 600\n      containers:")
+            .replace(
+                "{name: hello, image:",
+                "{name: hello, lifecycle: {preStop: {sleep: {seconds: 600}}}, image:",
+            )
+    };
+    let (cluster, nodes) = start(1, &manifest(1, "1s")).await?;
+    let http = nodes[0][0];
+    wait_for_http_status(http, 200).await?;
+
+    cluster.apply(&manifest(0, "1s")).await?;
+    let timeout = wait_for_http_status(http, 503).await?;
+    ensure!(timeout.contains("no pod became ready in time"), "{timeout}");
+    let [old] = &pods(&cluster, "app").await?[..] else { anyhow::bail!("expected only the terminating pod") };
+
+    let old = old.metadata.name.as_deref().unwrap_or_default();
+    Api::<Pod>::default_namespaced(cluster.client())
+        .delete(old, &DeleteParams::default().grace_period(0))
+        .await?;
+    ensure!(get(http, "/").await?.1.contains("no pod became ready in time"));
+    ensure!(pods(&cluster, "app").await?.is_empty(), "a request scaled the workload up");
+
+    // The request is either held already, or arrives before the new pod is ready.
+    let scaled_up = manifest(1, "1m").replace("600", "1");
+    let (response, applied) = tokio::join!(get(http, "/"), cluster.apply(&scaled_up));
+    applied?;
+    ensure!(response?.0 == 200);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_reports_activation_failure() -> Result<()> {
     let annotations = "scale.coracle.dev/idle-time: 1m, scale.coracle.dev/activation-timeout: 1s";
     let nowhere = application(1, 1, annotations)

@@ -35,8 +35,21 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Pod annotation: a partial pod spec in JSON, whose images the kubelet pulls and compiles.
 pub const PREFETCH: &str = "coracle.dev/prefetch";
 
-/// On a workload: after how long without load it is scaled to zero. Without it the other annotations have no effect.
+/// On a workload: after how long without load it is scaled to zero. Without it or [`SCALING_PAUSED`], the other
+/// scaling annotations have no effect.
 pub const IDLE_TIME: &str = "scale.coracle.dev/idle-time";
+
+/// On a workload. If it is `true`, the workload is not scaled, but nodes hold requests while it has no ready pod.
+pub const SCALING_PAUSED: &str = "scale.coracle.dev/paused";
+
+/// On a workload: how long nodes hold a request.
+pub const ACTIVATION_TIMEOUT: &str = "scale.coracle.dev/activation-timeout";
+
+/// On a workload: the most replicas that load can scale it to.
+pub const MAX_REPLICAS: &str = "scale.coracle.dev/max-replicas";
+
+/// On a Service, by the scale-to-zero controller: how nodes hold its requests, as JSON.
+pub const ACTIVATION: &str = "scale.coracle.dev/activation";
 
 /// Annotation on the `default/kubernetes` EndpointSlice: the comma-separated host sockets (`ip:port`) that
 /// its addresses map to, in order.

@@ -18,7 +18,7 @@ use coracle_objects::action::{Plan, ResourceType, TargetObject};
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
-use coracle_routing::services::activation::ACTIVATION;
+use coracle_objects::well_known::ACTIVATION;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;

@@ -39,6 +39,12 @@ impl Backend {
         if let Some((selector, pods)) = self.selector.zip(pods) {
             selector.add_endpoints(&mut service, pods, node);
         }
+        if self.activation.as_ref().is_some_and(|activation| activation.is_paused) {
+            // A terminating pod could be killed in the middle of a request that can wait for the next pod.
+            for port in &mut service.ports {
+                port.endpoints.retain(|endpoint| endpoint.ready);
+            }
+        }
         if self.prefers_local {
             service.prefer_local(node);
         }

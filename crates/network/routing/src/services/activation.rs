@@ -6,11 +6,10 @@
 use std::time::Duration;
 
 use coracle_objects::object;
+use coracle_objects::well_known::ACTIVATION;
 use k8s_openapi::api::core::v1::Service;
 use serde::{Deserialize, Serialize};
 
-/// On a Service, by the controller: its [`Activation`] as JSON.
-pub const ACTIVATION: &str = "scale.coracle.dev/activation";
 /// The longest time that a request is held. Longer timeouts are cut to it.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Maximum ignored paths, and ignored user agents, that each request is compared with.
@@ -34,6 +33,10 @@ pub struct Activation {
     /// How many requests each pod handles at a time, if its template limits that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
+    /// Whether scaling is paused, so that another controller can replace the pods. Gateways then hold requests instead
+    /// of sending them to a terminating pod.
+    #[serde(default, rename = "paused", skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
     /// Why no pod can start, if the workload is scaled up and the cause is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

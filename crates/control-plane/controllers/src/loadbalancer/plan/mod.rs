@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
-use coracle_routing::services::activation::ACTIVATION;
+use coracle_objects::well_known::ACTIVATION;
 use coracle_routing::services::load_balancer::{NODE_ADDRESS, VIRTUAL_ADDRESS, ingress, is_ours};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;

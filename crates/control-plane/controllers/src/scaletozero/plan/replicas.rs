@@ -1,6 +1,6 @@
 //! A workload's replica count. It scales up immediately, down to the peak demand within the stabilization
 //! window, and to zero after the idle time. With a HorizontalPodAutoscaler, this only scales to zero and back
-//! to `minReplicas`. A workload on autonomous nodes never scales to zero.
+//! to `minReplicas`. A workload on autonomous nodes never scales to zero, and a paused one is never scaled.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub struct History {
     replicas: i32,
     /// Pods that the load needed.
     needed: i32,
-    /// Whether it had load, was being rolled out, or was on an autonomous node.
+    /// Whether it had load, was being rolled out, was paused, or was on an autonomous node.
     is_active: bool,
     active_at: Timestamp,
     /// When all of its pods were last needed, or their number changed.
@@ -88,7 +88,8 @@ impl History {
             snapshot.concurrency.unwrap_or(0).div_ceil(settings.target_concurrency.unsigned_abs().into());
         let needed = i32::try_from(needed).unwrap_or(i32::MAX).min(settings.max_replicas);
         // The idle time starts when it leaves autonomous nodes, so that replacing a pod does not scale it to zero.
-        let is_active = needed > 0 || is_rolling_out || snapshot.is_on_autonomous_node;
+        let is_active =
+            needed > 0 || is_rolling_out || settings.activation.is_paused || snapshot.is_on_autonomous_node;
         let mut next = Self {
             replicas,
             needed,
@@ -115,6 +116,10 @@ impl History {
 /// The desired replica count. Requeues for when the idle time or stabilization window expires.
 fn desired_replicas(snapshot: &WorkloadSnapshot, history: &History, now: Timestamp, plan: &mut Plan) -> i32 {
     let Workload { replicas, ref settings, is_rolling_out, .. } = snapshot.workload;
+    if settings.activation.is_paused {
+        return replicas;
+    }
+
     let mut has_passed = |since: Timestamp, time: Duration| {
         let end = after(since, time);
         if now < end {
@@ -145,11 +150,9 @@ fn desired_replicas(snapshot: &WorkloadSnapshot, history: &History, now: Timesta
 }
 
 fn rescale(plan: &mut Plan, workload: &Workload, replicas: i32, concurrency: u64) {
-    let mut patch = json!({"spec": {"replicas": replicas}});
-    // Only scaling down can do harm from a stale view, and a conflict would delay a request that waits.
-    if replicas < workload.replicas {
-        patch["metadata"] = json!({"resourceVersion": workload.resource_version});
-    }
+    // The workload may have been paused meanwhile. After a conflict, the change that caused it triggers a new plan.
+    let patch =
+        json!({"metadata": {"resourceVersion": workload.resource_version}, "spec": {"replicas": replicas}});
     plan.write(Write::Patch {
         target: workload.target.clone(),
         part: WrittenPart::Scale,

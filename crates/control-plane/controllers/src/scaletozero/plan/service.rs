@@ -8,7 +8,8 @@ use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::pod::health::{self, FailureReason};
 use coracle_objects::pod::reason::CRASH_LOOP_BACK_OFF;
-use coracle_routing::services::activation::{ACTIVATION, Activation};
+use coracle_objects::well_known::ACTIVATION;
+use coracle_routing::services::activation::Activation;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::json;
 

@@ -4,12 +4,15 @@
 use std::time::Duration;
 
 use coracle_objects::object;
-use coracle_objects::well_known::IDLE_TIME;
+use coracle_objects::well_known::{ACTIVATION_TIMEOUT, IDLE_TIME, MAX_REPLICAS, SCALING_PAUSED};
 use coracle_routing::services::activation::{Activation, TIMEOUT_MAX};
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 const PREFIX: &str = "scale.coracle.dev/";
+const TARGET_CONCURRENCY: &str = "scale.coracle.dev/target-concurrency";
+const IGNORED_PATHS: &str = "scale.coracle.dev/ignored-paths";
+const IGNORED_USER_AGENTS: &str = "scale.coracle.dev/ignored-user-agents";
 
 /// Requests and connections for one pod, as in Knative.
 const TARGET_CONCURRENCY_DEFAULT: i32 = 100;
@@ -23,7 +26,7 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A workload's scale-to-zero settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Settings {
-    /// `None` if invalid: the workload then never scales to zero.
+    /// `None` if missing or invalid: the workload then never scales to zero.
     pub(super) idle_time: Option<Duration>,
     pub(super) target_concurrency: i32,
     pub(super) max_replicas: i32,
@@ -33,9 +36,13 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Parses the annotations; `None` if there is no idle time annotation.
+    /// Parses the annotations; `None` if the workload has no idle time and is not paused.
     pub(super) fn of(meta: &ObjectMeta) -> Option<Self> {
-        object::annotation(meta, IDLE_TIME)?;
+        let is_paused = object::annotation(meta, SCALING_PAUSED).map(str::trim) == Some("true");
+        if !is_paused && object::annotation(meta, IDLE_TIME).is_none() {
+            return None;
+        }
+
         let mut settings = Self {
             idle_time: None,
             target_concurrency: TARGET_CONCURRENCY_DEFAULT,
@@ -44,7 +51,8 @@ impl Settings {
             problems: Vec::new(),
         };
         for (key, value) in meta.annotations.iter().flatten() {
-            if let Some(Err(problem)) = key.strip_prefix(PREFIX).map(|name| settings.set(name, value.trim()))
+            if key.starts_with(PREFIX)
+                && let Err(problem) = settings.set(key, value.trim())
             {
                 settings.problems.push(format!("{key}: {problem}"));
             }
@@ -52,22 +60,26 @@ impl Settings {
         Some(settings)
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        match name {
-            "idle-time" => self.idle_time = Some(duration(value, IDLE_TIME_MIN, IDLE_TIME_MAX)?),
-            "target-concurrency" => self.target_concurrency = count(value)?,
-            "max-replicas" => self.max_replicas = count(value)?,
-            "activation-timeout" => {
+    fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
+        match key {
+            SCALING_PAUSED => {
+                self.activation.is_paused =
+                    value.parse().map_err(|_| format!("invalid value {value:?}: expected true or false"))?;
+            }
+            IDLE_TIME => self.idle_time = Some(duration(value, IDLE_TIME_MIN, IDLE_TIME_MAX)?),
+            TARGET_CONCURRENCY => self.target_concurrency = count(value)?,
+            MAX_REPLICAS => self.max_replicas = count(value)?,
+            ACTIVATION_TIMEOUT => {
                 self.activation.timeout = duration(value, Duration::from_secs(1), TIMEOUT_MAX)?
             }
-            "ignored-paths" => {
+            IGNORED_PATHS => {
                 let (paths, others) = list(value).partition(|path| path.starts_with('/'));
                 self.activation.ignored_paths = paths;
                 if let Some(other) = others.first() {
                     return Err(format!("invalid path {other:?}: expected a leading slash"));
                 }
             }
-            "ignored-user-agents" => self.activation.ignored_user_agents = list(value).collect(),
+            IGNORED_USER_AGENTS => self.activation.ignored_user_agents = list(value).collect(),
             _ => return Err("unknown setting".to_owned()),
         }
         Ok(())

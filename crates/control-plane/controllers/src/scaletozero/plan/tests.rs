@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_objects::action::{Action, Patch, ResourceType, Severity};
-use coracle_routing::services::activation::{ACTIVATION, Activation};
+use coracle_objects::well_known::ACTIVATION;
+use coracle_routing::services::activation::Activation;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, PodSpec, Service};
 use serde_json::{Value, json};
@@ -171,14 +172,30 @@ fn reports_invalid_setting_and_still_scales_up() {
         ("activation-timeout", "1h", "\"1h\" is not between 1s and 600s"),
         ("target-concurrency", "0", "\"0\" is not a positive number"),
         ("ignored-paths", "/a, b", "invalid path \"b\": expected a leading slash"),
+        ("paused", "yes", "invalid value \"yes\": expected true or false"),
         ("min-replicas", "1", "unknown setting"),
     ] {
         let snapshot =
             WorkloadSnapshot { concurrency: Some(1), ..snapshot(workload(0, &[(name, value)], json!([]))) };
         let plan = plan_workload(&snapshot, at(0)).plan;
         assert_eq!(warnings(&plan), [format!("scale.coracle.dev/{name}: {problem}")]);
-        assert_eq!(patch(&plan), Some(&json!({"spec": {"replicas": 1}})));
+        assert_eq!(patch(&plan).unwrap()["spec"]["replicas"], 1);
     }
+}
+
+#[test]
+fn paused_workload_is_never_scaled() {
+    for (replicas, load) in [(0, 1), (1, 1000), (3, 0)] {
+        let mut snapshot = snapshot(workload(replicas, &[("paused", "true")], json!([])));
+        assert_eq!(run(&mut snapshot, &[(0, load), (1000, load)]), [], "{replicas} {load}");
+    }
+}
+
+#[test]
+fn scale_up_fails_if_the_workload_has_changed() {
+    let workload = Workload { resource_version: Some("7".to_owned()), ..workload(0, &[], json!([])) };
+    let plan = plan_workload(&WorkloadSnapshot { concurrency: Some(1), ..snapshot(workload) }, at(0)).plan;
+    assert_eq!(patch(&plan), Some(&json!({"metadata": {"resourceVersion": "7"}, "spec": {"replicas": 1}})));
 }
 
 #[test]
