@@ -12,7 +12,7 @@ use coracle_testkit::eventually;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Event, Secret};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use rustls::ClientConfig;
@@ -70,6 +70,55 @@ async fn cluster_ca_signs_only_for_development() -> Result<()> {
     ensure!(secrets.get_opt("forged").await?.is_none());
     cluster.event("own", "SecretNotOwned").await?;
     ensure!(text(&secrets.get("own").await?, "tls.crt")? == "mine");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broken_tls_entries_have_separate_events_and_block_no_others() -> Result<()> {
+    let with_hosts = |namespace: &str, hosts: &[&str]| {
+        let annotations = json!({"gateway.coracle.dev/issuer": "cluster"});
+        let mut object: Value = serde_json::from_str(&ingress("app", "", annotations)).unwrap();
+        let http = object["spec"]["rules"][0]["http"].take();
+        object["metadata"]["namespace"] = namespace.into();
+        object["spec"]["rules"] = hosts.iter().map(|host| json!({"host": host, "http": http})).collect();
+        object["spec"]["tls"] =
+            hosts.iter().map(|host| json!({"hosts": [host], "secretName": host})).collect();
+        object.to_string()
+    };
+    let cluster = Cluster::start().await?;
+    cluster.apply(&with_hosts("kube-public", &["b.test", "c.test"])).await?;
+    cluster.apply(&web("default")).await?;
+    cluster.apply(&with_hosts("default", &["a.example.com", "b.test", "c.test", "d.localhost"])).await?;
+
+    let secrets = Api::<Secret>::default_namespaced(cluster.client());
+    let issued = eventually("a certificate", || async { Ok(secrets.get("d.localhost").await?) }).await?;
+    let client = tls::client(None, &text(&issued, "ca.crt")?)?;
+    wait_for_response(&cluster, "d.localhost/", Some(&client), "Hello from").await?;
+
+    let events = Api::<Event>::default_namespaced(cluster.client());
+    eventually("an event for each entry", || async {
+        let selected = ListParams::default().fields("involvedObject.kind=Ingress,source=gateway-issuer");
+        let mut found = Vec::new();
+        for event in events.list(&selected).await? {
+            let field_path = event.involved_object.field_path.unwrap_or_default();
+            found.push(format!("{field_path} {}", event.reason.unwrap_or_default()));
+        }
+        found.sort();
+
+        // A conflict is reported for both the route and the certificate.
+        let expected = [
+            "spec.tls{a.example.com} CannotIssue",
+            "spec.tls{b.test} HostConflict",
+            "spec.tls{b.test} HostConflict",
+            "spec.tls{c.test} HostConflict",
+            "spec.tls{c.test} HostConflict",
+            "spec.tls{d.localhost} Issued",
+        ];
+        ensure!(found == expected, "{found:?}");
+        Ok(())
+    })
+    .await?;
     cluster.stop().await;
     Ok(())
 }

@@ -35,17 +35,28 @@ pub fn host_owners(
     HostOwners::new(classes, claims)
 }
 
-/// Describes the first name that an Ingress may not use, if there is one.
-pub fn conflict(ingress: &Ingress, owners: &HostOwners) -> Option<String> {
-    names(ingress).into_iter().find_map(|name| {
+/// A name that an Ingress may not use.
+#[derive(Debug)]
+pub struct Conflict {
+    /// The host or path.
+    pub name: String,
+    /// The message for an event.
+    pub message: String,
+}
+
+/// Lists the names that an Ingress may not use.
+pub fn conflicts(ingress: &Ingress, owners: &HostOwners) -> Vec<Conflict> {
+    let conflicts = names(ingress).into_iter().filter_map(|name| {
         let name = name.strip_prefix(CERTIFICATE).unwrap_or(&name);
         let denial = owners.check(name, claimant(ingress)).err()?;
-        Some(match name {
+        let message = match name {
             ANY => format!("The default certificate is ignored: {denial}"),
             path if path.starts_with('/') => format!("Path {path} without a host is not served: {denial}"),
             host => format!("Host {host} is not served: {denial}"),
-        })
-    })
+        };
+        Some(Conflict { name: name.to_owned(), message })
+    });
+    conflicts.collect()
 }
 
 /// [`served::is_served`] for untyped objects.

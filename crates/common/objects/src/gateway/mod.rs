@@ -22,3 +22,9 @@ pub const SIMULATED: &str = "gateway.coracle.dev/simulated-controller";
 pub const WATCH_WITHOUT_CLASS: &str = "watch-ingress-without-class";
 /// On an Ingress or a Gateway: `acme` or `cluster`.
 pub const ISSUER: &str = "gateway.coracle.dev/issuer";
+
+/// The `involvedObject.fieldPath` of events about the `tls` entry of an Ingress that names this Secret.
+#[must_use]
+pub fn tls_field_path(secret_name: &str) -> String {
+    format!("spec.tls{{{secret_name}}}")
+}

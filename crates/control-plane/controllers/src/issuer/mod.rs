@@ -306,6 +306,7 @@ mod tests {
             hosts: ["a.localhost".to_owned()].into(),
             issuer: Ok(Issuer::Cluster),
             regarding: ObjectReference::default(),
+            app: None,
         };
         let secrets = issuer.informers.get::<Secret>();
         assert!(issuer.reconcile(request, &HostOwners::default(), &secrets).await.unwrap() >= earliest);

@@ -11,16 +11,17 @@ use std::sync::Arc;
 use coracle_host_ownership::owners::HostOwners;
 use coracle_host_ownership::served;
 use coracle_objects::action::Write;
-use coracle_objects::gateway::ISSUER;
+use coracle_objects::gateway::{ISSUER, tls_field_path};
 use coracle_objects::object;
 use coracle_objects::object::annotation;
+use coracle_objects::well_known::APP_LABEL;
 use coracle_routing::gateway::api::objects::Objects;
 use coracle_routing::gateway::copies::{AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use sha2::{Digest as _, Sha256};
 
 pub use self::ledger::Ledger;
@@ -76,6 +77,16 @@ pub struct Request {
     pub issuer: Result<Issuer, String>,
     /// The oldest requester, which gets the events.
     pub regarding: ObjectReference,
+    /// The App that controls the oldest requester, and therefore owns the Secret.
+    pub app: Option<AppOwner>,
+}
+
+/// The App that an Ingress belongs to.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AppOwner {
+    /// The value of [`APP_LABEL`].
+    label: String,
+    reference: OwnerReference,
 }
 
 /// A certificate's hosts, `notBefore` and `notAfter`.
@@ -109,7 +120,11 @@ pub fn requests(
         let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()).take(REQUESTS_MAX);
         let named =
             entries.filter_map(|tls| Some((tls.secret_name.clone()?, tls.hosts.clone().unwrap_or_default())));
-        all.extend(requests_of(&**ingress, named, has_acme));
+        for (created, mut request) in requests_of(&**ingress, named, has_acme) {
+            request.regarding.field_path = Some(tls_field_path(&request.secret));
+            request.app = AppOwner::of(&ingress.metadata);
+            all.push((created, request));
+        }
     }
     for (gateway, _) in objects.our_gateways() {
         all.extend(requests_of(gateway, gateway.own_tls_secrets(), has_acme));
@@ -157,6 +172,7 @@ fn requests_of<K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta>
         hosts: hosts.into_iter().collect(),
         issuer: issuer.clone(),
         regarding: regarding.clone(),
+        app: None,
     };
     secrets.map(|named| (meta.creation_timestamp.as_ref().map(|time| time.0), request(named))).collect()
 }
@@ -251,6 +267,10 @@ impl Request {
         (secret.metadata.namespace, secret.metadata.name) =
             (Some(self.namespace.clone()), Some(self.secret.clone()));
         secret.type_ = Some("kubernetes.io/tls".to_owned());
+        if let Some(app) = &self.app {
+            app.mark(&mut secret.metadata);
+        }
+
         let issuer = if authority.issuer == Issuer::Acme { "acme" } else { "cluster" };
         let annotations = [
             ("cert-manager.io/alt-names", self.hosts.iter().cloned().collect::<Vec<_>>().join(",")),
@@ -277,6 +297,31 @@ impl Request {
         }
         if existing.is_some() { Write::update(&secret) } else { Write::create(&secret) }
     }
+}
+
+impl AppOwner {
+    fn of(ingress: &ObjectMeta) -> Option<Self> {
+        let label = object::label(ingress, APP_LABEL)?.to_owned();
+        let reference = object::controller_of(ingress).filter(|owner| is_app(owner))?.clone();
+        Some(Self { label, reference })
+    }
+
+    /// Makes the App the controller of a Secret, in place of an earlier App. Any other controller retains the Secret.
+    fn mark(&self, secret: &mut ObjectMeta) {
+        if object::controller_of(secret).is_some_and(|owner| !is_app(owner)) {
+            return;
+        }
+        secret.labels.get_or_insert_default().insert(APP_LABEL.to_owned(), self.label.clone());
+
+        let owners = secret.owner_references.get_or_insert_default();
+        owners.retain(|owner| !is_app(owner));
+        owners.push(self.reference.clone());
+    }
+}
+
+fn is_app(owner: &OwnerReference) -> bool {
+    let group = owner.api_version.split_once('/').map(|(group, _)| group);
+    owner.kind == "App" && group == Some("apps.coracle.dev")
 }
 
 /// A new certificate.

@@ -28,6 +28,7 @@ fn request(names: &str) -> Request {
         hosts: hosts(names),
         issuer: Ok(Issuer::Acme),
         regarding: ObjectReference::default(),
+        app: None,
     }
 }
 
@@ -65,6 +66,35 @@ fn references_to_one_secret_share_a_certificate() {
     for (has_acme, expected) in [(true, "own lego manager"), (false, "own")] {
         let requests = requests(&ingresses, &classes, &Objects::default(), has_acme);
         assert_eq!(requests.into_iter().map(|request| request.hosts).collect::<Vec<_>>(), [hosts(expected)]);
+    }
+}
+
+#[test]
+fn secret_belongs_to_the_app_that_controls_the_ingress() {
+    let class = json!({"metadata": {"name": "ours"}, "spec": {"controller": CONTROLLER}});
+    let classes = [Arc::new(serde_json::from_value(class).unwrap())];
+    let issued = Issued { chain_pem: "a.test".into(), key_pem: "key".into() };
+    for (api_version, label, is_owned) in [
+        ("apps.coracle.dev/v1", APP_LABEL, true),
+        ("apps.coracle.dev/v1", "app", false),
+        ("example.com/v1", APP_LABEL, false),
+    ] {
+        let owner = |uid| json!([{"apiVersion": api_version, "kind": "App", "name": "web", "uid": uid, "controller": true}]);
+        let ingress = json!({
+            "metadata": {"annotations": {ISSUER: "cluster"}, "labels": {label: "web"}, "ownerReferences": owner("new")},
+            "spec": {"ingressClassName": "ours", "tls": [{"secretName": "tls", "hosts": ["a.test"]}]},
+        });
+        let ingresses = [Arc::new(serde_json::from_value(ingress).unwrap())];
+        let request = requests(&ingresses, &classes, &Objects::default(), false).remove(0);
+
+        let existing =
+            serde_json::from_value(json!({"metadata": {"ownerReferences": owner("old")}})).unwrap();
+        let Write::Update { object, .. } = request.write_secret(CLUSTER, Some(&existing), &issued) else {
+            panic!("expected an update")
+        };
+        let metadata = &object["metadata"];
+        assert_eq!(metadata["labels"][APP_LABEL] == "web", is_owned, "{api_version} {label}");
+        assert_eq!(metadata["ownerReferences"], owner(if is_owned { "new" } else { "old" }));
     }
 }
 
