@@ -8,18 +8,18 @@ use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_json::FromJson;
+use coracle_apps_types::App;
+use coracle_json::{FromJson, ToJson};
 use futures::future::BoxFuture;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Request, Response, request};
 use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::Resource;
-use k8s_openapi::api::apps::v1::Deployment;
 use kube::api::ObjectList;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::id::{AppId, MANAGED_BY};
+use crate::id::AppId;
 
 /// Maximum size of a response from the API server, in bytes. A larger one fails the request.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -89,9 +89,9 @@ impl<'a> Caller<'a> {
         self.server.authorize(verb, (K::GROUP, K::URL_PATH_SEGMENT), namespace, name).await
     }
 
-    /// Checks that the user may access the application's data. A user who can deploy code can do that anyway.
-    pub(crate) async fn may_access_data(&self, id: &AppId) -> Result<(), Status> {
-        self.may::<Deployment>("patch", &id.namespace, Some(&id.name)).await
+    /// Checks that the user may change the application, which includes access to its data.
+    pub(crate) async fn may_change(&self, id: &AppId) -> Result<(), Status> {
+        self.may::<App>("patch", &id.namespace, Some(&id.name)).await
     }
 }
 
@@ -112,14 +112,6 @@ impl Client {
     /// A client with all permissions. Authorize the user before returning what it reads.
     pub(crate) fn privileged(&self) -> Self {
         Self::system(self.handler.clone())
-    }
-
-    pub(crate) fn as_user(&self, user: UserInfo) -> Self {
-        Self { handler: self.handler.clone(), user }
-    }
-
-    pub(crate) fn user(&self) -> &UserInfo {
-        &self.user
     }
 
     /// A client for watches.
@@ -153,17 +145,17 @@ impl Client {
         Ok(list.items.into_iter().map(Arc::new).collect())
     }
 
-    /// Lists the objects of all namespaces page by page, and returns those that `is_wanted` accepts.
-    pub(crate) async fn find<K: Resource + FromJson + Clone>(
+    /// Lists the objects of all namespaces page by page, and returns what `select` takes from them.
+    pub(crate) async fn find<K: Resource + FromJson + Clone, T>(
         &self,
-        is_wanted: impl Fn(&K) -> bool,
-    ) -> Result<Vec<Arc<K>>, Status> {
+        select: impl Fn(&K) -> Option<T>,
+    ) -> Result<Vec<T>, Status> {
         let mut found = Vec::new();
         let mut token = String::new();
         loop {
             let path = format!("{}?limit={PAGE_OBJECTS}&continue={token}", collection_path::<K>(None));
             let page: ObjectList<K> = decode(&self.send(Request::get(path), Body::empty()).await?)?;
-            found.extend(page.items.into_iter().filter(&is_wanted).map(Arc::new));
+            found.extend(page.items.iter().filter_map(&select));
             match page.metadata.continue_.filter(|next| !next.is_empty()) {
                 Some(next) => token = form_urlencoded::byte_serialize(next.as_bytes()).collect(),
                 None => return Ok(found),
@@ -171,44 +163,19 @@ impl Client {
         }
     }
 
-    /// Applies one of the application's objects with server-side apply, and returns the result.
-    pub(crate) async fn apply<K: Resource + FromJson>(
-        &self,
-        id: &AppId,
-        object: &Value,
-        is_dry_run: bool,
-    ) -> Result<Arc<K>, Status> {
-        let dry_run = if is_dry_run { "&dryRun=All" } else { "" };
-        let path = named_path::<K>(id, object["metadata"]["name"].as_str().unwrap_or_default());
-        let path = format!("{path}?fieldManager={}&force=true{dry_run}", MANAGED_BY.1);
-        let request = Request::patch(path).header(CONTENT_TYPE, "application/apply-patch+yaml");
-        decode(&self.send(request, object.to_string().into()).await?).map(Arc::new)
+    /// Creates an object in the application's namespace, and returns the result.
+    pub(crate) async fn create<K: Resource + FromJson + ToJson>(&self, id: &AppId, object: &K) -> Result<K, Status> {
+        let request = Request::post(collection_path::<K>(Some(&id.namespace))).header(CONTENT_TYPE, "application/json");
+        decode(&self.send(request, object.to_json().map_err(Status::internal)?.into()).await?)
     }
 
-    /// Creates an object in the application's namespace.
-    pub(crate) async fn create<K: Resource>(
-        &self,
-        id: &AppId,
-        object: &Value,
-        is_dry_run: bool,
-    ) -> Result<(), Status> {
-        let path = collection_path::<K>(Some(&id.namespace)) + if is_dry_run { "?dryRun=All" } else { "" };
-        let request = Request::post(path).header(CONTENT_TYPE, "application/json");
-        self.send(request, object.to_string().into()).await.map(drop)
-    }
-
-    /// Applies a JSON merge patch to the object at a path.
-    pub(crate) async fn merge(&self, path: &str, patch: &Value) -> Result<(), Status> {
-        let request = Request::patch(path).header(CONTENT_TYPE, "application/merge-patch+json");
-        self.send(request, patch.to_string().into()).await.map(drop)
-    }
-
-    /// Deletes the object at a path, if it exists. `options` are `DeleteOptions`.
-    pub(crate) async fn delete(&self, path: &str, options: &Value) -> Result<(), Status> {
+    /// Deletes the object at a path, if it has this UID. Returns whether it existed.
+    pub(crate) async fn delete(&self, path: &str, uid: Option<&str>) -> Result<bool, Status> {
         let request = Request::delete(path).header(CONTENT_TYPE, "application/json");
+        let options = json!({"preconditions": {"uid": uid}, "propagationPolicy": "Background"});
         match self.send(request, options.to_string().into()).await {
-            Err(status) if status.code != 404 => Err(status),
-            _ => Ok(()),
+            Err(status) if status.code == 404 => Ok(false),
+            result => result.map(|_| true),
         }
     }
 
@@ -261,6 +228,6 @@ async fn collect(body: Body) -> Result<Bytes, Status> {
     Ok(Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(Status::internal)?.to_bytes())
 }
 
-fn decode<T: FromJson>(body: &[u8]) -> Result<T, Status> {
+pub(crate) fn decode<T: FromJson>(body: &[u8]) -> Result<T, Status> {
     T::from_slice(body).map_err(Status::internal)
 }

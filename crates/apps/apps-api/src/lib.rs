@@ -1,86 +1,55 @@
-//! The applications API: deploys a WebAssembly module with one request. `coracle run` and the console are its
-//! clients, and `openapi.json` describes it.
+//! The applications API: deploys a WebAssembly module with one request. `coracle run`, `coracle app` and the console
+//! are its clients, and `openapi.json` describes it.
 //!
-//! An application is a Deployment, a Service and an Ingress with the same name. Every change creates a `release`:
+//! It is a thin layer over the `App` object, which the App controller releases. [`Service`] accepts requests, and
+//! `routes` passes them to these modules:
 //!
-//! 1. `change` derives the release from the request, using `upload`, `images` and `sources`.
-//! 2. `deploy` checks it with dry runs, and adds it to the `journal`.
-//! 3. On every server, `runner` watches its trial pod and then its rollout. `steps` makes the writes in between.
-//! 4. If the client asks for it, `wait` waits for the outcome, and `probe` confirms that a gateway routes to it.
-//!
-//! [`Service`] accepts requests, and `routes` passes them to these modules and to those for logs and data.
+//! - `deploy` stores an upload, writes the App, and watches its status.
+//! - `application` describes an App and its releases.
+//! - `runs` starts a job.
+//! - `logs` and `data` reach what is on nodes and in the store.
 //!
 //! # Invariants
 //!
-//! - Any server can handle any request, and can continue any deployment.
-//! - An application's objects are written as the caller, and only with the application's lock.
-//! - A request that fails validation, authorization or admission changes nothing but `managedFields`.
-//! - A Deployment gets pods only from a template that has passed a trial.
+//! - Any server can handle any request. Nothing here continues a deployment.
+//! - The App is written as the caller, so RBAC, admission and auditing apply.
+//! - Everything else is read or written with the server's permissions, after the caller's permission on the App has been
+//!   checked.
+//! - A request that fails validation, authorization or admission does not change the App.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod app;
-mod backups;
+mod application;
 mod caller;
-mod change;
+mod data;
 mod deploy;
-mod hosts;
 mod id;
-mod images;
-mod journal;
-mod keyvalue;
 mod logs;
-mod manage;
-mod objects;
-mod options;
-mod ownership;
-mod probe;
 mod query;
-mod release;
 mod request;
 mod response;
-mod restore;
-mod retention;
-mod rollout;
 mod routes;
-mod runner;
-mod runtime_config;
-mod schedules;
+mod runs;
 mod service;
-mod snapshot;
-mod sources;
-mod sql;
-mod staged;
-mod steps;
-mod upload;
-mod urls;
-mod volume;
-mod wait;
-mod watch;
 
-pub use app::{App, State};
-pub use backups::{Backup, BackupList, VolumeBackups};
+pub use application::{Application, ReleaseState, ReleaseSummary, State};
 pub use caller::{ApiServer, Handler};
-pub use id::{AppId, NAME_LABEL};
-pub use images::release_images;
-pub use journal::{JournalChange, JournalStore};
-pub use keyvalue::{KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
-pub use options::{Issuer, Options};
-pub use release::{Release, ReleaseState};
-pub use restore::Restored;
-pub use rollout::pod_failure;
+pub use data::backups::{Backup, BackupList, VolumeBackups};
+pub use data::keyvalue::{KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
+pub use data::restore::Restored;
+pub use deploy::images::release_images;
+pub use id::AppId;
+pub use query::invalid_setting;
 pub use service::{Config, Service};
 
 /// The `reason` of errors that clients can act on, in addition to those of Kubernetes.
 pub mod reason {
     /// 422: the body is not a module that the runtime can run.
     pub const INVALID_MODULE: &str = "InvalidModule";
-    /// 409: an object that this API did not create has the application's name.
-    pub const NAME_CONFLICT: &str = "NameConflict";
-    /// 409: another Ingress or namespace has one of the hosts.
-    pub const HOST_CONFLICT: &str = "HostConflict";
+    /// 409: an object that is not part of an application has the application's name.
+    pub const NAME_CONFLICT: &str = coracle_apps_types::reason::NAME_CONFLICT;
     /// 422: the release did not become healthy. An earlier one continues to serve.
     pub const ROLLOUT_FAILED: &str = "RolloutFailed";
-    /// 504: the release was accepted, and its deployment continues.
+    /// 504: the change was accepted, and its release continues. The cause tells what it waits for.
     pub const ROLLOUT_TIMEOUT: &str = "RolloutTimeout";
 }

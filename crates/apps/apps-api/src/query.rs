@@ -4,10 +4,12 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use coracle_api::status::Status;
+use coracle_apps_types::settings::{self, Change};
+use coracle_apps_types::validation::InvalidSetting;
 
 /// How long to wait for a rollout unless the request specifies it.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
-/// The longest wait for a rollout, which holds several watches. Longer timeouts get 400.
+/// The longest wait for a rollout, which holds a watch. Longer timeouts get 400.
 const WAIT_MAX: Duration = Duration::from_secs(1800);
 
 /// The parameters that have not been consumed yet.
@@ -60,6 +62,20 @@ impl Query {
         }
     }
 
+    /// Consumes the settings, and `unset` if the request allows it.
+    pub(crate) fn change(&mut self, allows_unset: bool) -> Result<Change, Status> {
+        let mut change = Change::default();
+        for setting in settings::ALL {
+            change.set.extend(self.all(setting.parameter).into_iter().map(|text| (setting, text)));
+        }
+        if allows_unset {
+            for text in self.all("unset") {
+                change.add_unset(&text).map_err(|error| invalid_setting(&error))?;
+            }
+        }
+        Ok(change)
+    }
+
     /// 400 if a parameter was not consumed.
     pub(crate) fn finish(self) -> Result<(), Status> {
         self.0
@@ -71,4 +87,12 @@ impl Query {
 /// The error for an invalid parameter.
 pub(crate) fn invalid(name: &str, text: &str, expected: impl Display) -> Status {
     Status::bad_request(format!("invalid {name} {text:?}: expected {expected}"))
+}
+
+/// The error for an invalid setting. Its message names the parameter, and its cause names the field of the App.
+#[must_use]
+pub fn invalid_setting(error: &InvalidSetting) -> Status {
+    let parameter = settings::find(error.field).map_or(error.field, |setting| setting.parameter);
+    let cause = format!("{:?}: expected {}", error.value, error.expected);
+    invalid(parameter, &error.value, &error.expected).with_cause("FieldValueInvalid", cause, error.field)
 }

@@ -5,30 +5,28 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use coracle_api::status::{Details, Status};
+use coracle_apps_types::App;
 use coracle_images::Reference;
 use coracle_util::fair::Turns;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use http::request::Parts;
 use http::{Response, StatusCode};
-use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::json;
 
-use crate::app::App;
-use crate::backups::{BackupList, VolumeBackups, authorized_claim};
-use crate::caller::{Caller, Client};
-use crate::change::{Change, Update};
+use crate::application::{self, Application, ReleaseSummary};
+use crate::caller::{Caller, object_path};
+use crate::data::backups::{BackupList, VolumeBackups, authorized_claim};
+use crate::data::keyvalue::{self, KeyValueRequest, KeyValues};
+use crate::data::restore;
+use crate::data::sql::Sql;
+use crate::deploy::update::Update;
+use crate::deploy::upload::Uploads;
+use crate::deploy::{self, Edit, secrets, wait};
 use crate::id::{AppId, valid_label};
-use crate::images::Collector;
-use crate::journal::{Journal, Lock};
-use crate::keyvalue::{self, KeyValueRequest, KeyValues};
 use crate::logs::{self, LogRequest};
-use crate::options::Options;
 use crate::query::Query;
 use crate::response::{encode, ok, respond};
-use crate::snapshot::{DATA_PATH, Snapshot};
-use crate::sql::Sql;
-use crate::upload::Uploads;
-use crate::{deploy, manage, restore, sources, staged, wait};
+use crate::{data, runs};
 
 pub(crate) const PREFIX: &str = "/coracle/v1/namespaces/";
 const OPENAPI: &str = include_str!("openapi.json");
@@ -40,8 +38,6 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The state that requests share.
 pub(crate) struct Routes {
-    pub(crate) journal: Journal,
-    pub(crate) collector: Collector,
     key_values: Arc<dyn KeyValues>,
     backups: Arc<dyn VolumeBackups>,
     uploads: Uploads,
@@ -51,14 +47,11 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn new(
-        journal: Journal,
         key_values: Arc<dyn KeyValues>,
         backups: Arc<dyn VolumeBackups>,
     ) -> Self {
         let lists = Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX);
         Self {
-            journal,
-            collector: Collector::default(),
             key_values,
             backups,
             uploads: Uploads::new(),
@@ -79,9 +72,7 @@ impl Routes {
             ("GET", [""]) => Ok(respond(StatusCode::OK, "application/json", OPENAPI.into())),
             ("GET", [namespace, "apps"]) => {
                 query.finish()?;
-                caller.may::<Deployment>("list", valid_label("namespace", namespace)?, None).await?;
-                let _turn = self.lists.wait(namespace).await;
-                Ok(ok(&json!({"items": manage::list(caller, namespace).await?})))
+                self.list(caller, valid_label("namespace", namespace)?).await
             }
             (_, [namespace, "apps", name, rest @ ..]) => {
                 self.route_app(caller, &AppId::new(namespace, name)?, (parts, rest), query, body)
@@ -109,46 +100,54 @@ impl Routes {
         match (parts.method.as_str(), path) {
             ("GET", []) => {
                 let release = release(&mut query)?;
-                let timeout = wait_parameters(caller, id, query).await?;
-                Ok(ok(&json!(
-                    wait::finish(caller, id, self.read(caller, id).await?, release, timeout).await?
-                )))
+                let timeout = wait_parameters(query)?;
+                Ok(ok(&json!(wait::for_release(caller, application::get(caller, id).await?, release, timeout).await?)))
             }
-            (method @ ("PUT" | "PATCH"), []) => {
-                self.update(caller, id, method == "PUT", query, body).boxed().await
-            }
+            (method @ ("PUT" | "PATCH"), []) => self.update(caller, id, method == "PUT", query, body).boxed().await,
             ("DELETE", []) => self.delete(caller, id, query).await,
             ("GET", ["releases"]) => {
                 query.finish()?;
-                Ok(ok(&json!({"items": self.read(caller, id).await?.history.describe()})))
+                let history = application::history(caller, &application::get(caller, id).await?).await?;
+                Ok(ok(&json!({"items": ReleaseSummary::list(&history)})))
             }
             ("POST", ["rollback"]) => {
-                let release = release(&mut query)?;
-                let timeout = wait_parameters(caller, id, query).await?;
-                deploy::authorize(caller, id).await?;
-                self.submit(caller, id, Change::Rollback(release), timeout).await
+                let edit = Edit::Rollback(release(&mut query)?);
+                submit(caller, id, edit, wait_parameters(query)?).await
+            }
+            ("POST", ["restart"]) => submit(caller, id, Edit::Restart, wait_parameters(query)?).await,
+            ("POST", [action @ ("stop" | "start")]) => {
+                submit(caller, id, Edit::Suspend(*action == "stop"), wait_parameters(query)?).await
             }
             ("GET", ["secrets"]) => {
                 query.finish()?;
-                let names = match self.read(caller, id).await {
-                    Err(status) if status.code == 404 => staged::names(caller, id).await?.ok_or(status)?,
-                    snapshot => snapshot?.base_spec().secret_names,
-                };
-                Ok(ok(&json!({"items": names})))
+                Ok(ok(&json!({"items": application::get(caller, id).await?.status.secret_names})))
             }
-            ("PATCH", ["secrets"]) => self.update_secrets(caller, id, query, body).boxed().await,
+            ("PATCH", ["secrets"]) => {
+                let timeout = wait_parameters(query)?;
+                caller.may_change(id).await?;
+                submit(caller, id, Edit::Secrets(secrets::read_changes(body).await?), timeout).await
+            }
+            ("POST", ["runs"]) => {
+                let timeout = wait_parameters(query)?;
+                caller.may_change(id).await?;
+                let privileged = caller.privileged();
+                let job = runs::start(&privileged, &application::get(&privileged, id).await?).await?;
+                Ok(encode(StatusCode::CREATED, &json!(runs::describe(caller, id, &job, timeout).await?)))
+            }
+            ("GET", ["runs", job]) => {
+                let timeout = wait_parameters(query)?;
+                application::get(caller, id).await?;
+                Ok(ok(&json!(runs::describe(caller, id, job, timeout).await?)))
+            }
             ("GET", ["logs"]) => {
                 let request = LogRequest::parse(query)?;
-                let logs = logs::open(caller, id, self.read(caller, id).await?, &request).await?;
+                let logs = logs::open(caller, application::get(caller, id).await?, &request).await?;
                 Ok(respond(StatusCode::OK, "text/plain; charset=utf-8", logs))
             }
             (_, ["keyvalue", rest @ ..]) => {
-                caller.may_access_data(id).await?;
+                caller.may_change(id).await?;
                 let request = KeyValueRequest::parse(&parts.method, rest, query, body).await?;
-                let system = caller.privileged();
-                let snapshot = self.read(caller, id).await?;
-                let (content_type, body) =
-                    keyvalue::execute(&*self.key_values, &system, id, snapshot, request).await?;
+                let (content_type, body) = keyvalue::execute(&*self.key_values, &caller.privileged(), id, request).await?;
                 Ok(respond(StatusCode::OK, content_type, body))
             }
             ("POST", ["sql"]) => Ok(respond(
@@ -157,7 +156,7 @@ impl Routes {
                 self.sql.execute(caller, id, query, body).await?,
             )),
             ("POST", ["sql", "revert"]) => {
-                Ok(ok(&self.sql.revert(caller, &self.journal, Arc::clone(&self.backups), id, query).await?))
+                Ok(ok(&self.sql.revert(caller, &*self.backups, id, query).await?))
             }
             (method, ["backups", rest @ ..]) => {
                 query.finish()?;
@@ -166,7 +165,7 @@ impl Routes {
             ("POST", ["restore"]) => {
                 let restore = restore::handle(
                     caller,
-                    (&self.journal, &self.backups),
+                    &*self.backups,
                     id,
                     query,
                     (&parts.headers, body),
@@ -175,119 +174,76 @@ impl Routes {
             }
             (
                 _,
-                [] | ["releases" | "rollback" | "secrets" | "logs" | "sql" | "restore"] | ["sql", "revert"],
+                [] | ["releases" | "rollback" | "restart" | "stop" | "start" | "secrets" | "runs" | "logs" | "sql" | "restore"] | ["sql", "revert"] | ["runs", _],
             ) => Err(Status::method_unknown()),
             _ => Err(Status::no_such_path()),
         }
     }
 
-    /// Handles `PUT`, which replaces the options, and `PATCH`.
+    async fn list(&self, caller: &Caller<'_>, namespace: &str) -> Result<Response<Body>, Status> {
+        // Only a user of the namespace may take its turns.
+        caller.may::<App>("list", namespace, None).await?;
+        let _turn = self.lists.wait(namespace).await;
+        let mut items = Vec::new();
+        for app in caller.list::<App>(Some(namespace), "").await? {
+            items.push(application::describe(caller, &app).await?);
+        }
+        Ok(ok(&json!({"items": items})))
+    }
+
+    /// Handles `PUT`, which replaces the settings, and `PATCH`.
     async fn update(
         &self,
         caller: &Caller<'_>,
         id: &AppId,
-        replaces_options: bool,
+        replaces_settings: bool,
         mut query: Query,
         body: &mut Body,
     ) -> Result<Response<Body>, Status> {
         let image = |text: &str| text.parse::<Reference>().is_ok().then(|| text.to_owned());
         let mut update = Box::new(Update {
             image: query.one("image", "an image reference", image)?,
-            options: Options::parse(&mut query)?,
-            replaces_options,
-            unset: if replaces_options { Vec::new() } else { query.all("unset") },
-            client_address: caller.server.client_address(),
-            ..Update::default()
+            change: query.change(!replaces_settings)?,
+            replaces_settings,
+            package: None,
         });
         let is_dry_run = query.one("dryRun", "All", |text| (text == "All").then_some(()))?.is_some();
-        let timeout = wait_parameters(caller, id, query).await?;
+        let timeout = wait_parameters(query)?;
         if is_dry_run && timeout.is_some() {
             return Err(Status::bad_request("parameters dryRun and wait cannot be combined"));
         }
-        deploy::authorize(caller, id).await?;
-        let has_code = (replaces_options && update.image.is_none()) || has_content(body).await?;
+
+        caller.may_change(id).await?;
+        let has_code = (replaces_settings && update.image.is_none()) || has_content(body).await?;
         if has_code && update.image.is_some() {
             return Err(Status::bad_request("parameter image cannot be combined with a body"));
         }
         if has_code {
-            update.package =
-                Some(self.uploads.package(caller, id, self.uploads.receive(caller, id, body).await?).await?);
+            update.package = Some(self.uploads.package(caller, id, self.uploads.receive(caller, id, body).await?).await?);
         }
-        if is_dry_run {
-            let _turn = self.lists.wait(&id.namespace).await;
-            return Ok(ok(&json!(deploy::dry_run(caller, id, Change::Update(update)).boxed().await?)));
+        if !is_dry_run {
+            return submit(caller, id, Edit::Update(update), timeout).await;
         }
-        self.submit(caller, id, Change::Update(update), timeout).await
+        let written = deploy::write(caller, id, Edit::Update(update), true).boxed().await?;
+        let application = Application::new(&written.app, written.app.spec.clone());
+        Ok(ok(&json!(Application { warnings: written.warnings, ..application })))
     }
 
-    /// Creates a release, or stages the secret variables if the application does not exist yet.
-    async fn update_secrets(
-        &self,
-        caller: &Caller<'_>,
-        id: &AppId,
-        query: Query,
-        body: &mut Body,
-    ) -> Result<Response<Body>, Status> {
-        let timeout = wait_parameters(caller, id, query).await?;
-        deploy::authorize(caller, id).await?;
-        let secrets = sources::read_changes(body).await?;
-        if caller.get::<Deployment>(id).await?.is_none() {
-            let client = Client::clone(caller);
-            let app = id.clone();
-            let changes = secrets.clone();
-            let stage = async move { staged::update(&client, &app, changes).await };
-            if let Some(secret_names) = self.journal.exclusive(id, stage.boxed()).await? {
-                let AppId { namespace, name } = id.clone();
-                let app = App { name, namespace, secret_names, ..App::default() };
-                return Ok(encode(StatusCode::ACCEPTED, &json!(app)));
-            }
-        }
-        self.submit(caller, id, Change::Update(Box::new(Update { secrets, ..Update::default() })), timeout)
-            .await
-    }
-
-    async fn submit(
-        &self,
-        caller: &Caller<'_>,
-        id: &AppId,
-        change: Change,
-        timeout: Option<Duration>,
-    ) -> Result<Response<Body>, Status> {
-        let has_data_files = matches!(&change, Change::Update(update) if update.package.as_ref().is_some_and(|package| package.has_directory(DATA_PATH)));
-        let accepted = deploy::submit(caller, &self.journal, id, change).await?;
-        let mut app =
-            wait::finish(caller, id, self.read(caller, id).await?, Some(accepted.release), timeout).await?;
-        app.warnings.extend(accepted.warnings);
-        if has_data_files && (app.volume_claim.is_some() || app.options.volume_size().is_some()) {
-            app.warnings
-                .push(format!("the volume at {DATA_PATH} hides the uploaded files in that directory"));
-        }
-        Ok(encode(if accepted.is_new { StatusCode::CREATED } else { StatusCode::OK }, &json!(app)))
-    }
-
-    async fn delete(
-        &self,
-        caller: &Caller<'_>,
-        id: &AppId,
-        mut query: Query,
-    ) -> Result<Response<Body>, Status> {
+    /// The garbage collector deletes the objects that the App owns.
+    async fn delete(&self, caller: &Caller<'_>, id: &AppId, mut query: Query) -> Result<Response<Body>, Status> {
         let deletes_data = query.flag("deleteData")?;
         query.finish()?;
-        manage::authorize_deletion(caller, id, deletes_data).await?;
-        let client = Client::clone(caller);
-        let app = id.clone();
-        let key_values = Arc::clone(&self.key_values);
-        let delete = move |lock: Lock| async move {
-            let mut has_existed = manage::delete(&client, &app, deletes_data).await?;
-            lock.save(None).await?;
-            if deletes_data {
-                restore::delete_copies(&client.privileged(), &app.namespace, &app.claim_name()).await?;
-                has_existed |= key_values.delete_all(&app).await?;
-            }
-            if has_existed { Ok(()) } else { Err(manage::not_found(&app)) }
-        };
-        self.journal.with_lock(id, None, |lock| delete(lock).boxed()).await?;
-        self.collector.notify(id);
+        if deletes_data {
+            caller.may_change(id).await?;
+        }
+        let mut has_existed = caller.delete(&object_path::<App>(id), None).await?;
+        // The key-value stores of an unrelated workload with the same name must not be deleted.
+        if deletes_data && deploy::name_conflict(&caller.privileged(), id).await?.is_none() {
+            has_existed |= data::delete(&caller.privileged(), &*self.key_values, id).await?;
+        }
+        if !has_existed {
+            return Err(application::not_found(id));
+        }
         let details = Details { name: id.name.clone(), kind: "apps".to_owned(), ..Details::default() };
         Ok(ok(&json!(Status::success(Some(details)))))
     }
@@ -318,30 +274,27 @@ impl Routes {
             _ => Err(Status::no_such_path()),
         }
     }
-
-    async fn read(&self, caller: &Caller<'_>, id: &AppId) -> Result<Snapshot, Status> {
-        // Only a user of the namespace may take its turns.
-        caller.may::<Deployment>("get", &id.namespace, Some(&id.name)).await?;
-        let _turn = self.lists.wait(&id.namespace).await;
-        manage::get(caller, id).await
-    }
 }
 
-/// Consumes the last parameters. Returns how long to wait, if the caller wants to and is allowed to.
-async fn wait_parameters(
-    caller: &Caller<'_>,
-    id: &AppId,
-    mut query: Query,
-) -> Result<Option<Duration>, Status> {
+/// Writes the App, and describes it once the controller has acted.
+async fn submit(caller: &Caller<'_>, id: &AppId, edit: Edit, timeout: Option<Duration>) -> Result<Response<Body>, Status> {
+    caller.may_change(id).await?;
+    let written = deploy::write(caller, id, edit, false).boxed().await?;
+    let code = match written.app.spec.template.image.is_empty() {
+        true => StatusCode::ACCEPTED,
+        false if written.is_new => StatusCode::CREATED,
+        false => StatusCode::OK,
+    };
+    Ok(encode(code, &json!(wait::after_edit(caller, written, timeout).boxed().await?)))
+}
+
+/// Consumes the last parameters. Returns how long to wait, if at all.
+fn wait_parameters(mut query: Query) -> Result<Option<Duration>, Status> {
     let timeout = query.wait()?;
-    query.finish()?;
-    if timeout.is_some() {
-        wait::authorize(caller, id).await?;
-    }
-    Ok(timeout)
+    query.finish().map(|()| timeout)
 }
 
-fn release(query: &mut Query) -> Result<Option<u64>, Status> {
+fn release(query: &mut Query) -> Result<Option<u32>, Status> {
     query.one("release", "the number of a release", |text| text.parse().ok().filter(|number| *number > 0))
 }
 
@@ -365,12 +318,11 @@ async fn has_content(body: &mut Body) -> Result<bool, Status> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use coracle_apps_types::settings;
     use jiff::Timestamp;
     use serde_json::Value;
 
     use super::*;
-    use crate::options::NAMES;
-    use crate::release::Release;
 
     #[test]
     fn openapi_document_lists_every_option_and_field() {
@@ -379,7 +331,7 @@ mod tests {
         let fields = |name: &str| keys(&document["components"]["schemas"][name]["properties"]);
         for method in ["put", "patch"] {
             let operation = &document["paths"]["/coracle/v1/namespaces/{namespace}/apps/{name}"][method];
-            for name in NAMES {
+            for name in settings::ALL.iter().map(|setting| setting.parameter) {
                 let reference = json!({"$ref": format!("#/components/parameters/{name}")});
                 assert!(operation["parameters"].as_array().unwrap().contains(&reference), "{method} {name}");
                 assert_eq!(document["components"]["parameters"][name]["name"], name);
@@ -387,18 +339,16 @@ mod tests {
         }
         let text = || Some(String::new());
         let time = Some(Timestamp::UNIX_EPOCH);
-        let app = App {
+        let app = Application {
             message: text(),
             url: text(),
             serving_release: Some(1),
-            volume_claim: text(),
-            last_backup: time,
             warnings: vec![String::new()],
-            ..App::default()
+            ..Application::default()
         };
         assert_eq!(keys(&json!(app)), fields("App"));
         assert_eq!(
-            keys(&json!(Release { message: text(), served_at: time, ..Release::default() })),
+            keys(&json!(ReleaseSummary { reason: text(), message: text(), served_at: time, ..ReleaseSummary::default() })),
             fields("Release")
         );
     }

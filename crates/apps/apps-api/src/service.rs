@@ -1,4 +1,4 @@
-//! The applications API of one server: accepts requests and runs the background tasks.
+//! The applications API of one server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,20 +6,18 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_hint::Message;
 use futures::future::BoxFuture;
 use http::header::EXPECT;
 use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Limited};
-use tokio_util::sync::CancellationToken;
 
-use crate::backups::VolumeBackups;
-use crate::caller::{ApiServer, Caller, Client, Handler};
-use crate::journal::{Journal, JournalStore};
-use crate::keyvalue::KeyValues;
+use crate::caller::{ApiServer, Caller};
+use crate::data::backups::VolumeBackups;
+use crate::data::keyvalue::KeyValues;
 use crate::response::failure;
 use crate::routes::{PREFIX, Routes};
-use crate::{logs, restore, runner};
 
 const OPENAPI_PATH: &str = "/coracle/v1/openapi.json";
 /// How much of a rejected body is discarded, and for how long. A client that is still sending when the
@@ -29,8 +27,8 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the applications API needs from its server.
 pub struct Config {
-    /// Holds the deployments in progress.
-    pub journal: Arc<dyn JournalStore>,
+    /// Whether the API server serves Apps. If not, requests get 404.
+    pub has_apps: bool,
     /// The cluster's key-value stores.
     pub key_values: Arc<dyn KeyValues>,
     /// The backups of volumes.
@@ -39,29 +37,15 @@ pub struct Config {
 
 /// The applications API of one server.
 pub struct Service {
-    routes: Routes,
+    /// `None` in a cluster without Apps.
+    routes: Option<Routes>,
 }
 
 impl Service {
-    /// Creates the service. Deployments make progress only while some server [runs](Service::run) it.
+    /// Creates the service.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        Self { routes: Routes::new(Journal::new(config.journal), config.key_values, config.backups) }
-    }
-
-    /// Continues deployments and restores, collects images and tracks the nodes that have logs, until `shutdown` is canceled.
-    pub fn run(&self, handler: Handler, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-        let system = Client::system(handler);
-        let Routes { journal, collector, .. } = &self.routes;
-        let tasks = futures::future::join4(
-            runner::run(system.clone(), journal.clone(), collector.clone()),
-            collector.clone().run(system.clone(), journal.clone()),
-            restore::resume_interrupted(system.clone(), journal.clone()),
-            logs::record_nodes(system),
-        );
-        Box::pin(async move {
-            shutdown.run_until_cancelled(tasks).await;
-        })
+        Self { routes: config.has_apps.then(|| Routes::new(config.key_values, config.backups)) }
     }
 
     /// Whether `path` belongs to the applications API.
@@ -93,9 +77,10 @@ impl Service {
             return Self::unauthorized();
         }
         let (parts, mut body) = request.into_parts();
-        let result = match check_client(server.user(), &parts) {
-            Ok(()) => self.routes.route(&Caller::new(server), &parts, &mut body).await,
-            Err(status) => Err(status),
+        let result = match (check_client(server.user(), &parts), &self.routes) {
+            (Ok(()), Some(routes)) => routes.route(&Caller::new(server), &parts, &mut body).await,
+            (Ok(()), None) => Err(not_served()),
+            (Err(status), _) => Err(status),
         };
         // A client that sent `Expect` may not have started sending.
         if !body.is_end_stream() && !parts.headers.contains_key(EXPECT) {
@@ -103,6 +88,11 @@ impl Service {
         }
         result.unwrap_or_else(|status| failure(&status))
     }
+}
+
+fn not_served() -> Status {
+    let message = Message::new("this cluster replaces kind, k3s or envtest, and does not run applications");
+    Status::failure(404, "NotServed", message.hint("start a cluster with `coracle up`").to_string())
 }
 
 fn check_client(user: &UserInfo, parts: &Parts) -> Result<(), Status> {

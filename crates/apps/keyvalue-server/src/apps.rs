@@ -4,11 +4,9 @@ use coracle_api::status::Status;
 use coracle_apps_api::{AppId, KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
 use coracle_host_interfaces::keyvalue::cluster::{self, Operation};
 use coracle_host_interfaces::keyvalue::{KEY_BYTES_MAX, is_cluster_store};
-use coracle_keyvalue_scope::{application_name, is_node_local};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::StatusCode;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use prost::Message as _;
 
 use super::storage::{Owner, read_failure, write_failure};
@@ -18,15 +16,10 @@ use super::{Failure, KeyValueApi, VISITED_KEY_BYTES};
 const STORES_PER_PAGE: usize = 32;
 
 impl KeyValues for KeyValueApi {
-    fn execute<'a>(
-        &'a self,
-        namespace: &'a str,
-        pod: &'a ObjectMeta,
-        request: KeyValueRequest,
-    ) -> BoxFuture<'a, Result<KeyValueResponse, Status>> {
+    fn execute<'a>(&'a self, id: &'a AppId, request: KeyValueRequest) -> BoxFuture<'a, Result<KeyValueResponse, Status>> {
         async move {
-            let owner = self.owner(namespace, application_name(pod)).await.map_err(to_status)?;
-            self.execute_for(owner, request, is_node_local(pod) == Ok(true)).await.map_err(to_status)
+            let owner = self.owner(id.namespace(), id.name().to_owned()).await.map_err(to_status)?;
+            self.execute_for(owner, request).await.map_err(to_status)
         }
         .boxed()
     }
@@ -45,9 +38,8 @@ impl KeyValueApi {
         &self,
         owner: Owner,
         request: KeyValueRequest,
-        is_local: bool,
     ) -> Result<KeyValueResponse, Failure> {
-        let KeyValueRequest { store, key, operation, runtime_config } = request;
+        let KeyValueRequest { store, key, operation, runtime_config, is_node_local } = request;
         let operation = match operation {
             KeyValueOperation::ListStores => return self.list_stores(&owner, store).await,
             KeyValueOperation::ListKeys => Operation::List(()),
@@ -55,7 +47,7 @@ impl KeyValueApi {
             KeyValueOperation::Set(value) => Operation::Set(value),
             KeyValueOperation::Delete => Operation::Delete(()),
         };
-        check(&store, &key, &runtime_config, is_local)?;
+        check(&store, &key, &runtime_config, is_node_local)?;
         let missing = (StatusCode::NOT_FOUND, format!("key {key:?} not found in store {store:?}"));
         let request = cluster::Request { store, key, operation: Some(operation) };
         let encoded = self.operate(owner, request.encode_to_vec().into()).await?;

@@ -1,14 +1,12 @@
 //! Merges the logs of an application's current and deleted pods. Each line starts with its pod's name.
 //!
-//! Pods have a log group in the annotation [`RETAIN_LOGS_AS`], and kubelets retain their logs under it. An
+//! Pods have their App's UID in the annotation [`RETAIN_LOGS_AS`], and kubelets retain their logs under it. An
 //! earlier application with the same name therefore has separate logs.
 //!
-//! - `nodes` records which nodes have an application's logs.
 //! - `sources` reads the logs of pods and nodes, which overlap.
 //! - `lines` parses them and removes the duplicates.
 
 mod lines;
-mod nodes;
 mod sources;
 
 use std::collections::{BTreeMap, HashSet};
@@ -19,6 +17,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_apps_types::App;
 use coracle_client::{ObjectKey, await_condition, watch_objects};
 use coracle_objects::object;
 use coracle_objects::well_known::RETAIN_LOGS_AS;
@@ -26,18 +25,15 @@ use futures::FutureExt as _;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::runtime::watcher::{Config, Event};
 use tokio::sync::mpsc;
 
 use self::lines::{Cursors, Line, Log, Tail};
-pub(crate) use self::nodes::record_nodes;
 use self::sources::{Range, Sources};
 use crate::caller::{Caller, PAGE_OBJECTS};
-use crate::id::{AppId, is_managed};
+use crate::id::AppId;
 use crate::query::Query;
-use crate::snapshot::{Snapshot, log_group};
 
 /// Maximum pods whose logs are read at a time. Older pods are omitted, with a note.
 const PODS_MAX: usize = 10;
@@ -81,22 +77,18 @@ impl LogRequest {
     }
 }
 
-/// Opens the application's logs. 403 unless the caller may read the logs of the namespace's pods.
-pub(crate) async fn open(
-    caller: &Caller<'_>,
-    id: &AppId,
-    snapshot: Snapshot,
-    request: &LogRequest,
-) -> Result<Body, Status> {
-    let sources = Arc::new(Sources::new(caller, id, log_group(&snapshot.deployment).unwrap_or(&id.name)));
+/// Opens the application's logs. 403 unless the caller may change the App, or read the logs of the namespace's pods.
+pub(crate) async fn open(caller: &Caller<'_>, app: App, request: &LogRequest) -> Result<Body, Status> {
+    let id = AppId::of(&app);
+    let sources = Arc::new(Sources::new(caller, &id, object::uid(&app.metadata)));
     sources.authorize(request.pod.as_deref()).await?;
-    let nodes = nodes::read(&sources.privileged, &id.namespace, &sources.group).await?;
+    let pods = sources.privileged.list::<Pod>(Some(&id.namespace), &id.selector()).await?;
+    let nodes = app.status.log_nodes;
+
     let (output, mut lines) = mpsc::channel(BUFFERED_LINES);
-    let deployment = Arc::clone(&snapshot.deployment);
-    let request = request.clone();
-    let mut session = Session { sources, deployment, request, cursors: Cursors::default(), output };
-    session.check_pod(&snapshot.pods, &nodes).await?;
-    let logs = session.open_history(&snapshot.pods, nodes);
+    let mut session = Session { sources, request: request.clone(), cursors: Cursors::default(), output };
+    session.check_pod(&pods, &nodes).await?;
+    let logs = session.open_history(&pods, nodes);
     let writer = async move {
         session.write_history(logs).await;
         if session.request.follows {
@@ -114,7 +106,6 @@ pub(crate) async fn open(
 /// The state of one response.
 struct Session {
     sources: Arc<Sources>,
-    deployment: Arc<Deployment>,
     request: LogRequest,
     cursors: Cursors,
     output: mpsc::Sender<Vec<u8>>,
@@ -199,7 +190,7 @@ impl Session {
         let config = Config::default().labels(&id.selector()).page_size(PAGE_OBJECTS);
         let mut events = watch_objects::<Pod>(client.clone(), &id.namespace, config);
         let key = ObjectKey::new(id.namespace, id.name);
-        let mut deleted = await_condition::<Deployment>(client, key, |found| found.is_none()).boxed();
+        let mut deleted = await_condition::<App>(client, key, |found| found.is_none()).boxed();
         let mut waiting = BTreeMap::<String, String>::new();
         let mut active = HashSet::<String>::new();
         let mut logs = SelectAll::<BoxStream<'static, Followed>>::new();
@@ -249,14 +240,11 @@ impl Session {
 
     /// The name and the node of a pod, if it is scheduled and the request covers it.
     fn locate(&self, pod: &Pod) -> Option<(String, String)> {
-        let metadata = &pod.metadata;
         let name = object::name(&pod.metadata);
-        let is_earlier = object::annotation(metadata, RETAIN_LOGS_AS)
-            .is_some_and(|group| group != self.sources.group)
-            && metadata.creation_timestamp <= self.deployment.metadata.creation_timestamp;
+        let is_own = object::annotation(&pod.metadata, RETAIN_LOGS_AS) == Some(&self.sources.group);
         let is_wanted = self.request.pod.as_deref().is_none_or(|wanted| wanted == name);
         let node = pod.spec.as_ref()?.node_name.clone()?;
-        (is_managed(metadata) && is_wanted && !is_earlier).then(|| (name.to_owned(), node))
+        (is_own && is_wanted).then(|| (name.to_owned(), node))
     }
 
     /// `None` for a duplicate.

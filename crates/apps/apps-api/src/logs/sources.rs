@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_apps_types::GROUP;
 use coracle_json::FromJson as _;
 use coracle_objects::well_known::FAKE_NODE;
 use futures::FutureExt as _;
@@ -58,26 +59,28 @@ impl Sources {
         }
     }
 
-    /// 403 unless the caller may read the log of this pod, or of all pods in the namespace.
+    /// 403 unless the caller may change the App, or read the log of this pod or of all pods in the namespace.
     pub(super) async fn authorize(&self, pod: Option<&str>) -> Result<(), Status> {
-        let namespace = &self.id.namespace;
-        let name = pod.unwrap_or_default();
-        let review = json!({
-            "apiVersion": "authorization.k8s.io/v1",
-            "kind": "SelfSubjectAccessReview",
-            "spec": {"resourceAttributes":
-                {"verb": "get", "resource": "pods", "subresource": "log", "namespace": namespace, "name": name}},
-        });
-        let request = Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
-            .header(CONTENT_TYPE, "application/json");
-        let response = self.caller.send(request, review.to_string().into()).await?;
-        if Value::from_slice(&response).map_err(Status::internal)?["status"]["allowed"].as_bool()
-            == Some(true)
-        {
-            return Ok(());
+        let AppId { namespace, name } = &self.id;
+        let pod = pod.unwrap_or_default();
+        for attributes in [
+            json!({"verb": "get", "resource": "pods", "subresource": "log", "namespace": namespace, "name": pod}),
+            json!({"verb": "patch", "group": GROUP, "resource": "apps", "namespace": namespace, "name": name}),
+        ] {
+            let review = json!({
+                "apiVersion": "authorization.k8s.io/v1",
+                "kind": "SelfSubjectAccessReview",
+                "spec": {"resourceAttributes": attributes},
+            });
+            let request = Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
+                .header(CONTENT_TYPE, "application/json");
+            let response = self.caller.send(request, review.to_string().into()).await?;
+            if Value::from_slice(&response).map_err(Status::internal)?["status"]["allowed"] == true {
+                return Ok(());
+            }
         }
-        let message = format!("the user cannot get resource \"pods/log\" in the namespace {namespace:?}");
-        Err(Status::forbidden("", "pods", name, message))
+        let message = format!("the user can neither get resource \"pods/log\" in the namespace {namespace:?}, nor patch the App");
+        Err(Status::forbidden("", "pods", pod, message))
     }
 
     /// A pod's log. `flag` is `follow` or `previous`.
@@ -94,9 +97,12 @@ impl Sources {
         let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?container={name}&{query}{extra}");
         let this = Arc::clone(self);
         let node = node.to_owned();
+        let name = pod.to_owned();
         let opening = async move {
+            // A client that follows the logs may have lost its permission since.
+            this.authorize(Some(&name)).await?;
             this.online_node(&node).await?;
-            match this.caller.open(Request::get(path), Body::empty()).await {
+            match this.privileged.open(Request::get(path), Body::empty()).await {
                 // The container has not started yet, or its log is now a retained one.
                 Err(status) if matches!(status.code, 400 | 404) && flag != Some("previous") => {
                     Ok(Body::empty())

@@ -1,0 +1,196 @@
+//! The informers that snapshots are read from. Every lookup uses a key or an index, so its cost does not depend on the
+//! number of Apps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coracle_apps_types::names::{APP_LABEL, restore};
+use coracle_apps_types::{App, ConditionStatus, Release};
+use coracle_client::{Informer, Informers, Object, ObjectKey};
+use coracle_objects::autonomy::is_autonomous;
+use coracle_objects::gateway::INGRESS_PORTS;
+use coracle_objects::gateway::nodes::GatewayNode;
+use coracle_objects::object;
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+
+/// The index of objects by the App that they belong to, as `NAMESPACE/NAME`.
+const BY_APP: &str = "app";
+/// The index of Ingresses by each host, and by `.DOMAIN` for each domain above a host.
+const BY_HOST: &str = "app-host";
+/// The index of nodes with a usable gateway, in the two buckets below.
+const BY_GATEWAY: &str = "app-gateway";
+const ORDINARY: &str = "ordinary";
+const AUTONOMOUS: &str = "autonomous";
+/// The index of Apps by what they wait for or use outside their own objects. Its keys are built below.
+const BY_INTEREST: &str = "interest";
+const CONFLICTED: &str = "conflicted";
+const UNSETTLED: &str = "unsettled";
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Caches {
+    pub(crate) apps: Informer<App>,
+    pub(crate) releases: Informer<Release>,
+    pub(crate) secrets: Informer<Secret>,
+    pub(crate) deployments: Informer<Deployment>,
+    pub(crate) replica_sets: Informer<ReplicaSet>,
+    pub(crate) autoscalers: Informer<HorizontalPodAutoscaler>,
+    pub(crate) daemon_sets: Informer<DaemonSet>,
+    pub(crate) revisions: Informer<ControllerRevision>,
+    pub(crate) cron_jobs: Informer<CronJob>,
+    pub(crate) jobs: Informer<Job>,
+    pub(crate) pods: Informer<Pod>,
+    pub(crate) services: Informer<Service>,
+    pub(crate) endpoint_slices: Informer<EndpointSlice>,
+    pub(crate) ingresses: Informer<Ingress>,
+    pub(crate) classes: Informer<IngressClass>,
+    pub(crate) certificates: Informer<Secret>,
+    pub(crate) events: Informer<Event>,
+    pub(crate) claims: Informer<PersistentVolumeClaim>,
+    pub(crate) volumes: Informer<PersistentVolume>,
+    pub(crate) nodes: Informer<Node>,
+}
+
+impl Caches {
+    pub(crate) fn new(informers: &Informers) -> Self {
+        let caches = Self {
+            apps: informers.get(),
+            releases: by_label(informers.get()),
+            secrets: by_label(informers.get_filtered(Some(APP_LABEL), None)),
+            deployments: informers.get(),
+            replica_sets: by_label(informers.get()),
+            autoscalers: informers.get(),
+            daemon_sets: informers.get(),
+            revisions: by_label(informers.get()),
+            cron_jobs: by_label(informers.get()),
+            jobs: by_label(informers.get()),
+            pods: by_label(informers.get()),
+            services: informers.get(),
+            // An EndpointSlice has the labels of its Service.
+            endpoint_slices: by_label(informers.get()),
+            ingresses: informers.get(),
+            classes: informers.get(),
+            certificates: informers.get_filtered(None, Some("type=kubernetes.io/tls")),
+            events: informers.get_filtered(None, Some("involvedObject.kind=Ingress,type=Warning")),
+            claims: informers.get(),
+            volumes: informers.get(),
+            nodes: informers.get(),
+        };
+        caches.events.add_index(BY_APP, |event| Vec::from_iter(app_of_event(event).map(|key| key.to_string())));
+        caches.volumes.add_index(BY_APP, |volume| Vec::from_iter(app_of_volume(volume).map(|key| key.to_string())));
+        caches.ingresses.add_index(BY_HOST, host_keys);
+        caches.nodes.add_index(BY_GATEWAY, |node| {
+            let bucket = if is_autonomous(node) { AUTONOMOUS } else { ORDINARY };
+            Vec::from_iter(usable_gateway(node).map(|_| bucket.to_owned()))
+        });
+        caches.apps.add_index(BY_INTEREST, interests);
+        caches
+    }
+
+    /// The first gateway by name. One on a device, which may be offline at any time, is the last resort.
+    pub(crate) fn gateway(&self) -> Option<GatewayNode> {
+        let mut buckets = [ORDINARY, AUTONOMOUS].into_iter();
+        buckets.find_map(|bucket| usable_gateway(self.nodes.by_index(BY_GATEWAY, bucket).first()?))
+    }
+
+    /// The Ingresses with one of these hosts, with a wildcard above one, or with a host below a wildcard.
+    pub(crate) fn overlapping_ingresses(&self, hosts: &[String]) -> Vec<Arc<Ingress>> {
+        let mut found = BTreeMap::new();
+        for host in hosts {
+            let below = host.strip_prefix('*').map(str::to_owned);
+            let above = parent_domains(host).map(|domain| format!("*{domain}"));
+            for key in above.chain(below).chain([host.clone()]) {
+                let ingresses = self.ingresses.by_index(BY_HOST, &key);
+                found.extend(ingresses.into_iter().map(|ingress| (ObjectKey::of(&*ingress), ingress)));
+            }
+        }
+        found.into_values().collect()
+    }
+
+    /// The Apps that lack one of their hosts.
+    pub(crate) fn conflicted_apps(&self) -> Vec<Arc<App>> {
+        self.apps.by_index(BY_INTEREST, CONFLICTED)
+    }
+
+    /// The Apps whose release is in progress.
+    pub(crate) fn unsettled_apps(&self) -> Vec<Arc<App>> {
+        self.apps.by_index(BY_INTEREST, UNSETTLED)
+    }
+
+    /// The Apps whose status names this claim or certificate.
+    pub(crate) fn apps_using(&self, key: &ObjectKey) -> Vec<Arc<App>> {
+        self.apps.by_index(BY_INTEREST, &key.to_string())
+    }
+}
+
+/// The objects of an App, from an informer that [`Caches::new`] has indexed.
+pub(crate) fn of_app<K: Object>(informer: &Informer<K>, app: &ObjectKey) -> Vec<Arc<K>> {
+    informer.by_index(BY_APP, &app.to_string())
+}
+
+/// The App that an object's label names.
+pub(crate) fn app_of<K: Object>(object: &K) -> Option<ObjectKey> {
+    let metadata = object.meta();
+    Some(ObjectKey::new(metadata.namespace.as_deref()?, object::label(metadata, APP_LABEL)?))
+}
+
+/// An App's Ingress has the App's name.
+pub(crate) fn app_of_event(event: &Event) -> Option<ObjectKey> {
+    Some(ObjectKey::new(event.metadata.namespace.as_deref()?, event.involved_object.name.as_deref()?))
+}
+
+/// The App that a volume is being restored for.
+pub(crate) fn app_of_volume(volume: &PersistentVolume) -> Option<ObjectKey> {
+    object::label(&volume.metadata, restore::STATE)?;
+    let namespace = volume.spec.as_ref()?.claim_ref.as_ref()?.namespace.as_deref()?;
+    Some(ObjectKey::new(namespace, object::label(&volume.metadata, APP_LABEL)?))
+}
+
+/// A gateway that has opened its HTTP and HTTPS ports.
+pub(crate) fn usable_gateway(node: &Node) -> Option<GatewayNode> {
+    let is_open = |gateway: &GatewayNode, port| gateway.ports.node.get(port).is_some_and(Option::is_some);
+    GatewayNode::of(node).filter(|gateway| INGRESS_PORTS.iter().all(|port| is_open(gateway, port)))
+}
+
+fn by_label<K: Object>(informer: Informer<K>) -> Informer<K> {
+    informer.add_index(BY_APP, |object: &K| Vec::from_iter(app_of(object).map(|key| key.to_string())));
+    informer
+}
+
+fn host_keys(ingress: &Ingress) -> Vec<String> {
+    let Some(spec) = &ingress.spec else { return Vec::new() };
+    let in_rules = spec.rules.iter().flatten().filter_map(|rule| rule.host.as_ref());
+    let in_tls = spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());
+    let mut keys = Vec::new();
+    for host in in_rules.chain(in_tls) {
+        keys.push(host.clone());
+        keys.extend(parent_domains(host).map(str::to_owned));
+    }
+    keys.sort_unstable();
+    keys.dedup();
+    keys
+}
+
+/// `.example.com` and `.com` for `www.example.com`.
+fn parent_domains(host: &str) -> impl Iterator<Item = &str> {
+    host.match_indices('.').map(|(at, _)| &host[at..])
+}
+
+fn interests(app: &App) -> Vec<String> {
+    let status = &app.status;
+    let namespace = app.metadata.namespace.as_deref().unwrap_or_default();
+    let certificates = status.hosts.iter().filter_map(|host| host.secret_name.as_ref());
+    let mut keys: Vec<String> = certificates.chain(&status.volume_claim).map(|name| format!("{namespace}/{name}")).collect();
+    if status.hosts.iter().any(|host| !host.is_routed()) {
+        keys.push(CONFLICTED.to_owned());
+    }
+    if status.released() == ConditionStatus::Unknown {
+        keys.push(UNSETTLED.to_owned());
+    }
+    keys
+}

@@ -1,0 +1,218 @@
+//! Deletes the uploaded images that no App, release or workload uses.
+//!
+//! An image counts as uploaded if its only tag is `upload-` and the start of its digest. It is private to its namespace,
+//! so only uses in that namespace count. The registry retains an image that was just pushed, which covers the time until
+//! the App refers to it. Nothing is deleted after a failed read.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coracle_apps_types::{App, Release, names};
+use coracle_client::driver::Queue;
+use coracle_client::{Delta, Informer, Informers, Object};
+use coracle_images::{CLUSTER_REGISTRY, Digest, Reference};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Pod, PodSpec, PodTemplateSpec, ReplicationController};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use crate::registry;
+
+/// The index of objects by each uploaded image that they use, as `REPOSITORY:TAG`.
+const BY_UPLOAD: &str = "upload";
+/// The pause between losing a use and checking the repository. Pods and ReplicaSets take a moment to disappear.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// The longest pause between attempts while the registry retains an unused image. The first ones are much shorter.
+const RETRY_MAX: Duration = Duration::from_secs(3600);
+/// The delays before the first sweep of all repositories, and between sweeps.
+const FIRST_SWEEP: Duration = Duration::from_secs(60);
+const SWEEP_PERIOD: Duration = Duration::from_secs(6 * 3600);
+/// The kinds that no controller caches, and whose objects are therefore listed. The second is optional.
+const UNCACHED: [(&str, &str); 2] = [("api/v1", "podtemplates"), ("apis/core.spinkube.dev/v1alpha1", "spinapps")];
+
+/// Why a repository could not be checked.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Registry(#[from] registry::Error),
+    #[error("failed to list the users of images: {0}")]
+    List(#[from] kube::Error),
+}
+
+/// Returns whether any object of one kind uses an image, given its key in [`BY_UPLOAD`].
+type UseCheck = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
+struct Collector {
+    client: kube::Client,
+    /// The repositories to check, as `NAMESPACE/NAME`.
+    queue: Queue<String>,
+    /// Owners come before the objects that they create, so that an image that is handed on is not missed.
+    users: Vec<UseCheck>,
+    watches: tokio::task::JoinSet<()>,
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn run(client: kube::Client, informers: Informers) {
+    let watches = tokio::task::JoinSet::new();
+    let mut collector = Collector { client, queue: Queue::new(), users: Vec::new(), watches };
+    collector.track::<App>(informers.get(), |app| vec![&app.spec.template.image]).await;
+    collector.track::<Release>(informers.get(), |release| vec![release.image()]).await;
+    collector.track::<Deployment>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
+    collector.track::<ReplicaSet>(informers.get(), |one| of_template(one.spec.template.as_ref())).await;
+    collector.track::<StatefulSet>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
+    collector.track::<DaemonSet>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
+    collector.track::<ControllerRevision>(informers.get(), |one| one.data.iter().flat_map(|data| strings(&data.0)).collect()).await;
+    collector.track::<CronJob>(informers.get(), |one| of_template(one.spec.job_template.spec.as_ref().map(|job| &job.template))).await;
+    collector.track::<Job>(informers.get(), |one| of_template(one.spec.as_ref().map(|job| &job.template))).await;
+    collector.track::<ReplicationController>(informers.get(), |one| of_template(one.spec.as_ref().and_then(|spec| spec.template.as_ref()))).await;
+    collector.track::<Pod>(informers.get(), |pod| of_pod(pod.spec.as_ref())).await;
+    tokio::join!(collector.work(), collector.sweep());
+}
+
+impl Collector {
+    /// Indexes a kind by its images, and checks a repository when the kind's last use of an image there ends.
+    async fn track<K: Object>(&mut self, informer: Informer<K>, images: fn(&K) -> Vec<&str>) {
+        let keys = move |object: &K| uploads(object.meta().namespace.as_deref().unwrap_or_default(), images(object));
+        informer.add_index(BY_UPLOAD, keys);
+        informer.synced().await;
+
+        let checked = informer.clone();
+        self.users.push(Box::new(move |key| checked.bucket_len(BY_UPLOAD, key) > 0));
+
+        let queue = self.queue.clone();
+        let mut changes = informer.subscribe();
+        self.watches.spawn(async move {
+            while let Some(change) = changes.next().await {
+                let (Delta::Updated { old, .. } | Delta::Deleted(old)) = change else { continue };
+                for key in keys(&old).iter().filter(|key| informer.bucket_len(BY_UPLOAD, key) == 0) {
+                    let repository = key.split_once(':').map_or("", |(repository, _)| repository);
+                    queue.add_after(repository.to_owned(), SETTLE_TIME);
+                }
+            }
+        });
+    }
+
+    async fn work(&self) {
+        while let Some(repository) = self.queue.next().await {
+            let is_clean = self.collect(&repository).await.unwrap_or_else(|error| {
+                tracing::warn!(repository, %error, "failed to delete unused images");
+                false
+            });
+            if is_clean {
+                self.queue.forget(&repository);
+            } else {
+                self.queue.add_rate_limited(repository.clone(), RETRY_MAX);
+            }
+            self.queue.done(&repository);
+        }
+    }
+
+    /// Finds the images that lost their last use while no leader was watching.
+    async fn sweep(&self) {
+        sleep(FIRST_SWEEP).await;
+        loop {
+            match registry::list(&self.client, "/v2/_catalog", "repositories").await {
+                Ok(repositories) => repositories.into_iter().for_each(|repository| self.queue.add(repository)),
+                Err(error) => tracing::warn!(%error, "failed to list repositories"),
+            }
+            sleep(SWEEP_PERIOD).await;
+        }
+    }
+
+    /// Deletes the unused uploads of a repository. Returns whether none remains.
+    async fn collect(&self, repository: &str) -> Result<bool, Error> {
+        let Some((namespace, _)) = repository.split_once('/') else { return Ok(true) };
+        let is_unused = |tag: &str| !self.users.iter().any(|is_used| is_used(&format!("{repository}:{tag}")));
+        let mut tags = registry::list(&self.client, &format!("/v2/{repository}/tags/list"), "tags").await?;
+        tags.retain(|tag| tag.starts_with(names::UPLOAD_TAG_PREFIX) && is_unused(tag));
+        if tags.is_empty() {
+            return Ok(true);
+        }
+
+        let uncached = self.uncached_uses(namespace).await?;
+        let mut is_clean = true;
+        for tag in tags.iter().filter(|tag| !uncached.contains(&format!("{repository}:{tag}"))) {
+            let manifest = registry::read(&self.client, &format!("/v2/{repository}/manifests/{tag}")).await?;
+            let is_upload = manifest.is_some_and(|manifest| upload_tag(&Digest::of(&manifest)) == *tag);
+            if is_upload && is_unused(tag) {
+                is_clean &= registry::prune(&self.client, repository, tag).await?;
+            }
+        }
+        Ok(is_clean)
+    }
+
+    async fn uncached_uses(&self, namespace: &str) -> Result<BTreeSet<String>, Error> {
+        let mut keys = BTreeSet::new();
+        for (api, resource) in UNCACHED {
+            let request = http::Request::get(format!("/{api}/namespaces/{namespace}/{resource}")).body(Vec::new());
+            match self.client.request::<Value>(request.map_err(kube::Error::HttpError)?).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                list => keys.extend(uploads(namespace, strings(&list?))),
+            }
+        }
+        Ok(keys)
+    }
+}
+
+/// The keys of those images that can be uploads of this namespace.
+fn uploads(namespace: &str, images: Vec<&str>) -> Vec<String> {
+    let own = images.into_iter().filter(|image| image.starts_with(CLUSTER_REGISTRY));
+    let own = own.filter_map(|image| image.parse::<Reference>().ok()).filter(|image| image.owner() == Some(namespace));
+    let mut keys = Vec::new();
+    for image in own {
+        let by_tag = image.tag().filter(|tag| tag.starts_with(names::UPLOAD_TAG_PREFIX)).map(str::to_owned);
+        let by_digest = image.digest().as_ref().map(upload_tag);
+        keys.extend(by_tag.into_iter().chain(by_digest).map(|tag| format!("{}:{tag}", image.path())));
+    }
+    keys
+}
+
+fn upload_tag(manifest: &Digest) -> String {
+    names::upload_tag(&manifest.to_hex())
+}
+
+fn of_template(template: Option<&PodTemplateSpec>) -> Vec<&str> {
+    of_pod(template.and_then(|template| template.spec.as_ref()))
+}
+
+fn of_pod(spec: Option<&PodSpec>) -> Vec<&str> {
+    let Some(spec) = spec else { return Vec::new() };
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| &container.image);
+    let volumes = spec.volumes.iter().flatten().filter_map(|volume| Some(&volume.image.as_ref()?.reference));
+    containers.map(|container| &container.image).chain(ephemeral).chain(volumes).filter_map(Option::as_deref).collect()
+}
+
+/// In an object without a known type, any string can name an image.
+fn strings(value: &Value) -> Vec<&str> {
+    match value {
+        Value::String(text) => vec![text],
+        Value::Array(items) => items.iter().flat_map(strings).collect(),
+        Value::Object(fields) => fields.values().flat_map(strings).collect(),
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn finds_uses_by_tag_and_digest_within_the_namespace() {
+        let digests = [0, 1, 2, 3].map(|byte| Digest::of(&[byte]));
+        let spec = json!({
+            "containers": [
+                {"name": "a", "image": format!("coracle.local/a/web@{}", digests[0])},
+                {"name": "b", "image": format!("coracle.local/other/web@{}", digests[3])},
+            ],
+            "initContainers": [{"name": "c", "image": format!("coracle.local/a/web:{}", upload_tag(&digests[1]))}],
+            "volumes": [{"name": "d", "image": {"reference": format!("coracle.local/a/web:v1@{}", digests[2])}}],
+        });
+        let spec: PodSpec = serde_json::from_value(spec).unwrap();
+        let expected: Vec<_> = digests[..3].iter().map(|digest| format!("a/web:{}", upload_tag(digest))).collect();
+        assert_eq!(uploads("a", of_pod(Some(&spec))), expected);
+    }
+}

@@ -1,0 +1,199 @@
+//! Chooses the hosts of a service, decides which of them it may have, and derives their URLs.
+//!
+//! Kubernetes accepts a conflicting Ingress, and the gateway prefers the older one. A host that another Ingress serves is
+//! therefore left out, so that an older App cannot take it.
+//!
+//! `*.localhost` needs no DNS, but works only on a gateway's machine. Other clients get a default host under the
+//! administrator's domain, or else one that contains a gateway's address.
+
+use coracle_apps_types::{App, Issuer, names};
+use coracle_host_ownership::nginx::is_canary;
+use coracle_host_ownership::owners::{Claimant, HostOwners};
+use coracle_host_ownership::{claims, served};
+use coracle_images::Digest;
+use coracle_objects::gateway::nodes::GatewayNode;
+use coracle_objects::gateway::{CLASS, INGRESS_PORTS};
+use coracle_objects::object;
+use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::snapshot::Routing;
+
+/// On the IngressClass: the domain of default hosts.
+const DOMAIN: &str = "apps.coracle.dev/domain";
+const LOCALHOST: &str = "localhost";
+/// A public DNS service that resolves `NAME.192-0-2-1.sslip.io` to 192.0.2.1.
+const ADDRESS_DOMAIN: &str = "sslip.io";
+
+/// The hosts of a service. It is empty for other types.
+#[derive(Debug, Default)]
+pub(super) struct Hosts {
+    pub(super) all: Vec<Host>,
+    /// Those that the cluster has chosen. They are retained while the spec has hosts.
+    pub(super) defaults: Vec<String>,
+    has_issuer: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) name: String,
+    /// Why the App may not have it. The message does not identify other namespaces or their objects.
+    pub(super) conflict: Option<String>,
+    /// The Secret for its certificate, if it needs one.
+    pub(super) secret: Option<String>,
+    /// Its HTTPS and HTTP URLs, with the default ports if there is no gateway.
+    pub(super) urls: [String; 2],
+}
+
+impl Hosts {
+    pub(super) fn new(app: &App, routing: &Routing) -> Self {
+        let owners = claims::host_owners(&routing.ingresses, &routing.classes, Vec::new());
+        let conflict = |host: &str| conflict(app, routing, &owners, host);
+
+        let mut defaults = app.status.default_hosts.clone();
+        if app.spec.hosts.is_empty() && defaults.is_empty() {
+            let choose = |[short, long]: [String; 2]| if conflict(&short).is_none() { short } else { long };
+            defaults = default_candidates(app, routing).into_iter().map(choose).collect();
+        }
+
+        let host = |name: &String| Host {
+            name: name.clone(),
+            conflict: conflict(name),
+            secret: needs_certificate(app, name).then(|| certificate_secret(app, name)),
+            urls: urls(name, routing.gateway.as_ref()),
+        };
+        let all = if app.spec.hosts.is_empty() { &defaults } else { &app.spec.hosts }.iter().map(host).collect();
+        Self { all, defaults, has_issuer: app.spec.issuer.is_some() }
+    }
+
+    /// The hosts that the Ingress has.
+    pub(super) fn routed(&self) -> impl Iterator<Item = &Host> {
+        self.all.iter().filter(|host| host.conflict.is_none())
+    }
+
+    /// The `Host` header of health checks and scheduled requests.
+    pub(super) fn main(&self) -> Option<String> {
+        self.routed().next().map(|host| host.name.replace('*', "any"))
+    }
+
+    /// The URL of the first host: HTTPS if an issuer is set, and otherwise HTTP.
+    pub(super) fn url(&self) -> Option<String> {
+        let [https, http] = &self.routed().next()?.urls;
+        Some(if self.has_issuer { https } else { http }.clone())
+    }
+}
+
+/// Every host that a plan may choose, so that the snapshot can include the Ingresses that overlap with them.
+pub(crate) fn candidate_hosts(app: &App, routing: &Routing) -> Vec<String> {
+    match (&app.spec.hosts[..], &app.status.default_hosts[..]) {
+        ([], []) => default_candidates(app, routing).concat(),
+        ([], hosts) | (hosts, _) => hosts.to_vec(),
+    }
+}
+
+/// The name of the Secret for a host's certificate. The digest separates, for example, `a-b.test` from `a.b.test`.
+pub(crate) fn certificate_secret(app: &App, host: &str) -> String {
+    format!("{}-tls-{:.10}", object::name(&app.metadata), Digest::of(host.as_bytes()).to_hex())
+}
+
+/// For each default domain, `NAME.DOMAIN` and its fallback `NAME.NAMESPACE.DOMAIN`. The last domain is `localhost`.
+fn default_candidates(app: &App, routing: &Routing) -> Vec<[String; 2]> {
+    let class = routing.classes.iter().find(|class| object::name(&class.metadata) == CLASS);
+    let configured = class.and_then(|class| object::annotation(&class.metadata, DOMAIN));
+    // The cluster's CA does not sign public names.
+    let is_remote = object::annotation(&app.metadata, names::REMOTE_CLIENT) == Some("true")
+        && app.spec.issuer != Some(Issuer::Cluster);
+    let public = match (configured, &routing.gateway) {
+        (Some(domain), _) => Some(domain.to_owned()),
+        (None, Some(gateway)) if is_remote => {
+            Some(format!("{}.{ADDRESS_DOMAIN}", gateway.address.to_string().replace(['.', ':'], "-")))
+        }
+        (None, _) => None,
+    };
+
+    let name = object::name(&app.metadata);
+    let namespace = namespace(&app.metadata);
+    let domains = public.into_iter().filter(|domain| domain != LOCALHOST).chain([LOCALHOST.to_owned()]);
+    domains.map(|domain| [format!("{name}.{domain}"), format!("{name}.{namespace}.{domain}")]).collect()
+}
+
+fn conflict(app: &App, routing: &Routing, owners: &HostOwners, host: &str) -> Option<String> {
+    let own_namespace = namespace(&app.metadata);
+    if let Err(denial) = owners.check(host, Claimant::namespace(own_namespace)) {
+        return Some(format!("host {host} is not available: {denial}"));
+    }
+    let is_serving = |ingress: &Ingress| {
+        !is_canary(ingress)
+            && served::paths(ingress).any(|(own, path)| own == host && path.path.as_deref().unwrap_or("/") == "/")
+            && served::is_served(ingress, &routing.classes)
+            && owners.check(host, Claimant::namespace(namespace(&ingress.metadata))).is_ok()
+    };
+    let serving: Vec<_> = routing.ingresses.iter().filter(|ingress| is_serving(ingress)).collect();
+
+    // An Ingress that was added later does not take the host away. One of an earlier App is about to be deleted.
+    let is_own = |ingress: &Ingress| {
+        namespace(&ingress.metadata) == own_namespace
+            && object::label(&ingress.metadata, names::APP_LABEL) == app.metadata.name.as_deref()
+    };
+    if serving.iter().any(|ingress| is_own(ingress)) {
+        return None;
+    }
+    let other = &serving.first()?.metadata;
+    Some(match namespace(other) == own_namespace {
+        true => format!("host {host} is already used by Ingress {own_namespace}/{}", object::name(other)),
+        false => format!("host {host} is already used by an Ingress in another namespace"),
+    })
+}
+
+/// No ACME server can validate a name below `localhost`.
+fn needs_certificate(app: &App, host: &str) -> bool {
+    app.spec.issuer.is_some_and(|issuer| issuer == Issuer::Cluster || !is_local(host))
+}
+
+/// A wildcard becomes `www`.
+fn urls(host: &str, gateway: Option<&GatewayNode>) -> [String; 2] {
+    let [http, https] = INGRESS_PORTS;
+    [("https", https), ("http", http)].map(|(scheme, default)| {
+        let name = host.replace('*', "www");
+        match gateway.and_then(|gateway| open_port(gateway, host, default)) {
+            Some(port) if port != default => format!("{scheme}://{name}:{port}/"),
+            _ => format!("{scheme}://{name}/"),
+        }
+    })
+}
+
+/// The port that serves `requested` at the address that the host resolves to.
+fn open_port(gateway: &GatewayNode, host: &str, requested: u16) -> Option<u16> {
+    match gateway.ports.localhost.get(&requested) {
+        Some(port) if is_local(host) => Some(*port),
+        _ => *gateway.ports.node.get(&requested)?,
+    }
+}
+
+fn is_local(host: &str) -> bool {
+    host.rsplit('.').next() == Some(LOCALHOST)
+}
+
+fn namespace(metadata: &ObjectMeta) -> &str {
+    metadata.namespace.as_deref().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_objects::gateway::nodes::OpenPorts;
+
+    use super::*;
+
+    #[test]
+    fn urls_use_the_ports_at_the_address_that_the_host_resolves_to() {
+        let both = "80=80,443=443,localhost:80=1,localhost:443=2";
+        for (host, ports, expected) in [
+            ("a.localhost", "80=80,443=8443", "https://a.localhost:8443/ http://a.localhost/"),
+            ("a.localhost", both, "https://a.localhost:2/ http://a.localhost:1/"),
+            ("*.a.test", both, "https://www.a.test/ http://www.a.test/"),
+        ] {
+            let gateway = GatewayNode { address: [127, 1, 2, 1].into(), ports: OpenPorts::parse(ports) };
+            assert_eq!(urls(host, Some(&gateway)).join(" "), expected);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Decides what to write for one App.
+//!
+//! - `releases` creates a Release for the spec, and deletes old ones.
+//! - `progress` moves the latest Release from one phase to the next. It uses `trial`, `rollout` and `capacity`.
+//! - `storage`, `restore`, `routes`, `workloads`, `trial` and `jobs` derive the other objects from the spec and from the
+//!   phases that are already stored. `pods` builds their pod templates.
+//! - `status` reports the result.
+//!
+//! # Invariants
+//!
+//! - A plan that changes a phase does nothing else. The next plan acts on the stored phase, so a new leader continues
+//!   where the previous one stopped.
+//! - A Deployment gets pods only from a release that has passed its trial.
+//! - An object is updated or deleted only if the App controls it, by UID. The exception is the claim, which outlives the
+//!   App and is recognized by its label.
+
+mod capacity;
+mod changes;
+mod context;
+mod hosts;
+mod jobs;
+mod pods;
+mod progress;
+mod releases;
+mod restore;
+mod rollout;
+mod routes;
+mod snapshot;
+mod status;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod trial;
+mod workloads;
+
+use coracle_objects::action::{Plan, Write};
+use coracle_objects::object;
+use jiff::Timestamp;
+
+use self::changes::Changes;
+use self::context::Context;
+pub(crate) use self::hosts::{candidate_hosts, certificate_secret};
+use self::progress::Progress;
+pub(crate) use self::releases::{needs_release, reusable_release};
+pub(crate) use self::snapshot::{
+    Capacity, Inputs, NodeUsage, Problem, Rejection, Routing, SecretData, Snapshot, Timer,
+};
+
+/// How often an App is planned again while it lacks something whose arrival is not watched, in seconds.
+const RETRY_S: i64 = 5;
+
+/// A plan, and the state to pass to the next one.
+#[derive(Debug, Default)]
+pub(crate) struct Decision {
+    pub(crate) plan: Plan,
+    pub(crate) timer: Option<Timer>,
+}
+
+/// Plans one reconcile of an App.
+pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
+    if object::is_deleting(&snapshot.app.metadata) {
+        return Decision::default();
+    }
+    let context = Context::new(snapshot, now);
+    let mut changes = Changes::new(snapshot);
+
+    let creation_problem = releases::create(&context, &mut changes);
+    if creation_problem.is_none() && needs_release(&snapshot.app, &snapshot.history) {
+        // The status is written once the Release exists, so that it can name it.
+        return Decision { plan: changes.into_plan(Plan::default()), timer: None };
+    }
+
+    storage::sync(&context, &mut changes);
+    restore::sync(&context, &mut changes);
+    routes::sync(&context, &mut changes);
+    workloads::sync(&context, &mut changes);
+    jobs::sync(&context, &mut changes);
+    let prefetch = trial::sync(&context, &mut changes);
+    let mut plan = Plan::default();
+    releases::retire_and_prune(&context, &mut changes, &mut plan);
+
+    let mut timer = None;
+    let mut obstacle = None;
+    match progress::advance(&context, &changes, prefetch) {
+        Progress::Settled => {}
+        Progress::Advanced(plan) => return Decision { plan, timer: None },
+        Progress::Waiting { problem, timer: running, deadline } => {
+            if let Some(deadline) = deadline {
+                plan.requeue(deadline);
+            }
+            timer = Some(running);
+            obstacle = Some(problem);
+        }
+    }
+    if creation_problem.is_some() || changes.has_conflicts() {
+        plan.requeue(object::after(now, RETRY_S));
+    }
+
+    // The status is first, so that it reports a write that keeps failing.
+    let status = status::compute(&context, &changes, creation_problem, obstacle);
+    if status != snapshot.app.status {
+        let mut app = (*snapshot.app).clone();
+        app.status = status;
+        plan.write(Write::update_status(&app));
+    }
+    Decision { plan: changes.into_plan(plan), timer }
+}

@@ -1,0 +1,71 @@
+//! The App's own PersistentVolumeClaim.
+//!
+//! The claim has no owner, so that it remains when the App is deleted. Its label marks it as the data of the App with
+//! that name, which a recreated App reattaches.
+
+use std::collections::BTreeMap;
+
+use coracle_api::quantity::Quantity;
+use coracle_apps_types::{Release, names};
+use coracle_objects::action::Write;
+use coracle_objects::object;
+use coracle_objects::storage::BACKUP_ENABLED;
+use coracle_objects::storage::claim::requested_bytes;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as WireQuantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::changes::{Changes, set_annotation};
+use super::context::Context;
+use super::restore;
+
+/// The size of a claim that only keeps replicas on the node that has their node-local data.
+const ANCHOR_SIZE: &str = "1Mi";
+
+/// Creates or expands the claim. It never shrinks, so that a rollback can have a smaller size.
+pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
+    let releases = [context.pending, context.serving].into_iter().flatten();
+    let volume = releases.clone().filter_map(Release::volume_size).max_by_key(|size| bytes(size));
+    let needs_anchor = releases.clone().any(|release| release.has_node_local_data() && release.data_claim().is_none());
+    let Some(size) = volume.or(needs_anchor.then_some(ANCHOR_SIZE)) else { return };
+
+    let name = names::claim(context.name);
+    let mut claim = match context.claim(&name) {
+        // An empty claim would take the place of the restored one.
+        _ if restore::is_switching(context) => return,
+        None => {
+            let labels = Some(names::labels(context.name));
+            let namespace = context.app.metadata.namespace.clone();
+            let metadata = ObjectMeta { name: Some(name.clone()), namespace, labels, ..ObjectMeta::default() };
+            let access_modes = Some(vec!["ReadWriteOnce".to_owned()]);
+            let spec = PersistentVolumeClaimSpec { access_modes, ..PersistentVolumeClaimSpec::default() };
+            PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
+        }
+        Some(live) if object::label(&live.metadata, names::APP_LABEL) != Some(context.name) => {
+            return changes.add_conflict(live);
+        }
+        Some(live) if object::is_deleting(&live.metadata) => return,
+        Some(live) => live.clone(),
+    };
+
+    if volume.is_some() && object::annotation(&claim.metadata, BACKUP_ENABLED).is_none() {
+        set_annotation(&mut claim, BACKUP_ENABLED, Some("true".to_owned()));
+    }
+    if requested_bytes(&claim) < bytes(size) {
+        claim.spec.get_or_insert_default().resources = Some(requests(WireQuantity(size.to_owned())));
+    }
+    match context.claim(&name) {
+        None => changes.write(Write::create(&claim)),
+        Some(live) if *live != claim => changes.write(Write::update(&claim)),
+        Some(_) => {}
+    }
+}
+
+/// The resources of a claim of this size.
+pub(super) fn requests(size: WireQuantity) -> VolumeResourceRequirements {
+    VolumeResourceRequirements { requests: Some(BTreeMap::from([("storage".to_owned(), size)])), limits: None }
+}
+
+fn bytes(size: &str) -> i128 {
+    size.parse::<Quantity>().map_or(0, |quantity| quantity.units())
+}

@@ -1,0 +1,114 @@
+//! The retained releases of one App.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use crate::app::Template;
+use crate::release::Release;
+
+/// How many of the latest releases are retained among those that served, and among the others.
+const SERVED_MAX: usize = 10;
+const UNSERVED_MAX: usize = 3;
+
+/// The releases of an App, newest first.
+#[derive(Debug, Clone, Default)]
+pub struct History(Vec<Arc<Release>>);
+
+impl History {
+    /// Selects the releases of the App with this UID.
+    #[must_use]
+    pub fn new(mut releases: Vec<Arc<Release>>, app_uid: &str) -> Self {
+        releases.retain(|release| release.belongs_to(app_uid));
+        releases.sort_by_key(|release| Reverse(release.spec.number));
+        Self(releases)
+    }
+
+    /// All releases, newest first.
+    pub fn iter(&self) -> impl Iterator<Item = &Release> {
+        self.0.iter().map(Arc::as_ref)
+    }
+
+    /// The release with this number.
+    #[must_use]
+    pub fn get(&self, number: u32) -> Option<&Release> {
+        self.iter().find(|release| release.spec.number == number)
+    }
+
+    /// The newest release.
+    #[must_use]
+    pub fn latest(&self) -> Option<&Release> {
+        self.iter().next()
+    }
+
+    /// The newest release that became healthy.
+    #[must_use]
+    pub fn serving(&self) -> Option<&Release> {
+        self.iter().find(|release| release.has_served())
+    }
+
+    /// The release that a rollback returns to by default: the last healthy one before the one that is serving. Releases
+    /// that are the same as the serving one are skipped, because returning to them would change nothing.
+    #[must_use]
+    pub fn previous(&self) -> Option<&Release> {
+        let mut served = self.iter().filter(|release| release.has_served());
+        let serving = served.next()?;
+        served.find(|release| !is_same(release, serving))
+    }
+
+    /// The releases beyond the retention limits.
+    pub fn expired(&self) -> impl Iterator<Item = &Release> {
+        let served = self.iter().filter(|release| release.has_served());
+        let unserved = self.iter().filter(|release| !release.has_served());
+        served.skip(SERVED_MAX).chain(unserved.skip(UNSERVED_MAX))
+    }
+}
+
+/// Whether two releases run the same code with the same settings and variables.
+fn is_same(one: &Release, other: &Release) -> bool {
+    let settings =
+        |release: &Release| Template { revision: None, from_release: None, ..release.rollback_template() };
+    settings(one) == settings(other) && one.secret_names().eq(other.secret_names())
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+
+    /// Each word is a release, oldest first: its image, and `+` if it served.
+    fn history(text: &str) -> History {
+        let release = |(word, number): (&str, u32)| {
+            let mut release = Release::default();
+            release.spec.number = number;
+            release.spec.image = word[..1].to_owned();
+            release.status.served_at = word.ends_with('+').then_some(Timestamp::UNIX_EPOCH);
+            Arc::new(release)
+        };
+        let mut releases: Vec<_> = text.split_whitespace().zip(1..).map(release).collect();
+        releases.reverse();
+        History(releases)
+    }
+
+    #[test]
+    fn rollback_returns_to_the_last_healthy_release_before_the_serving_one() {
+        for (text, expected) in [
+            ("a-", None),
+            ("a+", None),
+            ("a+ b- c-", None),
+            ("a+ b- c+", Some(1)),
+            ("a+ b+ c-", Some(1)),
+            ("a+ b+ c- b+", Some(1)),
+            ("a+ b+ a+", Some(2)),
+        ] {
+            assert_eq!(history(text).previous().map(|release| release.spec.number), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn failed_releases_do_not_displace_those_that_served() {
+        let history = history(&["a+ ".repeat(11), "b- ".repeat(5)].concat());
+        let expired: Vec<_> = history.expired().map(|release| release.spec.number).collect();
+        assert_eq!(expired, [1, 13, 12]);
+    }
+}

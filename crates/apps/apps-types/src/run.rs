@@ -1,0 +1,81 @@
+//! The result of a Job, as an App's status and the REST API report it.
+
+use coracle_objects::object;
+use coracle_objects::pod::health::{self, FailureReason};
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::is_default;
+
+/// A run of a job, or a scheduled request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Run {
+    /// The name of the Job.
+    pub job: String,
+    /// The name of its pod, once that exists.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pod: Option<String>,
+    /// When it was started.
+    #[serde(skip_serializing_if = "is_default")]
+    pub started_at: Option<Timestamp>,
+    /// Running, Succeeded or Failed.
+    pub result: RunResult,
+    /// Why it failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: Option<String>,
+}
+
+/// The outcome of a run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum RunResult {
+    /// It has not finished.
+    #[default]
+    Running,
+    /// It exited with code 0.
+    Succeeded,
+    /// It exited with another code, or cannot start.
+    Failed,
+}
+
+impl Run {
+    /// Describes a Job. Pods of other Jobs are ignored.
+    #[must_use]
+    pub fn new(job: &Job, pods: &[&Pod]) -> Self {
+        let pod = pods.iter().find(|pod| object::is_controlled_by(&pod.metadata, object::uid(&job.metadata)));
+        let failure = pod.and_then(|pod| health::failure(pod));
+        let conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let mut outcomes = conditions.filter(|condition| condition.status == "True");
+        let outcome = outcomes.find(|condition| ["Complete", "Failed"].contains(&condition.type_.as_str()));
+
+        let (result, message) = match (outcome, failure) {
+            (Some(outcome), _) if outcome.type_ == "Complete" => (RunResult::Succeeded, None),
+            (Some(_), Some(failure)) => (RunResult::Failed, Some(failure.message)),
+            (Some(outcome), None) => (RunResult::Failed, outcome.message.clone()),
+            // The Job's status does not show that its pod will never start.
+            (None, Some(failure)) if never_starts(failure.reason) => (RunResult::Failed, Some(failure.message)),
+            (None, _) => (RunResult::Running, None),
+        };
+        Self {
+            job: object::name(&job.metadata).to_owned(),
+            pod: pod.and_then(|pod| pod.metadata.name.clone()),
+            started_at: job.metadata.creation_timestamp.as_ref().map(|time| time.0),
+            result,
+            message,
+        }
+    }
+
+    /// Whether the Job controller has finished with a Job.
+    #[must_use]
+    pub fn is_finished(job: &Job) -> bool {
+        Self::new(job, &[]).result != RunResult::Running
+    }
+}
+
+fn never_starts(reason: FailureReason) -> bool {
+    use FailureReason::{InvalidConfiguration, InvalidImage, StartFailed, VolumeMissing};
+    matches!(reason, InvalidImage | InvalidConfiguration | StartFailed | VolumeMissing)
+}
