@@ -20,6 +20,25 @@ const CLI: &[u8] = include_bytes!("../../wasm-samples/prebuilt/cli.wasm");
 const MISSING_IMPORT: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x0f\x01\x03env\x07missing\0\0\
     \x03\x02\x01\0\x07\x0a\x01\x06_start\0\x01\x0a\x04\x01\x02\0\x0b";
 
+const APPS: &str = "/apis/apps.coracle.dev/v1alpha1/namespaces/default/apps";
+/// A Secret, and the permission of the user `ann` to deploy the App `web`.
+const ONE_APP: &str = "
+{apiVersion: v1, kind: Secret, metadata: {name: keys}, stringData: {KEY: a}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: web}
+rules:
+- {apiGroups: [apps.coracle.dev], resources: [apps], resourceNames: [web], verbs: [get, patch]}
+- {apiGroups: [registry.coracle.dev], resources: [repositories], resourceNames: [web], verbs: [update]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: web}
+roleRef: {kind: Role, name: web}
+subjects: [{kind: User, name: ann}]
+";
+
 /// A client of the API that sends an additional header, such as for impersonation.
 #[derive(Clone)]
 struct User {
@@ -107,7 +126,7 @@ async fn deploys_updates_rolls_back_and_deletes() -> Result<()> {
     let deploy = "PUT default/apps/web?wait=true&env=A%3Db&secret=keys&memory=64Mi&cpu=500m&arg=-v&port=81";
     let first = admin.expect(201, deploy, HELLO).await?;
     let pod = serving_pod(&cluster, &first).await?;
-    let options = json!({"port": 81, "env": ["A=b"], "secret": ["keys"], "arg": ["-v"],
+    let options = json!({"port": 81, "env": {"A": "b"}, "secrets": ["keys"], "args": ["-v"],
         "cpu": "500m", "memory": "64Mi"});
     ensure!(first["state"] == "Serving" && first["options"] == options, "{first}");
     let labels = cluster.ready_pod("default", &pod).await?.metadata.labels.unwrap_or_default();
@@ -121,18 +140,22 @@ async fn deploys_updates_rolls_back_and_deletes() -> Result<()> {
 
     let by_image = "PUT default/apps/web?wait=true&image=coracle.local/samples/hello";
     let second = admin.expect(200, &format!("{by_image}&replicas=2"), b"").await?;
-    ensure!(second["readyReplicas"] == 2 && second["servingRelease"] == 2, "{second}");
+    ensure!(second["status"]["readyReplicas"] == 2 && second["servingRelease"] == 2, "{second}");
     for _ in 0..2 {
         let restored = admin.expect(200, "POST default/apps/web/rollback?release=1&wait=true", b"").await?;
-        ensure!(restored["image"] == first["image"] && restored["options"] == options, "{restored}");
-        ensure!(restored["release"] == 3 && restored["replicas"] == 1, "{restored}");
+        ensure!(restored["image"] == first["image"] && restored["options"]["port"] == 81, "{restored}");
+        ensure!(restored["release"] == 3 && restored["status"]["replicas"] == 2, "{restored}");
     }
     let third = admin.expect(200, by_image, b"").await?;
-    ensure!(third["options"] == second["options"] && third["replicas"] == 1, "{third}");
+    ensure!(third["options"] == second["options"], "{third}");
 
     admin.expect(200, "DELETE default/apps/web", b"").await?;
     admin.expect(404, "DELETE default/apps/web?deleteData=true", b"").await?;
-    ensure!(versions(&cluster).await?.is_empty());
+    eventually("the objects to be collected", || async {
+        ensure!(versions(&cluster).await?.is_empty());
+        Ok(())
+    })
+    .await?;
     cluster.stop().await;
     Ok(())
 }
@@ -153,10 +176,9 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
         ("default/apps/web?image=a", HELLO, 400, "cannot be combined"),
         ("default/apps/web?replica=2", HELLO, 400, "unknown parameter"),
         ("default/apps/web?env=A=b&host=Not_A_Host", HELLO, 400, "invalid host"),
-        ("default/apps/web?secret=absent", HELLO, 400, "invalid secret \"absent\""),
+        ("default/apps/web?secret=absent", HELLO, 400, "invalid secrets \"absent\""),
         ("default/apps/..%2Fweb", HELLO, 400, "invalid application name"),
         ("default/apps/kubernetes", HELLO, 409, "Service kubernetes already exists"),
-        ("default/apps/other?host=web.localhost", HELLO, 409, "Ingress default/web"),
         ("nowhere/apps/web", HELLO, 404, "nowhere"),
     ] {
         let message = admin.error(code, &format!("PUT {target}"), body).await?;
@@ -165,12 +187,12 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     admin.expect(404, "DELETE default/apps/kubernetes", b"").await?;
     ensure!(versions(&cluster).await? == before);
 
-    let traps = "PUT default/apps/web?wait=true&healthPath=/trap&healthTimeout=2s&host=other.test";
+    let traps = "PUT default/apps/web?wait=true&healthPath=/trap&healthTimeout=2s";
     ensure!(admin.error(422, traps, HELLO).await?.contains("failed its health check"));
     admin.error(504, "PUT default/apps/web?wait=true&cpu=1000&timeout=100ms", HELLO).await?;
     ensure!(admin.error(409, "POST default/apps/web/sql/revert", b"").await?.contains("being deployed"));
-    let message = admin.error(422, "PUT default/apps/web?wait=true&arg=echo:bye", CLI).await?;
-    ensure!(message.contains("exited with exit code"), "{message}");
+    let message = admin.error(422, "PUT default/apps/web?wait=true&type=service&arg=echo:bye", CLI).await?;
+    ensure!(message.contains("set the type to job"), "{message}");
     eventually("the failed version's log", || async {
         let logs = admin.expect(200, "GET default/apps/web/logs?tailLines=5", b"").await?;
         ensure!(
@@ -186,8 +208,8 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     ensure!(serving_pod(&cluster, &app).await? == pod && versions(&cluster).await? == before);
     ensure!(release_states(&admin).await? == ["Failed", "Superseded", "Failed", "Serving"]);
     admin.expect(400, "POST default/apps/web/rollback?release=2", b"").await?;
-    let restored = admin.expect(200, "POST default/apps/web/rollback?wait=true", b"").await?;
-    ensure!(serving_pod(&cluster, &restored).await? == pod);
+    // No release served before the one that is serving.
+    admin.expect(404, "POST default/apps/web/rollback", b"").await?;
     cluster.stop().await;
     Ok(())
 }
@@ -258,10 +280,9 @@ async fn collects_only_uploaded_images_without_another_use() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn release_with_server_errors_fails_and_custom_probes_remain() -> Result<()> {
+async fn release_with_server_errors_fails() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
-    let deployments = Api::<Deployment>::default_namespaced(cluster.client());
     let bad = "PATCH default/apps/web?wait=true&image=coracle.local/samples/caller&env=TARGET_URL=x&healthTimeout=1s";
     admin.expect(422, &format!("{bad}&scaleToZero=1m"), b"").await?;
     admin.expect(200, "PUT default/apps/web?wait=true", HELLO).await?;
@@ -269,14 +290,6 @@ async fn release_with_server_errors_fails_and_custom_probes_remain() -> Result<(
     admin.expect(404, "POST default/apps/web/rollback", b"").await?;
     let message = admin.error(422, bad, b"").await?;
     ensure!(message.contains("failed its health check"), "{message}");
-
-    let container = json!({"name": "web", "readinessProbe": {"tcpSocket": null, "httpGet": {"port": 8080}}});
-    let patch = json!({"spec": {"template": {"spec": {"containers": [container]}}}});
-    deployments.patch("web", &kube::api::PatchParams::default(), &kube::api::Patch::Strategic(patch)).await?;
-    admin.expect(200, "PATCH default/apps/web?wait=true&env=A=$(PORT)", b"").await?;
-    let container = &json!(deployments.get("web").await?)["spec"]["template"]["spec"]["containers"][0];
-    ensure!(container["readinessProbe"]["httpGet"]["port"] == 8080, "{container}");
-    ensure!(container["env"][1]["value"] == "$$(PORT)", "{container}");
     cluster.stop().await;
     Ok(())
 }
@@ -293,29 +306,40 @@ async fn concurrent_changes_do_not_mix() -> Result<()> {
         let responses = futures::future::try_join_all(lines.iter().map(|line| admin.send(line, b""))).await?;
         ensure!(responses.iter().all(|response| response.0 < 300), "{responses:?}");
     }
-    ensure!(admin.expect(200, "GET default/apps/web?wait=true", b"").await?["servingRelease"] == 6);
-    let deployment = json!(Api::<Deployment>::default_namespaced(cluster.client()).get("web").await?);
-    let ingress = json!(Api::<Ingress>::default_namespaced(cluster.client()).get("web").await?);
-    let env = deployment["spec"]["template"]["spec"]["containers"][0]["env"].as_array().context("no env")?;
-    ensure!(env.len() == 5 && env[0] == json!({"name": "PORT", "value": "8080"}), "{env:?}");
-    let host = format!("{}.test", env[1]["value"].as_str().context("no value")?);
-    ensure!(ingress["spec"]["rules"][0]["host"] == host, "{env:?} {ingress}");
+    let app = admin.expect(200, "GET default/apps/web?wait=true", b"").await?;
+    let env = app["options"]["env"].as_object().context("no env")?;
+    let host = format!("{}.test", env["V"].as_str().context("no value")?);
+    ensure!(env.len() == 4 && app["hosts"] == json!([host]), "{app}");
     cluster.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn release_that_fails_after_its_trial_is_reverted() -> Result<()> {
+async fn broken_hosts_block_nothing_else() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
-    let app = admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
-    // No ACME server is configured, which shows only after the pods and the hosts have changed.
-    let change = "PATCH default/apps/web?wait=true&issuer=acme&host=shop.test&env=A=b";
-    ensure!(admin.error(422, change, b"").await?.contains("gave up waiting for a certificate"));
-    let restored = admin.expect(200, "GET default/apps/web?wait=true&release=1", b"").await?;
-    ensure!(restored["state"] == "Failed" && restored["servingRelease"] == 1, "{restored}");
-    let pod = cluster.ready_pod("default", &serving_pod(&cluster, &app).await?).await?;
-    ensure!(json!(pod)["spec"]["containers"][0]["env"][1].is_null());
+    admin.expect(201, "PUT default/apps/other?wait=true&host=taken.test", HELLO).await?;
+    admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
+    // No ACME server is configured.
+    let change = "PATCH default/apps/web?wait=true&issuer=acme&host=shop.test&host=taken.test&env=A=b";
+    let app = admin.expect(200, change, b"").await?;
+    let hosts = &app["status"]["hosts"];
+    ensure!(app["state"] == "Serving" && app["servingRelease"] == 2, "{app}");
+    ensure!(hosts[0]["conditions"][0]["status"] == "True" && hosts[0]["conditions"][1]["status"] == "False", "{app}");
+    ensure!(hosts[1]["conditions"][0]["reason"] == "HostConflict", "{app}");
+
+    let app = admin.expect(200, "POST default/apps/web/rollback?wait=true", b"").await?;
+    ensure!(app["hosts"] == json!(["shop.test", "taken.test"]), "{app}");
+    let app = admin.expect(200, "PUT default/apps/web?wait=true&host=taken.test", HELLO).await?;
+    ensure!(app["warnings"].to_string().contains("shop.test"), "{app}");
+
+    admin.expect(200, "DELETE default/apps/other", b"").await?;
+    eventually("the host to pass on", || async {
+        let app = admin.expect(200, "GET default/apps/web", b"").await?;
+        ensure!(serving_pod(&cluster, &app).await?.starts_with("web-"));
+        Ok(())
+    })
+    .await?;
     cluster.stop().await;
     Ok(())
 }
@@ -334,16 +358,16 @@ async fn waiting_does_not_wake_an_idle_application() -> Result<()> {
     .await?;
     ensure!(admin.expect(200, deploy, HELLO).await?["state"] == "Idle");
 
+    let certificate = app["status"]["hosts"][0]["secretName"].as_str().context("no Secret")?;
+    let read_certificate = format!("GET /api/v1/namespaces/default/secrets/{certificate}");
+    admin.expect(200, &read_certificate, b"").await?;
+
     let app = admin.expect(200, "PUT default/apps/web?wait=true", HELLO).await?;
-    ensure!(app["readyReplicas"] == 1, "{app}");
+    ensure!(app["status"]["readyReplicas"] == 1, "{app}");
     let response = visit(&cluster, &app, "OPTIONS", "max-forwards: 0\r\n").await?;
     ensure!(response.starts_with("HTTP/1.1 204") && response.contains("coracle-gateway"), "{response}");
     ensure!(visit(&cluster, &app, "OPTIONS", "").await?.contains("Hello from web-"));
-
-    let read_certificate = "GET /api/v1/namespaces/default/secrets/web-tls";
-    admin.expect(200, read_certificate, b"").await?;
-    admin.expect(200, "DELETE default/apps/web", b"").await?;
-    admin.expect(404, read_certificate, b"").await?;
+    eventually("the certificate to be deleted", || admin.expect(404, &read_certificate, b"")).await?;
     cluster.stop().await;
     Ok(())
 }
@@ -400,13 +424,10 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
         "{{apiVersion: v1, kind: Namespace, metadata: {{name: team}}}}\n---\n\
          {{{rbac}, kind: ClusterRole, metadata: {{name: push}}, \
            rules: [{{apiGroups: [registry.coracle.dev], resources: [repositories], verbs: [update]}}]}}\n---\n\
-         {{{rbac}, kind: ClusterRole, metadata: {{name: configmaps}}, \
-           rules: [{{apiGroups: [''], resources: [configmaps], verbs: ['*']}}]}}\n---\n\
          {{{rbac}, kind: ClusterRole, metadata: {{name: deployments}}, \
            rules: [{{apiGroups: [apps], resources: [deployments], verbs: ['*']}}]}}"
     );
     let bindings = [
-        ("configmaps", "[{kind: User, name: dee}]"),
         ("view", "[{kind: User, name: cy}]"),
         ("deployments", "[{kind: User, name: cy}]"),
     ];
@@ -421,45 +442,31 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
     }
     cluster.apply(&manifest).await?;
     let [ann, bob, cy] = ["ann", "bob", "cy"].map(|name| User::new(&cluster, &[("impersonate-user", name)]));
-    User::new(&cluster, &[]).expect(201, "PUT default/apps/private?host=shop.test", HELLO).await?;
+    User::new(&cluster, &[]).expect(201, "PUT default/apps/private?wait=true&host=shop.test", HELLO).await?;
     eventually("the roles to take effect", || ann.expect(200, "PUT team/apps/web?dryRun=All", HELLO)).await?;
 
     let by_image = "PUT team/apps/web?image=coracle.local/samples/hello";
     ensure!(bob.error(403, "PUT team/apps/web", HELLO).await?.contains("repositories"));
-    ensure!(cy.error(403, by_image, b"").await?.contains("services"));
+    ensure!(cy.error(403, by_image, b"").await?.contains("apps.coracle.dev"));
     for line in ["PUT ", "GET ", "DELETE ", "GET /logs", "POST /rollback"] {
         ann.expect(403, &line.replace(' ', " default/apps/private"), b"").await?;
     }
     ann.expect(403, "GET default/apps", b"").await?;
-    eventually("the host to be owned", || async {
-        let message = ann.error(409, "PUT team/apps/web?host=shop.test&dryRun=All", HELLO).await?;
-        ensure!(!message.contains("private") && !message.contains("default"), "{message}");
-        Ok(())
-    })
-    .await?;
     ensure!(versions(&cluster).await?.len() == 3, "a rejected request created an object");
 
     serving_pod(&cluster, &ann.expect(201, "PUT team/apps/web?wait=true", HELLO).await?).await?;
+    let warnings = ann.expect(200, "PATCH team/apps/web?wait=true&host=shop.test", b"").await?["warnings"].to_string();
+    ensure!(warnings.contains("shop.test is") && !warnings.contains("private"), "{warnings}");
     bob.expect(200, by_image, b"").await?;
     cy.expect(200, "GET team/apps/web", b"").await?;
     cy.expect(403, "DELETE team/apps/web", b"").await?;
-    ensure!(versions(&cluster).await?.len() == 6, "a rejected request deleted an object");
 
-    let dee =
-        |content_type| User::new(&cluster, &[("impersonate-user", "dee"), ("content-type", content_type)]);
-    let creator = dee("application/json");
-    let patcher = dee("application/merge-patch+json");
-    let labels = json!({"app.kubernetes.io/name": "web", "apps.coracle.dev/release": "9"});
-    for (user, method, path, body) in [
-        (&creator, "POST", "", json!({"metadata": {"name": "forged", "labels": labels}})),
-        (&patcher, "PATCH", "/web-release-1", json!({"metadata": {"annotations": null}})),
-        (&patcher, "PATCH", "/web-release-1", json!({"metadata": {"labels": null}})),
-        (&creator, "DELETE", "/web-release-1", json!({})),
-    ] {
-        let line = format!("{method} /api/v1/namespaces/team/configmaps{path}");
-        let message = user.error(403, &line, body.to_string().as_bytes()).await?;
-        ensure!(message.contains("release record"), "{line}: {message}");
-    }
+    // Not even an administrator writes a Release.
+    let release = "/apis/apps.coracle.dev/v1alpha1/namespaces/team/releases/web-1";
+    let admin = User::new(&cluster, &[("content-type", "application/merge-patch+json")]);
+    admin.expect(422, &format!("PATCH {release}"), br#"{"spec": {"image": "other"}}"#).await?;
+    admin.expect(403, &format!("PATCH {release}/status"), br#"{"status": {"phase": "Failed"}}"#).await?;
+    User::new(&cluster, &[]).expect(403, &format!("DELETE {release}"), b"").await?;
 
     let node = [("impersonate-user", "system:node:node-1"), ("impersonate-group", "system:nodes")];
     ensure!(User::new(&cluster, &node).error(403, "GET team/apps", b"").await?.contains("nodes may not"));
@@ -473,27 +480,72 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_releases_yield_to_a_quota() -> Result<()> {
+async fn single_app_user_cannot_escalate() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
-    // One ConfigMap is `kube-root-ca.crt`.
-    cluster
-        .apply("{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {configmaps: '4'}}}")
-        .await?;
-    eventually("the quota's usage", || async {
-        let quota = admin.expect(200, "GET /api/v1/namespaces/default/resourcequotas/q", b"").await?;
-        ensure!(quota["status"]["used"]["configmaps"] == "1", "{quota}");
+    cluster.apply(ONE_APP).await?;
+    let other = admin.expect(201, "PUT default/apps/other?wait=true&volume=1Mi&host=shop.test", HELLO).await?;
+    admin.expect(200, "PATCH default/apps/other/secrets", br#"{"KEY": "a"}"#).await?;
+    let variables = admin.expect(200, &format!("GET {APPS}/other"), b"").await?["spec"]["secretVariables"].take();
+    admin.expect(201, "PUT default/apps/web?wait=true&secret=keys", HELLO).await?;
+
+    let ann = User::new(&cluster, &[("impersonate-user", "ann"), ("content-type", "application/merge-patch+json")]);
+    // What the App already has needs no permission.
+    ann.expect(200, "PATCH default/apps/web?wait=true&env=A=b", &other_hello()).await?;
+    ann.expect(200, "PATCH default/apps/web?wait=true&unset=secret&host=mine.test", b"").await?;
+    ensure!(ann.error(403, "POST default/apps/web/rollback", b"").await?.contains("adding Secret"));
+    let releases = ann.expect(200, "GET default/apps/web/releases", b"").await?;
+    ensure!(releases["items"][0]["author"] == "ann", "{releases}");
+
+    for (spec, code, expected) in [
+        (json!({"secrets": ["keys"]}), 403, "get secrets"),
+        (json!({"runtimeConfig": "keys"}), 403, "get secrets"),
+        (json!({"configMaps": ["kube-root-ca.crt"]}), 403, "get configmaps"),
+        (json!({"secretVariables": variables}), 422, "created for this App"),
+        (json!({"image": other["image"]}), 403, "get repositories"),
+        (json!({"image": "coracle.local/team/web"}), 422, "private"),
+        (json!({"volumeClaim": "other-data"}), 403, "create pods"),
+        (json!({"serviceAccount": "default"}), 403, "create pods"),
+        (json!({"hostPath": "/"}), 403, "create pods"),
+        (json!({"devices": ["serial"]}), 403, "create pods"),
+        (json!({"eachNode": {"site": "a"}}), 403, "create daemonsets"),
+        (json!({"hosts": ["shop.test"]}), 403, "overlaps"),
+        (json!({"hosts": ["*.test"]}), 403, "overlaps"),
+        (json!({"podAnnotations": {"keyvalue.coracle.dev/store": "node"}}), 422, "reserved"),
+    ] {
+        let body = json!({"spec": spec}).to_string();
+        let message = ann.error(code, &format!("PATCH {APPS}/web"), body.as_bytes()).await?;
+        ensure!(message.contains(expected), "{spec}: {message}");
+    }
+    for path in ["", "/logs", "/secrets", "/keyvalue", "/backups"] {
+        ann.expect(403, &format!("GET default/apps/other{path}"), b"").await?;
+    }
+
+    // Neither a token nor the App's own labels reach the pod.
+    let labels = br#"{"metadata": {"labels": {"app.kubernetes.io/name": "other"}}, "spec": {"revision": "a"}}"#;
+    ann.expect(200, &format!("PATCH {APPS}/web"), labels).await?;
+    let app = ann.expect(200, "GET default/apps/web?wait=true", b"").await?;
+    let pod = json!(cluster.ready_pod("default", &serving_pod(&cluster, &app).await?).await?);
+    ensure!(pod["spec"]["volumes"].is_null() && pod["metadata"]["labels"]["app.kubernetes.io/name"] == "web", "{pod}");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quota_rejection_appears_in_the_status() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    cluster.apply("{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {pods: '1'}}}").await?;
+    admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
+    // The pod is replaced in place, because two do not fit.
+    admin.expect(200, "PATCH default/apps/web?wait=true&env=A=b", b"").await?;
+    admin.expect(200, "PATCH default/apps/web?replicas=2", b"").await?;
+    eventually("the rejection", || async {
+        let app = admin.expect(200, "GET default/apps/web", b"").await?;
+        ensure!(app["message"].as_str().is_some_and(|message| message.contains("exceeded quota")), "{app}");
         Ok(())
     })
     .await?;
-    admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
-    for number in 2..=5 {
-        let app =
-            admin.expect(200, &format!("PATCH default/apps/web?wait=true&host={number}.test"), b"").await?;
-        let has_warning = app["warnings"].to_string().contains("default host web.localhost");
-        ensure!(has_warning == (number == 2), "{app}");
-    }
-    ensure!(release_states(&admin).await? == ["Serving", "Retired", "Retired"]);
     cluster.stop().await;
     Ok(())
 }

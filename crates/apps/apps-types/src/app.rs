@@ -167,15 +167,15 @@ pub struct Template {
     /// The ServiceAccount to run as. Pods get a token only if this is set.
     #[serde(skip_serializing_if = "is_default")]
     pub service_account: Option<String>,
-    /// Annotations of the pods. Of Coracle's annotations, only runtime.coracle.dev/entry and those below
-    /// http.coracle.dev are allowed.
+    /// Annotations of the pods. Of Coracle's annotations, only runtime.coracle.dev/entry,
+    /// runtime.coracle.dev/mqtt-session and those below http.coracle.dev are allowed.
     #[serde(skip_serializing_if = "is_default")]
     pub pod_annotations: BTreeMap<String, String>,
     /// Any text. Changing it starts a release, which picks up a moved tag and changed Secrets and ConfigMaps.
     #[serde(skip_serializing_if = "is_default")]
     pub revision: Option<String>,
-    /// The number of a release whose copies of Secrets and ConfigMaps are reused, if it names the same ones. A rollback
-    /// sets this field.
+    /// The number of a release whose copies of Secrets and ConfigMaps are reused, if all other fields are that
+    /// release's. A rollback sets this field.
     #[serde(skip_serializing_if = "is_default")]
     pub from_release: Option<u32>,
 }

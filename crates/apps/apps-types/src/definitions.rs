@@ -33,7 +33,7 @@ const RELEASE_COLUMNS: &[Column] = &[
     ("Image", "string", ".spec.image", 1),
 ];
 
-/// The definitions of App and Release, in the form of CustomResourceDefinitions.
+/// The definitions of App and Release, in the form of CustomResourceDefinitions without metadata.
 #[must_use]
 pub fn definitions() -> [Value; 2] {
     let scale = json!({
@@ -59,7 +59,6 @@ fn definition<K: Resource + JsonSchema>(columns: &[Column], subresources: Value)
         })
         .collect();
     json!({
-        "metadata": {"name": format!("{}.{GROUP}", K::URL_PATH_SEGMENT)},
         "spec": {
             "group": GROUP,
             "scope": "Namespaced",

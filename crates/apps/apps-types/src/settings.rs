@@ -84,8 +84,8 @@ pub const ALL: &[Setting] = &[
 
 /// Fields, and the earlier settings that setting them removes.
 const REPLACES: [(&str, &[&str]); 3] = [
-    ("replicas", &["scaleToZero", "eachNode"]),
-    ("scaleToZero", &["replicas", "eachNode"]),
+    ("replicas", &["scaleToZero"]),
+    ("scaleToZero", &["replicas"]),
     ("eachNode", &["replicas", "scaleToZero", "maxReplicas", "targetCpu"]),
 ];
 

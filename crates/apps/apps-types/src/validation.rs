@@ -39,6 +39,9 @@ const SERVICE_FIELDS: [&str; 8] =
 /// The fields that need a number of replicas.
 const REPLICA_FIELDS: [&str; 4] = ["replicas", "scaleToZero", "maxReplicas", "targetCpu"];
 
+/// The runtime's pod annotations that users may set.
+const RUNTIME_ANNOTATIONS: [&str; 2] = ["runtime.coracle.dev/entry", "runtime.coracle.dev/mqtt-session"];
+
 /// A setting that is not valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {field} {value:?}: expected {expected}")]
@@ -293,12 +296,12 @@ fn is_path(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/?%".contains(&byte))
 }
 
-/// Other annotations of Coracle and Kubernetes select stores, logs, broker sessions, images or pods to replace.
+/// Other annotations of Coracle and Kubernetes select stores, logs, images or pods to replace.
 fn is_allowed_annotation(key: &str) -> bool {
     let prefix = key.split_once('/').map_or("", |(prefix, _)| prefix);
     let is_below = |domain: &str| prefix == domain || prefix.ends_with(&format!(".{domain}"));
     let is_reserved = ["coracle.dev", "kubernetes.io", "k8s.io"].into_iter().any(is_below);
-    let is_tuning = prefix == "http.coracle.dev" || key == "runtime.coracle.dev/entry";
+    let is_tuning = prefix == "http.coracle.dev" || RUNTIME_ANNOTATIONS.contains(&key);
     qualified_name(key).is_empty() && (is_tuning || !is_reserved)
 }
 

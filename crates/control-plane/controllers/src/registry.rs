@@ -26,6 +26,7 @@ type Start = fn(&mut Manager);
 
 /// Every controller that `--controllers` can select, ordered by name.
 pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
+    (coracle_apps_controller::NAME, start_apps),
     (certificates::NAME, |m| m.start(certificates::driver(&m.client, &m.informers, m.config.signer.clone()))),
     (clusterroleaggregation::NAME, |m| m.start(clusterroleaggregation::driver(&m.client, &m.informers))),
     (cronjob::NAME, start_cron_jobs),
@@ -69,6 +70,16 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     }),
     (volumeprotection::NAME, |m| m.start(volumeprotection::driver(&m.client, &m.informers))),
 ];
+
+fn start_apps(manager: &mut Manager) {
+    let config = coracle_apps_controller::Config {
+        client: manager.client.clone(),
+        informers: manager.informers.clone(),
+        metrics: manager.config.metrics.clone(),
+        clock: manager.config.clock.clone(),
+    };
+    manager.spawn_graceful(coracle_apps_controller::run(config, manager.stop.clone()));
+}
 
 fn start_cron_jobs(manager: &mut Manager) {
     let metrics = CronJobMetrics::default();

@@ -1,5 +1,6 @@
 //! `DELETE /v2/<name>/manifests/<tag>?prune=true`, an extension of the distribution API. It deletes an image that has
-//! no other use together with its blobs, without a grace period.
+//! no other use together with its blobs, without a grace period. With `minAge=SECONDS`, it spares an image
+//! that was pushed more recently, since its user may not exist yet.
 
 use std::collections::HashSet;
 
@@ -8,16 +9,22 @@ use coracle_store::{
     Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Op, TXN_OPS_MAX, TxnRequest,
 };
 use http::StatusCode;
+use http::request::Parts;
 
 use crate::garbage::references;
 use crate::metadata::{decode, link_key, manifest_key, repository_keys, tag_key};
 use crate::response::{HandlerResult, RegistryError, empty};
 use crate::route::{ManifestReference, Repository};
-use crate::service::Service;
+use crate::service::{Service, now_s};
+use crate::uploads::parameter;
 
 impl Service {
-    /// 409 if the image has another tag or is part of an index, or if a push changes the repository meanwhile.
-    pub(crate) async fn prune(&self, repository: &Repository, tag: &str) -> HandlerResult {
+    /// 409 if the image has another tag or is part of an index, if it is too recent, or if a push changes the
+    /// repository meanwhile.
+    pub(crate) async fn prune(&self, repository: &Repository, tag: &str, parts: &Parts) -> HandlerResult {
+        let min_age_s: u32 = parameter(parts, "minAge")
+            .map_or(Ok(0), |text| text.parse())
+            .map_err(|_| RegistryError::bad_request("UNSUPPORTED", "minAge must be a number of seconds"))?;
         let metadata = &self.0.metadata;
         let name = repository.as_str();
         let conflict = |problem| {
@@ -30,6 +37,9 @@ impl Service {
         let [tags, manifests, links] = repository_keys(name);
         let (found, _permit) = metadata.scan(manifests.clone()).await?;
         let (digest, stored) = metadata.manifest(repository, &ManifestReference::Tag(tag.to_owned())).await?;
+        if min_age_s > 0 && now_s() < stored.at + i64::from(min_age_s) {
+            return Err(conflict("the image was pushed recently"));
+        }
         let mut used = HashSet::<Digest>::new();
         for other in found.kvs.iter().filter(|kv| kv.key != manifest_key(name, &digest).as_bytes()) {
             used.extend(references(&decode(other)?));

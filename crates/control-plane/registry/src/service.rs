@@ -18,6 +18,7 @@ use crate::blobs::{BLOB_AGE_MIN, Blobs};
 use crate::garbage;
 use crate::metadata::{MetadataStore, link_keys};
 use crate::response::{HandlerResult, RegistryError, empty};
+use crate::uploads::parameter;
 use crate::route::{ManifestReference, Repository, Route};
 
 /// Where the API is served.
@@ -170,9 +171,9 @@ impl Service {
             Route::Catalog if is_read => self.catalog(&parts).await,
             Route::Tags(repository) if is_read => self.list_tags(&repository, &parts).await,
             Route::Manifest(repository, ManifestReference::Tag(tag))
-                if parts.method == Method::DELETE && parts.uri.query() == Some("prune=true") =>
+                if parts.method == Method::DELETE && parameter(&parts, "prune").as_deref() == Some("true") =>
             {
-                self.prune(&repository, &tag).await
+                self.prune(&repository, &tag, &parts).await
             }
             Route::Manifest(repository, reference) => match parts.method {
                 Method::GET | Method::HEAD => self.get_manifest(&repository, &reference, &parts).await,

@@ -333,6 +333,7 @@ async fn pruning_frees_quota_at_once_and_spares_what_is_shared() {
     }
     let more = format!("/v2/a/blobs/uploads/?digest={}", Digest::of(&[3; 60]));
     assert_eq!(registry.send("POST", &more, vec![3; 60]).await.0, 507);
+    assert_eq!(registry.send("DELETE", "/v2/a/manifests/old?prune=true&minAge=600", "").await.0, 409);
     for (tag, code) in [("new", 409), ("old", 202), ("old", 404)] {
         assert_eq!(registry.send("DELETE", &format!("/v2/a/manifests/{tag}?prune=true"), "").await.0, code);
     }

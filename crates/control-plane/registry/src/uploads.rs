@@ -14,7 +14,7 @@ use crate::route::Repository;
 use crate::service::{Access, Service, check_access, now_s};
 
 /// A parameter of the query.
-fn parameter(parts: &Parts, name: &str) -> Option<String> {
+pub(crate) fn parameter(parts: &Parts, name: &str) -> Option<String> {
     let query = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
     query.into_iter().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }

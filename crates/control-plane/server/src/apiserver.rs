@@ -22,7 +22,6 @@ use coracle_uplink::Hub;
 
 use crate::address_ranges::{self, AddressRangesApi};
 use crate::apps::AppsMount;
-use crate::apps_journal::AppsJournal;
 use crate::backup;
 use crate::config::ServerConfig;
 use crate::console::Console;
@@ -37,7 +36,6 @@ pub(crate) struct ApiServerParts {
     pub(crate) service: coracle_apiserver::Service,
     pub(crate) ranges: AddressRanges,
     pub(crate) token_signer: TokenSigner,
-    pub(crate) apps: Arc<AppsMount>,
     pub(crate) console: Option<Arc<Console>>,
     pub(crate) membership_api: Option<Arc<MembershipApi>>,
     pub(crate) expired_certs: Arc<ExpiredCertApi>,
@@ -99,11 +97,11 @@ pub(crate) async fn build_api_server(
     let volume_backup_api = Arc::new(VolumeBackupApi::new(volume_backups.clone(), &api.kubelets));
     api.mounts.push(volume_backup_api.clone());
     let apps = Arc::new(AppsMount(coracle_apps_api::Service::new(coracle_apps_api::Config {
-        journal: Arc::new(AppsJournal(store.kv())),
+        has_apps: config.overrides.has_apps,
         key_values: key_values.clone(),
         backups: volume_backup_api,
     })));
-    api.mounts.push(apps.clone());
+    api.mounts.push(apps);
     let status = ServerStatus::install(config, store, membership, &mut api);
     let console = Console::install(&config.console, &mut api, store.kv())?;
     let token_signer = legacy_token_signer(api.token_signer.clone());
@@ -125,7 +123,6 @@ pub(crate) async fn build_api_server(
         service,
         ranges,
         token_signer,
-        apps,
         console,
         membership_api,
         expired_certs,
@@ -179,6 +176,7 @@ fn api_config(
         service_ranges,
         node_ports: overrides.node_ports.clone(),
         has_name_server: overrides.has_nodes,
+        has_apps: overrides.has_apps,
         served_apis: overrides.served_apis.clone(),
         event_ttl_s: overrides.event_ttl_s,
         disabled_admission_plugins: overrides.disabled_admission_plugins.clone(),

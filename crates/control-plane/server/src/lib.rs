@@ -10,7 +10,6 @@
 mod address_ranges;
 mod apiserver;
 mod apps;
-mod apps_journal;
 pub mod backup;
 mod client_metrics;
 mod config;

@@ -104,7 +104,6 @@ impl Server {
             service,
             ranges,
             token_signer,
-            apps,
             console,
             membership_api,
             expired_certs,
@@ -163,8 +162,6 @@ impl Server {
         }
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));
         tasks.spawn("image replication", registry.clone().run(stop.clone()));
-        let apps = apps.0.run(api.router().into_fn(), stop.clone());
-        tasks.spawn("applications API", futures::FutureExt::never_error(apps));
         let client_metrics = ServerClientMetrics::register(&config.metrics);
         let options = ClientOptions::instrumented("informers", &client_metrics.controller_manager);
         let watcher =

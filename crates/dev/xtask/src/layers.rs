@@ -58,9 +58,10 @@ const FORBIDDEN: [(&[&str], &[&str]); 6] = [
 const PREFIX: &str = "coracle-";
 
 /// Crates that do no I/O. They depend only on each other, and on none of the `IMPURE` libraries.
-pub const PURE_CRATES: [&str; 12] = [
+pub const PURE_CRATES: [&str; 13] = [
     "api",
     "api-semantics",
+    "apps-types",
     "authorization",
     "device-rollout",
     "hint",

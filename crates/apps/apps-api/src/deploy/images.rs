@@ -16,5 +16,9 @@ pub async fn release_images(handler: Handler) -> Result<HashSet<Reference>, Stat
     let in_registry = |release: &Release| {
         release.image().parse::<Reference>().ok().filter(|image| image.domain() == CLUSTER_REGISTRY)
     };
-    Ok(Client::system(handler).find(in_registry).await?.into_iter().collect())
+    match Client::system(handler).find(in_registry).await {
+        // The cluster does not serve the group.
+        Err(status) if status.code == 404 => Ok(HashSet::new()),
+        found => Ok(found?.into_iter().collect()),
+    }
 }

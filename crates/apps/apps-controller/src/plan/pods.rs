@@ -8,7 +8,7 @@ use coracle_images::{Reference, builtin};
 use coracle_objects::object;
 use coracle_objects::well_known::{ACCEPT_CLIENT_ERRORS, REPORT_TRIGGERS, RETAIN_LOGS_AS};
 use k8s_openapi::api::core::v1::{
-    Container, ContainerPort, EnvFromSource, EnvVar, HTTPGetAction, HTTPHeader, HostPathVolumeSource,
+    Container, ContainerPort, EnvFromSource, EnvVar, EnvVarSource, ObjectFieldSelector, HTTPGetAction, HTTPHeader, HostPathVolumeSource,
     PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodTemplateSpec, Probe, ResourceRequirements,
     SecretEnvSource, SecretVolumeSource, TCPSocketAction, Toleration, Volume, VolumeMount,
 };
@@ -22,6 +22,8 @@ use super::context::Context;
 pub(super) const PORT_NAME: &str = "http";
 /// How often the kubelet runs a probe by default.
 pub(super) const PROBE_PERIOD: Duration = Duration::from_secs(10);
+/// The variable with the name of the node, in the pods of a per-node release.
+const NODE_NAME: &str = "CORACLE_NODE_NAME";
 const PORT_DEFAULT: u16 = 8080;
 
 /// Label of a trial pod, with the value `true`.
@@ -261,7 +263,12 @@ fn variables(context: &Context<'_>, release: &Release) -> Vec<EnvVar> {
         value: Some(escape(&value)),
         value_from: None,
     };
-    variables.into_iter().map(variable).collect()
+    let node_name = (template.is_per_node() && !variables.contains_key(NODE_NAME)).then(|| {
+        let field = ObjectFieldSelector { api_version: None, field_path: "spec.nodeName".to_owned() };
+        let source = EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() };
+        EnvVar { name: NODE_NAME.to_owned(), value: None, value_from: Some(source) }
+    });
+    variables.into_iter().map(variable).chain(node_name).collect()
 }
 
 /// The kubelet would expand `$(NAME)` and `$$`.

@@ -31,15 +31,15 @@ pub(crate) fn needs_release(app: &App, history: &History) -> bool {
     !template.image.is_empty() && history.latest().is_none_or(|latest| latest.spec.template != *template)
 }
 
-/// The release whose copies `template` asks for. It must name the same Secrets and ConfigMaps, because admission has
-/// checked only those.
+/// The release that `template` is a rollback to, and whose copies it reuses. `fromRelease` has no effect after other
+/// changes, except for the new revision with which a failed rollback is retried.
 pub(crate) fn reusable_release<'a>(template: &Template, history: &'a History) -> Option<&'a Release> {
     let release = history.get(template.from_release?)?;
-    let earlier = &release.spec.template;
-    let has_same_sources = earlier.secrets == template.secrets
-        && earlier.config_maps == template.config_maps
-        && earlier.runtime_config == template.runtime_config;
-    has_same_sources.then_some(release)
+    let mut rollback = release.rollback_template();
+    if history.latest().is_some_and(|latest| !latest.has_served()) {
+        rollback.revision.clone_from(&template.revision);
+    }
+    (rollback == *template).then_some(release)
 }
 
 /// Takes the next step toward a Release for the spec, if one is needed. Returns what prevents that.
@@ -115,8 +115,8 @@ fn ensure_copy(context: &Context<'_>, changes: &mut Changes<'_>, suffix: &str, d
 }
 
 fn describe(template: &Template, image: &str, history: &History) -> String {
-    if let Some(number) = template.from_release {
-        return format!("Roll back to release {number}");
+    if let Some(release) = reusable_release(template, history) {
+        return format!("Roll back to release {}", release.spec.number);
     }
     let description = match history.serving().or(history.latest()) {
         Some(base) if base.image() != image => "Deploy",

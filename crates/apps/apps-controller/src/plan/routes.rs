@@ -28,12 +28,9 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     let snapshot = context.snapshot;
     if context.hosts.all.is_empty() {
         changes.remove(snapshot.service.as_deref());
-    } else {
-        changes.ensure(snapshot.service.as_deref(), |live| service(context, live));
-    }
-    if context.hosts.routed().next().is_none() {
         changes.remove(snapshot.ingress.as_deref());
     } else {
+        changes.ensure(snapshot.service.as_deref(), |live| service(context, live));
         changes.ensure(snapshot.ingress.as_deref(), |live| ingress(context, live));
     }
 
@@ -135,8 +132,13 @@ fn ingress(context: &Context<'_>, live: Option<&Ingress>) -> Ingress {
         path_type: "Prefix".to_owned(),
         backend: IngressBackend { service: Some(service), resource: None },
     };
-    let rules = context.hosts.routed().map(|host| IngressRule {
-        host: Some(host.name.clone()),
+    let mut hosts: Vec<String> = context.hosts.routed().map(|host| host.name.clone()).collect();
+    // An Ingress needs a rule, and deleting it would lose its annotations.
+    if hosts.is_empty() {
+        hosts.push(format!("{}.invalid", object::uid(&context.app.metadata)));
+    }
+    let rules = hosts.into_iter().map(|host| IngressRule {
+        host: Some(host),
         http: Some(HTTPIngressRuleValue { paths: vec![path.clone()] }),
     });
     let with_certificate = context.hosts.routed().filter(|host| host.secret.is_some());

@@ -28,6 +28,7 @@ mod edge;
 mod envtest;
 mod failover;
 mod fair_shares;
+mod fleet;
 mod harness;
 #[cfg(target_os = "linux")]
 mod host_commands;

@@ -1,5 +1,5 @@
-//! Random sequences of deployments and server failures under traffic. Every response must come from a healthy release,
-//! with the settings of that release.
+//! Random sequences of releases of each type and placement, under traffic. The leader is killed in each phase. Every
+//! response must come from a healthy release, with the settings of that release.
 //!
 //! A seed determines the actions, but not their timing. `CORACLE_SIM_SEED` selects one seed.
 
@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_apps_api::{App, Release, ReleaseState, State};
 use coracle_testkit::eventually;
+use futures::future::try_join_all;
 use http::Request;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -22,12 +22,52 @@ use crate::harness::{AGENTS, GUEST_P2, Machines, SERVERS, is_full_sweep, send, t
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
 const CRASH: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/crash.wasm");
-const APP: &str = "/coracle/v1/namespaces/default/apps/web";
-/// The host that every good release has.
-const HOST: &str = "web.test";
+const CLI: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/cli.wasm");
+const APPS: &str = "/coracle/v1/namespaces/default/apps";
 /// The pause between requests, and their maximum number during one action.
-const REQUEST_PAUSE: Duration = Duration::from_millis(20);
+const REQUEST_PAUSE: Duration = Duration::from_millis(50);
 const REQUESTS_MAX: usize = 10_000;
+
+/// Keeps releases in the phase that the label `hold` of their namespace names.
+const HOLD_POLICY: &str = r#"kubectl apply -f - <<'END'
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: hold}
+spec:
+  matchConstraints:
+    resourceRules: [{apiGroups: [apps.coracle.dev], apiVersions: ['*'], operations: [UPDATE], resources: [releases/status]}]
+  validations:
+  - expression: "oldObject.?status.?phase.orValue('Pending') != namespaceObject.metadata.labels[?'hold'].orValue('')"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: hold}
+spec: {policyName: hold, validationActions: [Deny]}
+END"#;
+const PHASES: [&str; 4] = ["Pending", "Stopping", "Trial", "RollingOut"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Type {
+    Service,
+    Worker,
+    Job,
+}
+
+/// An application whose releases have the number of their step in a variable and in a Secret.
+struct Subject {
+    name: &'static str,
+    type_: Type,
+    module: &'static [u8],
+    settings: &'static str,
+}
+
+const SUBJECTS: [Subject; 5] = [
+    Subject { name: "web", type_: Type::Service, module: GUEST_P2, settings: "host=web.test&scaleToZero=2s" },
+    Subject { name: "files", type_: Type::Service, module: GUEST_P2, settings: "host=files.test&volume=1Mi" },
+    Subject { name: "queue", type_: Type::Worker, module: HELLO, settings: "type=worker&healthTimeout=2s" },
+    Subject { name: "fleet", type_: Type::Worker, module: HELLO, settings: "type=worker&eachNode=site=a" },
+    Subject { name: "report", type_: Type::Job, module: CLI, settings: "type=job&arg=env" },
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -50,11 +90,38 @@ const ACTIONS: [Action; 6] = [
     Action::LimitMemory,
 ];
 
+impl Action {
+    /// A job has no trial, and a worker no health check.
+    fn applies_to(self, subject: &Subject) -> bool {
+        match self {
+            Self::Deploy | Self::ChangeSettings | Self::RollBack => true,
+            Self::DeployCrash => subject.type_ != Type::Job,
+            Self::DeployUnhealthy | Self::LimitMemory => subject.type_ == Type::Service,
+        }
+    }
+
+    /// The method, the end of the URL, and the body.
+    fn request(self, subject: &Subject, step: u32) -> (&'static str, String, Vec<u8>) {
+        let good = format!("?env=STEP={step}");
+        let bad = format!("{good}&healthTimeout=1s");
+        match self {
+            // A custom section makes it a new module.
+            Self::Deploy => ("PATCH", good, [subject.module, b"\0\x06\x01x", &step.to_le_bytes()].concat()),
+            Self::ChangeSettings => ("PATCH", good, Vec::new()),
+            Self::RollBack => ("POST", "/rollback".to_owned(), Vec::new()),
+            Self::DeployCrash if subject.type_ == Type::Worker => ("PATCH", good, CRASH.to_vec()),
+            Self::DeployCrash => ("PATCH", format!("{bad}&type=service"), CRASH.to_vec()),
+            Self::DeployUnhealthy => ("PATCH", format!("{bad}&healthPath=/trap"), HELLO.to_vec()),
+            Self::LimitMemory => ("PATCH", format!("{bad}&memory=1Mi"), Vec::new()),
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_healthy_releases_respond() -> Result<()> {
     let seeds = match std::env::var("CORACLE_SIM_SEED") {
         Ok(seed) => seed.parse()?..=seed.parse()?,
-        Err(_) => 1..=if is_full_sweep() { 10 } else { 1 },
+        Err(_) => 1..=if is_full_sweep() { 5 } else { 1 },
     };
     for seed in seeds {
         let Some(machines) = Machines::new() else { return Ok(()) };
@@ -67,29 +134,33 @@ async fn only_healthy_releases_respond() -> Result<()> {
 
 async fn run(machines: Machines, mut random: StdRng) -> Result<()> {
     let mut site = Site::start(machines).await?;
-    let mut actions = ACTIONS.repeat(2);
+    let mut actions = ACTIONS;
     actions.shuffle(&mut random);
+    let mut phases = PHASES;
+    phases.shuffle(&mut random);
+    // Only these actions take some application through every phase.
+    let mut phases = phases.into_iter();
     for (step, action) in (2..).zip(actions) {
-        let server = random.random_range(0..SERVERS.len());
-        let kill_after = (step % 4 == 0).then(|| Duration::from_millis(random.random_range(0..400)));
+        let is_thorough = !matches!(action, Action::DeployUnhealthy | Action::LimitMemory);
+        let phase = if is_thorough { phases.next() } else { None };
+        site.server = random.random_range(0..SERVERS.len());
         if step % 3 == 0 {
             site.until_idle().await?;
         }
-        println!("step {step}: {action:?} on server {server}, which is killed after {kill_after:?}");
-        site.step(step, action, server, kill_after)
-            .await
-            .with_context(|| format!("step {step}: {action:?}"))?;
+        println!("step {step}: {action:?} on server {}, killing the leader in {phase:?}", site.server);
+        site.step(step, action, phase).await.with_context(|| format!("step {step}: {action:?}"))?;
     }
     Ok(())
 }
 
-/// An application whose releases have the number of their step in a variable, a Secret and a host.
+/// A cluster that runs the subjects.
 struct Site {
     machines: Machines,
     gateway: String,
+    /// The index of the server that receives requests.
+    server: usize,
     /// The steps whose settings have served, in order.
     served: Vec<u32>,
-    has_failed_last: bool,
 }
 
 impl Site {
@@ -97,140 +168,158 @@ impl Site {
         machines.start_servers("");
         machines.start_agent(AGENTS[0], &format!("{} --gateway-http-port 8080", machines.agent_join_flags()));
         machines.retry(SERVERS[0], "kubectl wait --for condition=Ready node/agent-1").await;
+        machines.run(SERVERS[0], "kubectl label node agent-1 site=a");
         machines.run(SERVERS[0], "kubectl create secret generic keys --from-literal KEY=0");
+        machines.run(SERVERS[0], HOLD_POLICY);
         let gateway = format!("{}:8080", machines.ip(AGENTS[0]));
-        let mut site = Self { machines, gateway, served: vec![0], has_failed_last: false };
-        let options = "secret=keys&env=STEP=0&scaleToZero=2s&host=0.test";
-        site.request(0, "PUT", &format!("?wait=true&host={HOST}&{options}"), GUEST_P2.to_vec()).await?;
-        // One response then shows both the variable and the Secret.
-        site.machines.run(SERVERS[0], "kubectl set env deployment/web 'STAMP=$(STEP)/$(KEY)'");
-        site.request(0, "GET", "?wait=true", Vec::new()).await?;
-        eventually("the variable to be set", || site.check_hosts(0, 0)).await?;
-        site.step(1, Action::Deploy, 0, None).await.map(|()| site)
+        let mut site = Self { machines, gateway, server: 0, served: vec![0] };
+
+        let paths = SUBJECTS.map(|one| format!("{APPS}/{}?wait=true&secret=keys&env=STEP=0&{}", one.name, one.settings));
+        let requests = paths.iter().zip(&SUBJECTS).map(|(path, one)| site.request("PUT", path, one.module.to_vec()));
+        try_join_all(requests).await?;
+        site.step(1, Action::Deploy, None).await.map(|()| site)
     }
 
-    async fn step(
-        &mut self,
-        step: u32,
-        action: Action,
-        server: usize,
-        kill_after: Option<Duration>,
-    ) -> Result<()> {
-        let patch = format!(r#"kubectl patch secret keys -p '{{"stringData":{{"KEY":"{step}"}}}}'"#);
-        self.machines.retry(SERVERS[server], &patch).await;
+    /// Applies an action to all subjects at once. With a phase, the leader is killed while releases are in it.
+    async fn step(&mut self, step: u32, action: Action, phase: Option<&str>) -> Result<()> {
+        self.kubectl(&format!(r#"patch secret keys -p '{{"stringData":{{"KEY":"{step}"}}}}'"#)).await;
+        self.hold(phase.unwrap_or_default()).await;
         let current = *self.served.last().unwrap();
         let expected = match action {
             Action::Deploy | Action::ChangeSettings => Some(step),
-            Action::RollBack => {
-                self.served.iter().copied().rfind(|release| self.has_failed_last || *release != current)
-            }
+            Action::RollBack => self.served.iter().copied().rfind(|served| *served != current),
             _ => None,
         };
-        let allowed = Arc::new(Mutex::new(vec![current]));
+        let allowed = Arc::new(Mutex::new([current].into_iter().chain(expected).collect()));
         let stop = CancellationToken::new();
-        allowed.lock().unwrap().extend(expected);
-        let traffic = tokio::spawn(traffic(self.gateway.clone(), allowed.clone(), stop.clone()));
+        let traffic = ["web.test", "files.test"]
+            .map(|host| tokio::spawn(traffic(self.gateway.clone(), host, Arc::clone(&allowed), stop.clone())));
 
-        let release = self.submit(step, action, server, kill_after).await?;
-        let state = if expected.is_some() { ReleaseState::Serving } else { ReleaseState::Failed };
-        ensure!(release.state == state, "{release:?}");
+        let releases = self.submit(step, action).await?;
+        let killed = match phase {
+            Some(phase) => Some(self.kill_leader(&releases, phase).await?),
+            None => None,
+        };
+        let outcome = if expected.is_some() { "Serving" } else { "Failed" };
+        let phases = self.until_phases(&releases, &["Serving", "Failed"]).await?;
+        ensure!(phases.iter().all(|phase| phase == outcome), "{releases:?}: {phases:?}");
+
         self.served.extend(expected);
-        self.has_failed_last = expected.is_none();
         let serving = expected.unwrap_or(current);
-        eventually("only the hosts of the serving release", || self.check_hosts(serving, step)).await?;
+        for subject in &SUBJECTS {
+            self.check(subject, serving).await.with_context(|| subject.name)?;
+        }
         *allowed.lock().unwrap() = vec![serving];
-        if kill_after.is_some() {
-            self.machines.start_server(SERVERS[server], "");
+        if let Some(server) = killed {
+            self.machines.start_server(server, "");
         }
         stop.cancel();
-        traffic.await?
+        try_join_all(traffic).await?.into_iter().collect()
     }
 
-    /// Requests a change without waiting, and returns its release once that has an outcome.
-    async fn submit(
-        &mut self,
-        step: u32,
-        action: Action,
-        server: usize,
-        kill_after: Option<Duration>,
-    ) -> Result<Release> {
-        let settings = format!("?env=STEP={step}&unset=host&host={step}.test");
-        let good = format!("{settings}&host={HOST}");
-        let bad = format!("{settings}&healthTimeout=1s");
-        let (method, path, body) = match action {
-            // A custom section makes it a new module.
-            Action::Deploy => ("PATCH", good, [GUEST_P2, b"\0\x06\x01x", &step.to_le_bytes()].concat()),
-            Action::ChangeSettings => ("PATCH", good, Vec::new()),
-            Action::RollBack => ("POST", "/rollback".to_owned(), Vec::new()),
-            Action::DeployCrash => ("PATCH", bad, CRASH.to_vec()),
-            Action::DeployUnhealthy => ("PATCH", format!("{bad}&healthPath=/trap"), HELLO.to_vec()),
-            Action::LimitMemory => ("PATCH", format!("{bad}&memory=1Mi"), Vec::new()),
-        };
-        let app: App = serde_json::from_value(self.request(server, method, &path, body).await?)?;
-        if let Some(delay) = kill_after {
-            tokio::time::sleep(delay).await;
-            self.machines.kill(SERVERS[server]);
+    /// Requests the changes without waiting, and returns the names of their releases.
+    async fn submit(&self, step: u32, action: Action) -> Result<Vec<String>> {
+        let mut releases = Vec::new();
+        for subject in SUBJECTS.iter().filter(|subject| action.applies_to(subject)) {
+            let (method, end, body) = action.request(subject, step);
+            let app = self.request(method, &format!("{APPS}/{}{end}", subject.name), body).await?;
+            releases.push(format!("{}-{}", subject.name, app["release"]));
         }
-        eventually("the outcome of the release", || async {
-            let mut list = self.request((server + 1) % SERVERS.len(), "GET", "/releases", Vec::new()).await?;
-            let release: Release = serde_json::from_value(list["items"][0].take())?;
-            ensure!(release.number == app.release && release.state != ReleaseState::Pending, "{release:?}");
-            Ok(release)
-        })
-        .await
+        Ok(releases)
     }
 
-    async fn check_hosts(&self, serving: u32, last: u32) -> Result<()> {
-        for step in 0..=last {
-            let response = get(&self.gateway, &format!("{step}.test")).await?;
-            let is_expected =
-                if step == serving { is_from(&response, step) } else { response.starts_with("HTTP/1.1 404") };
-            ensure!(is_expected, "{step}.test: {response}");
+    /// Kills the leader once each release is in the phase, or has ended without entering it. Returns its name.
+    async fn kill_leader(&mut self, releases: &[String], phase: &str) -> Result<&'static str> {
+        let phases = self.until_phases(releases, &[phase, "Serving", "Failed"]).await?;
+        ensure!(phases.iter().any(|one| one == phase), "{releases:?}: {phases:?}");
+        let holder = self.kubectl("get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity}").await;
+        let leader = SERVERS.iter().position(|name| holder.starts_with(name)).with_context(|| holder.clone())?;
+        self.machines.kill(SERVERS[leader]);
+        self.server = (leader + 1) % SERVERS.len();
+        self.hold("").await;
+        Ok(SERVERS[leader])
+    }
+
+    async fn hold(&self, phase: &str) {
+        self.kubectl(&format!("label --overwrite namespace default hold={phase}")).await;
+    }
+
+    /// Waits until each release is in one of the phases, and returns which.
+    async fn until_phases(&self, releases: &[String], accepted: &[&str]) -> Result<Vec<String>> {
+        let mut phases = Vec::new();
+        for name in releases {
+            let path = format!("/apis/apps.coracle.dev/v1alpha1/namespaces/default/releases/{name}");
+            let phase = eventually(&format!("release {name} to be in {accepted:?}"), || async {
+                let release = self.request("GET", &path, Vec::new()).await?;
+                let phase = release["status"]["phase"].as_str().unwrap_or("Pending");
+                ensure!(accepted.contains(&phase), "{release}");
+                Ok(phase.to_owned())
+            });
+            phases.push(phase.await?);
         }
-        Ok(())
+        Ok(phases)
     }
 
-    async fn until_idle(&self) -> Result<()> {
-        eventually("the application to be idle", || async {
-            let app: App = serde_json::from_value(self.request(0, "GET", "", Vec::new()).await?)?;
-            ensure!(app.replicas + app.ready_replicas == 0 && app.state != State::Progressing, "{app:?}");
+    /// Checks that a subject runs only with the settings of this step.
+    async fn check(&self, subject: &Subject, step: u32) -> Result<()> {
+        let name = subject.name;
+        if subject.type_ == Type::Job {
+            let run = self.request("POST", &format!("{APPS}/{name}/runs?wait=true"), Vec::new()).await?;
+            ensure!(run["result"] == "Succeeded", "{run}");
+            let log = self.kubectl(&format!("logs job/{}", run["name"].as_str().context("no name")?)).await;
+            let has = |variable: &str| log.lines().any(|line| line == format!("{variable}={step}"));
+            ensure!(has("STEP") && has("KEY"), "{log}");
+            return Ok(());
+        }
+        let path = format!("/api/v1/namespaces/default/pods?labelSelector=app.kubernetes.io/name={name}");
+        eventually("only pods of the serving release", || async {
+            let list = self.request("GET", &path, Vec::new()).await?;
+            let pods = list["items"].as_array().context("no items")?;
+            let is_current = |pod: &Value| {
+                let variables = pod["spec"]["containers"][0]["env"].as_array().unwrap();
+                variables.contains(&json!({"name": "STEP", "value": step.to_string()})) && pod["status"]["phase"] == "Running"
+            };
+            ensure!(!pods.is_empty() && pods.iter().all(is_current), "{list}");
             Ok(())
         })
         .await
     }
 
-    async fn request(&self, server: usize, method: &str, path: &str, body: Vec<u8>) -> Result<Value> {
-        let client = try_client_of(&self.machines.data(SERVERS[server])).await?;
-        let request = Request::builder().method(method).uri(format!("{APP}{path}")).body(body)?;
-        let (code, text) = send(&client, request).await?;
+    async fn until_idle(&self) -> Result<()> {
+        eventually("the application to be idle", || async {
+            let app = self.request("GET", &format!("{APPS}/web"), Vec::new()).await?;
+            ensure!(app["status"]["replicas"] == 0, "{app}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn kubectl(&self, line: &str) -> String {
+        self.machines.retry(SERVERS[self.server], &format!("kubectl {line}")).await
+    }
+
+    async fn request(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Value> {
+        let client = try_client_of(&self.machines.data(SERVERS[self.server])).await?;
+        let (code, text) = send(&client, Request::builder().method(method).uri(path).body(body)?).await?;
         ensure!(code < 300, "{method} {path}: {text}");
         Ok(serde_json::from_str(&text)?)
     }
 }
 
 /// Sends requests until it is stopped. Fails unless every response is from one of the allowed steps.
-async fn traffic(gateway: String, allowed: Arc<Mutex<Vec<u32>>>, stop: CancellationToken) -> Result<()> {
-    for _ in (0..REQUESTS_MAX).take_while(|_| !stop.is_cancelled()) {
+async fn traffic(gateway: String, host: &str, allowed: Arc<Mutex<Vec<u32>>>, stop: CancellationToken) -> Result<()> {
+    for variable in ["STEP", "KEY"].iter().cycle().take(REQUESTS_MAX).take_while(|_| !stop.is_cancelled()) {
         let allowed = allowed.lock().unwrap().clone();
-        let response = get(&gateway, HOST).await?;
-        ensure!(
-            allowed.iter().any(|step| is_from(&response, *step)),
-            "expected one of {allowed:?}: {response}"
-        );
+        let mut stream = TcpStream::connect(&gateway).await?;
+        let request = format!("GET /?env,{variable} HTTP/1.0\r\nhost: {host}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+
+        let is_ok = response.split(' ').nth(1) == Some("200");
+        let is_allowed = allowed.iter().any(|step| response.ends_with(&format!("\r\n\r\n{step}")));
+        ensure!(is_ok && is_allowed, "{host}: expected {variable} to be one of {allowed:?}: {response}");
         tokio::time::sleep(REQUEST_PAUSE).await;
     }
     Ok(())
-}
-
-fn is_from(response: &str, step: u32) -> bool {
-    response.starts_with("HTTP/1.1 200") && response.lines().any(|line| line == format!("{step}/{step}"))
-}
-
-async fn get(gateway: &str, host: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(gateway).await?;
-    let mut response = String::new();
-    let request = format!("GET /?env,STAMP HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    stream.read_to_string(&mut response).await?;
-    Ok(response)
 }

@@ -4,6 +4,7 @@
 //! the object. It may read through its
 //! [`Handles`] and never writes. [`Plugin::handles`] must be cheap: every write calls it.
 
+mod apps;
 mod certificates;
 mod claim_resize;
 mod compiled;
@@ -22,7 +23,6 @@ mod pod_topology_labels;
 mod policy;
 mod policy_runtime;
 mod priority;
-mod release_records;
 mod review;
 mod runtime_class;
 mod service_account;
@@ -288,7 +288,7 @@ fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
         ("MutatingAdmissionPolicy", Box::new(policy::Mutating::default())),
         ("MutatingAdmissionWebhook", Box::new(webhook::Mutating::default())),
         ("HostClaims", Box::new(host_claims::HostClaims)),
-        ("ReleaseRecords", Box::new(release_records::ReleaseRecords)),
+        ("Apps", Box::new(apps::Apps)),
         ("ValidatingAdmissionPolicy", Box::new(policy::Validating::default())),
         // Component policies are enabled and disabled together with validating webhooks.
         ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::components())),

@@ -207,6 +207,10 @@ async fn source(
         .collect();
     let mut custom = HashMap::new();
     for row in rows.iter().filter(|row| row.is_custom()) {
+        if let Some(definition) = crate::registry::custom::embedded_definition(row) {
+            custom.insert(row.resource.plural.to_string(), definition.clone());
+            continue;
+        }
         let name = row.resource.qualified_name();
         let at = ResourcePath::v1("apiextensions.k8s.io", "customresourcedefinitions").named(&name);
         match loopback::get(registry, at).await {

@@ -29,6 +29,8 @@ use crate::storage::{
 };
 use definition::rows_of;
 
+pub(crate) use definition::{embedded_definition, embedded_rows};
+
 mod conversion;
 mod definition;
 

@@ -110,6 +110,8 @@ pub struct Config {
     pub policies: Option<Arc<dyn PolicyRuntime>>,
     /// Fault injection for tests.
     pub faults: Option<Faults>,
+    /// Whether to serve `apps.coracle.dev`.
+    pub has_apps: bool,
     /// Admission plugins that do not run.
     pub disabled_admission_plugins: Vec<String>,
     /// Authorizes every request.
@@ -143,6 +145,7 @@ impl Default for Config {
             policies: None,
             faults: None,
             disabled_admission_plugins: crate::admission::opt_in_admission_plugins(),
+            has_apps: false,
             always_allow: false,
             simulated_services: SimulatedServices::default(),
             authorization_webhook: None,
@@ -229,6 +232,10 @@ impl Registry {
             faults: config.faults.as_ref().map(Faults::webhook_faults),
             metrics: AdmissionMetrics::default(),
         };
+        if config.has_apps {
+            let rows = custom::embedded_rows(&config.encryption, &outbound);
+            index.store(Arc::new(index.load().with_rows(rows)));
+        }
         let admission = Admission::standard(handles, &config.disabled_admission_plugins);
         Self(Arc::new(Inner {
             kinds,

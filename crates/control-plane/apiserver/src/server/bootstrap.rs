@@ -79,7 +79,7 @@ pub(crate) async fn run(config: &Config, registry: &Registry, servers: &ServerLe
     let rest = objects::priority_classes()
         .into_iter()
         .chain(objects::extension_authentication(config))
-        .chain(policy::desired_objects())
+        .chain(policy::desired_objects(config.has_apps))
         .chain(flow_control::desired_objects())
         .chain([api_service::service(config.service_ranges)])
         .chain(api_service::endpoints(servers))

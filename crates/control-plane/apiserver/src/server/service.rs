@@ -65,6 +65,7 @@ impl Service {
                 faults: config.faults.clone(),
                 authorization_webhook: webhook,
                 served_apis: config.served_apis.clone(),
+                has_apps: config.has_apps,
                 event_ttl_s: config.event_ttl_s,
                 disabled_admission_plugins: config.disabled_admission_plugins.clone(),
                 always_allow: config.always_allow,

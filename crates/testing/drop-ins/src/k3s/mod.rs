@@ -138,6 +138,7 @@ fn cluster_config(flags: &ServerFlags) -> Result<ClusterConfig> {
         ..ClusterConfig::default()
     };
     config.security.tls_sans.clone_from(&flags.tls_san);
+    config.overrides.has_apps = false;
     config.overrides.cluster_cidr = flags.cluster_cidr;
     config.overrides.service_cidr = flags.service_cidr;
     config.node.labels.extend(flags.node_label.iter().cloned());

@@ -120,6 +120,7 @@ impl Config {
         // kind has no metrics-server, and suites rely on discovery listing `pods` only once.
         // Nor does it have load balancers, whose ports host commands could not listen on.
         let balancers = if cluster.node.image_rules.has_host_commands() { "-service-lb" } else { "" };
+        cluster.overrides.has_apps = false;
         cluster.overrides.controllers = format!("*,-metrics-api-controller,{balancers}").parse()?;
 
         let images: Vec<_> = self.nodes.iter().map(|node| node.image.as_str()).collect();

@@ -194,6 +194,7 @@ impl Flags {
         Ok(Overrides {
             controllers: coracle_controllers::Selection::default(),
             has_nodes: false,
+            has_apps: false,
             cluster_cidr: None,
             service_cidr: None,
             service_ranges: Some(self.service_cluster_ip_range),

@@ -1,6 +1,6 @@
 //! A CustomResourceDefinition as rows of the resource table.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use coracle_api::meta::{self, text};
 use coracle_api::resource::{Column, Resource, Scope, Str, Subresource};
@@ -16,6 +16,21 @@ use crate::storage::Encryption;
 
 /// The verbs that custom resources support.
 const VERBS: &[&str] = &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
+
+/// The definitions that are served without a CustomResourceDefinition. Their names are empty, which no CRD's name is.
+/// A CRD for one of their resources therefore has a name conflict, and replaces nothing.
+static EMBEDDED: LazyLock<[Value; 2]> = LazyLock::new(coracle_apps_types::definitions);
+
+/// Builds the rows of Apps and Releases.
+pub(crate) fn embedded_rows(encryption: &Encryption, outbound: &Outbound) -> Vec<Arc<ResourceRow>> {
+    EMBEDDED.iter().flat_map(|definition| rows_of(definition, false, encryption, outbound)).collect()
+}
+
+/// The definition of one of [`embedded_rows`].
+pub(crate) fn embedded_definition(row: &ResourceRow) -> Option<&'static Value> {
+    row.custom.as_ref().filter(|custom| custom.definition.is_empty())?;
+    EMBEDDED.iter().find(|definition| definition["spec"]["names"]["plural"] == *row.resource.plural)
+}
 
 /// Builds one row for each served version of a CRD that has a schema.
 pub(super) fn rows_of(

@@ -13,7 +13,7 @@ use coracle_authorization::rbac::{GROUP, Rule, rules_of, uncovered_rules};
 use serde_json::{Value, json};
 
 use self::controllers::CONTROLLERS;
-use self::roles::{CLUSTER_ROLES, aggregated, parse_rules};
+use self::roles::{APP_ROLES, CLUSTER_ROLES, aggregated, parse_rules};
 use super::RequiredObject;
 
 /// The label on default roles and bindings.
@@ -28,10 +28,11 @@ const CONTROLLER: &str = "system:controller:";
 /// The group that may join as a worker.
 const AGENTS: &str = "system:bootstrappers:coracle:agents";
 
-/// All default roles and bindings.
-pub(super) fn desired_objects() -> Vec<RequiredObject> {
+/// All default roles and bindings. With `has_apps`, the roles for users include Apps.
+pub(super) fn desired_objects(has_apps: bool) -> Vec<RequiredObject> {
+    let roles = [CLUSTER_ROLES, if has_apps { APP_ROLES } else { &[] }].concat();
     let mut all = Vec::new();
-    for (name, label, text) in CLUSTER_ROLES {
+    for (name, label, text) in &roles {
         let value = cluster_role(name, *label, &parse_rules(text));
         all.push(RequiredObject {
             reconcile: add_rules,
@@ -53,7 +54,7 @@ pub(super) fn desired_objects() -> Vec<RequiredObject> {
     }
     // kube-apiserver leaves these rules to the aggregation controller. This server may run without it, so
     // they are filled in at creation. Rules removed later are not restored.
-    for (name, label, role_rules) in aggregated() {
+    for (name, label, role_rules) in aggregated(&roles) {
         let mut value = cluster_role(name, label, &role_rules);
         let selector = json!({ "matchLabels": { format!("{AGGREGATE_TO}{name}"): "true" } });
         value["aggregationRule"] = json!({ "clusterRoleSelectors": [selector] });
@@ -237,7 +238,7 @@ mod tests {
 
     fn index() -> Index {
         let mut index = Index::new();
-        for desired in desired_objects() {
+        for desired in desired_objects(true) {
             let name = coracle_api::meta::name(&desired.value).to_owned();
             let namespace = Some(coracle_api::meta::namespace(&desired.value))
                 .filter(|n| !n.is_empty())

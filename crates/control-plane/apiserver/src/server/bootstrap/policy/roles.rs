@@ -263,6 +263,14 @@ const CONTROLLER_MANAGER: &str = "\
     list watch | * | *
     create | core | serviceaccounts/token";
 
+/// The roles that add `apps.coracle.dev` to the roles for users.
+pub(super) const APP_ROLES: &[Role] = &[
+    ("system:coracle:aggregate-apps-to-edit", Some("edit"), APPS_TO_EDIT),
+    ("system:coracle:aggregate-apps-to-view", Some("view"), APPS_TO_VIEW),
+];
+const APPS_TO_EDIT: &str = "create delete deletecollection patch update | apps.coracle.dev | apps apps/scale";
+const APPS_TO_VIEW: &str = "get list watch | apps.coracle.dev | apps apps/scale apps/status releases";
+
 /// Coracle's controllers run as one user. Garbage collection and namespace deletion need nearly every verb
 /// except `create`.
 const CORACLE_CONTROLLERS: &str = "\
@@ -270,10 +278,12 @@ const CORACLE_CONTROLLERS: &str = "\
     delete deletecollection get list patch update watch | * | *
     create | core | configmaps endpoints persistentvolumeclaims persistentvolumes pods serviceaccounts
     create | core | namespaces nodes secrets services
-    create | networking.k8s.io | ingressclasses
+    create | networking.k8s.io | ingressclasses ingresses
     create | rbac.authorization.k8s.io | rolebindings roles
-    create | apps | controllerrevisions deployments replicasets
-    create | batch | jobs
+    create | apps | controllerrevisions daemonsets deployments replicasets
+    create | apps.coracle.dev | releases
+    create | autoscaling | horizontalpodautoscalers
+    create | batch | cronjobs jobs
     create | discovery.k8s.io | endpointslices
     create | storage.k8s.io | storageclasses
     create | apiregistration.k8s.io | apiservices
@@ -286,9 +296,9 @@ const CORACLE_CONTROLLERS: &str = "\
 
 /// The aggregated roles: name, the role it aggregates into, and its rules in the aggregation controller's
 /// order.
-pub(super) fn aggregated() -> [(&'static str, Option<&'static str>, Vec<Rule>); 3] {
+pub(super) fn aggregated(roles: &[Role]) -> [(&'static str, Option<&'static str>, Vec<Rule>); 3] {
     let labelled = |target: &str| -> Vec<Rule> {
-        CLUSTER_ROLES
+        roles
             .iter()
             .filter(|(_, to, _)| *to == Some(target))
             .flat_map(|(.., text)| parse_rules(text))
