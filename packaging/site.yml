@@ -118,6 +118,7 @@ nav:
   - Reference:
       - CLI: reference/cli.md
       - coracle.toml: reference/coracle-toml.md
+      - App and Release: reference/apps.md
       - Cluster selection: reference/cluster-selection.md
       - Annotations: reference/annotations.md
       - Ports: reference/ports.md
