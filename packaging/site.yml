@@ -36,6 +36,9 @@ nav:
       - Operate an application: guides/applications/operate.md
       - Releases and health checks: guides/applications/releases.md
       - Deploy with the REST API: guides/applications/rest-api.md
+      - Workers and jobs: guides/applications/workers-and-jobs.md
+      - Manage applications with kubectl and Helm: guides/applications/kubectl-and-helm.md
+      - Application permissions: guides/applications/permissions.md
       - Spin and wasmCloud applications: guides/applications/spin.md
       - MQTT and cron triggers: guides/applications/triggers.md
       - Run SpinKube manifests: guides/applications/spinkube.md

@@ -6,8 +6,11 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{Shell, Testbed, expect_exit, guide, ready_condition};
+use crate::harness::{Shell, Steps, Testbed, expect_exit, ready_condition};
 
+const GUIDE: &str = "../guides/edge/application-updates.md";
+const GRACEFUL: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/graceful.wasm");
+const CRASH: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/crash.wasm");
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const DAEMON_SET: &str = "
 apiVersion: apps/v1
@@ -116,11 +119,42 @@ async fn device_reports_crashes_but_not_reboots() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn fleet_guide_deploys_a_worker_and_rejects_a_bad_release() -> Result<()> {
+    let Some(_) = coracle_test_support::tool("kubectl") else { return Ok(()) };
+    let testbed = Testbed::new();
+    let _server = testbed.start_server();
+    let flags = ["--autonomous", "--allow-host-path", "--device=serial=/dev/zero"];
+    let _agent = testbed.start_agent("edge-1", 1, &testbed.token(), &flags);
+    testbed.ready("/api/v1/nodes/edge-1").await?;
+    let shell = Shell::new(&testbed.data(""), &testbed.data("server").join("kubeconfig"));
+
+    std::fs::write(shell.path("reader.wasm"), GRACEFUL)?;
+    let mut steps = Steps::read(GUIDE, "Deploy to a fleet");
+    shell.run(&steps.next());
+    shell.run(&steps.next());
+    assert!(shell.run(&steps.next()).contains("1 updated"));
+    let update = steps.next();
+
+    let directory = testbed.data("readings");
+    let with_data = Steps::read(GUIDE, "Devices and node-local data").next();
+    shell.run(&with_data.replace("/var/lib/reader", directory.to_str().unwrap()));
+    assert!(directory.is_dir());
+
+    std::fs::write(shell.path("reader.wasm"), CRASH)?;
+    let (_, error) = expect_exit(1, &mut shell.script(&update));
+    assert!(error.contains("on node edge-1"), "{error}");
+    let status = "kubectl get app reader -o jsonpath='{.status.servingRelease} {.status.nodes.failed}'";
+    shell.until(status, "2 1").await;
+    Ok(())
+}
+
 /// Releases a version that crashes, and withdraws it.
 fn follow_guide(testbed: &Testbed) {
     let data = testbed.data("server");
     let shell = Shell::new(&data, &data.join("kubeconfig"));
-    let blocks: [String; 4] = guide("guides/edge/application-updates.md").try_into().unwrap();
+    let mut steps = Steps::read(GUIDE, "Update a DaemonSet");
+    let blocks = [steps.next(), steps.next(), steps.next(), Steps::read(GUIDE, "Automatic rollback").next()];
     let [update, status, undo, set_deadline] = blocks.map(|block| block.replace("NAME", "web"));
     let status = format!("{status} --timeout=1m");
     shell.run(&set_deadline.replace("300", "1"));

@@ -3,6 +3,7 @@
 
 mod addons;
 mod agents;
+mod app_guides;
 mod app_restore;
 mod app_updates;
 mod appliance;

@@ -40,7 +40,11 @@ fn operates_an_application_without_kubectl() {
     step("\nstore.localhost");
     step("shop is available at");
     assert_eq!(app("status shop")["options"]["memory"], "256Mi");
+    step("shop");
+    step("shop");
+    assert_eq!(app("status")["state"], "Serving");
     step("Retired");
+    assert_eq!(app("status")["options"]["targetCpu"], "250m");
     assert_eq!(app("list")["items"][0]["options"]["memory"], Value::Null);
 
     step("\ngreeting\nhello");

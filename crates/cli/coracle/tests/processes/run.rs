@@ -131,10 +131,12 @@ fn deploys_with_curl_and_token() {
     for expected in [
         "Hellofromhello-",
         r#""readyReplicas":2"#,
-        r#""env":["MODE=test"]"#,
+        r#""env":{"MODE":"test"}"#,
         r#""secretNames":["API_KEY"]"#,
         r#""state":"Retired""#,
         r#""servingRelease":5"#,
+        r#""state":"Stopped""#,
+        r#""result":"Succeeded""#,
         r#""status":"Success""#,
     ] {
         assert!(printed.contains(expected), "{expected}: {printed}");

@@ -94,7 +94,6 @@ fn configuration_selects_redis_and_volumes() {
     let call = |query: &str| machine.get(&format!("{url}/?{query}"));
     assert!(call("sqlite,default").contains("/data"));
     machine.run(&guide("guides/applications/key-value.md")[2]);
-    machine.mount_data_volume("web");
 
     let queries = [
         "increment,default,visits",
@@ -104,7 +103,7 @@ fn configuration_selects_redis_and_volumes() {
         "sqlite,default",
     ];
     assert_eq!(queries.map(call), ["1", "2", "3", "1", "1"]);
-    machine.run("kubectl rollout restart deployment web");
+    machine.run("coracle app restart web");
     machine.wait_for_rollout("web");
     assert_eq!(queries.map(call), ["4", "5", "6", "2", "2"]);
     assert_eq!(["blob,cat.txt,meow", "variable,color", "log,careful"].map(call), ["meow", "red", "logged"]);

@@ -35,7 +35,7 @@ async fn failed_message_is_retried_and_reaches_the_next_release() {
         .replace("0 */5", "* *");
     machine.write("spin.toml", &format!("{manifest}environment.FAIL = '1'"));
     let printed = machine.run(&guide("guides/applications/triggers.md")[0]);
-    assert!(printed.contains("alarms is deployed"), "{printed}");
+    assert!(printed.contains("alarms is running as a worker"), "{printed}");
     machine.until(LOGS, "subscribed to MQTT topic").await;
     let publish = format!("mosquitto_pub -h 127.0.0.1 -p {port} -u alarms -P PASSWORD -t sensors/a -q 1");
     machine.run(&format!("{publish} -m first; {publish} -m second"));

@@ -1,0 +1,126 @@
+//! Runs the commands of the guides in `docs/guides/applications` that have no other test.
+
+use coracle_test_support::tool;
+
+use crate::harness::{Cluster, Steps, expect_exit, guide, url_of};
+
+const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
+
+#[tokio::test]
+async fn workers_and_jobs() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let steps: [String; 7] = guide("guides/applications/workers-and-jobs.md").try_into().unwrap();
+    let [deploy_worker, inspect_worker, deploy_job, run_job, schedule, inspect_job, clean_up] = steps;
+
+    cluster.run(&deploy_worker);
+    assert!(cluster.until(&inspect_worker, "working").await.contains("Running"));
+    assert_eq!(cluster.run("kubectl get ingresses -o name"), "");
+
+    cluster.run(&deploy_job);
+    assert_eq!(cluster.run("kubectl get jobs -o name"), "");
+    assert!(cluster.run(&run_job).contains("report sent"));
+    cluster.run(&schedule);
+    assert!(cluster.run(&inspect_job).contains("0 3 * * *"));
+    cluster.run(&clean_up);
+}
+
+#[test]
+fn kubectl_and_helm() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let steps: [String; 8] = guide("guides/applications/kubectl-and-helm.md").try_into().unwrap();
+    let [create, explain, update, scale, conditions, install, uninstall, clean_up] = steps;
+
+    for (step, expected) in [
+        (create, "http://hello.localhost:"),
+        (explain, "kind: App"),
+        (update, "hello-2"),
+        (scale, "condition met"),
+        (conditions, "Released=True"),
+    ] {
+        let printed = cluster.run(&step);
+        assert!(printed.contains(expected), "{step}: {printed}");
+    }
+    assert_eq!(field(&cluster, "app/hello", ".status.release"), "2");
+
+    if tool("helm").is_some() {
+        cluster.run(&install);
+        cluster.run(&uninstall);
+    }
+    cluster.run(&clean_up);
+    assert_eq!(cluster.run("kubectl get apps -o name"), "");
+}
+
+#[test]
+fn role_for_one_application() {
+    let Some(cluster) = cluster_with_module() else { return };
+    let steps: [String; 5] = guide("guides/applications/permissions.md").try_into().unwrap();
+    let [create, grant, write_kubeconfig, operate, add_secret] = steps;
+
+    cluster.run("kubectl create secret generic billing --from-literal KEY=private");
+    cluster.run(&create);
+    cluster.run(&grant);
+    cluster.run(
+        &write_kubeconfig
+            .replace("https://127.0.0.1:6443", &url_of(&cluster.data))
+            .replace("~/.local/share/coracle", cluster.data.to_str().unwrap()),
+    );
+    assert!(cluster.run(&operate).contains("system:serviceaccount:default:shop-deployer"));
+
+    let (_, error) = expect_exit(1, &mut cluster.script(&format!("KUBECONFIG=shop.kubeconfig {add_secret}")));
+    assert!(error.contains("billing"), "{error}");
+    assert_eq!(field(&cluster, "app/shop", ".spec.secrets"), "");
+}
+
+#[test]
+fn release_settings() {
+    let Some(cluster) = cluster_with_module() else { return };
+    for heading in ["Restart unhealthy pods", "Graceful shutdown", "Scheduled requests"] {
+        cluster.run(&section("releases.md", heading).next());
+    }
+    let pod = |path: &str| field(&cluster, "deployment/app", &format!(".spec.template.spec{path}"));
+    assert_eq!(pod(".containers[0].livenessProbe.httpGet.path"), "/healthz");
+    assert_eq!(pod(".terminationGracePeriodSeconds"), "120");
+    assert_eq!(field(&cluster, "app/app", ".status.schedules[0].path"), "/cleanup");
+
+    cluster.run(&section("scale-to-zero.md", "Scale an application to zero").next());
+    assert_eq!(field(&cluster, "app/app", ".spec.maxReplicas"), "4");
+    // Schedules and scaling start no release.
+    assert_eq!(field(&cluster, "app/app", ".status.release"), "2");
+}
+
+#[test]
+fn exclusive_and_shared_volumes() {
+    let Some(cluster) = cluster_with_module() else { return };
+    cluster.run(&section("volumes.md", "Give an application a volume").next());
+    assert_eq!(field(&cluster, "app/app", ".status.volumeClaim"), "app-data");
+    assert_eq!(field(&cluster, "deployment/app", ".spec.strategy.type"), "Recreate");
+
+    cluster.run(&section("volumes.md", "Releases with a volume").next());
+    cluster.run("coracle app env set --app app MODE=live");
+    assert_eq!(field(&cluster, "deployment/app", ".spec.strategy.type"), "RollingUpdate");
+}
+
+#[test]
+fn certificate_for_each_host() {
+    let Some(cluster) = cluster_with_module() else { return };
+    let mut steps = section("certificates.md", "Certificates for an application");
+    cluster.run(&steps.next());
+    let printed = cluster.run(&steps.next());
+    let ready = printed.lines().filter(|line| line.contains(" shop-tls-") && line.ends_with(" True"));
+    assert_eq!(ready.count(), 2, "{printed}");
+}
+
+/// Starts a cluster whose working directory has the `app.wasm` that the guides require.
+fn cluster_with_module() -> Option<Cluster> {
+    let cluster = Cluster::local(&[], &[])?;
+    std::fs::write(cluster.path("app.wasm"), HELLO).unwrap();
+    Some(cluster)
+}
+
+fn section(page: &str, heading: &str) -> Steps {
+    Steps::read(&format!("../guides/applications/{page}"), heading)
+}
+
+fn field(cluster: &Cluster, object: &str, path: &str) -> String {
+    cluster.run(&format!("kubectl get {object} -o jsonpath='{{{path}}}'"))
+}
