@@ -1,7 +1,8 @@
-/** Tests for module deployment, traffic metrics, scale to zero and namespace-scoped users. */
+/** Tests for module deployment, workers, jobs, traffic metrics, scale to zero and namespace-scoped users. */
+import { readFileSync } from "node:fs";
 import { MISSING_IMPORT_MODULE } from "./faults";
-import { expect, expectAccessible, test } from "./fixtures";
-import { drop, visit } from "./modules";
+import { confirm, expect, expectAccessible, test } from "./fixtures";
+import { drop, HELLO, visit } from "./modules";
 
 test("a namespace-scoped user deploys by drag and drop, and new code retains the settings", async ({
   page,
@@ -23,28 +24,31 @@ test("a namespace-scoped user deploys by drag and drop, and new code retains the
   const host = `${namespace}.localhost`;
   await dialog.getByText("Port, scaling").click();
   const typed = {
-    Host: `${host}, b.${host}`,
+    Hosts: `${host}, b.${host}`,
     Environment: "A=b=c\nD=e&f",
     Port: "81",
     "Scale to zero after": "90m",
     Arguments: "-v\nx",
   };
   for (const [name, text] of Object.entries(typed)) await dialog.getByRole("textbox", { name, exact: true }).fill(text);
-  await dialog.getByLabel("Certificate issuer").selectOption("cluster");
+  await dialog.getByLabel("Certificate issuer").selectOption("Cluster");
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(page.getByRole("status", { name: "Response" })).toContainText("Hello from hello-");
   await expect(page.getByRole("link", { name: `b.${host}` })).toHaveAttribute("href", /^https:/);
-  const retained = { env: ["A=b=c", "D=e&f"], port: 81, issuer: "cluster", arg: ["-v", "x"] };
-  expect(await options()).toMatchObject({ ...retained, host: [host, `b.${host}`], scaleToZero: "1h30m" });
+  const retained = { env: { A: "b=c", D: "e&f" }, port: 81, issuer: "Cluster", args: ["-v", "x"] };
+  expect(await options()).toMatchObject({ ...retained, hosts: [host, `b.${host}`], scaleToZero: "90m" });
+  await expect(page.getByRole("table", { name: "Hosts" }).getByRole("row", { name: /^b\./ })).toContainText(
+    /Ready.*Ready/,
+  );
 
   await expect(await drop(page, "hello.wasm")).toContainText("This updates the existing hello application");
   await dialog.getByText("Port, scaling").click();
-  await dialog.getByRole("textbox", { name: "Host" }).fill(host);
-  await dialog.getByRole("textbox", { name: "Replicas" }).fill("3");
+  await dialog.getByRole("textbox", { name: "Hosts" }).fill(host);
+  await dialog.getByRole("textbox", { name: "Replicas", exact: true }).fill("3");
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(dialog).toHaveCount(0);
   await expect(page.getByRole("region", { name: "Module: hello" })).toContainText("in 3 pods");
-  expect(await options()).toMatchObject({ ...retained, host: [host] });
+  expect(await options()).toMatchObject({ ...retained, hosts: [host] });
 });
 
 test("reports deployment errors before creating any objects", async ({
@@ -73,13 +77,91 @@ test("reports deployment errors before creating any objects", async ({
   await drop(page, "missing-import.wasm");
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(dialog.getByRole("alert")).toContainText("Service missing-import already exists");
-  expect((await cluster.api("GET", `/apis/apps/v1/namespaces/${namespace}/deployments`)).items).toEqual([]);
+  expect((await cluster.api("GET", `/apis/apps.coracle.dev/v1alpha1/namespaces/${namespace}/apps`)).items).toEqual([]);
+});
+
+test("shows a rejected setting at its field, then stops and starts a worker on each node", async ({
+  page,
+  open,
+  namespace,
+  expectedErrors,
+}) => {
+  expectedErrors.push(/400.*apps\/hello/);
+  const button = (name: string) => page.getByRole("main").getByRole("button", { name, exact: true });
+  const state = page.getByRole("status", { name: "Status" });
+  await open("/");
+  const dialog = await drop(page, "hello.wasm");
+  await dialog.getByRole("combobox", { name: /^Type/ }).selectOption("Worker");
+  await dialog.getByRole("textbox", { name: "Each node" }).fill("kubernetes.io/hostname=node-1");
+  const hosts = dialog.getByRole("textbox", { name: "Hosts" });
+  await hosts.fill(`${namespace}.localhost`);
+  await dialog.getByRole("button", { name: "Deploy" }).click();
+  await expect(hosts).toHaveAccessibleDescription(/a worker does not serve HTTP/);
+  await hosts.clear();
+  await confirm(page, "Deploy");
+
+  await expect(state).toHaveText("Running");
+  await expect(page.getByRole("region", { name: "Status" })).toContainText("1 updated, 0 pending, 0 offline, 0 failed");
+  await expect(page.getByRole("region", { name: "Addresses" })).toHaveCount(0);
+  await expect(button("Restart")).toBeVisible();
+  await expect(button("Scale")).toHaveCount(0);
+  await expectAccessible(page);
+
+  // Stopping deletes the DaemonSet, possibly while the page polls its rollout.
+  expectedErrors.push(/404.*daemonsets\/hello\/rollout/);
+  for (const [verb, label] of [
+    ["Stop", "Stopped"],
+    ["Start", "Running"],
+  ] as const) {
+    await button(verb).click();
+    await confirm(page, verb);
+    await expect(state).toHaveText(label);
+  }
+});
+
+test("runs a job on request, and shows its App and Release as resources", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+}) => {
+  await open("/");
+  const dialog = await drop(page, "task.wasm", readFileSync(HELLO.replace(/hello\.wasm$/, "cli.wasm")));
+  await dialog.getByRole("combobox", { name: /^Type/ }).selectOption("Job");
+  await dialog.getByText("Port, scaling").click();
+  await dialog.getByRole("textbox", { name: "Schedules" }).fill("0 0 29 2 *");
+  await confirm(page, "Deploy");
+  await expect(page.getByRole("status", { name: "Status" })).toHaveText("Scheduled");
+  await expect(page.getByRole("table", { name: "Schedules" })).toContainText("Never");
+
+  await page.getByRole("button", { name: "Run now" }).click();
+  await confirm(page, "Run");
+  await expect(page.getByRole("region", { name: "Status" })).toContainText("Succeeded");
+
+  await page.getByRole("link", { name: "App task" }).click();
+  await expect(page.getByRole("table", { name: "Conditions" })).toContainText("Released");
+  await page.goto(`${cluster.origin}/ui/r/releases.apps.coracle.dev/${namespace}/task-1/yaml`);
+  await expect(page.getByRole("textbox", { name: "YAML" })).toContainText("kind: Release");
+});
+
+test("offers no deployment in a cluster that omits the applications API", async ({ page, open }) => {
+  await page.route("**/apis", async (route) => {
+    const list = await (await route.fetch()).json();
+    const items = list.items.filter(
+      (group: { metadata: { name: string } }) => group.metadata.name !== "apps.coracle.dev",
+    );
+    await route.fulfill({ json: { ...list, items } });
+  });
+  await open("/");
+  await expect(page.getByText("No applications in")).toBeVisible();
+  await expect(page.getByRole("button", { name: "Deploy a module" })).toHaveCount(0);
+  await expect(await drop(page, "hello.wasm")).toContainText("This cluster does not serve the applications API.");
 });
 
 test("shows scale-to-zero phases and traffic charts", async ({ page, open, cluster, namespace }) => {
   const flags = `-n ${namespace} --host ${namespace}.localhost --scale-to-zero 1s`.split(" ");
   const url = /http:\S+/.exec(await cluster.run("run", "coracle.local/samples/hello", ...flags))?.[0] ?? "";
-  await open(`/applications/${namespace}/Deployment/hello`);
+  await open(`/applications/${namespace}/App/hello`);
   const phase = page.getByRole("region", { name: "Scale to zero" }).locator("[aria-current]");
   await expect(phase).toContainText("Idle");
 

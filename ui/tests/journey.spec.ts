@@ -35,7 +35,7 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
     await expect(dialog.getByRole("list", { name: "Capabilities" })).toContainText("Environment");
     await expect(dialog).toContainText(/No access to:.*network/);
     await dialog.getByLabel("Namespace").fill(namespace);
-    await dialog.getByRole("textbox", { name: "Host" }).fill(`${namespace}.localhost`);
+    await dialog.getByRole("textbox", { name: "Hosts" }).fill(`${namespace}.localhost`);
     await dialog.getByLabel("Environment").fill("HOSTNAME=the first version");
     await expectAccessible(page);
     await confirm(page, "Deploy");
@@ -64,6 +64,7 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
     const chooser = page.waitForEvent("filechooser");
     await button("Upload new code").click();
     await (await chooser).setFiles(HELLO.replace(/hello\.wasm$/, "cli.wasm"));
+    await page.getByRole("dialog").getByRole("combobox", { name: /^Type/ }).selectOption("Service");
     await confirm(page, "Deploy");
     await expect(page.getByText("Release 4 failed. Release 3 is still serving.")).toBeVisible();
     await expect(release(4)).toContainText("Failed");
@@ -120,17 +121,20 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
     await expect(page.getByRole("heading", { level: 1 })).toHaveText("Applications");
     await expect(page.getByRole("link", { name: "greeter", exact: true })).toHaveCount(0);
     for (const list of [
+      "/apis/apps.coracle.dev/v1alpha1/*/apps",
       "/apis/apps/v1/*/deployments",
       "/api/v1/*/services",
       "/apis/networking.k8s.io/v1/*/ingresses",
     ]) {
-      expect((await cluster.api("GET", list.replace("*", `namespaces/${namespace}`))).items).toEqual([]);
+      const path = list.replace("*", `namespaces/${namespace}`);
+      await expect.poll(async () => (await cluster.api("GET", path)).items).toEqual([]);
     }
   });
 
   /** Waits until the only remaining pod runs this version, then checks its response. */
   async function expectResponse(version: string) {
-    const pods = () => cluster.api("GET", `/api/v1/namespaces/${namespace}/pods`);
+    const pods = () =>
+      cluster.api("GET", `/api/v1/namespaces/${namespace}/pods?labelSelector=apps.coracle.dev/replica-of`);
     const versions = async () => JSON.stringify(await pods()).match(/the \w+ version/g);
     await expect.poll(versions).toEqual([version]);
     const [{ metadata }] = (await pods()).items;

@@ -1,14 +1,33 @@
 /** Object actions, shown as buttons and in the command palette. Actions the user is not authorized for are hidden. */
 import "./actions.css";
-import { Ban, CircleCheck, History, type LucideIcon, RotateCw, Scaling, Trash2, Truck } from "lucide-react";
+import {
+  Ban,
+  CircleCheck,
+  History,
+  type LucideIcon,
+  Play,
+  RotateCw,
+  Scaling,
+  Square,
+  Trash2,
+  Truck,
+} from "lucide-react";
 import { type ComponentType, type ReactNode, useMemo, useState } from "react";
 import { can } from "../api/access";
 import { useAsync } from "../api/hooks";
-import { resourceId } from "../api/resources";
+import { APPS, resourceId } from "../api/resources";
 import { Button } from "../components";
 import type { ObjectProps } from "../objects/tabs";
-import { isManaged } from "../releases/api";
-import { DeleteAppDialog, RollbackAppDialog, ScaleAppDialog } from "../releases/dialogs";
+import {
+  DeleteAppDialog,
+  RestartAppDialog,
+  RollbackAppDialog,
+  RunAppDialog,
+  ScaleAppDialog,
+  StartAppDialog,
+  StopAppDialog,
+} from "../releases/dialogs";
+import { type AppObject, controllingApp } from "../releases/types";
 import { useViewCommands } from "../shell/commands";
 import type { ActionProps } from "./ConfirmDialog";
 import { DeleteDialog } from "./DeleteDialog";
@@ -20,7 +39,7 @@ interface Action {
   label: string;
   icon: LucideIcon;
   dialog: ComponentType<ActionProps>;
-  /** Replaces `dialog` for a Deployment that the applications API manages. */
+  /** Replaces `dialog` for an App, and for the workload that an App controls. */
   appDialog?: ComponentType<ActionProps>;
   applies: (props: ObjectProps) => boolean;
   /** The RBAC verb required on the object or its subresource. */
@@ -31,8 +50,22 @@ interface Action {
 const supportsRollout = ({ resource }: ObjectProps) =>
   /^(deployment|statefulset|daemonset)s\.apps$/.test(resourceId(resource));
 const isNode = ({ resource }: ObjectProps) => resourceId(resource) === "nodes";
+const isAppObject = ({ resource }: ObjectProps) => resourceId(resource) === resourceId(APPS);
+/** Whether actions go through the applications API. The App controller would revert changes to its workload. */
+const actsOnApp = (props: ObjectProps) =>
+  isAppObject(props) || (supportsRollout(props) && controllingApp(props.object) !== undefined);
+const isStopped = ({ object }: ObjectProps) => (object as AppObject).spec?.suspend === true;
+const isJob = ({ object }: ObjectProps) => (object as AppObject).status?.type === "Job";
+const hasReplicas = (props: ObjectProps) => !isJob(props) && !(props.object as AppObject).spec?.eachNode;
 
 const ACTIONS: Action[] = [
+  {
+    label: "Run now",
+    icon: Play,
+    dialog: RunAppDialog,
+    verb: "patch",
+    applies: (props) => isAppObject(props) && isJob(props) && !isStopped(props),
+  },
   {
     label: "Scale",
     icon: Scaling,
@@ -40,16 +73,37 @@ const ACTIONS: Action[] = [
     appDialog: ScaleAppDialog,
     verb: "patch",
     subresource: "scale",
-    applies: ({ resource }) => resource.subresources.includes("scale"),
+    applies: (props) => (isAppObject(props) ? hasReplicas(props) : props.resource.subresources.includes("scale")),
   },
-  { label: "Restart", icon: RotateCw, dialog: RestartDialog, verb: "patch", applies: supportsRollout },
+  {
+    label: "Restart",
+    icon: RotateCw,
+    dialog: RestartDialog,
+    appDialog: RestartAppDialog,
+    verb: "patch",
+    applies: (props) => (isAppObject(props) ? !isJob(props) && !isStopped(props) : supportsRollout(props)),
+  },
+  {
+    label: "Stop",
+    icon: Square,
+    dialog: StopAppDialog,
+    verb: "patch",
+    applies: (props) => isAppObject(props) && !isStopped(props),
+  },
+  {
+    label: "Start",
+    icon: Play,
+    dialog: StartAppDialog,
+    verb: "patch",
+    applies: (props) => isAppObject(props) && isStopped(props),
+  },
   {
     label: "Roll back",
     icon: History,
     dialog: RollbackDialog,
     appDialog: RollbackAppDialog,
     verb: "patch",
-    applies: supportsRollout,
+    applies: (props) => isAppObject(props) || supportsRollout(props),
   },
   {
     label: "Cordon",
@@ -85,9 +139,10 @@ export function Actions({
   const { name, namespace, uid } = object.metadata;
   const [open, setOpen] = useState<Action>();
   const applicable = useMemo(() => ACTIONS.filter(({ applies }) => applies({ resource, object })), [resource, object]);
-  const allowed = useAsync(uid, () =>
-    Promise.all(ACTIONS.map(({ verb, subresource }) => can(verb, resource, { namespace, name, subresource }))),
-  ).value;
+  const isApp = actsOnApp(props);
+  const isAllowed = ({ verb, subresource }: Action) =>
+    isApp ? can(verb, APPS, { namespace, name }) : can(verb, resource, { namespace, name, subresource });
+  const allowed = useAsync(uid, () => Promise.all(ACTIONS.map(isAllowed))).value;
   const commands = useMemo(
     () =>
       applicable
@@ -96,7 +151,6 @@ export function Actions({
     [applicable, allowed, name],
   );
   useViewCommands(commands);
-  const isApp = resourceId(resource) === "deployments.apps" && isManaged(object);
   const OpenDialog = (isApp && open?.appDialog) || open?.dialog;
   const close = () => setOpen(undefined);
   return (

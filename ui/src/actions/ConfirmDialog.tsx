@@ -1,5 +1,6 @@
 /** The confirmation dialog shared by all actions. It stays open and shows the error if the action fails. */
 import type { ReactNode } from "react";
+import type { ApiError } from "../api/client";
 import { useAction } from "../api/hooks";
 import { Button, Dialog, ErrorNotice, toast } from "../components";
 import type { ObjectProps } from "../objects/tabs";
@@ -19,7 +20,8 @@ interface ConfirmDialogProps {
   /** Performs the action and returns a success message. */
   run: () => Promise<string>;
   onClose: () => void;
-  children: ReactNode;
+  /** A function receives the error of the last attempt, to show its causes at their fields. */
+  children: ReactNode | ((error: ApiError | undefined) => ReactNode);
 }
 
 /** A dialog that runs an action when the user confirms it. */
@@ -38,7 +40,7 @@ export function ConfirmDialog({ verb, name, danger, wide, isDisabled, run, onClo
           if (!isDisabled && !action.pending) void action.run(submit);
         }}
       >
-        {children}
+        {typeof children === "function" ? children(action.error) : children}
         <ErrorNotice error={action.error} action={`${verb.toLowerCase()} ${name}`} />
         <div className="dialog-actions">
           <Button onPress={onClose}>Cancel</Button>

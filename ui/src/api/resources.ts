@@ -32,6 +32,8 @@ export const JOBS = builtIn("batch", "jobs", "Job");
 export const CRON_JOBS = builtIn("batch", "cronjobs", "CronJob");
 export const INGRESSES = builtIn("networking.k8s.io", "ingresses", "Ingress");
 export const ENDPOINT_SLICES = builtIn("discovery.k8s.io", "endpointslices", "EndpointSlice");
+/** Not every cluster serves this resource, so check discovery before listing it. */
+export const APPS = builtIn("apps.coracle.dev", "apps", "App", true, "v1alpha1");
 
 /** Returns a resource's kubectl name, such as `pods` or `deployments.apps`. */
 export function resourceId({ plural, group }: Pick<Resource, "plural" | "group">): string {
@@ -67,6 +69,6 @@ export function objectRoute(resource: Resource, object: { name: string; namespac
 }
 
 /** Encodes a path segment. Names can come from untrusted links, so this also prevents path traversal. */
-function segment(name: string): string {
+export function segment(name: string): string {
   return /^\.\.?$/.test(name) ? "%00" : encodeURIComponent(name);
 }

@@ -1,7 +1,8 @@
 /** Selectors for the pods that belong to an object. */
 import type { LabelSelector } from "kubernetes-types/meta/v1";
+import { APP_LABEL } from "../releases/types";
 import type { ListOptions } from "./hooks";
-import { type Resource, resourceId } from "./resources";
+import { APPS, type Resource, resourceId } from "./resources";
 import type { KubeObject } from "./types";
 
 const BY_LABEL_SELECTOR = [
@@ -13,7 +14,7 @@ const BY_LABEL_SELECTOR = [
 ];
 const BY_LABELS = ["services", "replicationcontrollers"];
 
-/** Returns list options for the pods of a workload, Service or node, or undefined for other objects. */
+/** Returns list options for the pods of an App, workload, Service or node, or undefined for other objects. */
 export function podListOptions(
   resource: Resource,
   object: KubeObject & { spec?: { selector?: unknown } },
@@ -22,6 +23,7 @@ export function podListOptions(
   if (id === "nodes") return { fieldSelector: `spec.nodeName=${object.metadata.name}` };
   const selector = object.spec?.selector;
   let labelSelector = "";
+  if (id === resourceId(APPS)) labelSelector = `${APP_LABEL}=${object.metadata.name}`;
   if (BY_LABEL_SELECTOR.includes(id)) labelSelector = formatSelector(selector ?? {});
   if (BY_LABELS.includes(id)) labelSelector = formatSelector({ matchLabels: selector as Record<string, string> });
   return labelSelector ? { namespace: object.metadata.namespace, labelSelector } : undefined;

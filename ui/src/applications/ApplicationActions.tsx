@@ -20,9 +20,10 @@ interface Props {
 
 /** The action buttons on the application page. */
 export function ApplicationActions({ application, siblings }: Props) {
-  const { object, workload, pods } = application;
-  const resource = findByKind(useDiscovery().resources, object);
-  const stored = object.kind === "Pod" ? pods[0] : workload;
+  const { object, app, workload, origin, pods } = application;
+  // A user who cannot list Apps reaches their actions through the workload.
+  const resource = findByKind(useDiscovery().resources, workload && !app ? origin.object : object);
+  const stored = app ?? (object.kind === "Pod" ? pods[0] : workload);
   if (!resource || !stored) return null;
   const renderDelete = (onClose: () => void) => (
     <DeleteApplicationDialog application={application} siblings={siblings} onClose={onClose} />

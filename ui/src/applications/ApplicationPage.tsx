@@ -1,7 +1,7 @@
 /** The application page: problems, addresses, releases, settings, traffic, modules and pods. */
 import "./applications.css";
 import { PackageOpen } from "lucide-react";
-import { memo, useEffect, useState } from "react";
+import { memo } from "react";
 import { Link } from "wouter";
 import { usePolled } from "../api/usePolled";
 import { Chart } from "../charts/Chart";
@@ -11,8 +11,10 @@ import { type Metrics, useMetrics } from "../charts/useMetrics";
 import { Age, Badge, Card, DescriptionList, EmptyState, ErrorNotice, Loading, Page } from "../components";
 import { ImageRules } from "../objects/ImageRules";
 import { Rollout } from "../objects/Rollout";
-import { type App, appPath, changeCount, isManaged } from "../releases/api";
-import { LogsCard, ReleaseNotice, ReleasesCard, SettingsCard } from "../releases/cards";
+import { type App, appPath, lastChange } from "../releases/api";
+import { LogsCard, ReleaseNotice, ReleasesCard, SettingsCard, Warnings } from "../releases/cards";
+import { HostsCard, SchedulesCard, StatusCard } from "../releases/status";
+import { isApp } from "../releases/types";
 import { useStore } from "../store";
 import { justDeployed } from "../wasm/DropTarget";
 import { Modules } from "../wasm/Modules";
@@ -26,6 +28,7 @@ import {
   IDLE_TIME_ANNOTATION,
   networkResources,
   podNameMatcher,
+  workloadKind,
 } from "./application";
 import { AddressLink, ReferenceLink } from "./links";
 import { Pods } from "./Pods";
@@ -34,14 +37,11 @@ import { RequestForm } from "./RequestForm";
 import { routeSeries } from "./traffic";
 import { useAnalysis } from "./useAnalysis";
 
-/** Polling interval while a release is being deployed. */
-const ROLLOUT_REFRESH_MS = 500;
-
 /** The route `/applications/NAMESPACE/KIND/NAME`. */
 export default function ApplicationPage({ params }: { params: { namespace: string; kind: string; name: string } }) {
   const { namespace, name } = params;
   const key = applicationKey(params);
-  const { applications, problems, loading, error } = useAnalysis(namespace);
+  const { applications, problems, loading, loadingApps, error } = useAnalysis(namespace);
   const metrics = useMetrics(["route", "pod"], namespace);
   const application = applications.find(({ object }) => applicationKey(object) === key);
   const { app, error: appError } = useApp(application);
@@ -54,7 +54,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
     return (
       <Page title={name} parent={parent}>
         <ErrorNotice error={error} action={`list pods in ${namespace}`} />
-        {loading || justDeployed.get()?.key === key ? (
+        {loading || loadingApps || justDeployed.get()?.key === key ? (
           <Loading />
         ) : (
           !error && <EmptyState icon={PackageOpen} title="Application not found" />
@@ -80,16 +80,20 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
     <Page key={key} title={name} parent={parent} status={status} actions={actions}>
       <ErrorNotice error={appError} action="view releases and settings" />
       {app && <ReleaseNotice app={app} />}
+      {app && <Warnings app={app} />}
       <Problems problems={problems.filter((problem) => problem.applications.includes(object))} detailed />
       <ImageRules pods={pods} />
       <div className="columns">
         {services.length > 0 && <Addresses application={application} app={app} />}
         {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}
         <Details application={application} state={state} />
+        {app && <StatusCard status={app.status} />}
         {app && <SettingsCard app={app} />}
       </div>
+      {app && <HostsCard status={app.status} />}
+      {app && <SchedulesCard status={app.status} />}
       {app && <ReleasesCard app={app} />}
-      {workload && object.kind === "DaemonSet" && <Rollout daemonSet={workload} />}
+      {workload && workloadKind(application) === "DaemonSet" && <Rollout daemonSet={workload} />}
       <Pods pods={pods} />
       {app && <LogsCard app={app} />}
       <Charts application={application} metrics={metrics} hasRoutes={routes.length > 0} />
@@ -98,17 +102,11 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
   );
 }
 
-/** Polls the applications API, if it manages the application. */
+/** Polls the applications API if the application is an App, and refreshes whenever the watched App changes. */
 function useApp(application: Application | undefined) {
-  const workload = application?.object.kind === "Deployment" ? application.workload : undefined;
-  const path = workload && isManaged(workload) ? appPath(workload.metadata) : undefined;
-  const [intervalMs, setIntervalMs] = useState<number>();
-  const { value, error } = usePolled<App>(
-    path,
-    `${useStore(changeCount)} ${workload?.metadata.generation}`,
-    intervalMs,
-  );
-  useEffect(() => setIntervalMs(value?.state === "Progressing" ? ROLLOUT_REFRESH_MS : undefined), [value?.state]);
+  const path = application && isApp(application.object) ? appPath(application.object) : undefined;
+  const version = `${useStore(lastChange)?.count} ${application?.app?.metadata.resourceVersion}`;
+  const { value, error } = usePolled<App>(path, version);
   // After navigating, the value belongs to the previous application until the first response.
   return { app: value && appPath(value) === path ? value : undefined, error };
 }
@@ -133,8 +131,8 @@ function Addresses({ application, app }: { application: Application; app?: App }
 }
 
 function Details({ application, state }: { application: Application; state: ApplicationState }) {
-  const { object, workload, template, pods } = application;
-  const objects = [object, ...networkResources(application)];
+  const { object, app, workload, origin, template, pods } = application;
+  const objects = [object, ...(workload && isApp(object) ? [origin.object] : []), ...networkResources(application)];
   const images = template.spec.containers.map(({ name, image }) => (
     <div key={name} className="mono">
       {image}
@@ -146,9 +144,9 @@ function Details({ application, state }: { application: Application; state: Appl
       <DescriptionList
         entries={[
           ["Pods", `${state.ready} of ${state.desired} ready`],
-          ["Image", images],
+          ["Image", images.length > 0 && images],
           ["Schedule", workload?.spec.schedule],
-          ["Age", <Age key="age" time={(workload ?? pods[0])?.metadata.creationTimestamp} />],
+          ["Age", <Age key="age" time={(app ?? workload ?? pods[0])?.metadata.creationTimestamp} />],
           [
             "Resources",
             <div key="objects" className="resource-links">

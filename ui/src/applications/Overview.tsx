@@ -6,6 +6,7 @@ import { MetricsNotice, RangeSelect, TrafficCharts, UsageCharts } from "../chart
 import { COUNT } from "../charts/units";
 import { type Metrics, useMetrics } from "../charts/useMetrics";
 import { Badge, Card, EmptyState, ErrorNotice, Loading, Page, useAfterPaint } from "../components";
+import { useAppsOmitted } from "../releases/api";
 import { useNamespace } from "../session/namespace";
 import { DeployButton } from "../wasm/DropTarget";
 import { ApplicationTable } from "./ApplicationTable";
@@ -22,10 +23,11 @@ export function Overview() {
   const nodeMetrics = useMetrics(["node"]);
   // Defer content below the table until the table has been painted.
   const isSettled = useAfterPaint(!loading, false);
+  const canDeploy = !useAppsOmitted();
   const actions = (
     <>
       <RangeSelect />
-      <DeployButton />
+      {canDeploy && <DeployButton />}
     </>
   );
   return (
@@ -46,8 +48,12 @@ export function Overview() {
       {!loading && !error && applications.length === 0 && (
         <Card>
           <EmptyState icon={PackageOpen} title={namespace ? `No applications in ${namespace}` : "No applications"}>
-            Drop a <code>.wasm</code> file anywhere on this page to deploy it, or try{" "}
-            <code>coracle run coracle.local/samples/hello</code>
+            {canDeploy && (
+              <>
+                Drop a <code>.wasm</code> file anywhere on this page to deploy it, or try{" "}
+                <code>coracle run coracle.local/samples/hello</code>
+              </>
+            )}
           </EmptyState>
         </Card>
       )}

@@ -13,6 +13,7 @@ import { Badge, Button, ErrorNotice, TextField } from "../components";
 import type { Pod, Service } from "../diagnosis/objects";
 import { isPodReady } from "../diagnosis/workloads";
 import type { App } from "../releases/api";
+import { RELEASE_LABEL } from "../releases/types";
 import { useStore } from "../store";
 import { justDeployed } from "../wasm/DropTarget";
 import { type Application, applicationKey, isRolledOut, updatedPod } from "./application";
@@ -23,7 +24,7 @@ const REQUEST_TIMEOUT_MS = 15_000;
 
 /** The test request form. Sends a request automatically when a newly deployed application becomes ready. */
 export function RequestForm({ application, service, app }: { application: Application; service: Service; app?: App }) {
-  const { object, workload, pods } = application;
+  const { object, pods } = application;
   const isAllowed = useCan("get", PODS, { namespace: object.namespace, subresource: "proxy" });
   const [path, setPath] = useState("/");
   const [sent, setSent] = useState<{ url: string; at: number }>();
@@ -35,7 +36,7 @@ export function RequestForm({ application, service, app }: { application: Applic
   const isNew =
     deployed?.key === applicationKey(object) &&
     app?.servingRelease === deployed.release &&
-    (workload?.metadata.generation ?? 0) >= app.generation;
+    newest?.metadata.labels?.[RELEASE_LABEL] === String(deployed.release);
   const shouldAutoSend = isNew && isAllowed && newest !== undefined && isRolledOut(application);
   useEffect(() => {
     if (!shouldAutoSend) return;

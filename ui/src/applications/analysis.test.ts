@@ -2,6 +2,7 @@
 import { expect, test } from "vitest";
 import type { Gateway, HttpRoute, Ingress, Node, Pod, Service, Workload } from "../diagnosis/objects";
 import { NOW, object, podSpec } from "../diagnosis/testing";
+import type { AppObject } from "../releases/types";
 import { httpRouteTargets, ingressTargets } from "./addresses";
 import { analyze, type Inventory } from "./analysis";
 import { type Application, applicationState, IDLE_TIME_ANNOTATION, podNameMatcher, updatedPod } from "./application";
@@ -77,7 +78,6 @@ test.each([
   ["Degraded", deployment(1), [READY, BROKEN]],
   ["Failing", deployment(1), [BROKEN]],
   ["Stopped", deployment(0), []],
-  ["Not serving yet", deployment(0, { annotations: { "apps.coracle.dev/release": "0" } }), []],
   ["Idle", deployment(0, scaleToZero), []],
   ["Activating", deployment(1, scaleToZero), [{}]],
 ])("%s", (label, workload, statuses) => {
@@ -155,9 +155,61 @@ test("used node capacity is the greater of requests and usage", () => {
   ]);
 });
 
-test("ignores the trial pod of a release", () => {
-  const labels = { "app.kubernetes.io/name": "web", "app.kubernetes.io/managed-by": "coracle-run" };
-  const trial = object<Pod>("web-trial-2", { spec: podSpec(), status: BROKEN }, { labels });
-  const { applications, problems } = runAnalysis({ deployments: [deployment(1)], pods: [replica(READY), trial] });
-  expect([applications.map((it) => applicationState(it).label), problems]).toEqual([["Running"], []]);
+const ownedByApp = {
+  ownerReferences: [{ apiVersion: "apps.coracle.dev/v1alpha1", kind: "App", name: "web", controller: true }],
+};
+const released = { metadata: { labels: { "apps.coracle.dev/release": "1" } }, spec: podSpec() };
+const app = (status: object, spec: object = {}) => object<AppObject>("web", { spec, status });
+const unmet = (type: string, reason: string) => ({ conditions: [{ type, status: "False", reason, message: "why" }] });
+const summary = (inventory: Inventory) => {
+  const { applications, problems } = runAnalysis(inventory);
+  const states = applications.map((one) => `${one.object.kind} ${applicationState(one).label} ${one.pods.length}`);
+  return [...states, ...problems.map(({ title }) => title)];
+};
+
+test.each([
+  ["listed", [app({ servingRelease: 1 })]],
+  ["not listed", undefined],
+])("groups the objects of an App that is %s, without its trial and scheduled requests", (_, apps) => {
+  const broken = (label: string) =>
+    object<Pod>(label, { spec: podSpec(), status: BROKEN }, { labels: { [`apps.coracle.dev/${label}`]: "x" } });
+  const inventory: Inventory = {
+    apps,
+    deployments: [object("web", { spec: { replicas: 1, template: released } }, ownedByApp)],
+    cronJobs: [object("web-1a", { spec: { jobTemplate: { spec: { template } } } }, ownedByApp)],
+    jobs: [object("web-1a-1", { spec: { template } }, ownedBy("CronJob", "web-1a"))],
+    pods: [replica(READY), broken("trial"), broken("schedule-of")],
+  };
+  expect(summary(inventory)).toEqual(["App Running 1"]);
+});
+
+test.each([
+  [["App Not serving yet 0"], app({ release: 1 })],
+  [["App Failing 0", "Release 1 failed"], app({ release: 1, ...unmet("Released", "NotListening") })],
+  [["App Failing 0", "Object rejected"], app({ servingRelease: 1, ...unmet("Ready", "Rejected") })],
+  [["App Not serving yet 0", "Host a is in use"], app({ hosts: [{ name: "a", ...unmet("Routed", "HostConflict") }] })],
+  [["App Stopping 0"], app(unmet("Available", "Stopping"), { suspend: true })],
+  [["App Stopped 0"], app(unmet("Available", "Suspended"), { suspend: true })],
+  [["App Idle 0"], app({ type: "Job", servingRelease: 1, ...unmet("Released", "InvalidSettings") })],
+  [["App Scheduled 0"], app({ type: "Job", servingRelease: 1 }, { schedules: [{ cron: "@daily" }] })],
+  [["App Running 0"], app({ type: "Job", servingRelease: 1, lastRun: { result: "Running" } })],
+])("an App without a workload: %j", (expected, app) => {
+  const services = [object<Service>("web", { spec: service.spec }, ownedByApp)];
+  const inventory = { apps: [app], deployments: [], pods: [], services };
+  expect(summary(inventory)).toEqual(expected);
+  expect(firstApplication(inventory).services).toEqual(services);
+});
+
+test("diagnoses only the latest run of a job", () => {
+  const run = (job: string, creationTimestamp: string, status: object) =>
+    object<Pod>(job, { spec: podSpec(), status }, { ...ownedBy("Job", job), creationTimestamp });
+  const inventory: Inventory = {
+    apps: [app({ type: "Job", servingRelease: 1 })],
+    cronJobs: [
+      object("web-run", { spec: { suspend: true, jobTemplate: { spec: { template: released } } } }, ownedByApp),
+    ],
+    jobs: ["a", "b"].map((name) => object(name, { spec: { template: released } }, ownedByApp)),
+    pods: [run("a", "2030-01-02T00:00:00Z", { phase: "Succeeded" }), run("b", "2030-01-01T00:00:00Z", BROKEN)],
+  };
+  expect(summary(inventory)).toEqual(["App Idle 2"]);
 });

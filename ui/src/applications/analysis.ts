@@ -2,7 +2,9 @@
  * Groups objects into applications and diagnoses problems. This runs on every watch update, so it uses indexes and
  * visits each object a bounded number of times.
  */
+import { APPS, apiVersion } from "../api/resources";
 import type { KubeObject } from "../api/types";
+import { diagnoseApp } from "../diagnosis/apps";
 import { type Certificate, parseCertificate } from "../diagnosis/certificate";
 import { type Context, type Finding, type Reference, referenceTo } from "../diagnosis/finding";
 import { diagnoseNode } from "../diagnosis/nodes";
@@ -25,7 +27,7 @@ import {
 import { diagnoseGateway, diagnoseHttpRoute, diagnoseIngress, diagnoseService } from "../diagnosis/routes";
 import { diagnoseClaim } from "../diagnosis/volumes";
 import { diagnosePods, diagnoseWorkload } from "../diagnosis/workloads";
-import { isTrialPod } from "../releases/api";
+import { type AppObject, controllingApp, isApp, isAuxiliaryPod, RELEASE_LABEL } from "../releases/types";
 import { httpRouteTargets, ingressTargets, type RouteTarget, serviceAddresses } from "./addresses";
 import { type Application, applicationKey, desiredPods } from "./application";
 import { memoize } from "./memoize";
@@ -33,6 +35,7 @@ import type { Steps } from "./timeSlice";
 
 /** The objects to analyze. An undefined list means unknown, not empty. */
 export interface Inventory {
+  apps?: readonly AppObject[];
   pods?: readonly Pod[];
   deployments?: readonly Workload[];
   statefulSets?: readonly Workload[];
@@ -92,7 +95,10 @@ export function* analyze(inventory: Inventory, now: number): Steps<Analysis> {
       }
     }
   };
-  for (const application of applications) yield report(diagnose(application, context), [application]);
+  for (const application of applications) {
+    if (application.app) report(diagnoseApp(application.app), [application]);
+    yield report(diagnose(application, context), [application]);
+  }
   yield* linkRoutes(inventory, yield* linkServices(inventory, applications, report), context, report);
   for (const claim of inventory.claims ?? []) yield report(toArray(diagnoseClaim(claim, context)), []);
   for (const node of inventory.nodes ?? []) report(toArray(diagnoseNode(node)), []);
@@ -110,12 +116,19 @@ type Report = (findings: Finding[], affected: Iterable<Application>) => void;
 
 function diagnose(application: Application, context: Context): Finding[] {
   const { object, workload, pods, origin } = application;
+  if (!workload && isApp(object)) return diagnosePods(latestRun(pods), origin, context);
   if (!workload) return diagnosePods(pods, origin, context);
   // For a CronJob, diagnose only the latest Job.
   const run = (pod: Pod) => controllerOf(pod)?.name ?? "";
   const last = object.kind === "CronJob" ? pods.map(run).sort().at(-1) : undefined;
   const current = last === undefined ? pods : pods.filter((pod) => run(pod) === last);
   return diagnoseWorkload(workload, current, desiredPods(application), origin, context);
+}
+
+/** Returns the pod of a job's most recent run, if there is one. */
+function latestRun(pods: Pod[]): Pod[] {
+  const createdAt = (pod: Pod) => pod.metadata.creationTimestamp ?? "";
+  return pods.toSorted((a, b) => createdAt(a).localeCompare(createdAt(b))).slice(-1);
 }
 
 function* group(inventory: Inventory): Steps<Application[]> {
@@ -137,22 +150,36 @@ function* group(inventory: Inventory): Steps<Application[]> {
     byOwner.set(applicationKey(object), application);
     return application as Application;
   };
-  for (const [list, apiVersion, kind] of WORKLOADS) {
+  // An App has no workload until a release is rolled out. The workload may also be listed before the App is.
+  const findOrAddApp = ({ namespace, name }: { namespace?: string; name: string }) => {
+    const object = { apiVersion: apiVersion(APPS), kind: APPS.kind, namespace, name };
+    const spec = { containers: [] };
+    return byOwner.get(applicationKey(object)) ?? add(object, { spec }, { object, path: "spec", spec });
+  };
+  for (const app of inventory.apps ?? []) {
+    findOrAddApp(app.metadata).app = app;
+    yield;
+  }
+  for (const [list, version, kind] of WORKLOADS) {
     for (const workload of inventory[list] ?? []) {
-      const object = referenceTo(apiVersion, kind, workload);
+      const object = referenceTo(version, kind, workload);
       const owner = controllerOf(workload);
       const cronJob =
         owner?.kind === "CronJob" ? byOwner.get(applicationKey({ ...owner, namespace: object.namespace })) : undefined;
       const template = workload.spec.template ?? workload.spec.jobTemplate?.spec.template;
       const path = workload.spec.template ? "spec.template.spec" : "spec.jobTemplate.spec.template.spec";
-      if (cronJob) byOwner.set(applicationKey(object), cronJob);
+      if (owner && isApp(owner) && template) {
+        const application = findOrAddApp({ namespace: object.namespace, name: owner.name });
+        byOwner.set(applicationKey(object), application);
+        adopt(application, workload, template, { object, path, spec: template.spec });
+      } else if (cronJob) byOwner.set(applicationKey(object), cronJob);
       else if (template) add(object, template, { object, path, spec: template.spec }, workload);
       yield;
     }
   }
   for (const [index, pod] of (inventory.pods ?? []).entries()) {
     if (index % PODS_PER_STEP === 0) yield;
-    if (isTrialPod(pod)) continue;
+    if (isAuxiliaryPod(pod)) continue;
     const { owner, key } = ownerOf(pod);
     const known = byOwner.get(key);
     // Ignore terminating pods of a deleted workload.
@@ -160,6 +187,16 @@ function* group(inventory: Inventory): Steps<Application[]> {
     (known ?? add(owner, pod, { object: referenceTo("v1", "Pod", pod), path: "spec", spec: pod.spec })).pods.push(pod);
   }
   return applications;
+}
+
+/** Describes an App with the first of its workloads that runs a release. */
+function adopt(application: Application, workload: Workload, template: PodTemplate, origin: Application["origin"]) {
+  const hasTemplate = application.template.spec.containers.length > 0;
+  if (hasTemplate || !template.metadata?.labels?.[RELEASE_LABEL]) return;
+  application.template = template;
+  application.origin = origin;
+  // No single CronJob or Job has the state of a job.
+  if (!origin.object.kind.endsWith("Job")) application.workload = workload;
 }
 
 /** Finds a pod's owner. Deployment names are derived from ReplicaSet names, which avoids watching ReplicaSets. */
@@ -184,10 +221,12 @@ function* linkServices(
 ): Steps<Map<string, Application[]>> {
   const byLabel = new Map<string, Application[]>();
   const byNamespace = new Map<string, Application[]>();
+  const byApp = new Map<string, Application[]>();
   for (const application of applications) {
     const { namespace = "" } = application.object;
     yield;
     append(byNamespace, namespace, application);
+    if (isApp(application.object)) append(byApp, `${namespace}/${application.object.name}`, application);
     for (const label of Object.entries(application.template.metadata?.labels ?? {}))
       append(byLabel, `${namespace} ${label}`, application);
   }
@@ -202,15 +241,20 @@ function* linkServices(
     if (candidates.length === 0) continue;
     const siblings = byNamespace.get(namespace) ?? [];
     const fewest = candidates.reduce((a, b) => (b.length < a.length ? b : a));
-    let selected = fewest.filter(({ template }) => matchesSelector(selector, template.metadata?.labels));
+    const owner = controllingApp(service);
+    let selected = owner
+      ? (byApp.get(`${namespace}/${owner.name}`) ?? [])
+      : fewest.filter(({ template }) => matchesSelector(selector, template.metadata?.labels));
     // Fall back to pod labels, because controllers add labels that are not in the template.
-    if (selected.length === 0)
+    if (selected.length === 0 && !owner)
       selected = siblings.filter(({ pods }) => pods.some((pod) => matchesSelector(selector, pod.metadata.labels)));
     backends.set(keyOf(service), selected);
     for (const application of selected) {
       application.services.push(service);
       application.addresses.push(...serviceAddresses(service, nodeAddress));
     }
+    // The Service of an App exists before its first release has pods.
+    if (owner) continue;
     // A custom resource scaled to zero has no pods or known template, but its Service is annotated.
     const isUncertain =
       !inventory.pods || !inventory.deployments || annotations?.["scale.coracle.dev/activation"] !== undefined;

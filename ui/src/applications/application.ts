@@ -1,14 +1,13 @@
-/** The application model: a top-level workload with its pods, Services and routes. */
+/** The application model: an App or a top-level workload, with its pods, Services and routes. */
 
 import type { Tone } from "../components";
 import { type Finding, type PodSpecOrigin, type Reference, referenceTo } from "../diagnosis/finding";
 import { findCondition, type Pod, type PodTemplate, type Service, type Workload } from "../diagnosis/objects";
 import { isPodFinished, isPodReady } from "../diagnosis/workloads";
+import type { AppObject } from "../releases/types";
 
 /** The annotation that enables scale to zero. */
 export const IDLE_TIME_ANNOTATION = "scale.coracle.dev/idle-time";
-/** On a Deployment of the applications API. It is 0 until a release has passed its trial. */
-const RELEASE_ANNOTATION = "apps.coracle.dev/release";
 
 /** An address at which an application is reachable. */
 export interface Address {
@@ -21,8 +20,11 @@ export interface Address {
 
 /** A workload and its related objects. */
 export interface Application {
-  /** The workload, a standalone pod, or a pod owner of a kind that the console does not watch. */
+  /** The App, the workload, a standalone pod, or a pod owner of a kind that the console does not watch. */
   object: Reference;
+  /** Set if `object` is an App and the user can list Apps. */
+  app?: AppObject;
+  /** For an App, its Deployment or DaemonSet, if it has one. */
   workload?: Workload;
   template: PodTemplate;
   /** Where the pod template is defined. */
@@ -62,19 +64,26 @@ export function networkResources({ services, routes }: Application): Reference[]
   return [...services.map((service) => referenceTo("v1", "Service", service)), ...routes];
 }
 
+/** Returns the kind of the object that manages the pods. */
+export function workloadKind({ object, workload, origin }: Application): string {
+  return workload ? origin.object.kind : object.kind;
+}
+
 /** Returns the desired number of pods. */
-export function desiredPods({ object, workload, pods }: Application): number {
+export function desiredPods(application: Application): number {
+  const { workload, pods } = application;
+  const kind = workloadKind(application);
   const live = () => pods.filter((pod) => !isPodFinished(pod) && !pod.metadata.deletionTimestamp).length;
-  if (!workload || object.kind === "CronJob") return live();
-  if (object.kind === "DaemonSet") return workload.status?.desiredNumberScheduled ?? 0;
-  if (object.kind !== "Job") return workload.spec.replicas ?? 1;
+  if (!workload || kind === "CronJob") return live();
+  if (kind === "DaemonSet") return workload.status?.desiredNumberScheduled ?? 0;
+  if (kind !== "Job") return workload.spec.replicas ?? 1;
   const isFinished = ["Complete", "Failed"].some((type) => findCondition(workload.status?.conditions, type, "True"));
   return isFinished || workload.spec.suspend ? 0 : Math.max(1, live());
 }
 
 /** Whether all pods use the latest template, as in `kubectl rollout status`. */
-export function isRolledOut({ object, workload }: Application): boolean {
-  if (!workload || !/^(Deployment|StatefulSet)$/.test(object.kind)) return true;
+export function isRolledOut({ origin, workload }: Application): boolean {
+  if (!workload || !/^(Deployment|StatefulSet)$/.test(origin.object.kind)) return true;
   const { observedGeneration = 0, replicas = 0, updatedReplicas = 0 } = workload.status ?? {};
   return observedGeneration >= (workload.metadata.generation ?? 0) && updatedReplicas === replicas;
 }
@@ -93,21 +102,30 @@ export function updatedPod({ template, pods }: Application): Pod | undefined {
 
 /** Computes an application's status. */
 export function applicationState(application: Application): ApplicationState {
-  const { object, workload, pods, findings } = application;
+  const { object, app, workload, pods, findings } = application;
   let ready = 0;
   for (const pod of pods) if (isPodReady(pod)) ready++;
   const desired = desiredPods(application);
   const state = (tone: Tone, label: string) => ({ tone, label, ready, desired });
   const scalesToZero = workload?.metadata.annotations?.[IDLE_TIME_ANNOTATION] !== undefined;
+  if (app?.spec?.suspend) {
+    const isStopped = findCondition(app.status?.conditions, "Available", "False")?.reason === "Suspended";
+    return isStopped ? state("neutral", "Stopped") : state("info", "Stopping");
+  }
   if (findings.some((finding) => finding.severity === "error"))
     return ready > 0 ? state("warn", "Degraded") : state("error", "Failing");
+  if (app && !app.status?.servingRelease) return state("info", "Not serving yet");
+  if (app?.status?.type === "Job") {
+    if (app.status.lastRun?.result === "Running") return state("ok", "Running");
+    return state("neutral", app.spec?.schedules ? "Scheduled" : "Idle");
+  }
+  if (app && !workload) return state("info", "Starting");
   if (workload?.spec.suspend) return state("neutral", "Suspended");
   if (workload?.spec.paused) return state("neutral", "Paused");
   if (desired === 0) {
     if (object.kind === "CronJob") return state("neutral", "Scheduled");
     if (object.kind === "Job" || !workload)
       return state("neutral", pods.every(isPodFinished) ? "Completed" : "Terminating");
-    if (workload.metadata.annotations?.[RELEASE_ANNOTATION] === "0") return state("info", "Not serving yet");
     return state("neutral", scalesToZero ? "Idle" : "Stopped");
   }
   if (ready < desired && pods.some(isCompiling)) return state("info", "Compiling");
@@ -129,9 +147,10 @@ const POD_SUFFIXES: Record<string, RegExp> = {
 };
 
 /** Matches an application's pods by name. The metrics history has only names and includes deleted pods. */
-export function podNameMatcher({ object, pods }: Application): (name: string) => boolean {
+export function podNameMatcher(application: Application): (name: string) => boolean {
+  const { object, pods } = application;
   const present = new Set(pods.map((pod) => pod.metadata.name));
-  const suffix = POD_SUFFIXES[object.kind];
+  const suffix = POD_SUFFIXES[workloadKind(application)];
   return (name) =>
     present.has(name) || (name.startsWith(object.name) && suffix?.test(name.slice(object.name.length)) === true);
 }

@@ -17,6 +17,7 @@ import type {
   Service,
   Workload,
 } from "../diagnosis/objects";
+import type { AppObject } from "../releases/types";
 import { type Analysis, analyze, type Inventory } from "./analysis";
 import { useTimeSliced } from "./timeSlice";
 import { inventoryWatchSpecs } from "./watchSpecs";
@@ -28,6 +29,8 @@ const CLOCK_MS = 5000;
 export interface AnalysisState extends Analysis {
   inventory: Inventory;
   loading: boolean;
+  /** Whether Apps without a workload may still be missing. They are listed after discovery. */
+  loadingApps?: boolean;
   /** Error from listing pods. Errors from other lists are ignored. */
   error?: ApiError;
 }
@@ -37,7 +40,7 @@ const INITIAL_STATE: AnalysisState = { applications: [], problems: [], inventory
 /** Analyzes the applications in a namespace, or in all namespaces if it is empty. */
 export function useAnalysis(namespace: string): AnalysisState {
   const scope = { namespace };
-  const { resources: served } = useDiscovery();
+  const { resources: served, loading: isDiscovering } = useDiscovery();
   const specs = inventoryWatchSpecs(namespace);
   const core = {
     pods: useWatch<Pod>(specs.pods),
@@ -49,6 +52,10 @@ export function useAnalysis(namespace: string): AnalysisState {
     services: useWatch<Service>(specs.services),
     ingresses: useWatch<Ingress>(specs.ingresses),
   };
+  const appResource = findById(served, resources.resourceId(resources.APPS));
+  const canListApps = useCan("list", resources.APPS, { namespace: namespace || undefined });
+  const apps = useList<AppObject>(canListApps ? appResource : undefined, scope);
+  const loadingApps = isDiscovering || canListApps === undefined || apps.loading;
   const httpRoutes = useIfAllowed<HttpRoute>(findById(served, "httproutes.gateway.networking.k8s.io"), scope);
   // A route's Gateway is often in another namespace.
   const gatewayResource =
@@ -62,6 +69,7 @@ export function useAnalysis(namespace: string): AnalysisState {
   const loading = Object.values(core).some((list) => list.loading);
   const inventory: Inventory = {
     ...Object.fromEntries(Object.entries(core).map(([name, list]) => [name, loadedItems<unknown>(list)])),
+    apps: loadedItems(apps),
     httpRoutes,
     gateways,
     claims: loadedItems(useWatch<Claim>(specs.claims)),
@@ -78,8 +86,8 @@ export function useAnalysis(namespace: string): AnalysisState {
   const lists = Object.values(inventory).map((list) => (loading ? undefined : list));
   // biome-ignore lint/correctness/useExhaustiveDependencies: inventory changes on every render, but its lists are stable
   const input = useMemo(
-    () => ({ namespace, inventory: loading ? {} : inventory, now, loading }),
-    [...lists, namespace, now, loading],
+    () => ({ namespace, inventory: loading ? {} : inventory, now, loading, loadingApps }),
+    [...lists, namespace, now, loading, loadingApps],
   );
   const result = useTimeSliced(input, function* (input) {
     return { ...input, ...(yield* analyze(input.inventory, input.now)) };

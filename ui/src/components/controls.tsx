@@ -79,15 +79,22 @@ interface SelectProps {
   value: string;
   options: readonly { id: string; label: string }[];
   onChange: (id: string) => void;
+  /** Why the server rejected the value. */
+  error?: string;
 }
 
 /** A dropdown. Uses the native element for the best mobile and screen reader support. */
-export function Select({ label, showLabel, value, options, onChange }: SelectProps) {
+export function Select({ label, showLabel, value, options, onChange, error }: SelectProps) {
   return (
     <label className="field">
       <span className={showLabel ? "field-label" : "visually-hidden"}>{label}</span>
       <span className="select">
-        <select className="input" value={value} onChange={(event) => onChange(event.target.value)}>
+        <select
+          className="input"
+          aria-invalid={error ? true : undefined}
+          value={value}
+          onChange={(event) => onChange(event.target.value)}
+        >
           {options.map((option) => (
             <option key={option.id} value={option.id}>
               {option.label}
@@ -96,6 +103,7 @@ export function Select({ label, showLabel, value, options, onChange }: SelectPro
         </select>
         <ChevronDown />
       </span>
+      {error && <span className="field-error">{error}</span>}
     </label>
   );
 }

@@ -8,10 +8,12 @@ interface TextFieldProps extends Aria.TextFieldProps {
   description?: ReactNode;
   placeholder?: string;
   multiline?: boolean;
+  /** Why the server rejected the value. */
+  error?: string;
 }
 
 /** A labeled text field. `autoFocus` also selects the initial value, even if it loads asynchronously. */
-export function TextField({ label, description, placeholder, multiline, autoFocus, ...props }: TextFieldProps) {
+export function TextField({ label, description, placeholder, multiline, error, autoFocus, ...props }: TextFieldProps) {
   const Input = multiline ? Aria.TextArea : Aria.Input;
   const input = useRef<HTMLInputElement & HTMLTextAreaElement>(null);
   const isEdited = useRef(false);
@@ -28,7 +30,7 @@ export function TextField({ label, description, placeholder, multiline, autoFocu
     props.onChange?.(value);
   };
   return (
-    <Aria.TextField {...props} onChange={onChange} validationBehavior="aria" className="field">
+    <Aria.TextField validate={() => error} {...props} onChange={onChange} validationBehavior="aria" className="field">
       <Aria.Label>{label}</Aria.Label>
       <Input ref={input} className="input" placeholder={placeholder} autoCapitalize="off" />
       {description && <Aria.Text slot="description">{description}</Aria.Text>}

@@ -60,6 +60,14 @@ test.each([
   );
 });
 
+test("attributes an issuer's event to the TLS entry in its field path", () => {
+  const event = warning("web", "IssuingFailed", "the order failed");
+  event.involvedObject.fieldPath = "spec.tls{b}";
+  const secured = ingress({}, { tls: [{ secretName: "a" }, { secretName: "b" }] });
+  const findings = diagnoseIngress(secured, context([event], { certificates: new Map() }));
+  expect(findings.map(({ field }) => field)).toEqual(["spec.tls[1].secretName"]);
+});
+
 test.each([
   [{ type: "Accepted", reason: "NoMatchingListenerHostname" }, /spec.hostnames$/],
   [{ type: "ResolvedRefs", message: "Service two does not exist" }, /spec.rules\[1\].backendRefs$/],

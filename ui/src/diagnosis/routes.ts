@@ -1,6 +1,7 @@
 /** Diagnoses routing problems in Services, Ingresses, HTTPRoutes and their certificates. */
 import { type Context, type Finding, referenceTo, toSentence } from "./finding";
 import {
+  type Event,
   findCondition,
   formatLabels,
   type Gateway,
@@ -120,9 +121,10 @@ export function diagnoseIngress(ingress: Ingress, context: Context): Finding[] {
     const reasons = isIssued
       ? /^(CannotIssue|IssuingFailed|OrderDelayed)$/
       : /^(CertificateNotUsable|CannotIssue|IssuingFailed)$/;
-    const warning = events.find(
-      (it) => reasons.test(it.reason ?? "") && (isIssued || it.message?.includes(` ${secretName} `)),
-    );
+    // An event that names no TLS entry may concern any of the Secrets. It matters only for one that is missing.
+    const isAboutSecret = ({ involvedObject: { fieldPath } }: Event) =>
+      !fieldPath?.startsWith("spec.tls") || fieldPath === `spec.tls{${secretName}}`;
+    const warning = events.find((event) => reasons.test(event.reason ?? "") && isAboutSecret(event));
     add(diagnoseCertificate(namespace, secretName, context, warning?.message), `spec.tls[${index}].secretName`);
   });
   return findings;

@@ -1,48 +1,42 @@
-/** The form fields for an application's options. */
+/** The form fields for an application's settings. */
 import "../wasm/wasm.css";
+import type { ApiError } from "../api/client";
 import { Select, TextField } from "../components";
-import type { Options } from "./api";
-import { type Edits, FIELDS, fieldText, LINE_LISTS, type Option } from "./settings";
+import { type Edits, FIELDS, type Field, fieldError, fieldText, SETTINGS } from "./settings";
+import type { AppSpec } from "./types";
 
-const CHOICES: Partial<Record<Option, { id: string; label: string }[]>> = {
-  issuer: [
-    { id: "", label: "None (self-signed)" },
-    { id: "cluster", label: "Cluster (.localhost, .test)" },
-    { id: "acme", label: "ACME" },
-  ],
-  spa: [
-    { id: "", label: "Off" },
-    { id: "true", label: "Serve /index.html" },
-  ],
-};
-const PRIMARY: Option[] = ["host", "env"];
-const OTHERS = (Object.keys(FIELDS) as Option[]).filter((option) => !PRIMARY.includes(option));
+const PLACEMENT: Field[] = ["type", "eachNode"];
+const PRIMARY: Field[] = ["hosts", "env"];
+const OTHERS = FIELDS.filter((field) => !PLACEMENT.includes(field) && !PRIMARY.includes(field));
 
 interface Props {
-  options?: Options;
+  spec?: AppSpec;
   edits: Edits;
   onChange: (edits: Edits) => void;
+  /** The response to the last submission. Its causes are shown at their fields. */
+  error?: ApiError;
   isExpanded?: boolean;
 }
 
-/** Shows `options` with `edits` applied. */
-export function SettingsFields({ options = {}, edits, onChange, isExpanded }: Props) {
-  const field = (option: Option) => {
-    const [label, placeholder] = FIELDS[option];
-    const value = edits.after[option] ?? fieldText(options, option);
-    const before = option in edits.after ? edits.before : { ...edits.before, [option]: value };
-    const edit = (text: string) => onChange({ before, after: { ...edits.after, [option]: text } });
-    const props = { label, value, onChange: edit };
-    const choices = CHOICES[option];
-    if (choices) return <Select key={option} showLabel options={choices} {...props} />;
-    return <TextField key={option} placeholder={placeholder} multiline={LINE_LISTS.includes(option)} {...props} />;
+/** Shows `spec` with `edits` applied. */
+export function SettingsFields({ spec = {}, edits, onChange, error, isExpanded }: Props) {
+  const input = (field: Field) => {
+    const { label, placeholder, multiline, choices } = SETTINGS[field];
+    const value = edits.after[field] ?? fieldText(spec, field);
+    const before = field in edits.after ? edits.before : { ...edits.before, [field]: value };
+    const edit = (text: string) => onChange({ before, after: { ...edits.after, [field]: text } });
+    const props = { label, value, onChange: edit, error: fieldError(error, field) };
+    if (!choices) return <TextField key={field} placeholder={placeholder} multiline={multiline} {...props} />;
+    const options = Object.entries(choices).map(([id, label]) => ({ id, label }));
+    return <Select key={field} showLabel options={options} {...props} />;
   };
   return (
     <>
-      {PRIMARY.map(field)}
-      <details className="deploy-more" open={isExpanded}>
+      <div className="field-pair">{PLACEMENT.map(input)}</div>
+      {PRIMARY.map(input)}
+      <details className="deploy-more" open={isExpanded || OTHERS.some((field) => fieldError(error, field))}>
         <summary>Port, scaling, limits, data and other settings</summary>
-        <div className="field-pair">{OTHERS.map(field)}</div>
+        <div className="field-pair">{OTHERS.map(input)}</div>
       </details>
     </>
   );

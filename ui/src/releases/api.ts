@@ -1,8 +1,10 @@
-/** The applications API (docs/guides/applications/rest-api.md), and the objects that it manages. */
+/** The applications API (docs/guides/applications/rest-api.md). */
 import { json, type RequestOptions } from "../api/client";
-import { apiPath, DEPLOYMENTS } from "../api/resources";
-import type { KubeObject } from "../api/types";
+import { findById, useDiscovery } from "../api/discovery";
+import { nameSelector } from "../api/hooks";
+import { APPS, apiPath, resourceId, segment } from "../api/resources";
 import { Store } from "../store";
+import type { AppSpec, AppStatus } from "./types";
 
 /** Identifies an application. */
 export interface AppId {
@@ -10,22 +12,17 @@ export interface AppId {
   name: string;
 }
 
-/** Settings, by the names of their query parameters. */
-export type Options = Record<string, string | number | boolean | string[] | undefined>;
-
-/** An application. Its state and options are those of the latest release. */
+/** An application, as the applications API returns it. */
 export interface App extends AppId {
-  state: "Progressing" | "Serving" | "Idle" | "Failed";
-  message?: string;
-  generation: number;
-  replicas: number;
-  options: Options;
+  state: "Progressing" | "Serving" | "Running" | "Idle" | "Stopped" | "Failed";
+  /** The settings that a partial change builds on: those of the serving release if the latest one has failed. */
+  options: AppSpec;
+  /** 0 if there is none. */
   release: number;
   servingRelease?: number;
-  hosts?: string[];
-  secretNames?: string[];
-  volumeClaim?: string;
-  lastBackup?: string;
+  status: AppStatus;
+  /** Side effects of the request. */
+  warnings?: string[];
 }
 
 /** An immutable record of an image and its settings. */
@@ -39,35 +36,31 @@ export interface Release {
   createdAt?: string;
 }
 
-/** Counts the changes made from this tab, so that views refresh immediately. */
-export const changeCount = new Store(0);
+/** The latest change made from this tab. Views refresh when it is set, and show its warnings. */
+export const lastChange = new Store<{ path: string; count: number; warnings: string[] } | undefined>(undefined);
 
 /** Returns the path of an application. */
 export function appPath({ namespace = "", name }: AppId): string {
-  return `/coracle/v1/namespaces/${encodeURIComponent(namespace)}/apps/${encodeURIComponent(name)}`;
+  return `/coracle/v1/namespaces/${segment(namespace)}/apps/${segment(name)}`;
+}
+
+/** Whether discovery shows that the cluster omits applications, as those that replace kind, k3s or envtest do. */
+export function useAppsOmitted(): boolean {
+  const { resources, loading, error } = useDiscovery();
+  return !loading && !error && !findById(resources, resourceId(APPS));
 }
 
 /** Gets an application, or undefined if it does not exist. Avoids a 404, which browsers log as an error. */
 export async function findApp(id: AppId, signal: AbortSignal): Promise<App | undefined> {
-  const query = { fieldSelector: `metadata.name=${id.name}` };
-  const { items } = await json<{ items: KubeObject[] }>(apiPath(DEPLOYMENTS, id.namespace), { query, signal });
-  return items.some(isManaged) ? json<App>(appPath(id), { signal }) : undefined;
+  const query = { fieldSelector: nameSelector(id.name) };
+  const { items } = await json<{ items: unknown[] }>(apiPath(APPS, id.namespace), { query, signal });
+  return items.length > 0 ? json<App>(appPath(id), { signal }) : undefined;
 }
 
-/** Sends a request that creates a release, by default with PATCH. Does not wait for the rollout. */
-export async function createRelease(id: AppId, options: RequestOptions, subpath = ""): Promise<App> {
-  const app = await json<App>(appPath(id) + subpath, { method: "PATCH", ...options });
-  changeCount.set(changeCount.get() + 1);
+/** Sends a request that changes an application, by default with PATCH. Does not wait for a rollout. */
+export async function changeApp(id: AppId, options: RequestOptions, subpath = ""): Promise<App> {
+  const path = appPath(id);
+  const app = await json<App>(path + subpath, { method: "PATCH", ...options });
+  lastChange.set({ path, count: (lastChange.get()?.count ?? 0) + 1, warnings: app.warnings ?? [] });
   return app;
-}
-
-/** Whether the applications API manages an object. */
-export function isManaged({ metadata }: KubeObject): boolean {
-  return metadata.labels?.["app.kubernetes.io/managed-by"] === "coracle-run";
-}
-
-/** Whether a pod only tests a release. It never becomes ready, and the release reports its outcome. */
-export function isTrialPod(pod: KubeObject): boolean {
-  const { name, labels } = pod.metadata;
-  return isManaged(pod) && name.replace(/\d+$/, "") === `${labels?.["app.kubernetes.io/name"]}-trial-`;
 }

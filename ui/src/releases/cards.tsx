@@ -3,34 +3,49 @@ import { useState } from "react";
 import { useCan } from "../api/access";
 import { request } from "../api/client";
 import { useAsync } from "../api/hooks";
-import { DEPLOYMENTS } from "../api/resources";
+import { APPS } from "../api/resources";
 import { usePolled } from "../api/usePolled";
 import { Age, Button, Card, DescriptionList, ErrorNotice, Notice, SimpleTable, Status } from "../components";
+import { toSentence } from "../diagnosis/finding";
+import { useStore } from "../store";
 import { chooseCode } from "../wasm/DropTarget";
-import { type App, appPath, type Release } from "./api";
+import { type App, appPath, lastChange, type Release } from "./api";
 import { RollbackReleaseDialog, SecretsDialog, SettingsDialog } from "./dialogs";
-import { FIELDS, fieldText, type Option } from "./settings";
+import { FIELDS, fieldText, SETTINGS } from "./settings";
 
 const LOG_LINES_PER_POD = 200;
 const TONES = { Pending: "info", Serving: "ok", Retired: "neutral", Failed: "error", Superseded: "neutral" } as const;
 
-const useCanChange = ({ namespace, name }: App) => useCan("patch", DEPLOYMENTS, { namespace, name });
+const useCanChange = ({ namespace, name }: App) => useCan("patch", APPS, { namespace, name });
 /** Changes whenever a rollout advances. */
 const progress = (app: App) => `${app.release} ${app.servingRelease} ${app.state}`;
 
-/** Explains why the latest release is not serving. */
-export function ReleaseNotice({ app: { state, release, servingRelease, message } }: { app: App }) {
-  if (release === (servingRelease ?? 0)) return null;
-  const serving = servingRelease ? ` Release ${servingRelease} is still serving.` : "";
-  const isFailed = state === "Failed";
+/** Explains why the latest release is not serving. If it has failed and none is, the problem list does so. */
+export function ReleaseNotice({ app: { state, status } }: { app: App }) {
+  const released = status.conditions?.find(({ type }) => type === "Released");
+  const isFailed = released?.status === "False";
+  if (!released || released.status === "True" || (isFailed && !status.servingRelease)) return null;
+
+  const isStopped = state === "Stopped";
+  const subject = status.release ? `Release ${status.release}` : "The next release";
+  const outcome = isFailed ? "failed" : isStopped || !status.release ? "is pending" : "is being deployed";
+  const serving = status.servingRelease && !isStopped ? ` Release ${status.servingRelease} is still serving.` : "";
   return (
-    <Notice
-      tone={isFailed ? "error" : "info"}
-      title={`Release ${release} ${isFailed ? "failed" : "is being deployed"}.${serving}`}
-    >
-      {message}
+    <Notice tone={isFailed ? "error" : "info"} title={`${subject} ${outcome}.${serving}`}>
+      {released.message}
     </Notice>
   );
+}
+
+/** Shows the warnings of the latest change, if that change was to this application. */
+export function Warnings({ app }: { app: App }) {
+  const change = useStore(lastChange);
+  if (change?.path !== appPath(app)) return null;
+  return change.warnings.map((warning) => (
+    <Notice key={warning} tone="warn">
+      {toSentence(warning)}
+    </Notice>
+  ));
 }
 
 /** Lists the retained releases, newest first. */
@@ -73,23 +88,12 @@ export function ReleasesCard({ app }: { app: App }) {
   );
 }
 
-/** Shows the settings and the last backup. */
+/** Shows the settings and the names of the secrets. */
 export function SettingsCard({ app }: { app: App }) {
   const canChange = useCanChange(app);
   const [open, setOpen] = useState<"settings" | "secrets">();
   const Editor = open === "secrets" ? SecretsDialog : SettingsDialog;
-  const options = { ...app.options, host: app.hosts };
-  const entries = (Object.keys(FIELDS) as Option[]).map((it): [string, string] => [
-    FIELDS[it][0],
-    fieldText(options, it),
-  ]);
-  const backup = app.lastBackup ? (
-    <>
-      <Age time={app.lastBackup} /> ago
-    </>
-  ) : (
-    "Never"
-  );
+  const entries = FIELDS.map((field): [string, string] => [SETTINGS[field].label, fieldText(app.options, field)]);
   const actions = canChange && (
     <div className="row">
       <Button onPress={() => setOpen("settings")}>Edit settings</Button>
@@ -99,14 +103,7 @@ export function SettingsCard({ app }: { app: App }) {
   return (
     <Card title="Settings" actions={actions}>
       <div className="wrapped">
-        <DescriptionList
-          entries={[
-            ...entries,
-            ["Secrets", app.secretNames?.join(", ")],
-            ["Volume claim", app.volumeClaim],
-            ["Last backup", app.volumeClaim && backup],
-          ]}
-        />
+        <DescriptionList entries={[...entries, ["Secrets", app.status.secretNames?.join(", ")]]} />
       </div>
       {open && <Editor app={app} onClose={() => setOpen(undefined)} />}
     </Card>
@@ -116,7 +113,9 @@ export function SettingsCard({ app }: { app: App }) {
 /** Shows recent logs, including those retained from pods that no longer exist. */
 export function LogsCard({ app }: { app: App }) {
   const [refreshes, setRefreshes] = useState(0);
-  const { value, error, loading } = useAsync(`${progress(app)} ${refreshes}`, async (signal) =>
+  const { lastRun, restarts } = app.status;
+  const version = `${progress(app)} ${restarts} ${lastRun?.job} ${lastRun?.result} ${refreshes}`;
+  const { value, error, loading } = useAsync(version, async (signal) =>
     (await request(`${appPath(app)}/logs`, { query: { tailLines: LOG_LINES_PER_POD }, signal })).text(),
   );
   const refresh = (

@@ -6,9 +6,10 @@ import { json, request } from "../api/client";
 import { useAsync } from "../api/hooks";
 import { Checkbox, ErrorNotice, Loading, Notice, Select, TextField } from "../components";
 import { justDeployed } from "../wasm/DropTarget";
-import { type App, type AppId, appPath, createRelease, type Release } from "./api";
+import { type App, type AppId, appPath, changeApp, type Release } from "./api";
 import { SettingsFields } from "./SettingsFields";
-import { NO_EDITS, toParameters } from "./settings";
+import { fieldError, NO_EDITS, toParameters } from "./settings";
+import type { Run } from "./types";
 
 interface Props<T = App> {
   app: T;
@@ -17,11 +18,14 @@ interface Props<T = App> {
 
 const started = ({ name, release }: App) => `Deploying release ${release} of ${name}.`;
 
-/** Edits options, variables and hosts. */
+/** Edits the settings. Some of them, such as hosts and scaling, start no release. */
 export function SettingsDialog({ app, onClose }: Props) {
   const [edits, setEdits] = useState(NO_EDITS);
   const query = toParameters(edits);
-  const run = () => createRelease(app, { query }).then(started);
+  const run = () =>
+    changeApp(app, { query }).then((changed) =>
+      changed.release > app.release ? started(changed) : `Updated ${app.name}.`,
+    );
   return (
     <ConfirmDialog
       verb="Update"
@@ -31,7 +35,7 @@ export function SettingsDialog({ app, onClose }: Props) {
       run={run}
       onClose={onClose}
     >
-      <SettingsFields options={app.options} edits={edits} onChange={setEdits} isExpanded />
+      {(error) => <SettingsFields spec={app.options} edits={edits} onChange={setEdits} error={error} isExpanded />}
     </ConfirmDialog>
   );
 }
@@ -43,7 +47,7 @@ export function SecretsDialog({ app, onClose }: Props) {
   const [removed, setRemoved] = useState<string[]>([]);
   const body = { ...Object.fromEntries(removed.map((key) => [key, null])), ...(name && { [name.trim()]: value }) };
   const isComplete = name || value ? name && value : removed.length > 0;
-  const run = () => createRelease(app, { body }, "/secrets").then(started);
+  const run = () => changeApp(app, { body }, "/secrets").then(started);
   return (
     <ConfirmDialog verb="Update" name={`secrets of ${app.name}`} isDisabled={!isComplete} run={run} onClose={onClose}>
       <TextField label="Name" autoFocus value={name} onChange={setName} description="Adds or replaces this variable." />
@@ -56,7 +60,7 @@ export function SecretsDialog({ app, onClose }: Props) {
         onChange={setValue}
         description="The value is not shown again."
       />
-      {app.secretNames?.map((key) => (
+      {app.status.secretNames?.map((key) => (
         <Checkbox
           key={key}
           isSelected={removed.includes(key)}
@@ -76,8 +80,7 @@ export function RollbackReleaseDialog({ app, release, onClose }: Props<AppId> & 
   const earlier = value?.items.filter(({ state }) => state === "Retired") ?? [];
   const [selected, setSelected] = useState(release);
   const target = earlier.find(({ number }) => number === (selected ?? number));
-  const run = () =>
-    createRelease(app, { method: "POST", query: { release: target?.number } }, "/rollback").then(started);
+  const run = () => changeApp(app, { method: "POST", query: { release: target?.number } }, "/rollback").then(started);
   return (
     <ConfirmDialog verb="Roll back" name={app.name} isDisabled={!target} run={run} onClose={onClose}>
       <ErrorNotice error={error} action="list releases" />
@@ -95,35 +98,92 @@ export function RollbackReleaseDialog({ app, release, onClose }: Props<AppId> & 
               label: `${number} · ${description}`,
             }))}
           />
-          <p>This restores the release's code and settings. Data and database migrations are not rolled back.</p>
+          <p>
+            This restores the release's code and settings. Hosts, scaling, schedules, data and database migrations are
+            not rolled back.
+          </p>
         </>
       )}
     </ConfirmDialog>
   );
 }
 
-/** The rollback action of a managed Deployment. */
+/** The rollback action of an App or its workload. */
 export function RollbackAppDialog({ object, onClose }: ActionProps) {
   return <RollbackReleaseDialog app={object.metadata} onClose={onClose} />;
 }
 
-/** The scale action of a managed Deployment. */
+/** The scale action of an App or its workload. */
 export function ScaleAppDialog({ object: { metadata }, onClose }: ActionProps) {
   const path = appPath(metadata);
   const { value: app, error } = useAsync(path, (signal) => json<App>(path, { signal }));
   const [input, setInput] = useState<string>();
-  const replicas = input ?? String(app?.replicas ?? "");
-  const run = () => createRelease(metadata, { query: { replicas } }).then(started);
+  const replicas = input ?? String(app?.options.replicas ?? (app ? app.status.desiredReplicas || 1 : ""));
+  const run = () => changeApp(metadata, { query: { replicas } }).then(() => `Scaled ${metadata.name} to ${replicas}.`);
   return (
     <ConfirmDialog verb="Scale" name={metadata.name} isDisabled={!replicas} run={run} onClose={onClose}>
-      <TextField label="Replicas" type="number" autoFocus value={replicas} onChange={setInput} />
-      {app?.options.scaleToZero && <Notice tone="warn">A fixed number of replicas disables scale to zero.</Notice>}
-      <ErrorNotice error={error} />
+      {(rejection) => (
+        <>
+          <TextField
+            label="Replicas"
+            type="number"
+            autoFocus
+            value={replicas}
+            onChange={setInput}
+            error={fieldError(rejection, "replicas")}
+          />
+          {app?.options.scaleToZero && <Notice tone="warn">A fixed number of replicas disables scale to zero.</Notice>}
+          {app?.options.targetCpu && (
+            <Notice tone="info">This is the minimum, because the application scales by CPU usage.</Notice>
+          )}
+          <ErrorNotice error={error} />
+        </>
+      )}
     </ConfirmDialog>
   );
 }
 
-/** The delete action of a managed Deployment. */
+/** The restart action of an App or its workload. */
+export function RestartAppDialog({ object: { metadata }, onClose }: ActionProps) {
+  const run = () => changeApp(metadata, { method: "POST" }, "/restart").then(() => `${metadata.name} is restarting.`);
+  return (
+    <ConfirmDialog verb="Restart" name={metadata.name} run={run} onClose={onClose}>
+      <p>All pods will be replaced. This does not start a release.</p>
+    </ConfirmDialog>
+  );
+}
+
+/** Suspends an App. */
+export function StopAppDialog({ object: { metadata }, onClose }: ActionProps) {
+  const run = () => changeApp(metadata, { method: "POST" }, "/stop").then(() => `${metadata.name} is stopping.`);
+  return (
+    <ConfirmDialog verb="Stop" name={metadata.name} run={run} onClose={onClose}>
+      <p>The pods and schedules will stop until you start the application. Its settings and data are retained.</p>
+    </ConfirmDialog>
+  );
+}
+
+/** Resumes a suspended App. */
+export function StartAppDialog({ object: { metadata }, onClose }: ActionProps) {
+  const run = () => changeApp(metadata, { method: "POST" }, "/start").then(() => `${metadata.name} is starting.`);
+  return (
+    <ConfirmDialog verb="Start" name={metadata.name} run={run} onClose={onClose}>
+      <p>The pods and schedules will resume, and any pending release will be deployed.</p>
+    </ConfirmDialog>
+  );
+}
+
+/** Runs a job once. */
+export function RunAppDialog({ object: { metadata }, onClose }: ActionProps) {
+  const run = () => json<Run>(`${appPath(metadata)}/runs`, { method: "POST" }).then(({ job }) => `Started ${job}.`);
+  return (
+    <ConfirmDialog verb="Run" name={metadata.name} run={run} onClose={onClose}>
+      <p>The current release will run once. A run that fails is not retried.</p>
+    </ConfirmDialog>
+  );
+}
+
+/** The delete action of an App or its workload. */
 export function DeleteAppDialog({ object: { metadata }, onClose }: ActionProps) {
   const [, navigate] = useLocation();
   const [deleteData, setDeleteData] = useState(false);

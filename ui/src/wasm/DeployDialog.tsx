@@ -3,13 +3,13 @@ import { type FormEvent, useState } from "react";
 import { useLocation } from "wouter";
 import { json } from "../api/client";
 import { useAction, useAsync } from "../api/hooks";
-import { DEPLOYMENTS } from "../api/resources";
+import { APPS } from "../api/resources";
 import { applicationKey, applicationRoute } from "../applications/application";
 import { BYTES } from "../charts/units";
 import { Button, Dialog, ErrorNotice, Loading, Notice, TextField } from "../components";
-import { type AppId, createRelease, findApp } from "../releases/api";
+import { type AppId, changeApp, findApp, useAppsOmitted } from "../releases/api";
 import { SettingsFields } from "../releases/SettingsFields";
-import { NO_EDITS, nameFromFile, toParameters, validateName } from "../releases/settings";
+import { fieldError, NO_EDITS, nameFromFile, toParameters } from "../releases/settings";
 import { useNamespace } from "../session/namespace";
 import { Capabilities } from "./Capabilities";
 import { justDeployed } from "./DropTarget";
@@ -18,8 +18,25 @@ import { describeModule, type Module } from "./module";
 /** The first bytes of every module and component. */
 const MAGIC = "\0asm";
 
+interface Props {
+  file: File;
+  target?: AppId;
+  onClose: () => void;
+}
+
 /** Deploys a module or an archive, then navigates to its application page. Existing settings are retained. */
-export default function DeployDialog({ file, target, onClose }: { file: File; target?: AppId; onClose: () => void }) {
+export default function DeployDialog(props: Props) {
+  if (!useAppsOmitted()) return <DeployForm {...props} />;
+  return (
+    <Dialog title={`Deploy ${props.file.name}`} onClose={props.onClose}>
+      <Notice tone="info" title="This cluster does not serve the applications API.">
+        To run the module, push it with <code>coracle image push</code> and create a workload with the image.
+      </Notice>
+    </Dialog>
+  );
+}
+
+function DeployForm({ file, target, onClose }: Props) {
   const selectedNamespace = useNamespace() || "default";
   const { name, namespace = selectedNamespace }: AppId = target ?? { name: nameFromFile(file.name) };
   const [, navigate] = useLocation();
@@ -27,11 +44,11 @@ export default function DeployDialog({ file, target, onClose }: { file: File; ta
   const [edits, setEdits] = useState(NO_EDITS);
   const { value: module, error, loading } = useAsync(namespace, (signal) => inspect(file, namespace, name, signal));
   const action = useAction();
-  const isValid = !validateName(id.name) && !validateName(id.namespace);
-  const existing = useAsync(isValid ? JSON.stringify(id) : undefined, (signal) => findApp(id, signal)).value;
+  const isComplete = id.name !== "" && id.namespace !== "";
+  const existing = useAsync(isComplete ? JSON.stringify(id) : undefined, (signal) => findApp(id, signal)).value;
   const idField = (field: keyof AppId) => ({
     value: id[field],
-    validate: validateName,
+    error: fieldError(action.error, field),
     onChange: (value: string) => {
       setId({ ...id, [field]: value });
       // The user has not seen the other application's settings, so the edits must not remove any of them.
@@ -40,10 +57,10 @@ export default function DeployDialog({ file, target, onClose }: { file: File; ta
   });
   const submit = (event: FormEvent) => {
     event.preventDefault();
-    if (!isValid || action.pending) return;
+    if (!isComplete || action.pending) return;
     void action.run(async () => {
-      const { release } = await createRelease(id, { body: file, query: toParameters(edits) });
-      const application = { ...id, kind: DEPLOYMENTS.kind };
+      const { release } = await changeApp(id, { body: file, query: toParameters(edits) });
+      const application = { ...id, kind: APPS.kind };
       justDeployed.set({ key: applicationKey(application), release });
       onClose();
       navigate(applicationRoute(application));
@@ -51,15 +68,15 @@ export default function DeployDialog({ file, target, onClose }: { file: File; ta
   };
   // Keep the form after a 403, because the user may have permission in another namespace.
   const isFatalError = error !== undefined && error.code !== 403;
+  const hasType = Boolean(edits.after.type ?? existing?.options.type);
   return (
     <Dialog title={`Deploy ${file.name}`} onClose={onClose} wide={!isFatalError}>
       <ErrorNotice error={error} action={`push modules in ${namespace}`} />
       {!isFatalError && (
         <form className="stack" onSubmit={submit} noValidate>
-          {module && !module.canServe && !module.problem && (
-            <Notice tone="warn" title="This module cannot serve requests.">
-              It has no HTTP handler and does not use sockets. To run it as a Job, use <code>coracle image push</code>{" "}
-              followed by <code>kubectl create job</code>.
+          {module && !module.canServe && !module.problem && !hasType && (
+            <Notice tone="info" title="This module will run as a worker.">
+              It has no HTTP handler and does not use sockets. If it runs to completion, set the type to Job.
             </Notice>
           )}
           <div className="deploy">
@@ -68,7 +85,7 @@ export default function DeployDialog({ file, target, onClose }: { file: File; ta
                 <TextField label="Name" autoFocus {...idField("name")} />
                 <TextField label="Namespace" {...idField("namespace")} />
               </div>
-              <SettingsFields options={existing?.options} edits={edits} onChange={setEdits} />
+              <SettingsFields spec={existing?.options} edits={edits} onChange={setEdits} error={action.error} />
             </div>
             <section className="deploy-module" aria-label="Module details">
               {loading && <Loading />}
@@ -87,7 +104,7 @@ export default function DeployDialog({ file, target, onClose }: { file: File; ta
           <ErrorNotice error={action.error} action={`deploy in ${id.namespace}`} />
           <div className="dialog-actions">
             <Button onPress={onClose}>Cancel</Button>
-            <Button variant="primary" type="submit" isDisabled={!isValid} isPending={action.pending}>
+            <Button variant="primary" type="submit" isDisabled={!isComplete} isPending={action.pending}>
               Deploy
             </Button>
           </div>
