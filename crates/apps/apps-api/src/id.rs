@@ -65,6 +65,10 @@ impl AppId {
 pub(crate) fn valid_label<'a>(what: &str, text: &'a str) -> Result<&'a str, Status> {
     match dns1123_label(text).is_empty() {
         true => Ok(text),
-        false => Err(invalid(what, text, "up to 63 lowercase letters, digits and dashes")),
+        false => {
+            let expected = "up to 63 lowercase letters, digits and dashes";
+            let field = if what == "namespace" { what } else { "name" };
+            Err(invalid(what, text, expected).with_cause("FieldValueInvalid", format!("{text:?}: expected {expected}"), field))
+        }
     }
 }

@@ -62,7 +62,7 @@ pub(crate) async fn run(client: kube::Client, informers: Informers) {
     collector.track::<ReplicaSet>(informers.get(), |one| of_template(one.spec.template.as_ref())).await;
     collector.track::<StatefulSet>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
     collector.track::<DaemonSet>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
-    collector.track::<ControllerRevision>(informers.get(), |one| one.data.iter().flat_map(|data| strings(&data.0)).collect()).await;
+    collector.track::<ControllerRevision>(informers.get(), |one| strings(&one.data.0)).await;
     collector.track::<CronJob>(informers.get(), |one| of_template(one.spec.job_template.spec.as_ref().map(|job| &job.template))).await;
     collector.track::<Job>(informers.get(), |one| of_template(one.spec.as_ref().map(|job| &job.template))).await;
     collector.track::<ReplicationController>(informers.get(), |one| of_template(one.spec.as_ref().and_then(|spec| spec.template.as_ref()))).await;

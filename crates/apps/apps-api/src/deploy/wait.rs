@@ -249,7 +249,7 @@ impl Watch {
     }
 
     /// Returns warnings about hosts and settings, unless the gateway does not route all hosts yet.
-    async fn confirm_routes(&self) -> Option<Vec<String>> {
+    async fn confirm_routes(&mut self) -> Option<Vec<String>> {
         let status = &self.app.status;
         let problems = self.host_conditions().chain(status.condition(condition::READY).filter(|_| !has_failed(&self.app)));
         let problems = problems.filter(|one| one.status == ConditionStatus::False);

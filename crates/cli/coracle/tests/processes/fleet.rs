@@ -30,7 +30,7 @@ async fn bad_release_stops_at_one_device_and_offline_ones_get_the_good_one() -> 
     let testbed = Testbed::new();
     let _server = testbed.start_server();
     let token = testbed.token();
-    let flags = ["--autonomous", "--node-labels=site=plant", "--shutdown-grace-period=5s"];
+    let flags = ["--autonomous", "--node-label=site=plant", "--shutdown-grace-period=5s"];
     let start = |index: u8| testbed.start_agent(&format!("device-{index}"), index, &token, &flags);
     let count_ready = |list: &Value| items(list).filter(|one| ready_condition(one)["status"] == "True").count();
     let mut agents: Vec<_> = (1..=10).map(start).collect();

@@ -266,7 +266,7 @@ impl Site {
         if subject.type_ == Type::Job {
             let run = self.request("POST", &format!("{APPS}/{name}/runs?wait=true"), Vec::new()).await?;
             ensure!(run["result"] == "Succeeded", "{run}");
-            let log = self.kubectl(&format!("logs job/{}", run["name"].as_str().context("no name")?)).await;
+            let log = self.kubectl(&format!("logs job/{}", run["job"].as_str().context("no Job")?)).await;
             let has = |variable: &str| log.lines().any(|line| line == format!("{variable}={step}"));
             ensure!(has("STEP") && has("KEY"), "{log}");
             return Ok(());

@@ -13,7 +13,7 @@ mod components;
 mod conditions;
 mod create;
 mod csr;
-mod custom;
+pub(crate) mod custom;
 mod delete;
 mod device_taints;
 mod emulation;

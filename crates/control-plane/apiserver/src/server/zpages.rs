@@ -100,7 +100,7 @@ impl Page {
                     "\n{NAME} {page}\nWarning: This endpoint is not meant to be machine parseable, has no formatting \
                      compatibility guarantees and is for debugging purposes only.\n"
                 );
-                Ok(respond::text(StatusCode::OK, head + &self.text))
+                Ok(respond::text(StatusCode::OK, head + &*self.text))
             }
             PageFormat::Object(version, encoding) => {
                 let mut object = self.fields;
