@@ -9,7 +9,11 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use super::app_backup::AppBackupCommand;
 use super::app_restore::AppRestoreArgs;
 use super::nodes::parse_duration;
-use super::run::{ScaleArgs, WaitArgs, host, variable};
+use super::run::WaitArgs;
+use super::settings::ScaleArgs;
+
+/// `coracle app scale` requires one of these.
+const SCALE_FLAGS: [&str; 6] = ["replicas", "scale_to_zero", "target_cpu", "max_replicas", "cpu", "memory"];
 
 /// The flags of every `coracle app` command.
 #[derive(Debug, Clone, Args)]
@@ -43,7 +47,7 @@ pub enum AppCommand {
     /// List the applications in a namespace.
     #[command(visible_alias = "ls")]
     List,
-    /// Show an application's state, URLs and settings.
+    /// Show an application's state, hosts, schedules and settings.
     Status(AppName),
     /// Print the logs of an application's current and recent pods.
     ///
@@ -53,20 +57,22 @@ pub enum AppCommand {
     Releases(AppName),
     /// Deploy the code and settings of an earlier release.
     ///
-    /// A rollback does not change data or undo SQL migrations.
+    /// A rollback keeps the hosts, the scaling and the schedules. It does not change data or undo SQL migrations.
     Rollback {
         /// The application.
         #[command(flatten)]
         name: AppName,
-        /// Number of the release to return to [default: the previous release that served].
+        /// Number of the release to return to [default: the last healthy release before the serving one].
         #[arg(long, value_name = "NUMBER")]
-        release: Option<u64>,
+        release: Option<u32>,
         /// How long to wait.
         #[command(flatten)]
         wait: WaitArgs,
     },
     /// Set the number of pods or their resource limits.
-    #[command(group(ArgGroup::new("size").required(true).multiple(true).args(["replicas", "scale_to_zero", "cpu", "memory"])))]
+    ///
+    /// Only `--cpu` and `--memory` create a release.
+    #[command(group(ArgGroup::new("size").required(true).multiple(true).args(SCALE_FLAGS)))]
     Scale {
         /// The application.
         #[command(flatten)]
@@ -77,6 +83,24 @@ pub enum AppCommand {
         /// How long to wait.
         #[command(flatten)]
         wait: WaitArgs,
+    },
+    /// Replace an application's pods without creating a release.
+    Restart(LifecycleArgs),
+    /// Stop an application's pods and schedules. Its settings and data remain.
+    Stop(LifecycleArgs),
+    /// Start a stopped application.
+    Start(LifecycleArgs),
+    /// Run a job once.
+    ///
+    /// Prints the job's output when it has finished, and exits with code 1 if it failed. With `-o json`, the output goes
+    /// to stderr.
+    Run {
+        /// The application.
+        #[command(flatten)]
+        name: AppName,
+        /// How long to wait for the run to finish. The run continues after a timeout [default: no limit].
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        timeout: Option<Duration>,
     },
     /// Delete an application and its releases, but not its data.
     #[command(visible_alias = "rm")]
@@ -109,7 +133,7 @@ pub enum AppCommand {
     /// Run a command with an application's code, environment and volume.
     ///
     /// Forwards stdin, and exits with the command's exit code. If the application scales to zero or has no ready pod, the
-    /// command runs in a temporary pod.
+    /// command runs in a temporary pod. For a job or a worker, that pod runs only the command, without stdin.
     Exec {
         /// Command and arguments, e.g. `python manage.py migrate`.
         #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
@@ -136,6 +160,17 @@ pub enum AppCommand {
 pub struct AppName {
     /// Application name [default: from `--app` or coracle.toml].
     pub name: Option<String>,
+}
+
+/// `coracle app restart`, `stop` and `start`.
+#[derive(Debug, Args)]
+pub struct LifecycleArgs {
+    /// The application.
+    #[command(flatten)]
+    pub name: AppName,
+    /// How long to wait.
+    #[command(flatten)]
+    pub wait: WaitArgs,
 }
 
 /// `coracle app logs`.
@@ -173,7 +208,7 @@ pub enum EnvCommand {
     /// Set environment variables in a new release.
     Set {
         /// Variables to set.
-        #[arg(required = true, value_name = "NAME=VALUE", value_parser = variable)]
+        #[arg(required = true, value_name = "NAME=VALUE")]
         variables: Vec<String>,
         /// How long to wait.
         #[command(flatten)]
@@ -222,9 +257,9 @@ pub enum HostCommand {
     /// List host names.
     #[command(visible_alias = "ls")]
     List,
-    /// Add host names in a new release.
+    /// Add host names, without creating a release or restarting pods.
     Add(HostArgs),
-    /// Remove host names in a new release.
+    /// Remove host names, without creating a release or restarting pods.
     ///
     /// An application without host names gets a default one, such as NAME.localhost.
     #[command(visible_alias = "rm")]
@@ -235,7 +270,7 @@ pub enum HostCommand {
 #[derive(Debug, Args)]
 pub struct HostArgs {
     /// Host names, e.g. `shop.example.com`.
-    #[arg(required = true, value_name = "HOST", value_parser = host)]
+    #[arg(required = true, value_name = "HOST")]
     pub hosts: Vec<String>,
     /// How long to wait.
     #[command(flatten)]

@@ -59,9 +59,16 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle run", "Deploy a module and redeploy it after every build", "app.wasm --watch"),
     ("coracle run", "Deploy an image that scales to zero", "registry.example/app:v1 --scale-to-zero 5m"),
     ("coracle run", "Serve a single-page application", "./dist --spa"),
+    ("coracle run", "Deploy a job that runs every day", "report.wasm --type job --schedule @daily"),
+    (
+        "coracle run",
+        "Run a worker on each labeled device",
+        "sensor.wasm --type worker --each-node role=sensor",
+    ),
     ("coracle app", "Show the application named shop", "status shop"),
     ("coracle app", "Set a variable of the application in coracle.toml", "env set MODE=live"),
     ("coracle app", "Return to the previous release", "rollback shop"),
+    ("coracle app", "Run the job named report once", "run report"),
     ("coracle image", "Publish a module as coracle.local/team/app:v1", "push app.wasm team/app:v1"),
     ("coracle volume", "Back up the claim named data", "save data backup.tar.gz"),
     (

@@ -28,6 +28,7 @@ mod rollout;
 mod run;
 mod secrets;
 mod server;
+mod settings;
 mod standalone;
 mod store;
 mod token;
@@ -46,8 +47,8 @@ use crate::terminal;
 
 pub use acme::AcmeArgs;
 pub use app::{
-    AppArgs, AppCommand, AppName, AppOutput, EnvCommand, HostArgs, HostCommand, KvCommand, LogsArgs,
-    SecretCommand, SqlArgs, UnsetArgs,
+    AppArgs, AppCommand, AppName, AppOutput, EnvCommand, HostArgs, HostCommand, KvCommand, LifecycleArgs,
+    LogsArgs, SecretCommand, SqlArgs, UnsetArgs,
 };
 pub use app_backup::AppBackupCommand;
 pub use app_restore::AppRestoreArgs;
@@ -72,9 +73,11 @@ pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, Stand
 pub use profile::{ProfileArgs, ProfileFormat};
 pub use project::{BuildArgs, GoArgs, Language, NewArgs};
 pub use rollout::{RolloutCommand, RolloutStatusArgs};
-pub use run::{DryRun, Issuer, Output, RunArgs, SETTINGS, ScaleArgs, SettingArgs, WaitArgs};
+pub use run::{DryRun, Output, RunArgs, WaitArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use server::{ControllerArgs, DatastoreArgs, NetworkArgs, RegistryArgs, Server};
+pub(crate) use settings::setting_values;
+pub use settings::{ScaleArgs, SettingArgs};
 pub use standalone::{
     MetricsArgs, Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime, StandaloneScheduler,
 };
@@ -233,8 +236,8 @@ pub enum Command {
     Built(BuiltCommand),
     /// Deploy a project, a static site, a .wasm file or an image.
     ///
-    /// Creates a release, waits until it is serving, and prints its URLs. Flags override the project's coracle.toml.
-    /// An existing application keeps the settings that neither specifies.
+    /// Creates a release, waits until it is serving, and prints the URLs of a service. Flags override the project's
+    /// coracle.toml. An existing application keeps the settings that neither specifies.
     Run(RunArgs),
     /// Inspect, configure and roll back deployed applications.
     App {

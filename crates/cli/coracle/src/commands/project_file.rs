@@ -1,80 +1,40 @@
 //! Finds and parses `coracle.toml`. `docs/reference/coracle-toml.md` describes the format and the search.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU16;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use coracle_apps_api::{AppId, Issuer};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use coracle_apps_api::AppId;
+use coracle_apps_types::settings::{self, Change, Setting, Shape};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use toml::{Spanned, Value};
 
 pub(super) const FILE_NAME: &str = "coracle.toml";
 /// The directories that site generators write to.
 const OUTPUT_DIRS: [&str; 4] = ["dist", "build", "out", "_site"];
 
-/// The contents of a `coracle.toml`. A list that is `None` leaves the application's list unchanged.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+/// The contents of a `coracle.toml`.
+#[derive(Debug, Default)]
 pub(super) struct ProjectFile {
     /// The file's directory, which its paths are relative to.
-    #[serde(skip)]
     pub(super) dir: PathBuf,
     pub(super) name: String,
     pub(super) namespace: Option<String>,
     pub(super) source: Option<String>,
     /// The `module:attribute` of a Python application.
     pub(super) entry_point: Option<String>,
-    #[serde(default)]
     pub(super) files: Vec<String>,
-    #[serde(default)]
     pub(super) exclude: Vec<String>,
-    hosts: Option<Vec<String>>,
-    port: Option<NonZeroU16>,
-    env: Option<BTreeMap<String, Scalar>>,
-    secrets: Option<Vec<String>>,
-    config_maps: Option<Vec<String>>,
-    args: Option<Vec<String>>,
-    cpu: Option<Scalar>,
-    memory: Option<String>,
-    replicas: Option<NonZeroU16>,
-    scale_to_zero: Option<String>,
-    requests_per_instance: Option<u32>,
-    issuer: Option<Issuer>,
-    health_path: Option<String>,
-    health_timeout: Option<String>,
-    volume: Option<String>,
-    sqlite: Option<String>,
-    pub(super) migrations: Option<String>,
-    key_value_store: Option<String>,
-    spa: Option<bool>,
-    schedules: Option<Vec<Schedule>>,
+    /// The other keys. A list replaces the application's, and a table is merged by name.
+    pub(super) settings: Change,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Schedule {
     cron: String,
-    path: String,
-}
-
-/// Text that needs no quotes if it is an integer or a Boolean. Floats would change, as `1.10` does.
-#[derive(Debug, Deserialize)]
-#[serde(try_from = "toml::Value")]
-struct Scalar(String);
-
-impl TryFrom<toml::Value> for Scalar {
-    type Error = &'static str;
-
-    fn try_from(value: toml::Value) -> Result<Self, Self::Error> {
-        match value {
-            toml::Value::String(text) => Ok(Self(text)),
-            toml::Value::Integer(number) => Ok(Self(number.to_string())),
-            toml::Value::Boolean(flag) => Ok(Self(flag.to_string())),
-            _ => Err("expected a string in quotes"),
-        }
-    }
+    path: Option<String>,
 }
 
 impl ProjectFile {
@@ -97,16 +57,37 @@ impl ProjectFile {
     }
 
     fn parse(dir: &Path, text: &str) -> Result<Self> {
-        let file: Self = toml::from_str(text).map_err(|error| anyhow!("{}", error.to_string().trim_end()))?;
-        AppId::new(file.namespace.as_deref().unwrap_or("default"), &file.name)?;
-        ensure!(
-            file.replicas.is_none() || file.scale_to_zero.is_none(),
-            "replicas and scale-to-zero cannot be combined"
-        );
-        for name in file.env.iter().flat_map(BTreeMap::keys) {
-            ensure!(!name.contains('='), "invalid env {name:?}: expected a name without `=`");
+        let entries: BTreeMap<Spanned<String>, Value> =
+            toml::from_str(text).map_err(|error| anyhow!("{}", error.to_string().trim_end()))?;
+        let mut file = Self { dir: dir.to_owned(), ..Self::default() };
+        for (key, value) in entries {
+            let line = text.bytes().take(key.span().start).filter(|byte| *byte == b'\n').count() + 1;
+            file.add(key.get_ref(), &value).with_context(|| format!("line {line}"))?;
         }
-        Ok(Self { dir: dir.to_owned(), ..file })
+        ensure!(!file.name.is_empty(), "missing key `name`");
+        AppId::new(file.namespace.as_deref().unwrap_or("default"), &file.name)?;
+        Ok(file)
+    }
+
+    fn add(&mut self, key: &str, value: &Value) -> Result<()> {
+        let context = || format!("invalid {key}");
+        match key {
+            "name" => self.name = scalar(value).with_context(context)?,
+            "namespace" => self.namespace = Some(scalar(value).with_context(context)?),
+            "source" => self.source = Some(scalar(value).with_context(context)?),
+            "entry-point" => self.entry_point = Some(scalar(value).with_context(context)?),
+            "files" => self.files = list(value, scalar).with_context(context)?,
+            "exclude" => self.exclude = list(value, scalar).with_context(context)?,
+            _ => {
+                let setting = setting_with_key(key)?;
+                let texts = texts(setting, value).with_context(context)?;
+                if value.is_array() {
+                    self.settings.unset.push((setting, None));
+                }
+                self.settings.set.extend(texts.into_iter().map(|text| (setting, text)));
+            }
+        }
+        Ok(())
     }
 
     /// Whether `source`, a canonical path, is this application's code. Other contents of the project, such as its
@@ -125,45 +106,65 @@ impl ProjectFile {
             || (is_module && (relative.parent() == Some(Path::new("")) || relative.starts_with("target")))
     }
 
-    /// The settings that the file specifies, under the names of the API's parameters.
-    pub(super) fn parameters(&self) -> Map<String, Value> {
-        let env: Option<Vec<_>> = self
-            .env
-            .as_ref()
-            .map(|all| all.iter().map(|(name, value)| format!("{name}={}", value.0)).collect());
-        let schedules: Option<Vec<_>> = self
-            .schedules
-            .as_ref()
-            .map(|all| all.iter().map(|schedule| format!("{} {}", schedule.cron, schedule.path)).collect());
-        let parameters = [
-            ("host", json!(self.hosts)),
-            ("port", json!(self.port)),
-            ("env", json!(env)),
-            ("secret", json!(self.secrets)),
-            ("configMap", json!(self.config_maps)),
-            ("arg", json!(self.args)),
-            ("cpu", json!(self.cpu.as_ref().map(|cpu| &cpu.0))),
-            ("memory", json!(self.memory)),
-            ("replicas", json!(self.replicas)),
-            ("scaleToZero", json!(self.scale_to_zero)),
-            ("requestsPerInstance", json!(self.requests_per_instance)),
-            ("issuer", json!(self.issuer)),
-            ("healthPath", json!(self.health_path)),
-            ("healthTimeout", json!(self.health_timeout)),
-            ("volume", json!(self.volume)),
-            ("sqlite", json!(self.sqlite)),
-            ("migrations", json!(self.migrations)),
-            ("keyValueStore", json!(self.key_value_store)),
-            ("spa", json!(self.spa)),
-            ("schedule", json!(schedules)),
-        ];
-        let specified = parameters.into_iter().filter(|(_, value)| !value.is_null());
-        specified.map(|(name, value)| (name.to_owned(), value)).collect()
+    /// The directory of SQL migration files.
+    pub(super) fn migrations(&self) -> Option<&str> {
+        let (_, dir) = self.settings.set.iter().find(|(setting, _)| setting.field == "migrations")?;
+        Some(dir)
+    }
+}
+
+fn setting_with_key(key: &str) -> Result<&'static Setting> {
+    match settings::find(key) {
+        Some(setting) if setting.key() == key => Ok(setting),
+        Some(setting) => bail!("unknown key `{key}`: expected `{}`", setting.key()),
+        None => bail!("unknown key `{key}`"),
+    }
+}
+
+/// Converts the value of a key to the values of the setting's flag.
+fn texts(setting: &Setting, value: &Value) -> Result<Vec<String>> {
+    match setting.shape {
+        Shape::Text | Shape::Number(_) | Shape::Boolean | Shape::Choice(_) => Ok(vec![scalar(value)?]),
+        Shape::List | Shape::Arguments => list(value, scalar),
+        Shape::Schedules => list(value, schedule),
+        Shape::Map => {
+            let mut pairs = Vec::new();
+            for (name, value) in value.as_table().context("expected a table")? {
+                ensure!(!name.contains('='), "expected a name without `=` instead of {name:?}");
+                pairs.push(format!("{name}={}", scalar(value).with_context(|| name.clone())?));
+            }
+            Ok(pairs)
+        }
+    }
+}
+
+/// Text needs no quotes if it is an integer or a Boolean. Floats would change, as `1.10` does.
+fn scalar(value: &Value) -> Result<String> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Integer(number) => Ok(number.to_string()),
+        Value::Boolean(flag) => Ok(flag.to_string()),
+        _ => bail!("expected a string in quotes"),
+    }
+}
+
+fn list(value: &Value, item: fn(&Value) -> Result<String>) -> Result<Vec<String>> {
+    value.as_array().context("expected a list")?.iter().map(item).collect()
+}
+
+fn schedule(value: &Value) -> Result<String> {
+    let schedule = Schedule::deserialize(value.clone()).map_err(|error| anyhow!("{}", error.message()))?;
+    match schedule.path {
+        Some(path) => Ok(format!("{} {path}", schedule.cron)),
+        None => Ok(schedule.cron),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use coracle_apps_types::AppSpec;
+    use coracle_apps_types::validation::validate;
+
     use super::*;
 
     const REFERENCE: &str = include_str!("../../../../../docs/reference/coracle-toml.md");
@@ -175,19 +176,37 @@ mod tests {
     #[test]
     fn reference_has_a_valid_example_and_every_key() {
         let example = REFERENCE.split_once("```toml\n").unwrap().1.split_once("```").unwrap().0;
-        let parameters = Value::Object(parse(example).unwrap().parameters());
-        let options: coracle_apps_api::Options = serde_json::from_value(parameters.clone()).unwrap();
-        assert_eq!(json!(options), parameters);
-        let unknown = parse("name = 'a'\nhost = 'a.test'").unwrap_err().to_string();
-        assert!(
-            unknown.contains("line 2, column 1") && unknown.contains("unknown field `host`"),
-            "{unknown}"
-        );
-        for (_, _, key) in crate::cli::SETTINGS {
-            assert!(
-                REFERENCE.contains(&format!("| `{key}` |")) && unknown.contains(&format!("`{key}`")),
-                "{key}"
-            );
+        validate(&parse(example).unwrap().settings.apply(&AppSpec::default()).unwrap()).unwrap();
+        for setting in settings::ALL {
+            assert!(REFERENCE.contains(&format!("| `{}` |", setting.key())), "{}", setting.key());
+        }
+    }
+
+    #[test]
+    fn every_setting_has_a_key() {
+        for setting in settings::ALL {
+            let (value, text, replaces) = match setting.shape {
+                Shape::Text | Shape::Number(_) | Shape::Choice(_) => ("1", "1", false),
+                Shape::Boolean => ("true", "true", false),
+                Shape::Map => ("{a = 1}", "a=1", false),
+                Shape::List | Shape::Arguments => ("['a']", "a", true),
+                Shape::Schedules => ("[{cron = '@daily'}]", "@daily", true),
+            };
+            let change = parse(&format!("name = 'a'\n{} = {value}", setting.key())).unwrap().settings;
+            assert_eq!(change.set, [(setting, text.to_owned())]);
+            assert_eq!(change.unsets(setting.field), replaces, "{}", setting.key());
+        }
+    }
+
+    #[test]
+    fn errors_name_the_line_and_the_key() {
+        for (text, expected) in [
+            ("host = 'a.test'", "line 2: unknown key `host`: expected `hosts`"),
+            ("hosts = 'a.test'", "line 2: invalid hosts: expected a list"),
+            ("[env]\nA = 1.10", "line 2: invalid env: A: expected a string in quotes"),
+            ("[[schedules]]\npath = '/'", "line 2: invalid schedules: missing field `cron`"),
+        ] {
+            assert_eq!(format!("{:#}", parse(&format!("name = 'a'\n{text}")).unwrap_err()), expected);
         }
     }
 

@@ -1,83 +1,79 @@
 //! A change to an application's settings, merged from flags and `coracle.toml`. This module does no I/O.
-//!
-//! Options are handled as JSON objects whose keys are the API's parameters. [`SETTINGS`] maps those to flags and keys.
-
-use std::fmt;
 
 use anyhow::Result;
 use coracle_api::status::Status;
-use coracle_apps_api::Options;
-use serde_json::{Map, Value, json};
+use coracle_apps_api::invalid_setting;
+use coracle_apps_types::AppSpec;
+use coracle_apps_types::settings::{self, Change, Setting, Shape};
+use coracle_apps_types::validation::{InvalidSetting, validate, validate_values};
+use coracle_hint::Message;
 
 use super::client::escape;
-use crate::cli::SETTINGS;
 
-/// The parameters that exclude each other.
-const SCALING: [&str; 2] = ["replicas", "scaleToZero"];
-
-/// The settings of one request.
+/// The settings of one request, and where the user wrote them.
 #[derive(Debug, Default)]
-pub(in crate::commands) struct Change {
-    pub(in crate::commands) options: Options,
-    /// What to remove first, as `PARAMETER` or `PARAMETER:ITEM`.
-    pub(in crate::commands) unset: Vec<String>,
-    /// The parameters that only `coracle.toml` sets.
-    pub(super) from_file: Vec<String>,
+pub(in crate::commands) struct UserChange {
+    pub(in crate::commands) change: Change,
+    /// The settings that only `coracle.toml` specifies.
+    from_file: Vec<&'static Setting>,
 }
 
-impl Change {
-    /// Overrides the parameters of `file` with `unset`, and then with `flags`. Variables are merged by name.
-    /// Every other list in the file replaces the application's.
-    pub(in crate::commands) fn merge(
-        mut file: Map<String, Value>,
-        flags: &Options,
-        unset: &[String],
-    ) -> Result<Self> {
-        let flags = parameters(flags);
-        let lists = file.iter().filter(|(name, value)| value.is_array() && *name != "env");
-        let all_unset = lists.map(|(name, _)| name).chain(unset).cloned().collect();
-        for target in unset {
-            match target.split_once(':') {
-                Some((name, item)) => remove_item(&mut file, name, item),
-                None => drop(file.remove(target)),
-            }
-        }
-        if SCALING.iter().any(|name| flags.contains_key(*name)) {
-            file.retain(|name, _| !SCALING.contains(&name.as_str()));
-        }
-        let from_file = file.keys().filter(|name| !flags.contains_key(*name)).cloned().collect();
-        for (name, mut value) in flags {
-            if let ("env", Value::Array(variables)) = (name.as_str(), &mut value) {
-                for variable in variables.iter().filter_map(Value::as_str) {
-                    remove_item(&mut file, "env", item_name("env", variable));
-                }
-                variables.extend(file.get("env").and_then(Value::as_array).into_iter().flatten().cloned());
-            }
-            file.insert(name, value);
-        }
-        Ok(Self { options: serde_json::from_value(Value::Object(file))?, unset: all_unset, from_file })
+impl UserChange {
+    pub(super) fn from_flags(change: Change) -> Self {
+        Self { change, from_file: Vec::new() }
     }
 
-    /// The query string, with its `?`.
-    pub(in crate::commands) fn query(&self, image: Option<&str>) -> String {
-        let mut parts = vec![self.options.to_query(image)];
-        parts.extend(self.unset.iter().map(|target| format!("unset={}", escape(target))));
-        format!("?{}", parts.join("&").trim_start_matches('&'))
+    /// Overrides the values in `file` with `unset`, and then with `flags`. Tables such as `env` are merged by name.
+    pub(in crate::commands) fn merge(file: Change, mut flags: Change, unset: &[String]) -> Result<Self> {
+        for text in unset {
+            flags.add_unset(text).map_err(|error| Self::default().invalid(&error))?;
+        }
+
+        let mut change = file;
+        change.set.retain(|(setting, text)| !overrides(&flags, setting, text));
+        let in_file = change.set.iter().map(|(setting, _)| *setting);
+        let from_file = in_file.filter(|setting| !flags.sets(setting)).collect();
+
+        change.set.extend(flags.set);
+        change.unset.extend(flags.unset);
+        Ok(Self { change, from_file })
     }
 
-    /// The message of `status`, with the flag or the key that the user wrote in place of an invalid parameter.
-    pub(in crate::commands) fn reword(&self, status: &Status) -> String {
-        let invalid = status.message.strip_prefix("invalid ").and_then(|rest| rest.split_once(' '));
-        let Some((name, rest)) = invalid.filter(|_| status.code == 400) else {
-            return status.message.clone();
+    /// Checks each value, which needs no knowledge of the application's other settings.
+    pub(in crate::commands) fn check_values(&self) -> Result<()> {
+        let checked = self.change.apply(&AppSpec::default()).and_then(|spec| validate_values(&spec));
+        checked.map_err(|error| self.invalid(&error))
+    }
+
+    /// Applies the change, and validates the result.
+    pub(in crate::commands) fn apply(&self, base: &AppSpec) -> Result<AppSpec> {
+        let spec = self.change.apply(base).map_err(|error| self.invalid(&error))?;
+        validate(&spec).map_err(|error| self.invalid(&error))?;
+        Ok(spec)
+    }
+
+    /// The message of `status`. An invalid setting is named by the flag or the key that the user wrote.
+    pub(in crate::commands) fn reword(&self, status: &Status) -> Message {
+        let mut causes = status.details.iter().flat_map(|details| &details.causes);
+        let Some(cause) = causes.find(|cause| cause.reason == "FieldValueInvalid") else {
+            return Message::parse(&status.message);
         };
-        match SETTINGS.iter().find(|(parameter, ..)| *parameter == name) {
-            Some((_, _, key)) if self.from_file.iter().any(|option| option == name) => {
-                format!("coracle.toml: invalid {key} {rest}")
+        let problem = &cause.message;
+        match settings::find(&cause.field) {
+            Some(setting) if self.from_file.contains(&setting) => {
+                Message::new(format!("coracle.toml: invalid {} {problem}", setting.key()))
             }
-            Some((_, flag, _)) => format!("invalid --{flag} {rest}"),
-            None if name == "unset" => format!("invalid --unset {rest}"),
-            None => status.message.clone(),
+            Some(setting) if self.change.sets(setting) => {
+                Message::new(format!("invalid --{} {problem}", setting.flag()))
+            }
+            Some(setting) => {
+                let flag = setting.flag();
+                Message::new(format!("invalid {flag} {problem}"))
+                    .hint(format!("remove this earlier setting with `coracle run --unset {flag}`"))
+            }
+            None if cause.field == "unset" => Message::new(format!("invalid --unset {problem}"))
+                .hint("use the name of a flag under Settings in `coracle run --help`"),
+            None => Message::parse(&status.message),
         }
     }
 
@@ -85,104 +81,101 @@ impl Change {
     /// removed. Both are in the syntax of `--unset`.
     pub(in crate::commands) fn kept_and_removed(
         &self,
-        before: &Options,
-        after: &Options,
+        before: &AppSpec,
+        after: &AppSpec,
     ) -> (Vec<String>, Vec<String>) {
-        let names = |options: &Options| {
-            let mut names: Vec<_> = settings(options).into_iter().map(|setting| setting.name).collect();
-            names.dedup();
-            names
-        };
-        let specified = names(&self.options);
-        let remaining = names(after);
-        names(before)
+        let specified = unset_names(&self.change.set);
+        let remaining = unset_names(&settings::list(after));
+        unset_names(&settings::list(before))
             .into_iter()
             .filter(|name| !specified.contains(name))
             .partition(|name| remaining.contains(name))
     }
-}
 
-/// A setting, or one item of a list.
-pub(super) struct Setting {
-    flag: &'static str,
-    value: String,
-    /// The argument of `--unset` that removes it.
-    name: String,
-}
-
-impl fmt::Display for Setting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.flag, self.value)
+    fn invalid(&self, error: &InvalidSetting) -> anyhow::Error {
+        self.reword(&invalid_setting(error)).into_error()
     }
 }
 
-/// Lists the settings that are set.
-pub(super) fn settings(options: &Options) -> Vec<Setting> {
-    let parameters = parameters(options);
-    let mut settings = Vec::new();
-    for &(parameter, flag, _) in SETTINGS {
-        let Some(all) = parameters.get(parameter) else { continue };
-        for item in all.as_array().map_or(std::slice::from_ref(all), Vec::as_slice) {
-            let value = item.as_str().map_or_else(|| item.to_string(), str::to_owned);
-            let has_items = all.is_array() && parameter != "arg";
-            let name =
-                if has_items { format!("{flag}:{}", item_name(parameter, &value)) } else { flag.to_owned() };
-            settings.push(Setting { flag, value, name });
-        }
-    }
-    settings
+/// The query string of a change, with its `?`.
+pub(in crate::commands) fn query(change: &Change, image: Option<&str>) -> String {
+    let mut parameters = change.parameters();
+    parameters.extend(image.map(|image| ("image", image.to_owned())));
+    let pairs: Vec<_> = parameters.iter().map(|(name, value)| format!("{name}={}", escape(value))).collect();
+    format!("?{}", pairs.join("&"))
 }
 
-/// What identifies an item of a list: a variable's name, or else the whole item.
-pub(super) fn item_name<'a>(parameter: &str, item: &'a str) -> &'a str {
-    item.split_once('=').filter(|_| parameter == "env").map_or(item, |(name, _)| name)
+/// Whether the flags replace or remove a value from the file.
+fn overrides(flags: &Change, setting: &Setting, text: &str) -> bool {
+    let name = setting.item_name(text);
+    let is_set = flags.set.iter().any(|(other, value)| {
+        let is_same_item = setting.shape != Shape::Map || setting.item_name(value) == name;
+        (*other == setting && is_same_item) || other.replaces(setting)
+    });
+    let is_unset = flags
+        .unset
+        .iter()
+        .any(|(other, item)| *other == setting && item.as_deref().is_none_or(|item| item == name));
+    is_set || is_unset
 }
 
-fn parameters(options: &Options) -> Map<String, Value> {
-    json!(options).as_object().cloned().unwrap_or_default()
-}
-
-fn remove_item(parameters: &mut Map<String, Value>, parameter: &str, name: &str) {
-    if let Some(Value::Array(items)) = parameters.get_mut(parameter) {
-        items.retain(|item| item.as_str().is_none_or(|item| item_name(parameter, item) != name));
-    }
+/// The arguments of `--unset` that remove these values.
+fn unset_names(values: &[(&Setting, String)]) -> Vec<String> {
+    let name = |(setting, text): &(&Setting, String)| match setting.has_items() {
+        true => format!("{}:{}", setting.flag(), setting.item_name(text)),
+        false => setting.flag(),
+    };
+    let mut names: Vec<String> = values.iter().map(name).collect();
+    names.dedup();
+    names
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn options(value: Value) -> Options {
-        serde_json::from_value(value).unwrap()
+    fn change(text: &str) -> Change {
+        let mut change = Change::default();
+        for (name, value) in text.split('&').filter_map(|pair| pair.split_once('=')) {
+            match name {
+                "unset" => change.add_unset(value).unwrap(),
+                name => change.set.push((settings::find(name).unwrap(), value.to_owned())),
+            }
+        }
+        change
     }
 
-    fn change() -> Change {
-        let file = json!({"host": [], "env": ["A=1", "B=1", "C=1"], "scaleToZero": "5m", "healthPath": "/"});
-        let flags = options(json!({"env": ["A=2"], "replicas": 2}));
-        Change::merge(file.as_object().unwrap().clone(), &flags, &["env:C".to_owned()]).unwrap()
+    fn spec(text: &str) -> AppSpec {
+        change(text).apply(&AppSpec::default()).unwrap()
+    }
+
+    fn merged() -> UserChange {
+        let file = change("unset=host&env=A=1&env=B=1&env=C=1&scaleToZero=5m&healthPath=/");
+        UserChange::merge(file, change("env=A=2&replicas=2"), &["env:C".to_owned()]).unwrap()
     }
 
     #[test]
     fn flags_override_the_file() {
-        assert_eq!(
-            change().options,
-            options(json!({"env": ["A=2", "B=1"], "replicas": 2, "healthPath": "/"}))
-        );
-        assert_eq!(change().unset, ["host", "env:C"]);
+        assert_eq!(merged().change, change("env=B=1&healthPath=/&env=A=2&replicas=2&unset=host&unset=env:C"));
     }
 
     #[test]
     fn errors_name_the_flag_or_the_key() {
-        let reword = |message: &str| change().reword(&Status::bad_request(message));
-        assert_eq!(reword("invalid healthPath x"), "coracle.toml: invalid health-path x");
-        assert_eq!(reword("invalid configMap x"), "invalid --config-map x");
+        for (field, expected) in [
+            ("healthPath", r#"coracle.toml: invalid health-path "x": expected y"#),
+            ("replicas", r#"invalid --replicas "x": expected y"#),
+            ("configMaps", r#"invalid config-map "x": expected y"#),
+            ("unset", r#"invalid --unset "x": expected y"#),
+        ] {
+            let status = invalid_setting(&InvalidSetting::new(field, "x", "y"));
+            assert_eq!(merged().reword(&status).text, expected);
+        }
     }
 
     #[test]
     fn reports_kept_and_removed_settings() {
-        let before = options(json!({"host": ["a.test"], "env": ["A=1", "D=1"], "cpu": "1"}));
-        let (kept, removed) =
-            change().kept_and_removed(&before, &options(json!({"env": ["A=2", "D=1"], "cpu": "1"})));
+        let before = spec("host=a.test&env=A=1&env=D=1&cpu=1");
+        let (kept, removed) = merged().kept_and_removed(&before, &spec("env=A=2&env=D=1&cpu=1"));
         assert_eq!(kept, ["env:D", "cpu"]);
         assert_eq!(removed, ["host:a.test"]);
     }

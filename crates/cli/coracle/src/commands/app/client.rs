@@ -1,7 +1,7 @@
 //! The client of the applications API, for `coracle app` and `coracle run`.
 
 use anyhow::{Context as _, Result};
-use coracle_apps_api::{App, AppId};
+use coracle_apps_api::{AppId, Application};
 use coracle_http_client::{Body, Incoming, full, read_body};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
@@ -32,7 +32,7 @@ pub(in crate::commands) struct AppClient {
 
 impl AppClient {
     /// Reads the application.
-    pub(in crate::commands) async fn app(&self) -> Result<App> {
+    pub(in crate::commands) async fn app(&self) -> Result<Application> {
         self.call(Method::GET, "").await
     }
 

@@ -1,17 +1,25 @@
 //! `coracle app exec`: runs a command in a ready pod, or in a temporary one if there is none that will keep running.
+//!
+//! The temporary pod of a job or a worker runs the command in place of the application, which would otherwise do its
+//! work a second time.
 
 use std::io::{self, IsTerminal as _, Write};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use coracle_apps_api::{AppId, pod_failure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use coracle_apps_api::AppId;
+use coracle_apps_types::{App, AppType, names};
 use coracle_cli_support::lifecycle::shutdown_signal;
 use coracle_client::{Api, api_message};
+use coracle_http_client::full;
 use coracle_objects::object;
-use coracle_objects::well_known::IDLE_TIME;
+use coracle_objects::pod::health::{self, FailureReason};
 use futures::{SinkExt as _, StreamExt as _};
-use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::Pod;
+use http::Request;
+use http_body_util::BodyExt as _;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kube::Client;
 use kube::api::{AttachParams, DeleteParams, ListParams, PostParams};
 use kube::client::Connection;
@@ -20,6 +28,7 @@ use serde_json::Value;
 use tokio_util::io::ReaderStream;
 
 use super::client::AppClient;
+use super::command_pod;
 use crate::commands::remote_command::{self, CLOSE, STATUS, STDERR, STDIN, STDOUT};
 use crate::terminal;
 
@@ -30,32 +39,33 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the command's exit code.
-pub(super) async fn run(app: &AppClient, config: kube::Config, command: &[String]) -> Result<i32> {
-    // This rejects a Deployment that is not an application.
-    app.app().await?;
-    let id = &app.id;
+pub(super) async fn run(app_client: &AppClient, config: kube::Config, command: &[String]) -> Result<i32> {
+    let id = &app_client.id;
     let client = remote_command::client(config, "app")?;
+    let app =
+        Api::<App>::namespaced(client.clone(), id.namespace()).get(id.name()).await.map_err(api_error)?;
     let pods = Api::<Pod>::namespaced(client.clone(), id.namespace());
-    let deployments = Api::<Deployment>::namespaced(client.clone(), id.namespace());
-    let deployment = deployments.get(id.name()).await.map_err(api_error)?;
     // A command does not count as load, so scaling to zero would kill it.
-    if object::annotation(&deployment.metadata, IDLE_TIME).is_none() {
-        let all =
-            pods.list(&ListParams::default().labels(&id.replica_selector())).await.map_err(api_error)?;
-        let ready = all.items.iter().filter(|pod| object::is_active(pod) && object::is_ready(pod));
-        if let Some(pod) = ready.max_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0))
-        {
-            return execute(&client, id, object::name(&pod.metadata), command).await;
-        }
+    if app.spec.scale_to_zero.is_none()
+        && let Some(pod) = newest_ready_replica(&pods, id).await?
+    {
+        return execute(&client, id, &pod, command).await;
     }
+
+    let is_service = app.status.type_ == Some(AppType::Service);
+    let template = pod_template(&client, id, &app).await?;
+    let pod = command_pod::build(&app, template, (!is_service).then_some(command));
     let interrupted = shutdown_signal();
-    let pod: Pod = serde_json::from_value(id.command_pod(&deployment))?;
     let pod = pods.create(&PostParams::default(), &pod).await.map_err(api_error)?;
     let name = object::name(&pod.metadata);
     let session = async {
-        let started = tokio::time::timeout(START_TIMEOUT, wait_until_running(&pods, name)).await;
+        let started = tokio::time::timeout(START_TIMEOUT, wait_until_started(&pods, name, is_service)).await;
         started.with_context(|| format!("timed out waiting for pod {name} to start"))??;
-        execute(&client, id, name, command).await
+        if is_service {
+            return execute(&client, id, name, command).await;
+        }
+        follow_log(app_client, name).await?;
+        wait_for_exit(&pods, name).await
     };
     let result = tokio::select! {
         result = session => result,
@@ -67,12 +77,43 @@ pub(super) async fn run(app: &AppClient, config: kube::Config, command: &[String
     result
 }
 
-async fn wait_until_running(pods: &Api<Pod>, name: &str) -> Result<()> {
+async fn newest_ready_replica(pods: &Api<Pod>, id: &AppId) -> Result<Option<String>> {
+    let selector = format!("{}={}", names::REPLICA_LABEL, id.name());
+    let all = pods.list(&ListParams::default().labels(&selector)).await.map_err(api_error)?;
+    let ready = all.items.iter().filter(|pod| object::is_active(pod) && object::is_ready(pod));
+    let newest = ready.max_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0));
+    Ok(newest.and_then(|pod| pod.metadata.name.clone()))
+}
+
+/// Reads the template from the application's CronJob, DaemonSet or Deployment.
+async fn pod_template(client: &Client, id: &AppId, app: &App) -> Result<PodTemplateSpec> {
+    let namespace = id.namespace();
+    let name = id.name();
+    ensure!(app.status.serving_release.is_some(), "application {name} has no serving release");
+    if app.status.type_ == Some(AppType::Job) {
+        let cron_jobs = Api::<CronJob>::namespaced(client.clone(), namespace);
+        let cron_job = cron_jobs.get(&names::run_template(app)).await.map_err(api_error)?;
+        return Ok(cron_job.spec.job_template.spec.context("the job has no pod template")?.template);
+    }
+    if app.status.nodes.is_some() {
+        ensure!(!app.spec.suspend, "application {name} is stopped");
+        let sets = Api::<DaemonSet>::namespaced(client.clone(), namespace);
+        return Ok(sets.get(name).await.map_err(api_error)?.spec.template);
+    }
+    let deployments = Api::<Deployment>::namespaced(client.clone(), namespace);
+    Ok(deployments.get(name).await.map_err(api_error)?.spec.template)
+}
+
+/// Unless it `must_keep_running`, a container that has already exited counts as started.
+async fn wait_until_started(pods: &Api<Pod>, name: &str, must_keep_running: bool) -> Result<()> {
     let _spinner = terminal::spinner(format!("starting temporary pod {name}"));
     loop {
         let pod = pods.get(name).await.map_err(api_error)?;
-        if let Some(failure) = pod_failure(&pod) {
-            bail!(failure);
+        if !must_keep_running && container_exit_code(&pod).is_some() {
+            return Ok(());
+        }
+        if let Some(failure) = health::failure(&pod) {
+            bail!("pod {name} failed: {}", failure.message);
         }
         match pod.status.as_ref().and_then(|status| status.phase.as_deref()) {
             Some("Running") => return Ok(()),
@@ -80,6 +121,39 @@ async fn wait_until_running(pods: &Api<Pod>, name: &str) -> Result<()> {
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
+}
+
+/// Copies a pod's log to stdout until its container exits.
+async fn follow_log(client: &AppClient, pod: &str) -> Result<()> {
+    let path = format!("/api/v1/namespaces/{}/pods/{pod}/log?follow=true", client.id.namespace());
+    let mut body = client.connection.send(Request::get(path).body(full(""))?).await?.into_body();
+    while let Some(frame) = body.frame().await {
+        write(io::stdout(), &frame?.into_data().unwrap_or_default())?;
+    }
+    Ok(())
+}
+
+async fn wait_for_exit(pods: &Api<Pod>, name: &str) -> Result<i32> {
+    loop {
+        let pod = pods.get(name).await.map_err(api_error)?;
+        if let Some(code) = container_exit_code(&pod) {
+            return Ok(code);
+        }
+        if let Some(failure) = health::failure(&pod) {
+            bail!("pod {name} failed: {}", failure.message);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// `None` unless the command has run and exited.
+fn container_exit_code(pod: &Pod) -> Option<i32> {
+    let reason = health::failure(pod)?.reason;
+    if !matches!(reason, FailureReason::Crashed | FailureReason::Completed) {
+        return None;
+    }
+    let container = pod.status.as_ref()?.container_statuses.as_ref()?.first()?;
+    Some(container.state.as_ref()?.terminated.as_ref()?.exit_code)
 }
 
 async fn delete(pods: &Api<Pod>, name: &str) -> Result<()> {

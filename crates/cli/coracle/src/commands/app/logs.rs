@@ -1,6 +1,8 @@
-//! `coracle app logs`, and the log lines that explain a failed release.
+//! `coracle app logs`, the output of a run, and the log lines that explain a failed release.
 
 use anyhow::{Context as _, Result};
+use coracle_apps_api::Application;
+use coracle_apps_types::names;
 use coracle_http_client::full;
 use http::Method;
 use http_body_util::BodyExt as _;
@@ -11,6 +13,7 @@ use tokio_util::io::StreamReader;
 use super::client::{AppClient, escape};
 use super::output;
 use crate::cli::{AppOutput, LogsArgs};
+use crate::commands::connection::status_of;
 use crate::terminal;
 
 /// Longer lines are split. The server's limit is lower.
@@ -37,15 +40,45 @@ pub(super) async fn print(client: &AppClient, flags: &LogsArgs, format: AppOutpu
     printed.with_context(|| format!("failed to read the logs of {}", client.id.name()))
 }
 
-/// Prints the last lines of a failed release on stderr. If no release is serving, the newest lines of all pods are
-/// those of the failed release.
-pub(super) async fn print_failed(client: &AppClient, release: u64, is_down: bool) -> Result<()> {
-    let pod = if is_down { String::new() } else { format!("&pod={}-trial-{release}", client.id.name()) };
+/// Prints what one pod has written, without its name. With JSON on stdout, the lines go to stderr.
+pub(super) async fn print_output(client: &AppClient, pod: &str, format: AppOutput) -> Result<()> {
+    let prefix = format!("[{pod}] ");
     let print_line = |line: &str| {
-        terminal::note(line);
-        Ok(())
+        let line = line.strip_prefix(&prefix).unwrap_or(line);
+        match format {
+            AppOutput::Text => output::write(format!("{line}\n").as_bytes()),
+            AppOutput::Json => note(line),
+        }
     };
-    read(client, &format!("tailLines={FAILURE_LINES}{pod}"), print_line).await
+    read(client, &format!("pod={}", escape(pod)), print_line).await
+}
+
+/// Prints the last lines of a failed release on stderr: those of its trial pod, or else the newest of all pods.
+pub(super) async fn print_failed(client: &AppClient, release: u32, app: Option<&Application>) -> Result<()> {
+    let all_pods = format!("tailLines={FAILURE_LINES}");
+    let Some(app) = app else { return Ok(()) };
+    // Unless an earlier release is serving, all recent lines are from this one.
+    if app.serving_release.is_none_or(|serving| serving == release) {
+        return read(client, &all_pods, note).await;
+    }
+
+    let trial_pod = format!("{all_pods}&pod={}", names::trial_pod(client.id.name(), release));
+    match read(client, &trial_pod, note).await {
+        Err(error) if status_of(&error).is_some_and(|status| status.code == 404) => {}
+        printed => return printed,
+    }
+    // Releases on each node have no trial. Other releases without one have not run at all.
+    if app.status.nodes.is_some() {
+        terminal::note("recent lines from all nodes:");
+        read(client, &all_pods, note).await?;
+    }
+    Ok(())
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is a callback of `read`")]
+fn note(line: &str) -> Result<()> {
+    terminal::note(line);
+    Ok(())
 }
 
 async fn read(client: &AppClient, query: &str, on_line: impl Fn(&str) -> Result<()>) -> Result<()> {

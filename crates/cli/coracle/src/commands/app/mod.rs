@@ -5,14 +5,17 @@
 mod backup;
 pub(super) mod change;
 pub(super) mod client;
+mod command_pod;
 mod data;
 mod exec;
 mod input;
+mod lifecycle;
 mod logs;
 mod restore;
 pub(super) mod rollout;
 mod settings;
 mod status;
+mod wait;
 
 use std::io::ErrorKind;
 
@@ -28,8 +31,8 @@ use super::output;
 use super::project_file::ProjectFile;
 use super::target::Target;
 use crate::cli::{
-    AppArgs, AppBackupCommand, AppCommand, AppOutput, EnvCommand, HostCommand, KvCommand, LogsArgs,
-    SecretCommand,
+    AppArgs, AppBackupCommand, AppCommand, AppOutput, EnvCommand, HostCommand, KvCommand, LifecycleArgs,
+    LogsArgs, SecretCommand,
 };
 use crate::terminal;
 
@@ -69,6 +72,10 @@ async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
             settings::roll_back(&client()?, release, wait, output).await
         }
         AppCommand::Scale { scale, wait, .. } => settings::scale(&client()?, &scale, wait, output).await,
+        AppCommand::Restart(flags) => lifecycle::start(&client()?, "restart", flags.wait, output).await,
+        AppCommand::Start(flags) => lifecycle::start(&client()?, "start", flags.wait, output).await,
+        AppCommand::Stop(flags) => lifecycle::stop(&client()?, flags.wait, output).await,
+        AppCommand::Run { timeout, .. } => lifecycle::run(&client()?, timeout, output).await,
         AppCommand::Delete { delete_data, .. } => delete(&client()?, delete_data, output).await,
         AppCommand::Env(command) => settings::env(&client()?, command, output).await,
         AppCommand::Secret(command) => settings::secret(&client()?, command, output).await,
@@ -93,6 +100,10 @@ fn select(arguments: &AppArgs, command: &AppCommand) -> Result<(Option<String>, 
         | AppCommand::Logs(LogsArgs { name, .. })
         | AppCommand::Rollback { name, .. }
         | AppCommand::Scale { name, .. }
+        | AppCommand::Restart(LifecycleArgs { name, .. })
+        | AppCommand::Stop(LifecycleArgs { name, .. })
+        | AppCommand::Start(LifecycleArgs { name, .. })
+        | AppCommand::Run { name, .. }
         | AppCommand::Restore { name, .. }
         | AppCommand::Delete { name, .. } => name.name.clone(),
         _ => None,

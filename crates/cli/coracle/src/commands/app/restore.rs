@@ -55,7 +55,7 @@ async fn restore(client: &AppClient, flags: &AppRestoreArgs) -> Result<Restored>
 /// Returns the backup with this name, or the latest.
 async fn find(client: &AppClient, name: Option<&str>) -> Result<Backup> {
     // Read first, so that a backup in between does not count as missing.
-    let last_backup = client.app().await?.last_backup;
+    let last_backup = client.app().await?.status.last_backup;
     let backups = backup::list(client).await?.items;
     let found = backups.into_iter().find(|backup| name.is_none_or(|name| name == backup.name));
     match name {

@@ -1,52 +1,98 @@
-//! Waits for a release. The cluster rolls it out whether or not the client waits, so a failed wait can be repeated.
+//! Waits until a change to an application has taken effect, and reports the outcome.
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
-use coracle_apps_api::{App, reason};
+use anyhow::Result;
+use coracle_apps_api::Application;
+use coracle_apps_api::reason::ROLLOUT_FAILED;
+use coracle_apps_types::{AppType, condition, reason};
 use coracle_hint::{Message, WithHint as _};
 use http::Method;
-use tokio::time::Instant;
 
 use super::client::AppClient;
+use super::wait::{self, RESPONSE_TIMEOUT};
 use super::{logs, output};
 use crate::cli::AppOutput;
 use crate::commands::connection::status_of;
 use crate::terminal;
 
-/// How long the first requests wait, between which progress is printed.
-const FIRST_WAITS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
-/// How long later requests wait. This is long enough for the server to give up on a rollout that is stuck.
-const WAIT: Duration = Duration::from_secs(15);
-/// How long a server may take to respond, in addition to any requested wait.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause before a request is repeated because the server is unavailable.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
-
 /// Waits until the release in `accepted`, the response to a change, is serving. Then prints the application.
 pub(in crate::commands) async fn finish(
     client: &AppClient,
-    accepted: &App,
+    accepted: &Application,
     timeout: Duration,
     format: AppOutput,
 ) -> Result<()> {
-    let release = accepted.release;
     accepted.warnings.iter().for_each(terminal::warning);
-    let spinner = terminal::spinner(format!("Rolling out release {release} of {}", accepted.name));
-    let served =
-        until_serving(release, timeout, async |query: String| client.call(Method::GET, &query).await).await;
-    drop(spinner);
-    let app = match served {
-        Ok(app) => app,
-        Err(error) => return Err(explain(client, release, error).await),
-    };
+    if accepted.release == 0 {
+        let text = format!("{} has no code yet; saved the change for its first release", accepted.name);
+        return output::print(format, accepted, &text);
+    }
+
+    let app = until_serving(client, accepted.release, timeout).await?;
     app.warnings.iter().filter(|warning| !accepted.warnings.contains(warning)).for_each(terminal::warning);
-    terminal::note(format_args!("release {release} is serving"));
-    output::print(format, &app, &summary(&app))
+    if is_stopped(&app) {
+        output::print(format, &app, &format!("{} is stopped", app.name))?;
+        terminal::hint(format_args!("start it with {}", client.command("start")));
+        return Ok(());
+    }
+
+    terminal::note(format_args!("release {} is serving", app.release));
+    output::print(format, &app, &summary(&app))?;
+    match app.status.type_.unwrap_or_default() {
+        AppType::Service => {}
+        AppType::Worker => {
+            terminal::hint(format_args!("read its output with {}", client.command("logs --follow")));
+        }
+        AppType::Job => terminal::hint(format_args!("run it now with {}", client.command("run"))),
+    }
+    Ok(())
 }
 
-/// Describes the response to a wait. Its only possible warning is that the server could not check the URLs.
-fn summary(app: &App) -> String {
+/// Waits until a release is serving, or until the pods of a stopped application have exited.
+pub(super) async fn until_serving(
+    client: &AppClient,
+    release: u32,
+    timeout: Duration,
+) -> Result<Application> {
+    let spinner = terminal::spinner(format!("Waiting for release {release} of {}", client.id.name()));
+    let get = async |wait: String| client.call(Method::GET, &format!("?release={release}&{wait}")).await;
+    let served = wait::until_finished(timeout, get).await;
+    drop(spinner);
+    match served {
+        Ok(app) => Ok(app),
+        Err(error) => Err(explain(client, release, error).await),
+    }
+}
+
+/// Whether the application is suspended. Nothing else ends a wait for a release that is not serving.
+fn is_stopped(app: &Application) -> bool {
+    let available = app.status.condition(condition::AVAILABLE);
+    app.serving_release < Some(app.release) || available.is_some_and(|one| one.reason == reason::SUSPENDED)
+}
+
+/// Describes the response to a wait.
+fn summary(app: &Application) -> String {
+    let name = &app.name;
+    let mut text = match app.status.type_.unwrap_or_default() {
+        AppType::Job => return job_summary(app),
+        AppType::Worker if app.status.nodes.is_some() => format!("{name} is running as a worker"),
+        AppType::Worker => {
+            format!("{name} is running as a worker in {}", counted(app.status.ready_replicas.into(), "pod"))
+        }
+        AppType::Service => service_summary(app),
+    };
+    if let Some(nodes) = app.status.nodes {
+        text += &format!("\nupdated {}", counted(nodes.updated.into(), "node"));
+        if nodes.offline > 0 {
+            let offline = counted(nodes.offline.into(), "offline node");
+            text += &format!("; {offline} will be updated after reconnecting");
+        }
+    }
+    text
+}
+
+fn service_summary(app: &Application) -> String {
     let name = &app.name;
     let urls = app.urls.join(" ");
     if urls.is_empty() {
@@ -58,44 +104,22 @@ fn summary(app: &App) -> String {
     }
 }
 
-/// `get` requests the application with a query string.
-async fn until_serving(
-    release: u64,
-    timeout: Duration,
-    mut get: impl AsyncFnMut(String) -> Result<App>,
-) -> Result<App> {
-    let started_at = Instant::now();
-    let mut waits = FIRST_WAITS.into_iter();
-    let mut reported = String::new();
-    loop {
-        let wait = waits.next().unwrap_or(WAIT).min(timeout.saturating_sub(started_at.elapsed()));
-        let query = format!("?wait=true&release={release}&timeout={}ms", wait.as_millis() + 1);
-        let error = match tokio::time::timeout(wait + RESPONSE_TIMEOUT, get(query)).await {
-            Ok(Ok(app)) => return Ok(app),
-            Ok(Err(error)) => error,
-            Err(_) => anyhow!("no response from the API server"),
-        };
-        let (progress, pause) = match status_of(&error) {
-            Some(status) if status.reason == reason::ROLLOUT_TIMEOUT => {
-                (status.message.trim_start_matches("timed out ").to_owned(), Duration::ZERO)
-            }
-            Some(status) if status.code < 500 && status.code != 429 => return Err(error),
-            _ => (format!("{}; retrying", terminal::describe(&error).0), RETRY_PAUSE),
-        };
-        if started_at.elapsed() >= timeout {
-            return Err(error);
-        }
-        if progress != reported {
-            terminal::note(&progress);
-            reported = progress;
-        }
-        tokio::time::sleep(pause).await;
+fn job_summary(app: &Application) -> String {
+    let schedules: Vec<_> = app.options.schedules.iter().map(|one| format!("{:?}", one.cron)).collect();
+    match schedules.is_empty() {
+        true => format!("{} is deployed as a job that runs on request", app.name),
+        false => format!("{} is deployed as a job that runs at {} (UTC)", app.name, schedules.join(" and ")),
     }
 }
 
+fn counted(count: i64, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
 /// Adds what is serving and what to do next. Prints the last log lines of a failed release.
-async fn explain(client: &AppClient, release: u64, error: anyhow::Error) -> anyhow::Error {
-    let continues = format!("the rollout continues; check it with {}", client.command("status"));
+async fn explain(client: &AppClient, release: u32, error: anyhow::Error) -> anyhow::Error {
+    let check = format!("check it with {}", client.command("status"));
+    let continues = format!("the rollout continues; {check}");
     let Some(status) = status_of(&error) else { return error.hint(continues) };
     let mut message = Message::parse(&status.message);
     // The details are optional: a failure to read them must not hide the failure of the release.
@@ -105,13 +129,14 @@ async fn explain(client: &AppClient, release: u64, error: anyhow::Error) -> anyh
         Some(serving) => format!("release {serving} is serving"),
         None => "no release is serving".to_owned(),
     }));
-    let next = if status.reason == reason::ROLLOUT_FAILED {
-        let is_down = app.is_some_and(|app| app.serving_release.is_none());
-        let print = logs::print_failed(client, release, is_down);
+    let next = if status.reason == ROLLOUT_FAILED {
+        let print = logs::print_failed(client, release, app.as_ref());
         let _ = tokio::time::timeout(RESPONSE_TIMEOUT, print).await;
         format!("read the logs with {}", client.command("logs"))
     } else if matches!(status.code, 404 | 409) {
         format!("list the releases with {}", client.command("releases"))
+    } else if wait::waits_for_offline_nodes(status) {
+        format!("release {release} continues when a node reconnects; {check}")
     } else {
         continues
     };
@@ -120,32 +145,37 @@ async fn explain(client: &AppClient, release: u64, error: anyhow::Error) -> anyh
 
 #[cfg(test)]
 mod tests {
-    use coracle_api::status::Status;
+    use coracle_apps_types::{NodeCounts, Schedule};
 
     use super::*;
 
+    fn app(app_type: AppType) -> Application {
+        let mut app = Application { name: "a".to_owned(), ..Application::default() };
+        app.status.type_ = Some(app_type);
+        app
+    }
+
     #[test]
     fn unverified_urls_are_not_reported_as_available() {
-        let mut app = App { name: "a".to_owned(), urls: vec!["http://a/".to_owned()], ..App::default() };
+        let mut app = Application { urls: vec!["http://a/".to_owned()], ..app(AppType::Service) };
         assert_eq!(summary(&app), "a is available at http://a/");
         app.warnings.push("the server cannot reach the gateway".to_owned());
         assert_eq!(summary(&app), "a is deployed, but may not be reachable at http://a/");
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn waits_across_a_server_restart_until_the_timeout() {
-        let status = |code, reason| anyhow::Error::new(Status::failure(code, reason, reason));
-        let mut errors = [
-            status(504, reason::ROLLOUT_TIMEOUT),
-            status(503, "ServiceUnavailable"),
-            anyhow!("connection refused"),
-            status(422, reason::ROLLOUT_FAILED),
-        ]
-        .into_iter();
-        let failed = until_serving(1, WAIT, async |_| Err(errors.next().unwrap())).await;
-        assert_eq!(failed.unwrap_err().to_string(), reason::ROLLOUT_FAILED);
+    #[test]
+    fn reports_offline_nodes() {
+        let mut app = app(AppType::Worker);
+        app.status.nodes = Some(NodeCounts { updated: 1, offline: 2, ..NodeCounts::default() });
+        let expected =
+            "a is running as a worker\nupdated 1 node; 2 offline nodes will be updated after reconnecting";
+        assert_eq!(summary(&app), expected);
+    }
 
-        let unanswered = until_serving(1, WAIT, async |_| std::future::pending().await).await;
-        assert_eq!(unanswered.unwrap_err().to_string(), "no response from the API server");
+    #[test]
+    fn reports_when_a_job_runs() {
+        let mut app = app(AppType::Job);
+        app.options.schedules.push(Schedule::parse("0 3 * * *"));
+        assert_eq!(summary(&app), r#"a is deployed as a job that runs at "0 3 * * *" (UTC)"#);
     }
 }

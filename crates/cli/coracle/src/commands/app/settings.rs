@@ -1,32 +1,35 @@
-//! `coracle app rollback|scale|env|secret|host`. Each change creates a release and waits for it.
+//! `coracle app rollback|scale|env|secret|host`. Each command waits until its change has taken effect.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_apps_api::{App, Options, Release};
+use coracle_apps_api::{Application, ReleaseSummary};
+use coracle_apps_types::settings::Change;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::change::{Change, item_name};
+use super::change::{self, UserChange};
 use super::client::{AppClient, List};
 use super::{input, output, rollout};
 use crate::cli::{
     AppOutput, EnvCommand, HostArgs, HostCommand, ScaleArgs, SecretCommand, UnsetArgs, WaitArgs,
+    setting_values,
 };
+use crate::commands::connection::status_of;
 use crate::terminal;
 
 pub(super) async fn roll_back(
     client: &AppClient,
-    release: Option<u64>,
+    release: Option<u32>,
     wait: WaitArgs,
     format: AppOutput,
 ) -> Result<()> {
     let query = release.map(|number| format!("?release={number}")).unwrap_or_default();
-    let response = client.call::<App>(Method::POST, &format!("/rollback{query}")).await;
+    let response = client.call::<Application>(Method::POST, &format!("/rollback{query}")).await;
     // The description names the target. The rollback continues even if that cannot be read.
     if let Ok(app) = &response
-        && let Ok(releases) = client.call::<List<Release>>(Method::GET, "/releases").await
+        && let Ok(releases) = client.call::<List<ReleaseSummary>>(Method::GET, "/releases").await
         && let Some(created) = releases.items.iter().find(|release| release.number == app.release)
     {
         terminal::note(format_args!(
@@ -44,20 +47,26 @@ pub(super) async fn scale(
     wait: WaitArgs,
     format: AppOutput,
 ) -> Result<()> {
-    let change = Change { options: flags.options(), ..Change::default() };
-    change.options.validate().map_err(|status| anyhow::Error::msg(change.reword(&status)))?;
-    set(client, change.options, wait, format).await
+    let requested = UserChange::from_flags(flags.change());
+    requested.check_values()?;
+    let response = client.call(Method::PATCH, &change::query(&requested.change, None)).await;
+    let response = response.map_err(|error| match status_of(&error) {
+        Some(status) if status.code == 400 => requested.reword(status).into_error(),
+        _ => error,
+    });
+    finish(client, response, wait, format).await
 }
 
 pub(super) async fn env(client: &AppClient, command: EnvCommand, format: AppOutput) -> Result<()> {
-    let current = client.app().await?.options.env;
+    let current = client.app().await?.options.template.env;
     match command {
-        EnvCommand::List => output::print_items(format, &current),
-        EnvCommand::Set { variables, wait } => {
-            set(client, Options { env: variables, ..Options::default() }, wait, format).await
+        EnvCommand::List => {
+            let variables: Vec<_> = current.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            output::print_items(format, &variables)
         }
+        EnvCommand::Set { variables, wait } => set(client, "env", &variables, wait, format).await,
         EnvCommand::Unset(UnsetArgs { names, wait }) => {
-            warn_if_missing("variable", &names, &current);
+            warn_if_missing("variable", &names, &current.into_keys().collect::<Vec<_>>());
             unset(client, "env", &names, wait, format).await
         }
     }
@@ -73,7 +82,7 @@ pub(super) async fn host(client: &AppClient, command: HostCommand, format: AppOu
                 hosts.retain(|host| !app.hosts.contains(host));
                 hosts.extend(app.hosts);
             }
-            set(client, Options { hosts, ..Options::default() }, wait, format).await
+            set(client, "hosts", &hosts, wait, format).await
         }
         HostCommand::Remove(HostArgs { hosts, wait }) => {
             warn_if_missing("host", &hosts, &app.hosts);
@@ -81,7 +90,7 @@ pub(super) async fn host(client: &AppClient, command: HostCommand, format: AppOu
             if app.options.hosts.is_empty() && hosts.iter().any(|host| app.hosts.contains(host)) {
                 let hosts: Vec<_> = app.hosts.into_iter().filter(|host| !hosts.contains(host)).collect();
                 ensure!(!hosts.is_empty(), "cannot remove all default hosts: add another host first");
-                return set(client, Options { hosts, ..Options::default() }, wait, format).await;
+                return set(client, "hosts", &hosts, wait, format).await;
             }
             unset(client, "host", &hosts, wait, format).await
         }
@@ -97,16 +106,7 @@ pub(super) async fn secret(client: &AppClient, command: SecretCommand, format: A
             (Value::Object(names.into_iter().map(|name| (name, Value::Null)).collect()), wait)
         }
     };
-    match client.call_with::<App>(Method::PATCH, "/secrets", &patch).await {
-        Ok(app) if app.release == 0 => {
-            let text = format!(
-                "application {} does not exist yet; saved the secrets for its first release",
-                app.name
-            );
-            output::print(format, &app, &text)
-        }
-        response => finish(client, response, wait, format).await,
-    }
+    finish(client, client.call_with(Method::PATCH, "/secrets", &patch).await, wait, format).await
 }
 
 async fn secret_names(client: &AppClient) -> Result<Vec<String>> {
@@ -137,17 +137,22 @@ fn read_secrets<'a>(operands: &'a [String], files: &'a [String]) -> Result<BTree
     Ok(secrets)
 }
 
-/// `current` has names, or `NAME=VALUE` pairs.
 fn warn_if_missing(kind: &str, names: &[String], current: &[String]) {
     for name in names {
-        if !current.iter().any(|item| item_name("env", item) == name.as_str()) {
+        if !current.contains(name) {
             terminal::warning(format!("{kind} {name} is not set"));
         }
     }
 }
 
-async fn set(client: &AppClient, options: Options, wait: WaitArgs, format: AppOutput) -> Result<()> {
-    let query = Change { options, ..Change::default() }.query(None);
+async fn set(
+    client: &AppClient,
+    field: &str,
+    values: &[String],
+    wait: WaitArgs,
+    format: AppOutput,
+) -> Result<()> {
+    let query = change::query(&setting_values(&[(field, values)]), None);
     finish(client, client.call(Method::PATCH, &query).await, wait, format).await
 }
 
@@ -158,12 +163,20 @@ async fn unset(
     wait: WaitArgs,
     format: AppOutput,
 ) -> Result<()> {
-    let unset = items.iter().map(|item| format!("{parameter}:{item}")).collect();
-    let query = Change { unset, ..Change::default() }.query(None);
+    let mut removal = Change::default();
+    for item in items {
+        removal.add_unset(&format!("{parameter}:{item}"))?;
+    }
+    let query = change::query(&removal, None);
     finish(client, client.call(Method::PATCH, &query).await, wait, format).await
 }
 
-async fn finish(client: &AppClient, response: Result<App>, wait: WaitArgs, format: AppOutput) -> Result<()> {
+async fn finish(
+    client: &AppClient,
+    response: Result<Application>,
+    wait: WaitArgs,
+    format: AppOutput,
+) -> Result<()> {
     let context = || format!("failed to update {}", client.id.name());
     rollout::finish(client, &response.with_context(context)?, wait.timeout, format)
         .await

@@ -31,6 +31,7 @@ pub(super) async fn run(
         Selection { base: absolute.clone(), files: Vec::new(), exclude: Vec::new(), entry_point: None };
     let mut source = absolute.clone();
     if let Some(file) = ProjectFile::nearest(&absolute)?.filter(|file| file.describes(&absolute)) {
+        let migrations = file.migrations().map(|path| path.trim_start_matches('/').to_owned());
         source = file.source.map_or(source, |path| file.dir.join(path));
         selection = Selection {
             base: file.dir,
@@ -38,7 +39,7 @@ pub(super) async fn run(
             exclude: file.exclude,
             entry_point: file.entry_point,
         };
-        selection.files.extend(file.migrations.map(|path| path.trim_start_matches('/').to_owned()));
+        selection.files.extend(migrations);
     }
     if is_image {
         tagged::announce(ignored_flags);

@@ -1,15 +1,16 @@
 //! Sends the requests of `coracle run`.
 
 use anyhow::{Context as _, Result};
-use coracle_apps_api::{App, Options, reason};
-use coracle_hint::{Message, WithHint as _};
+use coracle_apps_api::{Application, reason};
+use coracle_apps_types::AppSpec;
+use coracle_hint::WithHint as _;
 use coracle_http_client::full;
 use http::Method;
 
 use super::plan::Plan;
 use crate::cli::AppOutput;
 use crate::commands::app::client::{AppClient, decode};
-use crate::commands::app::rollout;
+use crate::commands::app::{change, rollout};
 use crate::commands::connection::{Connection, status_of};
 use crate::terminal;
 
@@ -23,13 +24,17 @@ impl Deployer {
     pub(super) async fn new(connection: &Connection, default_namespace: &str, plan: Plan) -> Result<Self> {
         let client = AppClient { connection: connection.clone(), id: plan.id(default_namespace)? };
         let mut deployer = Self { plan, client };
-        if let Some(dir) = deployer.current_options().await?.migrations {
-            deployer.plan.keep_migrations(&dir);
+        let base =
+            if deployer.plan.replaces { AppSpec::default() } else { deployer.current_options().await? };
+        // Settings that contradict each other are reported before a long build.
+        deployer.plan.settings.apply(&base)?;
+        if let Some(dir) = &base.template.migrations {
+            deployer.plan.keep_migrations(dir);
         }
         Ok(deployer)
     }
 
-    /// Builds and deploys a release, waits until it is serving, and prints its URLs.
+    /// Builds and deploys a release, waits until it is serving, and prints the outcome.
     pub(super) async fn deploy_once(&self) -> Result<()> {
         self.deploy(self.plan.source.body(&self.plan.selection).await?).await
     }
@@ -42,7 +47,7 @@ impl Deployer {
     async fn deploy(&self, body: Vec<u8>) -> Result<()> {
         let context = || format!("failed to deploy {}", self.client.id.name());
         let can_surprise = self.plan.replaces || self.plan.project_file.is_some();
-        let before = if can_surprise { self.current_options().await? } else { Options::default() };
+        let before = if can_surprise { self.current_options().await? } else { AppSpec::default() };
         let accepted = self.upload(body).await.with_context(context)?;
         self.report_settings(&before, &accepted.options);
         rollout::finish(&self.client, &accepted, self.plan.timeout, AppOutput::Text)
@@ -51,26 +56,26 @@ impl Deployer {
     }
 
     /// The options that a change builds on; empty for a new application.
-    async fn current_options(&self) -> Result<Options> {
+    async fn current_options(&self) -> Result<AppSpec> {
         match self.client.app().await {
             Ok(app) => Ok(app.options),
             Err(error) if status_of(&error).is_some_and(|status| status.code == 404) => {
-                Ok(Options::default())
+                Ok(AppSpec::default())
             }
             Err(error) => Err(error.context(format!("failed to read application {}", self.client.id.name()))),
         }
     }
 
-    async fn upload(&self, body: Vec<u8>) -> Result<App> {
+    async fn upload(&self, body: Vec<u8>) -> Result<Application> {
         let _spinner = terminal::spinner(format!("Deploying {}", self.client.id.name()));
         let method = if self.plan.replaces { Method::PUT } else { Method::PATCH };
-        let response =
-            self.client.send(method, &self.plan.change.query(self.plan.source.image()), full(body)).await;
+        let query = change::query(&self.plan.settings.change, self.plan.source.image());
+        let response = self.client.send(method, &query, full(body)).await;
         decode(response.map_err(|error| self.explain(error))?).await
     }
 
-    fn report_settings(&self, before: &Options, after: &Options) {
-        let (kept, removed) = self.plan.change.kept_and_removed(before, after);
+    fn report_settings(&self, before: &AppSpec, after: &AppSpec) {
+        let (kept, removed) = self.plan.settings.kept_and_removed(before, after);
         if !removed.is_empty() {
             terminal::note(format_args!("removing settings: {}", removed.join(", ")));
         }
@@ -88,13 +93,11 @@ impl Deployer {
             let command = self.client.command("releases");
             return error.hint(format!("check whether the release was created with {command}"));
         };
-        let message = Message::parse(&self.plan.change.reword(status));
+        let message = self.plan.settings.reword(status);
+        if status.reason != reason::NAME_CONFLICT {
+            return message.into_error();
+        }
         let or_file = if self.plan.project_file.is_some() { " or in coracle.toml" } else { "" };
-        let hint = match status.reason.as_str() {
-            reason::NAME_CONFLICT => format!("choose another name with --name{or_file}"),
-            reason::HOST_CONFLICT => format!("choose another host name with --host{or_file}"),
-            _ => return message.into_error(),
-        };
-        message.hint(hint).into_error()
+        message.hint(format!("choose another name with --name{or_file}")).into_error()
     }
 }

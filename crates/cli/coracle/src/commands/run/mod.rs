@@ -1,4 +1,4 @@
-//! `coracle run`: deploys code and settings through the applications API and prints the URLs.
+//! `coracle run`: deploys code and settings through the applications API and reports the outcome.
 //!
 //! `plan` combines the flags with `coracle.toml`, `source` builds the request body, and `deployer` sends it.
 
@@ -9,6 +9,7 @@ mod source;
 use std::io::Write as _;
 
 use anyhow::{Result, ensure};
+use coracle_apps_types::{App, AppSpec};
 use coracle_build::sources::Sources;
 use serde_json::json;
 
@@ -24,7 +25,7 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
     ensure!(!arguments.watch || arguments.dry_run == DryRun::None, "--watch cannot be used with --dry-run");
     let plan = Plan::read(&arguments)?;
     if arguments.dry_run == DryRun::Client {
-        return print_objects(&plan, arguments.output).await;
+        return print_app(&plan, arguments.output).await;
     }
     let target = Target::resolve(&arguments.cluster)?;
     let namespace = target.announce("run").await?.default_namespace().to_owned();
@@ -71,19 +72,22 @@ async fn watch(arguments: &RunArgs, connection: &Connection, namespace: &str, fi
     }
 }
 
-/// Prints the objects of a new application, without contacting a cluster.
-async fn print_objects(plan: &Plan, output: Output) -> Result<()> {
+/// Prints the App of a new application, without contacting a cluster.
+async fn print_app(plan: &Plan, output: Output) -> Result<()> {
     let id = plan.id("default")?;
-    let image = match plan.source.image() {
+    let mut app = App { spec: plan.settings.apply(&AppSpec::default())?, ..App::default() };
+    app.metadata.name = Some(id.name().to_owned());
+    app.metadata.namespace = Some(id.namespace().to_owned());
+    app.spec.template.image = match plan.source.image() {
         Some(image) => image.to_owned(),
-        None => id.image(&source::digest(plan.source.body(&plan.selection).await?)?),
-    };
-    let objects = id.objects(&image, &plan.change.options);
-    let text = match output {
-        Output::Json => format!("{:#}\n", json!({"apiVersion": "v1", "kind": "List", "items": objects})),
-        Output::Yaml => {
-            objects.iter().map(coracle_json::yaml::to_string).collect::<Result<Vec<_>, _>>()?.join("---\n")
+        None => {
+            terminal::note("a dry run does not upload the image that the App refers to");
+            id.image(&source::digest(plan.source.body(&plan.selection).await?)?)
         }
+    };
+    let text = match output {
+        Output::Json => format!("{:#}\n", json!(app)),
+        Output::Yaml => coracle_json::yaml::to_string(&json!(app))?,
     };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }

@@ -9,15 +9,15 @@ use coracle_hint::WithHint as _;
 
 use super::source::{Selection, Source};
 use crate::cli::RunArgs;
-use crate::commands::app::change::Change;
+use crate::commands::app::change::UserChange;
 use crate::commands::project_file::{FILE_NAME, ProjectFile};
 use crate::terminal;
 
 pub(super) struct Plan {
     pub(super) source: Source,
     pub(super) selection: Selection,
-    pub(super) change: Change,
-    /// Whether the settings that `change` does not specify are removed.
+    pub(super) settings: UserChange,
+    /// Whether the settings that are not specified are removed.
     pub(super) replaces: bool,
     pub(super) timeout: Duration,
     /// The path of the `coracle.toml` that applies.
@@ -32,15 +32,19 @@ impl Plan {
         let (source, file) = locate(arguments)?;
         let flags = &arguments.settings;
         let file = file.as_ref();
-        let parameters = file.map(ProjectFile::parameters).unwrap_or_default();
-        let mut change = Change::merge(parameters, &flags.options(), &flags.unset)?;
+        let from_file = file.map(|file| file.settings.clone()).unwrap_or_default();
+        let mut settings = UserChange::merge(from_file, flags.change(), &flags.unset)?;
         if flags.replace {
-            change.unset.clear();
+            settings.change.unset.clear();
         }
-        if let Some(dir) = &mut change.options.migrations {
+        let mut migrations = None;
+        if let Some((_, dir)) =
+            settings.change.set.iter_mut().find(|(setting, _)| setting.field == "migrations")
+        {
             *dir = dir.trim_start_matches("./").trim_end_matches('/').to_owned();
+            migrations = Some(dir.clone());
         }
-        change.options.validate().map_err(|status| anyhow!(change.reword(&status)))?;
+        settings.check_values()?;
         ensure!(
             source.image().is_none() || arguments.files.is_empty(),
             "--file cannot be used with an image"
@@ -53,7 +57,7 @@ impl Plan {
             exclude: file.iter().flat_map(|file| &file.exclude).chain(&arguments.exclude).cloned().collect(),
             entry_point: file.and_then(|file| file.entry_point.clone()),
         };
-        let migrations = change.options.migrations.iter().map(|dir| dir.trim_start_matches('/').to_owned());
+        let migrations = migrations.into_iter().map(|dir| dir.trim_start_matches('/').to_owned());
         // A module can have the directory among its embedded files, which the server checks.
         let is_embedded = |dir: &String| {
             matches!(source, Source::File(_)) && matches!(base.join(dir).try_exists(), Ok(false))
@@ -68,7 +72,7 @@ impl Plan {
             timeout: arguments.wait.timeout,
             source,
             selection,
-            change,
+            settings,
         })
     }
 
@@ -81,9 +85,9 @@ impl Plan {
 
     /// Packages the application's current migrations directory, if that setting is kept and the project has it.
     pub(super) fn keep_migrations(&mut self, dir: &str) {
-        let is_changed = self.replaces
-            || self.change.options.migrations.is_some()
-            || self.change.unset.iter().any(|name| name == "migrations");
+        let change = &self.settings.change;
+        let is_set = change.set.iter().any(|(setting, _)| setting.field == "migrations");
+        let is_changed = self.replaces || is_set || change.unsets("migrations");
         let dir = dir.trim_start_matches('/');
         if !is_changed && self.selection.base.join(dir).is_dir() {
             self.selection.files.push(dir.to_owned());
