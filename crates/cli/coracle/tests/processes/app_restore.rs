@@ -60,28 +60,16 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
     assert!(printed.contains(new) && printed.contains(&stale), "{printed}");
     assert_eq!(machines.retry(SERVER, &via_new).await, "2");
 
+    machines.retry(SERVER, "coracle app status web | grep 'Restore: *Completed'").await;
+
     assert!(pod_dir.exists());
     machines.start_agent(old, &autonomous);
     machines.retry(SERVER, &format!("test ! -e {}", pod_dir.display())).await;
     assert_eq!(machines.retry(SERVER, &via_old).await, "3");
 
-    // Leave what a server leaves if it fails right after deleting the claim.
-    machines.run(
-        SERVER,
-        &format!(
-            r#"volume=$({VOLUME}) spec=$(kubectl get pvc web-data -o jsonpath={{.spec}})
-            kubectl patch pv $volume -p 'spec: {{persistentVolumeReclaimPolicy: Retain}}'
-            kubectl scale deployment web --replicas 0
-            kubectl delete pvc web-data
-            kubectl patch pv $volume -p 'spec: {{claimRef: {{uid: null}}}}'
-            kubectl annotate pv $volume apps.coracle.dev/restore-claim='{{"metadata":{{"name":"web-data"}},"spec":'"$spec}}"
-            kubectl annotate pv $volume apps.coracle.dev/restore-request='{{"app":"web","user":{{"username":"system:serviceaccount:default:default"}}}}'
-            kubectl label pv $volume apps.coracle.dev/restore=switching"#
-        ),
-    );
-    machines.retry(SERVER, "kubectl get pvc web-data | grep Bound").await;
+    // The stale copy can be restored in turn.
     let save = format!("kubectl get --raw /api/v1/nodes/{old}/proxy/volumes/{stale} > stale.tgz");
     machines.retry(SERVER, &save).await;
-    machines.run(SERVER, &format!("{RESTORE} stale.tgz; kubectl scale deployment web --replicas 1"));
+    machines.run(SERVER, &format!("{RESTORE} stale.tgz"));
     assert_eq!(machines.retry(SERVER, &via_new).await, "10");
 }

@@ -17,8 +17,7 @@ const SEED: &str = "CREATE TABLE visits (note TEXT); CREATE TABLE t (id INTEGER 
 fn backups_during_writes_are_consistent_and_complete() {
     let Some(machine) = Cluster::local(&[], &[]) else { return };
     fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
-    let url = format!("{}/?sqlite,default", machine.deploy("coracle run web.wasm"));
-    machine.mount_data_volume("web");
+    let url = format!("{}/?sqlite,default", machine.deploy("coracle run web.wasm --volume 10Mi"));
     let sql = |sql: &str| {
         fs::write(machine.path("request.json"), json!({ "sql": sql }).to_string()).unwrap();
         let printed =
@@ -32,7 +31,7 @@ fn backups_during_writes_are_consistent_and_complete() {
     let committed = &committed;
     let back_up = move || {
         let before = committed.load(Ordering::SeqCst);
-        let files = shell.run("coracle volume save data data.tgz >&2; tar xzf data.tgz; ls .coracle-db");
+        let files = shell.run("coracle volume save web-data data.tgz >&2; tar xzf data.tgz; ls .coracle-db");
         assert_eq!(files, "default.db.sqlite");
         let copy = rusqlite::Connection::open(shell.path(".coracle-db/default.db.sqlite")).unwrap();
         let check: String = copy.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
@@ -47,8 +46,7 @@ fn backups_during_writes_are_consistent_and_complete() {
         }
     });
 
-    machine.run("kubectl scale deployment web --replicas 0");
-    machine.wait_for_rollout("web");
+    machine.run("coracle app stop web");
     back_up();
     assert_eq!(sql("SELECT count(*) FROM visits")["rows"], json!([[committed.load(Ordering::SeqCst)]]));
 }

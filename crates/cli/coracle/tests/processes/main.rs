@@ -5,6 +5,7 @@ mod addons;
 mod agents;
 mod app_guides;
 mod app_restore;
+mod app_types;
 mod app_updates;
 mod appliance;
 mod autonomy;

@@ -33,7 +33,6 @@ fn operates_an_application_without_kubectl() {
     assert_eq!(app("secret list -a shop")["items"], json!(["EARLY"]));
     step("shop is available at");
     assert_eq!(cluster.get(&format!("{}?env,EARLY", app("status")["url"].as_str().unwrap())), "1");
-    assert!(!cluster.run("kubectl get secrets").contains("staged"));
     step("shop   1         Serving");
     step("\nMODE=live");
     step("\nAPI_KEY");

@@ -27,7 +27,7 @@ fn serves_file_and_redeploys_on_change() {
     assert!(failure(&data, &["run", path]).contains("hint: start a cluster"));
     let printed = output(&data, &["run", path, "--dry-run=client", "-o", "yaml"]);
     assert!(
-        printed.contains("host: my-app.localhost") && printed.matches("\n---\n").count() == 2,
+        printed.contains("kind: App\n") && printed.contains("image: coracle.local/default/my-app@sha256:"),
         "{printed}"
     );
 
@@ -81,10 +81,11 @@ fn reports_module_that_cannot_serve() {
         (b"\0asm\x01\0\0\0", &[], "invalid module: no entry point"),
         (HELLO, &["--kubeconfig", "/no/such"], "hint: to use the cluster on this machine"),
         (HELLO, &["--name", "kubernetes"], "is not part of an application"),
-        (HELLO, &["--name", "large", "--cpu", "1000", "--timeout", "1500ms"], "timed out waiting for"),
+        (HELLO, &["--name", "large", "--cpu", "1000", "--timeout", "1500ms"], "timed out: waiting for"),
         (CLI, &["--name", "cli"], "the container exited with exit code"),
-        (HELLO, &["--name", "other", "--host", "app.localhost"], "already used by Ingress default/app"),
-        (HELLO, &["--issuer", "acme"], "gave up waiting for a certificate"),
+        (HELLO, &["--type", "job", "--port", "81"], r#"invalid --port "81": expected no value"#),
+        (HELLO, &["--secret", "missing"], r#"invalid --secret "missing": expected a Secret"#),
+        (HELLO, &["--unset", "hots"], r#"invalid --unset "hots""#),
     ] {
         std::fs::write(&file, content).unwrap();
         let messages = failure(&data, &[&["run", path], flags].concat());
@@ -99,23 +100,17 @@ fn changes_settings_that_kubectl_has_written() {
     run(
         "-e OLD=1 --memory 64Mi --issuer cluster --schedule '0 3 1 1 * /' --dry-run=client | kubectl apply -f -",
     );
-    cluster.run("kubectl set env deployment/web CUSTOM=1");
-    cluster.wait_for_rollout("web");
+    cluster.run("kubectl wait app/web --for condition=Ready --timeout 120s");
     run("--replace --port 81 --health-path / --requests-per-instance 5");
     let specs = cluster.run("kubectl get deployment,ingress,cronjob -o 'jsonpath={.items[*].spec}'");
     for removed in ["OLD", "64Mi", "8080", "tcpSocket", "web-tls", "jobTemplate"] {
-        assert!(!specs.contains(removed) && specs.contains("CUSTOM"), "{removed}: {specs}");
+        assert!(!specs.contains(removed), "{removed}: {specs}");
     }
     let annotations = || cluster.run("kubectl get deployment web -o 'jsonpath={.spec.template.metadata}'");
     assert!(annotations().contains(r#""http.coracle.dev/requests-per-instance":"5""#));
-    let undo_and_redeploy = || {
-        cluster.run("kubectl rollout undo deployment/web");
-        cluster.wait_for_rollout("web");
-        run("");
-    };
-    undo_and_redeploy();
+    cluster.run("kubectl patch app web --type merge -p 'spec: {env: {CUSTOM: kept}}'");
     run("--unset health-path --unset requests-per-instance");
-    undo_and_redeploy();
+    assert_eq!(cluster.run("coracle app env list -a web"), "CUSTOM=kept");
     assert!(!annotations().contains("requests-per-instance"));
 }
 

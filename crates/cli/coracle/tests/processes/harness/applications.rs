@@ -9,21 +9,6 @@ impl Cluster {
         printed.split(' ').find(|word| word.starts_with("http://")).unwrap().trim_end_matches('/').to_owned()
     }
 
-    /// Gives an application a persistent volume at `/data`.
-    pub(crate) fn mount_data_volume(&self, name: &str) {
-        let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, \
-                     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}}";
-        let pod = format!(
-            "volumes: [{{name: data, persistentVolumeClaim: {{claimName: data}}}}], \
-             containers: [{{name: {name}, volumeMounts: [{{name: data, mountPath: /data}}]}}]"
-        );
-        self.run(&format!(
-            "printf -- '---\\n%s' '{claim}' | kubectl apply -f -
-             kubectl patch deployment {name} -p 'spec: {{template: {{spec: {{{pod}}}}}}}'"
-        ));
-        self.wait_for_rollout(name);
-    }
-
     /// Waits until only pods of the current template remain.
     pub(crate) fn wait_for_rollout(&self, name: &str) {
         self.run(&format!(

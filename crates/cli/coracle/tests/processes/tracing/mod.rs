@@ -16,6 +16,22 @@ use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use crate::harness::{Cluster, GUEST_P2, GUEST_P3, Process, coracle, guide};
 
 const GUIDE: &str = "operations/tracing.md";
+/// This guest never responds, so it would fail the trial of an application.
+const TILL: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: till}
+spec:
+  selector: {matchLabels: {app.kubernetes.io/name: till}}
+  template:
+    metadata: {labels: {app.kubernetes.io/name: till}}
+    spec:
+      containers:
+      - name: till
+        image: coracle.local/default/till:v1
+        env: [{name: OTEL_SERVICE_NAME, value: payments}]
+        ports: [{containerPort: 8080}]
+";
 /// The trace that the guide's request starts.
 const GUIDE_TRACE: u128 = 0x0123_4567_89ab_cdef_0123_4567_89ab_cdef;
 const SPIN_MANIFEST: &str = r#"
@@ -50,11 +66,10 @@ async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
         fs::write(machine.path(name), content)?;
     }
     let stock = machine.deploy("coracle run stock.wasm");
-    // This guest never responds, so it fails its trial and has to be started manually.
-    machine
-        .try_run("coracle run till.wasm --env OTEL_SERVICE_NAME=payments --health-timeout 1s")
-        .unwrap_err();
-    machine.run("kubectl scale deployment till --replicas 1");
+    machine.run("coracle image push till.wasm default/till:v1");
+    machine.apply(TILL);
+    machine.run("kubectl expose deployment till --port 80 --target-port 8080");
+    machine.run("kubectl create ingress till --rule 'till.localhost/*=till:80'");
     machine.wait_for_rollout("till");
     let till = stock.replace("stock", "till");
     let shop = machine.deploy("coracle run spin.toml");

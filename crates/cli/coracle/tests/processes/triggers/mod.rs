@@ -55,14 +55,14 @@ async fn failed_message_is_retried_and_reaches_the_next_release() {
 }
 
 #[tokio::test]
-async fn pod_condition_reports_whether_handlers_work() {
+async fn release_fails_only_if_its_handlers_fail() {
     let Some(machine) = Cluster::local(&[], &[]) else { return };
     let working = include_str!("handler.wat");
     let trapping = working.replace("(call $print (i32.const 32) (i32.const 5))", "unreachable");
     for (name, handler, schedule, expected) in [
-        ("working", working, "* * * * * *", "True Working"),
-        ("trapping", &trapping, "* * * * * *", "False Failing"),
-        ("rare", working, "0 0 0 29 2 *", "False Untested"),
+        ("working", working, "* * * * * *", Some("True Working")),
+        ("trapping", &trapping, "* * * * * *", None),
+        ("rare", working, "0 0 0 29 2 *", Some("False Untested")),
     ] {
         machine.write(
             "spin.toml",
@@ -74,14 +74,19 @@ async fn pod_condition_reports_whether_handlers_work() {
             ),
         );
         fs::write(machine.path("handler.wasm"), typed_module(handler, include_str!("handler.wit"))).unwrap();
-        machine.run("coracle run spin.toml");
+        let deployed = machine.try_run("coracle run spin.toml --health-timeout 5s");
+        let Some(expected) = expected else {
+            assert!(deployed.unwrap_err().to_string().contains("release 1 failed"));
+            let reason = machine.run(&format!("kubectl get release {name}-1 -o jsonpath={{.status.reason}}"));
+            assert_eq!(reason, "TriggersFailing");
+            continue;
+        };
+        deployed.unwrap();
 
         let pods = format!("pods -l app.kubernetes.io/name={name}");
         let condition = r#".items[*].status.conditions[?(@.type=="coracle.dev/TriggersWorking")]"#;
-        let report = format!(
-            "kubectl annotate --overwrite {pods} coracle.dev/report-triggers=true
-             kubectl get {pods} -o jsonpath='{{{condition}.status}} {{{condition}.reason}}'"
-        );
+        let report =
+            format!("kubectl get {pods} -o jsonpath='{{{condition}.status}} {{{condition}.reason}}'");
         machine.until(&report, expected).await;
         machine.run(&format!("kubectl wait {pods} --for condition=Ready --timeout 0"));
     }

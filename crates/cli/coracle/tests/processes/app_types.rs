@@ -1,0 +1,139 @@
+//! Tests of `coracle run` and `coracle app` with jobs and workers, and of restarting, stopping and starting.
+
+use serde_json::Value;
+
+use crate::harness::{Cluster, expect_exit};
+
+const HELLO: &str = "coracle.local/samples/hello";
+/// Pauses for a second, and starts over.
+const REPEAT: &str = "(i64.store (i32.const 88) (i64.const 1000000000))
+    (drop (call $poll (i32.const 64) (i32.const 128) (i32.const 1) (i32.const 16)))
+    (br $again)";
+const FAIL: &str = "(call $exit (i32.const 3))";
+
+/// Writes `task.wasm`, a command that prints `working` and then runs these instructions.
+fn write_task(cluster: &Cluster, then: &str) {
+    let text = format!(
+        r#"(module
+        (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "poll_oneoff" (func $poll (param i32 i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
+        (memory (export "memory") 1)
+        (data (i32.const 0) "\08\00\00\00\08\00\00\00working\n")
+        (func (export "_start") (loop $again
+            (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 16)))
+            {then})))"#
+    );
+    std::fs::write(cluster.path("task.wasm"), wat::parse_str(text).unwrap()).unwrap();
+}
+
+/// The output of `coracle app status`, with single spaces.
+fn status(cluster: &Cluster, name: &str) -> String {
+    cluster.run(&format!("coracle app status {name}")).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[track_caller]
+fn assert_contains(text: &str, expected: &[&str]) {
+    for expected in expected {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn job_runs_on_request_and_on_a_schedule() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    write_task(&cluster, "");
+    let printed = cluster.run("coracle run task.wasm --type job");
+    assert_eq!(printed, "task is deployed as a job that runs on request");
+    assert_eq!(cluster.run("kubectl get pods,services,ingresses -l apps.coracle.dev/app -o name"), "");
+
+    assert_eq!(cluster.run("coracle app run task"), "working");
+    let run: Value = serde_json::from_str(&cluster.run("coracle app run task -o json")).unwrap();
+    assert_eq!(run["result"], "Succeeded");
+    assert_eq!(cluster.run("coracle app exec -a task task"), "working");
+
+    write_task(&cluster, FAIL);
+    cluster.run("coracle run task.wasm");
+    let (output, error) = expect_exit(1, &mut cluster.script("coracle app run task"));
+    assert_eq!(output, "working\n");
+    assert_contains(&error, &["exit code 3"]);
+    expect_exit(3, &mut cluster.script("coracle app exec -a task task"));
+
+    cluster.run("coracle run task.wasm --schedule '@every 2s'");
+    cluster.until("coracle app status task", "@every 2s: Failed").await;
+    assert_contains(&status(&cluster, "task"), &["Type: Job", "Serving release: 2", "Last run: "]);
+
+    let error = expect_exit(1, &mut cluster.script("coracle app scale task --replicas 2")).1;
+    assert_contains(&error, &[r#"invalid --replicas "2": expected no value"#]);
+    cluster.run("coracle app stop task");
+    assert_contains(&expect_exit(1, &mut cluster.script("coracle app run task")).1, &["is stopped"]);
+}
+
+#[tokio::test]
+async fn worker_is_inferred_and_must_keep_running() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    write_task(&cluster, REPEAT);
+    let printed = cluster.run("coracle run task.wasm --drain-timeout 1s");
+    assert_eq!(printed, "task is running as a worker in 1 pod");
+    assert_eq!(cluster.run("kubectl get services,ingresses -l apps.coracle.dev/app -o name"), "");
+    assert_contains(&status(&cluster, "task"), &["Type: Worker", "(Running)", "Ready pods: 1/1"]);
+    assert_contains(&expect_exit(1, &mut cluster.script("coracle app run task")).1, &["is not a job"]);
+
+    write_task(&cluster, "");
+    let error = expect_exit(1, &mut cluster.script("coracle run task.wasm")).1;
+    assert_contains(&error, &["] working\n", "set the type to job", "release 1 is still serving"]);
+
+    write_task(&cluster, REPEAT);
+    cluster.run("kubectl label nodes --all role=sensor");
+    let printed = cluster.run("coracle run task.wasm --each-node role=sensor");
+    assert_eq!(printed, "task is running as a worker\nupdated 1 node");
+    assert_contains(&status(&cluster, "task"), &["Nodes: 1 updated, 0 pending, 0 failed, 0 offline"]);
+
+    write_task(&cluster, FAIL);
+    let error = expect_exit(1, &mut cluster.script("coracle run task.wasm")).1;
+    assert_contains(&error, &["] working\n", "release 4 failed: on node ", "release 3 is still serving"]);
+    cluster.until("coracle app status task", "1 failed").await;
+}
+
+#[test]
+fn restart_stop_and_start_create_no_release() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    let url = cluster.deploy(&format!("coracle run {HELLO} --name web"));
+    let first = cluster.get(&url);
+    assert_contains(&cluster.run("coracle app restart web"), &["web is available at"]);
+    let second = cluster.get(&url);
+    assert!(second.starts_with("Hello from web-") && second != first, "{first} {second}");
+
+    assert_eq!(cluster.run("coracle app stop web"), "web is stopped");
+    assert_contains(&status(&cluster, "web"), &["(Stopped)", "Ready pods: 0/0"]);
+    assert_eq!(cluster.run("coracle app scale web --replicas 2"), "web is stopped");
+    assert_contains(&cluster.run("coracle app start web"), &["web is available at"]);
+    assert_contains(&cluster.get(&url), &["Hello from web-"]);
+
+    cluster.run("coracle app host add -a web other.localhost");
+    let expected =
+        ["Latest release: 1 (Serving)", "Ready pods: 2/2", "Restarts: 0", "other.localhost (Ready)"];
+    assert_contains(&status(&cluster, "web"), &expected);
+    cluster.run("coracle app scale web --target-cpu 250m --max-replicas 3");
+    assert_eq!(cluster.run("kubectl get hpa web -o jsonpath={.spec.maxReplicas}"), "3");
+
+    // A release waits until the application is started.
+    cluster.run("coracle app stop web");
+    assert_eq!(cluster.run("coracle app env set -a web MODE=live"), "web is stopped");
+    cluster.run("coracle app start web");
+    assert_contains(&status(&cluster, "web"), &["Latest release: 2 (Serving)"]);
+}
+
+#[test]
+fn broken_host_is_reported_and_blocks_nothing() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    cluster.run(&format!("coracle run {HELLO} --name web"));
+    let run = format!("coracle run {HELLO} --name other --host other.localhost --host web.localhost");
+    let (output, warnings) = expect_exit(0, &mut cluster.script(&run));
+    assert!(output.contains("//other.localhost:") && !output.contains("//web.localhost:"), "{output}");
+    assert_contains(&warnings, &["warning: ", "web.localhost"]);
+    assert_contains(
+        &status(&cluster, "other"),
+        &["other.localhost (Ready)", "web.localhost (HostConflict: "],
+    );
+}
