@@ -325,7 +325,10 @@ async fn broken_hosts_block_nothing_else() -> Result<()> {
     let app = admin.expect(200, change, b"").await?;
     let hosts = &app["status"]["hosts"];
     ensure!(app["state"] == "Serving" && app["servingRelease"] == 2, "{app}");
-    ensure!(hosts[0]["conditions"][0]["status"] == "True" && hosts[0]["conditions"][1]["status"] == "False", "{app}");
+    ensure!(
+        hosts[0]["conditions"][0]["status"] == "True" && hosts[0]["conditions"][1]["status"] == "False",
+        "{app}"
+    );
     ensure!(hosts[1]["conditions"][0]["reason"] == "HostConflict", "{app}");
 
     let app = admin.expect(200, "POST default/apps/web/rollback?wait=true", b"").await?;
@@ -427,10 +430,7 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
          {{{rbac}, kind: ClusterRole, metadata: {{name: deployments}}, \
            rules: [{{apiGroups: [apps], resources: [deployments], verbs: ['*']}}]}}"
     );
-    let bindings = [
-        ("view", "[{kind: User, name: cy}]"),
-        ("deployments", "[{kind: User, name: cy}]"),
-    ];
+    let bindings = [("view", "[{kind: User, name: cy}]"), ("deployments", "[{kind: User, name: cy}]")];
     let editors = "[{kind: User, name: ann}, {kind: User, name: bob}]";
     for (role, subjects) in
         bindings.into_iter().chain([("edit", editors), ("push", "[{kind: User, name: ann}]")])
@@ -455,7 +455,8 @@ async fn requests_have_only_the_callers_permissions() -> Result<()> {
     ensure!(versions(&cluster).await?.len() == 3, "a rejected request created an object");
 
     serving_pod(&cluster, &ann.expect(201, "PUT team/apps/web?wait=true", HELLO).await?).await?;
-    let warnings = ann.expect(200, "PATCH team/apps/web?wait=true&host=shop.test", b"").await?["warnings"].to_string();
+    let warnings =
+        ann.expect(200, "PATCH team/apps/web?wait=true&host=shop.test", b"").await?["warnings"].to_string();
     ensure!(warnings.contains("shop.test is") && !warnings.contains("private"), "{warnings}");
     bob.expect(200, by_image, b"").await?;
     cy.expect(200, "GET team/apps/web", b"").await?;
@@ -484,12 +485,15 @@ async fn single_app_user_cannot_escalate() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
     cluster.apply(ONE_APP).await?;
-    let other = admin.expect(201, "PUT default/apps/other?wait=true&volume=1Mi&host=shop.test", HELLO).await?;
+    let other =
+        admin.expect(201, "PUT default/apps/other?wait=true&volume=1Mi&host=shop.test", HELLO).await?;
     admin.expect(200, "PATCH default/apps/other/secrets", br#"{"KEY": "a"}"#).await?;
-    let variables = admin.expect(200, &format!("GET {APPS}/other"), b"").await?["spec"]["secretVariables"].take();
+    let variables =
+        admin.expect(200, &format!("GET {APPS}/other"), b"").await?["spec"]["secretVariables"].take();
     admin.expect(201, "PUT default/apps/web?wait=true&secret=keys", HELLO).await?;
 
-    let ann = User::new(&cluster, &[("impersonate-user", "ann"), ("content-type", "application/merge-patch+json")]);
+    let ann =
+        User::new(&cluster, &[("impersonate-user", "ann"), ("content-type", "application/merge-patch+json")]);
     // What the App already has needs no permission.
     ann.expect(200, "PATCH default/apps/web?wait=true&env=A=b", &other_hello()).await?;
     ann.expect(200, "PATCH default/apps/web?wait=true&unset=secret&host=mine.test", b"").await?;
@@ -522,11 +526,15 @@ async fn single_app_user_cannot_escalate() -> Result<()> {
     }
 
     // Neither a token nor the App's own labels reach the pod.
-    let labels = br#"{"metadata": {"labels": {"app.kubernetes.io/name": "other"}}, "spec": {"revision": "a"}}"#;
+    let labels =
+        br#"{"metadata": {"labels": {"app.kubernetes.io/name": "other"}}, "spec": {"revision": "a"}}"#;
     ann.expect(200, &format!("PATCH {APPS}/web"), labels).await?;
     let app = ann.expect(200, "GET default/apps/web?wait=true", b"").await?;
     let pod = json!(cluster.ready_pod("default", &serving_pod(&cluster, &app).await?).await?);
-    ensure!(pod["spec"]["volumes"].is_null() && pod["metadata"]["labels"]["app.kubernetes.io/name"] == "web", "{pod}");
+    ensure!(
+        pod["spec"]["volumes"].is_null() && pod["metadata"]["labels"]["app.kubernetes.io/name"] == "web",
+        "{pod}"
+    );
     cluster.stop().await;
     Ok(())
 }
@@ -535,7 +543,9 @@ async fn single_app_user_cannot_escalate() -> Result<()> {
 async fn quota_rejection_appears_in_the_status() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
-    cluster.apply("{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {pods: '1'}}}").await?;
+    cluster
+        .apply("{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {pods: '1'}}}")
+        .await?;
     admin.expect(201, "PUT default/apps/web?wait=true", HELLO).await?;
     // The pod is replaced in place, because two do not fit.
     admin.expect(200, "PATCH default/apps/web?wait=true&env=A=b", b"").await?;

@@ -121,10 +121,17 @@ pub(crate) fn not_found(id: &AppId) -> Status {
 }
 
 /// Reads one release of an App; `None` if there is no number, or no such release.
-pub(crate) async fn release(client: &Client, app: &App, number: Option<u32>) -> Result<Option<Release>, Status> {
+pub(crate) async fn release(
+    client: &Client,
+    app: &App,
+    number: Option<u32>,
+) -> Result<Option<Release>, Status> {
     let Some(number) = number else { return Ok(None) };
     let id = AppId::of(app);
-    let found = client.privileged().read::<Release>(&named_path::<Release>(&id, &names::release(&id.name, number))).await?;
+    let found = client
+        .privileged()
+        .read::<Release>(&named_path::<Release>(&id, &names::release(&id.name, number)))
+        .await?;
     Ok(found.filter(|release| release.belongs_to(object::uid(&app.metadata))))
 }
 
@@ -187,7 +194,12 @@ impl Application {
             urls: status.hosts.iter().flat_map(|host| host.urls.clone()).collect(),
             hosts: hosts.clone(),
             image: base.template.image.clone(),
-            options: AppSpec { template: settings_of(base.template), suspend: false, restarted_at: None, ..base },
+            options: AppSpec {
+                template: settings_of(base.template),
+                suspend: false,
+                restarted_at: None,
+                ..base
+            },
             release: status.release.or(status.serving_release).unwrap_or(0),
             serving_release: status.serving_release,
             status: status.clone(),
@@ -244,7 +256,9 @@ fn state(app: &App) -> (State, Option<String>) {
         (ConditionStatus::True, _) => (State::Serving, None),
         _ if has_failed(app) => (State::Failed, message),
         _ if app.status.released() == ConditionStatus::Unknown => (State::Progressing, message),
-        (_, code) if is_in_progress(code) || [reason::UNSCHEDULABLE, reason::NODE_OFFLINE].contains(&code) => {
+        (_, code)
+            if is_in_progress(code) || [reason::UNSCHEDULABLE, reason::NODE_OFFLINE].contains(&code) =>
+        {
             (State::Progressing, message)
         }
         _ => (State::Failed, message),

@@ -164,8 +164,13 @@ impl Client {
     }
 
     /// Creates an object in the application's namespace, and returns the result.
-    pub(crate) async fn create<K: Resource + FromJson + ToJson>(&self, id: &AppId, object: &K) -> Result<K, Status> {
-        let request = Request::post(collection_path::<K>(Some(&id.namespace))).header(CONTENT_TYPE, "application/json");
+    pub(crate) async fn create<K: Resource + FromJson + ToJson>(
+        &self,
+        id: &AppId,
+        object: &K,
+    ) -> Result<K, Status> {
+        let request =
+            Request::post(collection_path::<K>(Some(&id.namespace))).header(CONTENT_TYPE, "application/json");
         decode(&self.send(request, object.to_json().map_err(Status::internal)?.into()).await?)
     }
 

@@ -68,7 +68,11 @@ pub(crate) fn valid_label<'a>(what: &str, text: &'a str) -> Result<&'a str, Stat
         false => {
             let expected = "up to 63 lowercase letters, digits and dashes";
             let field = if what == "namespace" { what } else { "name" };
-            Err(invalid(what, text, expected).with_cause("FieldValueInvalid", format!("{text:?}: expected {expected}"), field))
+            Err(invalid(what, text, expected).with_cause(
+                "FieldValueInvalid",
+                format!("{text:?}: expected {expected}"),
+                field,
+            ))
         }
     }
 }

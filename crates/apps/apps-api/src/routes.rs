@@ -46,18 +46,9 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    pub(crate) fn new(
-        key_values: Arc<dyn KeyValues>,
-        backups: Arc<dyn VolumeBackups>,
-    ) -> Self {
+    pub(crate) fn new(key_values: Arc<dyn KeyValues>, backups: Arc<dyn VolumeBackups>) -> Self {
         let lists = Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX);
-        Self {
-            key_values,
-            backups,
-            uploads: Uploads::new(),
-            lists,
-            sql: Sql::default(),
-        }
+        Self { key_values, backups, uploads: Uploads::new(), lists, sql: Sql::default() }
     }
 
     pub(crate) async fn route(
@@ -101,9 +92,13 @@ impl Routes {
             ("GET", []) => {
                 let release = release(&mut query)?;
                 let timeout = wait_parameters(query)?;
-                Ok(ok(&json!(wait::for_release(caller, application::get(caller, id).await?, release, timeout).await?)))
+                Ok(ok(&json!(
+                    wait::for_release(caller, application::get(caller, id).await?, release, timeout).await?
+                )))
             }
-            (method @ ("PUT" | "PATCH"), []) => self.update(caller, id, method == "PUT", query, body).boxed().await,
+            (method @ ("PUT" | "PATCH"), []) => {
+                self.update(caller, id, method == "PUT", query, body).boxed().await
+            }
             ("DELETE", []) => self.delete(caller, id, query).await,
             ("GET", ["releases"]) => {
                 query.finish()?;
@@ -147,7 +142,8 @@ impl Routes {
             (_, ["keyvalue", rest @ ..]) => {
                 caller.may_change(id).await?;
                 let request = KeyValueRequest::parse(&parts.method, rest, query, body).await?;
-                let (content_type, body) = keyvalue::execute(&*self.key_values, &caller.privileged(), id, request).await?;
+                let (content_type, body) =
+                    keyvalue::execute(&*self.key_values, &caller.privileged(), id, request).await?;
                 Ok(respond(StatusCode::OK, content_type, body))
             }
             ("POST", ["sql"]) => Ok(respond(
@@ -163,18 +159,18 @@ impl Routes {
                 self.route_backups(caller, id, method, rest).await
             }
             ("POST", ["restore"]) => {
-                let restore = restore::handle(
-                    caller,
-                    &*self.backups,
-                    id,
-                    query,
-                    (&parts.headers, body),
-                );
+                let restore = restore::handle(caller, &*self.backups, id, query, (&parts.headers, body));
                 Ok(ok(&json!(restore.boxed().await?)))
             }
             (
                 _,
-                [] | ["releases" | "rollback" | "restart" | "stop" | "start" | "secrets" | "runs" | "logs" | "sql" | "restore"] | ["sql", "revert"] | ["runs", _],
+                []
+                | [
+                    "releases" | "rollback" | "restart" | "stop" | "start" | "secrets" | "runs" | "logs"
+                    | "sql" | "restore",
+                ]
+                | ["sql", "revert"]
+                | ["runs", _],
             ) => Err(Status::method_unknown()),
             _ => Err(Status::no_such_path()),
         }
@@ -219,7 +215,8 @@ impl Routes {
             return Err(Status::bad_request("parameter image cannot be combined with a body"));
         }
         if has_code {
-            update.package = Some(self.uploads.package(caller, id, self.uploads.receive(caller, id, body).await?).await?);
+            update.package =
+                Some(self.uploads.package(caller, id, self.uploads.receive(caller, id, body).await?).await?);
         }
         if !is_dry_run {
             return submit(caller, id, Edit::Update(update), timeout).await;
@@ -230,7 +227,12 @@ impl Routes {
     }
 
     /// The garbage collector deletes the objects that the App owns.
-    async fn delete(&self, caller: &Caller<'_>, id: &AppId, mut query: Query) -> Result<Response<Body>, Status> {
+    async fn delete(
+        &self,
+        caller: &Caller<'_>,
+        id: &AppId,
+        mut query: Query,
+    ) -> Result<Response<Body>, Status> {
         let deletes_data = query.flag("deleteData")?;
         query.finish()?;
         if deletes_data {
@@ -277,7 +279,12 @@ impl Routes {
 }
 
 /// Writes the App, and describes it once the controller has acted.
-async fn submit(caller: &Caller<'_>, id: &AppId, edit: Edit, timeout: Option<Duration>) -> Result<Response<Body>, Status> {
+async fn submit(
+    caller: &Caller<'_>,
+    id: &AppId,
+    edit: Edit,
+    timeout: Option<Duration>,
+) -> Result<Response<Body>, Status> {
     caller.may_change(id).await?;
     let written = deploy::write(caller, id, edit, false).boxed().await?;
     let code = match written.app.spec.template.image.is_empty() {
@@ -348,7 +355,12 @@ mod tests {
         };
         assert_eq!(keys(&json!(app)), fields("App"));
         assert_eq!(
-            keys(&json!(ReleaseSummary { reason: text(), message: text(), served_at: time, ..ReleaseSummary::default() })),
+            keys(&json!(ReleaseSummary {
+                reason: text(),
+                message: text(),
+                served_at: time,
+                ..ReleaseSummary::default()
+            })),
             fields("Release")
         );
     }

@@ -40,11 +40,17 @@ pub(crate) async fn start(privileged: &Client, app: &App) -> Result<String, Stat
     let uid = object::uid(&app.metadata);
     let cron_job = privileged.read::<CronJob>(&named_path::<CronJob>(&id, &names::run_template(app))).await?;
     let cron_job = cron_job.filter(|cron_job| object::is_controlled_by(&cron_job.metadata, uid));
-    let template = cron_job.ok_or_else(|| conflict(format!("application {name} has no release to run")))?.spec.job_template;
+    let template = cron_job
+        .ok_or_else(|| conflict(format!("application {name} has no release to run")))?
+        .spec
+        .job_template;
 
     let jobs = privileged.list::<Job>(Some(&id.namespace), &id.selector()).await?;
     if jobs.iter().filter(|job| !Run::is_finished(job)).count() >= RUNNING_MAX {
-        return Err(Status::too_many_requests(format!("application {name} already has {RUNNING_MAX} unfinished runs"), 1));
+        return Err(Status::too_many_requests(
+            format!("application {name} already has {RUNNING_MAX} unfinished runs"),
+            1,
+        ));
     }
 
     let mut metadata = names::owned_metadata(app, format!("{name:.50}-run-{:08x}", rand::random::<u32>()));
@@ -54,7 +60,12 @@ pub(crate) async fn start(privileged: &Client, app: &App) -> Result<String, Stat
 }
 
 /// Describes a run: at once, or with a `limit`, when it has finished. 404 if there is none, and 504 after the limit.
-pub(crate) async fn describe(caller: &Caller<'_>, id: &AppId, job: &str, limit: Option<Duration>) -> Result<Run, Status> {
+pub(crate) async fn describe(
+    caller: &Caller<'_>,
+    id: &AppId,
+    job: &str,
+    limit: Option<Duration>,
+) -> Result<Run, Status> {
     let privileged = caller.privileged();
     let Some(limit) = limit else { return read(&privileged, id, job).await };
     let finished = within(caller, limit, async {
@@ -69,7 +80,8 @@ pub(crate) async fn describe(caller: &Caller<'_>, id: &AppId, job: &str, limit: 
     });
     finished.await?.ok_or_else(|| {
         let message = format!("waiting for run {job} to finish");
-        Status::failure(504, ROLLOUT_TIMEOUT, format!("timed out {message}")).with_cause("Running", message, "")
+        Status::failure(504, ROLLOUT_TIMEOUT, format!("timed out {message}"))
+            .with_cause("Running", message, "")
     })
 }
 

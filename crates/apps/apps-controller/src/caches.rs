@@ -14,7 +14,9 @@ use coracle_objects::object;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{
+    Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
+};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
@@ -81,8 +83,12 @@ impl Caches {
             volumes: informers.get(),
             nodes: informers.get(),
         };
-        caches.events.add_index(BY_APP, |event| Vec::from_iter(app_of_event(event).map(|key| key.to_string())));
-        caches.volumes.add_index(BY_APP, |volume| Vec::from_iter(app_of_volume(volume).map(|key| key.to_string())));
+        caches
+            .events
+            .add_index(BY_APP, |event| Vec::from_iter(app_of_event(event).map(|key| key.to_string())));
+        caches
+            .volumes
+            .add_index(BY_APP, |volume| Vec::from_iter(app_of_volume(volume).map(|key| key.to_string())));
         caches.ingresses.add_index(BY_HOST, host_keys);
         caches.nodes.add_index(BY_GATEWAY, |node| {
             let bucket = if is_autonomous(node) { AUTONOMOUS } else { ORDINARY };
@@ -185,7 +191,8 @@ fn interests(app: &App) -> Vec<String> {
     let status = &app.status;
     let namespace = app.metadata.namespace.as_deref().unwrap_or_default();
     let certificates = status.hosts.iter().filter_map(|host| host.secret_name.as_ref());
-    let mut keys: Vec<String> = certificates.chain(&status.volume_claim).map(|name| format!("{namespace}/{name}")).collect();
+    let mut keys: Vec<String> =
+        certificates.chain(&status.volume_claim).map(|name| format!("{namespace}/{name}")).collect();
     if status.hosts.iter().any(|host| !host.is_routed()) {
         keys.push(CONFLICTED.to_owned());
     }

@@ -29,7 +29,8 @@ const RETRY_MAX: Duration = Duration::from_secs(3600);
 const FIRST_SWEEP: Duration = Duration::from_secs(60);
 const SWEEP_PERIOD: Duration = Duration::from_secs(6 * 3600);
 /// The kinds that no controller caches, and whose objects are therefore listed. The second is optional.
-const UNCACHED: [(&str, &str); 2] = [("api/v1", "podtemplates"), ("apis/core.spinkube.dev/v1alpha1", "spinapps")];
+const UNCACHED: [(&str, &str); 2] =
+    [("api/v1", "podtemplates"), ("apis/core.spinkube.dev/v1alpha1", "spinapps")];
 
 /// Why a repository could not be checked.
 #[derive(Debug, thiserror::Error)]
@@ -63,9 +64,19 @@ pub(crate) async fn run(client: kube::Client, informers: Informers) {
     collector.track::<StatefulSet>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
     collector.track::<DaemonSet>(informers.get(), |one| of_template(Some(&one.spec.template))).await;
     collector.track::<ControllerRevision>(informers.get(), |one| strings(&one.data.0)).await;
-    collector.track::<CronJob>(informers.get(), |one| of_template(one.spec.job_template.spec.as_ref().map(|job| &job.template))).await;
-    collector.track::<Job>(informers.get(), |one| of_template(one.spec.as_ref().map(|job| &job.template))).await;
-    collector.track::<ReplicationController>(informers.get(), |one| of_template(one.spec.as_ref().and_then(|spec| spec.template.as_ref()))).await;
+    collector
+        .track::<CronJob>(informers.get(), |one| {
+            of_template(one.spec.job_template.spec.as_ref().map(|job| &job.template))
+        })
+        .await;
+    collector
+        .track::<Job>(informers.get(), |one| of_template(one.spec.as_ref().map(|job| &job.template)))
+        .await;
+    collector
+        .track::<ReplicationController>(informers.get(), |one| {
+            of_template(one.spec.as_ref().and_then(|spec| spec.template.as_ref()))
+        })
+        .await;
     collector.track::<Pod>(informers.get(), |pod| of_pod(pod.spec.as_ref())).await;
     tokio::join!(collector.work(), collector.sweep());
 }
@@ -73,7 +84,8 @@ pub(crate) async fn run(client: kube::Client, informers: Informers) {
 impl Collector {
     /// Indexes a kind by its images, and checks a repository when the kind's last use of an image there ends.
     async fn track<K: Object>(&mut self, informer: Informer<K>, images: fn(&K) -> Vec<&str>) {
-        let keys = move |object: &K| uploads(object.meta().namespace.as_deref().unwrap_or_default(), images(object));
+        let keys =
+            move |object: &K| uploads(object.meta().namespace.as_deref().unwrap_or_default(), images(object));
         informer.add_index(BY_UPLOAD, keys);
         informer.synced().await;
 
@@ -113,7 +125,9 @@ impl Collector {
         sleep(FIRST_SWEEP).await;
         loop {
             match registry::list(&self.client, "/v2/_catalog", "repositories").await {
-                Ok(repositories) => repositories.into_iter().for_each(|repository| self.queue.add(repository)),
+                Ok(repositories) => {
+                    repositories.into_iter().for_each(|repository| self.queue.add(repository))
+                }
                 Err(error) => tracing::warn!(%error, "failed to list repositories"),
             }
             sleep(SWEEP_PERIOD).await;
@@ -145,7 +159,8 @@ impl Collector {
     async fn uncached_uses(&self, namespace: &str) -> Result<BTreeSet<String>, Error> {
         let mut keys = BTreeSet::new();
         for (api, resource) in UNCACHED {
-            let request = http::Request::get(format!("/{api}/namespaces/{namespace}/{resource}")).body(Vec::new());
+            let request =
+                http::Request::get(format!("/{api}/namespaces/{namespace}/{resource}")).body(Vec::new());
             match self.client.request::<Value>(request.map_err(kube::Error::HttpError)?).await {
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 list => keys.extend(uploads(namespace, strings(&list?))),
@@ -158,7 +173,9 @@ impl Collector {
 /// The keys of those images that can be uploads of this namespace.
 fn uploads(namespace: &str, images: Vec<&str>) -> Vec<String> {
     let own = images.into_iter().filter(|image| image.starts_with(CLUSTER_REGISTRY));
-    let own = own.filter_map(|image| image.parse::<Reference>().ok()).filter(|image| image.owner() == Some(namespace));
+    let own = own
+        .filter_map(|image| image.parse::<Reference>().ok())
+        .filter(|image| image.owner() == Some(namespace));
     let mut keys = Vec::new();
     for image in own {
         let by_tag = image.tag().filter(|tag| tag.starts_with(names::UPLOAD_TAG_PREFIX)).map(str::to_owned);
@@ -181,7 +198,12 @@ fn of_pod(spec: Option<&PodSpec>) -> Vec<&str> {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| &container.image);
     let volumes = spec.volumes.iter().flatten().filter_map(|volume| Some(&volume.image.as_ref()?.reference));
-    containers.map(|container| &container.image).chain(ephemeral).chain(volumes).filter_map(Option::as_deref).collect()
+    containers
+        .map(|container| &container.image)
+        .chain(ephemeral)
+        .chain(volumes)
+        .filter_map(Option::as_deref)
+        .collect()
 }
 
 /// In an object without a known type, any string can name an image.
@@ -212,7 +234,8 @@ mod tests {
             "volumes": [{"name": "d", "image": {"reference": format!("coracle.local/a/web:v1@{}", digests[2])}}],
         });
         let spec: PodSpec = serde_json::from_value(spec).unwrap();
-        let expected: Vec<_> = digests[..3].iter().map(|digest| format!("a/web:{}", upload_tag(digest))).collect();
+        let expected: Vec<_> =
+            digests[..3].iter().map(|digest| format!("a/web:{}", upload_tag(digest))).collect();
         assert_eq!(uploads("a", of_pod(Some(&spec))), expected);
     }
 }

@@ -50,7 +50,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
         timers: Mutex::default(),
         rejections: Mutex::default(),
     };
-    let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes] = std::array::from_fn(|_| caches.clone());
+    let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes] =
+        std::array::from_fn(|_| caches.clone());
     Driver::new(client.clone(), controller)
         .clock(clock)
         .watch(&caches.apps, enqueue_same_name)
@@ -70,7 +71,9 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
         .watch(&caches.endpoint_slices, enqueue_labeled)
         .watch(&caches.ingresses, move |change, queue| on_ingress(&for_ingresses, change, queue))
         .watch(&caches.classes, move |_, queue| enqueue_all(for_classes.apps.list(), queue))
-        .watch(&caches.events, |change, queue| caches::app_of_event(change.object()).into_iter().for_each(|key| queue.add(key)))
+        .watch(&caches.events, |change, queue| {
+            caches::app_of_event(change.object()).into_iter().for_each(|key| queue.add(key))
+        })
         .watch(&caches.claims, move |change, queue| {
             enqueue_labeled(change, queue);
             enqueue_users(&for_claims, change, queue);
@@ -115,7 +118,12 @@ fn on_volume(change: &Delta<PersistentVolume>, queue: &Queue<ObjectKey>) {
 }
 
 /// URLs depend on the first gateway, and releases wait for devices.
-fn on_node(caches: &Caches, gateway: &Mutex<Option<GatewayNode>>, change: &Delta<Node>, queue: &Queue<ObjectKey>) {
+fn on_node(
+    caches: &Caches,
+    gateway: &Mutex<Option<GatewayNode>>,
+    change: &Delta<Node>,
+    queue: &Queue<ObjectKey>,
+) {
     if let Delta::Updated { old, new } = change {
         if is_node_away(old) != is_node_away(new) {
             enqueue_all(caches.unsettled_apps(), queue);
@@ -176,7 +184,8 @@ impl Controller for Apps {
             rejections.remove(key);
             return;
         };
-        let is_rejection = matches!(&*failure.source, kube::Error::Api(status) if status.code < 500 && status.code != 429);
+        let is_rejection =
+            matches!(&*failure.source, kube::Error::Api(status) if status.code < 500 && status.code != 429);
         if !is_rejection || failure.is_conflict() {
             return;
         }
@@ -194,7 +203,8 @@ impl Apps {
     fn read_caches(&self, key: &ObjectKey, app: Arc<App>) -> Snapshot {
         let caches = &self.caches;
         let uid = object::uid(&app.metadata);
-        let (releases, stale_releases) = of_app(&caches.releases, key).into_iter().partition(|one| one.belongs_to(uid));
+        let (releases, stale_releases) =
+            of_app(&caches.releases, key).into_iter().partition(|one| one.belongs_to(uid));
         let history = History::new(releases, uid);
 
         let mut volumes = of_app(&caches.volumes, key);
@@ -229,10 +239,19 @@ impl Apps {
         }
     }
 
-    fn claims(&self, key: &ObjectKey, history: &History, restores: &[Arc<PersistentVolume>]) -> Vec<Arc<PersistentVolumeClaim>> {
+    fn claims(
+        &self,
+        key: &ObjectKey,
+        history: &History,
+        restores: &[Arc<PersistentVolume>],
+    ) -> Vec<Arc<PersistentVolumeClaim>> {
         let mut claims = BTreeSet::from([names::claim(&key.name)]);
-        claims.extend([history.latest(), history.serving()].into_iter().flatten().filter_map(Release::data_claim));
-        claims.extend(restores.iter().filter_map(|volume| volume.spec.as_ref()?.claim_ref.as_ref()?.name.clone()));
+        claims.extend(
+            [history.latest(), history.serving()].into_iter().flatten().filter_map(Release::data_claim),
+        );
+        claims.extend(
+            restores.iter().filter_map(|volume| volume.spec.as_ref()?.claim_ref.as_ref()?.name.clone()),
+        );
         claims.iter().filter_map(|name| self.caches.claims.get(key.namespace(), name)).collect()
     }
 
@@ -255,7 +274,8 @@ impl Apps {
         routing.ingresses = caches.overlapping_ingresses(&hosts);
         if app.spec.issuer.is_some() {
             let secrets = hosts.iter().map(|host| plan::certificate_secret(app, host));
-            routing.certificates = secrets.filter_map(|name| caches.certificates.get(key.namespace(), &name)).collect();
+            routing.certificates =
+                secrets.filter_map(|name| caches.certificates.get(key.namespace(), &name)).collect();
             routing.events = of_app(&caches.events, key);
         }
         routing
@@ -267,7 +287,8 @@ impl Apps {
         let quotas = quotas.list(&ListParams::default()).await;
         let quotas = quotas.map_err(|error| SnapshotError::read("ResourceQuotas", error))?.items;
 
-        let running: Vec<_> = self.caches.pods.list().into_iter().filter(|pod| !object::is_finished(pod)).collect();
+        let running: Vec<_> =
+            self.caches.pods.list().into_iter().filter(|pod| !object::is_finished(pod)).collect();
         let names: BTreeSet<&str> = snapshot.pods.iter().filter_map(|pod| node_name(pod)).collect();
         let usage = |name: &str| {
             let pods = running.iter().filter(|pod| node_name(pod) == Some(name)).cloned().collect();
@@ -280,19 +301,26 @@ impl Apps {
     async fn read_probe_failure(&self, key: &ObjectKey, pod: &str) -> Result<Option<String>, SnapshotError> {
         let selection = ListParams::default().fields(&format!("involvedObject.name={pod},reason=Unhealthy"));
         let events = Api::<Event>::namespaced(self.client.clone(), &key.namespace).list(&selection).await;
-        let events = events.map_err(|error| SnapshotError::read(format!("the events of pod {pod}"), error))?;
-        let latest = events.into_iter().max_by_key(|event| (event.last_timestamp.clone(), event.metadata.name.clone()));
+        let events =
+            events.map_err(|error| SnapshotError::read(format!("the events of pod {pod}"), error))?;
+        let latest = events
+            .into_iter()
+            .max_by_key(|event| (event.last_timestamp.clone(), event.metadata.name.clone()));
         Ok(latest.and_then(|event| event.message))
     }
 }
 
 /// Whether a trial pod was rejected or cannot be scheduled, and the release has not tried to make room yet.
 fn lacks_room(snapshot: &Snapshot) -> bool {
-    let is_tried = |release: &&Release| release.status.phase == Phase::Trial && release.status.strategy == Strategy::Surge;
+    let is_tried = |release: &&Release| {
+        release.status.phase == Phase::Trial && release.status.strategy == Strategy::Surge
+    };
     let Some(release) = snapshot.history.latest().filter(is_tried) else { return false };
     let name = names::trial_pod(&release.spec.app, release.spec.number);
     match snapshot.pods.iter().find(|pod| object::name(&pod.metadata) == name) {
-        Some(pod) => object::pod_condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False"),
+        Some(pod) => {
+            object::pod_condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False")
+        }
         None => snapshot.rejections.iter().any(|rejection| rejection.name == name),
     }
 }

@@ -89,7 +89,8 @@ impl Reader<'_> {
             variables.extend(self.optional_secret(Some(name)).await?);
         }
         if variables.values().map(|value| value.0.len()).sum::<usize>() > VARIABLES_BYTES_MAX {
-            let message = format!("the Secrets and ConfigMaps are larger than {VARIABLES_BYTES_MAX} bytes in total");
+            let message =
+                format!("the Secrets and ConfigMaps are larger than {VARIABLES_BYTES_MAX} bytes in total");
             return Err(Problem::new(reason::INVALID_SETTINGS, message).into());
         }
         Ok(variables)
@@ -131,11 +132,15 @@ impl Reader<'_> {
         };
         let Some(locked) = spin_application(&manifest) else {
             let annotation = manifest.annotations().as_ref().and_then(|all| all.get(names::CANNOT_SERVE));
-            return Ok(ImageTraits { cannot_serve: annotation.is_some_and(|value| value == "true"), ..ImageTraits::default() });
+            return Ok(ImageTraits {
+                cannot_serve: annotation.is_some_and(|value| value == "true"),
+                ..ImageTraits::default()
+            });
         };
 
         let path = format!("/v2/{}/blobs/{}", image.path(), locked.digest());
-        let text = registry::read(self.client, &path).await?.ok_or_else(|| invalid_image("a layer is missing"))?;
+        let text =
+            registry::read(self.client, &path).await?.ok_or_else(|| invalid_image("a layer is missing"))?;
         let app: LockedApp = serde_json::from_slice(&text).map_err(invalid_image)?;
         let is_http = |trigger: &LockedTrigger| trigger.trigger_type == "http";
         Ok(ImageTraits {
@@ -149,7 +154,8 @@ impl Reader<'_> {
 
 fn require<K>(kind: &str, name: &str, found: kube::Result<Option<K>>) -> Result<K, Error> {
     let found = found.map_err(|error| Error::Read(SnapshotError::read(format!("{kind} {name}"), error)))?;
-    found.ok_or_else(|| Problem::new(reason::SOURCE_NOT_FOUND, format!("{kind} {name} does not exist")).into())
+    found
+        .ok_or_else(|| Problem::new(reason::SOURCE_NOT_FOUND, format!("{kind} {name} does not exist")).into())
 }
 
 fn invalid_image(cause: impl std::fmt::Display) -> Problem {

@@ -47,7 +47,9 @@ pub(crate) async fn list(client: &kube::Client, path: &str, field: &str) -> Resu
         let last = names.last().map_or("", String::as_str);
         if let Some(page) = read(client, &format!("{path}?last={last}")).await? {
             let page: Value = serde_json::from_slice(&page).map_err(|cause| error(path, cause))?;
-            names.extend(page[field].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned));
+            names.extend(
+                page[field].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned),
+            );
         }
         if names.len() == count {
             return Ok(names);

@@ -252,7 +252,8 @@ impl Template {
     /// The value of `healthTimeout`, or its default.
     #[must_use]
     pub fn health_timeout(&self) -> Duration {
-        let default = if self.migrations.is_some() { MIGRATING_HEALTH_TIMEOUT } else { HEALTH_TIMEOUT_DEFAULT };
+        let default =
+            if self.migrations.is_some() { MIGRATING_HEALTH_TIMEOUT } else { HEALTH_TIMEOUT_DEFAULT };
         duration_or(self.health_timeout.as_deref(), default)
     }
 

@@ -48,7 +48,8 @@ pub fn definitions() -> [Value; 2] {
 }
 
 fn definition<K: Resource + JsonSchema>(columns: &[Column], subresources: Value) -> Value {
-    let generator = SchemaSettings::draft07().with(|settings| settings.inline_subschemas = true).into_generator();
+    let generator =
+        SchemaSettings::draft07().with(|settings| settings.inline_subschemas = true).into_generator();
     let mut schema = generator.into_root_schema_for::<K>().to_value();
     make_structural(&mut schema);
 
@@ -132,7 +133,10 @@ mod tests {
     use super::*;
 
     fn check(path: &str, schema: &Value) {
-        assert!(schema["type"].is_string() || schema["x-kubernetes-int-or-string"] == true, "{path}: {schema}");
+        assert!(
+            schema["type"].is_string() || schema["x-kubernetes-int-or-string"] == true,
+            "{path}: {schema}"
+        );
         assert!(schema["enum"].as_array().into_iter().flatten().all(Value::is_string), "{path}: {schema}");
         for (name, field) in schema["properties"].as_object().into_iter().flatten() {
             assert!(field["description"].is_string(), "{path}.{name} has no description");
@@ -145,7 +149,8 @@ mod tests {
 
     #[test]
     fn every_field_has_one_type_and_a_description() {
-        let schemas = definitions().map(|mut one| one["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take());
+        let schemas =
+            definitions().map(|mut one| one["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take());
         schemas.iter().for_each(|schema| check("", schema));
         let spec = &schemas[0]["properties"]["spec"]["properties"];
         assert_eq!(spec["type"]["enum"], json!(["Service", "Worker", "Job"]));
@@ -155,7 +160,11 @@ mod tests {
     fn every_setting_is_a_field() {
         let schema = &definitions()[0]["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
         for setting in crate::settings::ALL {
-            assert!(schema["properties"]["spec"]["properties"][setting.field].is_object(), "{}", setting.field);
+            assert!(
+                schema["properties"]["spec"]["properties"][setting.field].is_object(),
+                "{}",
+                setting.field
+            );
         }
     }
 }

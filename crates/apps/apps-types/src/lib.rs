@@ -24,7 +24,8 @@ pub use history::History;
 pub use release::{ImageTraits, Phase, Release, ReleaseSpec, ReleaseStatus, Strategy};
 pub use run::{Run, RunResult};
 pub use status::{
-    AppStatus, Condition, ConditionStatus, Crash, HostStatus, NodeCounts, RestorePhase, RestoreStatus, ScheduleStatus, condition, reason,
+    AppStatus, Condition, ConditionStatus, Crash, HostStatus, NodeCounts, RestorePhase, RestoreStatus,
+    ScheduleStatus, condition, reason,
 };
 
 /// The API group.

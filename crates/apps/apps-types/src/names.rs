@@ -72,7 +72,9 @@ pub fn owned_metadata(app: &App, name: String) -> ObjectMeta {
 #[must_use]
 pub fn is_from_app(metadata: &ObjectMeta) -> bool {
     object::controller_of(metadata).is_some_and(|owner| {
-        owner.api_version == App::API_VERSION && owner.kind == App::KIND && owner.name == object::name(metadata)
+        owner.api_version == App::API_VERSION
+            && owner.kind == App::KIND
+            && owner.name == object::name(metadata)
     })
 }
 

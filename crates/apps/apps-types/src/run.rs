@@ -56,7 +56,9 @@ impl Run {
             (Some(_), Some(failure)) => (RunResult::Failed, Some(failure.message)),
             (Some(outcome), None) => (RunResult::Failed, outcome.message.clone()),
             // The Job's status does not show that its pod will never start.
-            (None, Some(failure)) if never_starts(failure.reason) => (RunResult::Failed, Some(failure.message)),
+            (None, Some(failure)) if never_starts(failure.reason) => {
+                (RunResult::Failed, Some(failure.message))
+            }
             (None, _) => (RunResult::Running, None),
         };
         Self {

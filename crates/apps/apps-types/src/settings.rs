@@ -156,13 +156,17 @@ impl Setting {
     pub fn texts(&self, value: &Value) -> Vec<String> {
         let text = |value: &Value| match value {
             Value::String(text) => text.clone(),
-            Value::Object(_) => serde_json::from_value::<Schedule>(value.clone()).unwrap_or_default().to_string(),
+            Value::Object(_) => {
+                serde_json::from_value::<Schedule>(value.clone()).unwrap_or_default().to_string()
+            }
             other => other.to_string(),
         };
         match value {
             Value::Null => Vec::new(),
             Value::Array(items) => items.iter().map(text).collect(),
-            Value::Object(pairs) => pairs.iter().map(|(name, value)| format!("{name}={}", text(value))).collect(),
+            Value::Object(pairs) => {
+                pairs.iter().map(|(name, value)| format!("{name}={}", text(value))).collect()
+            }
             single => vec![text(single)],
         }
     }
@@ -184,7 +188,9 @@ impl Setting {
             }
             _ if texts.len() > 1 => Err(invalid(&texts[1], "only one value")),
             Shape::Text => Ok(first.into()),
-            Shape::Boolean => first.parse::<bool>().map(Value::from).map_err(|_| invalid(first, "true or false")),
+            Shape::Boolean => {
+                first.parse::<bool>().map(Value::from).map_err(|_| invalid(first, "true or false"))
+            }
             Shape::Number(max) => match first.parse::<u32>() {
                 Ok(number) if (1..=max).contains(&number) => Ok(number.into()),
                 _ => Err(invalid(first, &format!("a number from 1 to {max}"))),
@@ -216,7 +222,8 @@ impl Change {
             Some((name, item)) => (name, Some(item.to_owned())),
             None => (text, None),
         };
-        let setting = find(name).ok_or_else(|| InvalidSetting::new("unset", text, "the name of a setting"))?;
+        let setting =
+            find(name).ok_or_else(|| InvalidSetting::new("unset", text, "the name of a setting"))?;
         if item.is_some() && !setting.has_items() {
             return Err(InvalidSetting::new("unset", text, format!("{name} without a value")));
         }
@@ -241,14 +248,16 @@ impl Change {
     pub fn starts_no_release(&self) -> bool {
         const FIELDS: [&str; 7] =
             ["hosts", "issuer", "replicas", "scaleToZero", "maxReplicas", "targetCpu", "schedules"];
-        let mut named = self.set.iter().map(|entry| entry.0).chain(self.unset.iter().map(|entry| entry.0)).peekable();
+        let mut named =
+            self.set.iter().map(|entry| entry.0).chain(self.unset.iter().map(|entry| entry.0)).peekable();
         named.peek().is_some() && named.all(|setting| FIELDS.contains(&setting.field))
     }
 
     /// The names and values of the query parameters.
     #[must_use]
     pub fn parameters(&self) -> Vec<(&'static str, String)> {
-        let mut parameters: Vec<_> = self.set.iter().map(|(setting, text)| (setting.parameter, text.clone())).collect();
+        let mut parameters: Vec<_> =
+            self.set.iter().map(|(setting, text)| (setting.parameter, text.clone())).collect();
         for (setting, item) in &self.unset {
             let item = item.as_ref().map(|item| format!(":{item}")).unwrap_or_default();
             parameters.push(("unset", format!("{}{item}", setting.parameter)));
@@ -268,7 +277,10 @@ impl Change {
             if !texts.is_empty() {
                 // `kubectl scale` can set a value that the parameter does not accept.
                 let is_zero = setting.field == "replicas" && !self.sets(setting) && texts == ["0"];
-                fields.insert(setting.field.to_owned(), if is_zero { 0.into() } else { setting.value(&texts)? });
+                fields.insert(
+                    setting.field.to_owned(),
+                    if is_zero { 0.into() } else { setting.value(&texts)? },
+                );
             }
         }
         let mut changed: AppSpec = serde_json::from_value(fields.into())
@@ -277,7 +289,11 @@ impl Change {
         // The application still needs its data after the setting that implied the volume is removed.
         let template = &mut changed.template;
         let had_implied_volume = spec.template.has_database() && !spec.template.names_storage();
-        if had_implied_volume && !template.has_database() && !template.names_storage() && !self.unsets("volume") {
+        if had_implied_volume
+            && !template.has_database()
+            && !template.names_storage()
+            && !self.unsets("volume")
+        {
             template.volume = Some(VOLUME_DEFAULT.to_owned());
         }
         // A limit has no meaning after the last autoscaler is removed.
@@ -346,7 +362,9 @@ pub(crate) mod tests {
 
     #[test]
     fn settings_survive_conversion_to_text() {
-        let spec = spec("env=A=b=c&env=B=&arg=&arg=-v&arg=-v&port=81&issuer=acme&spa=true&schedule=@daily /a").unwrap();
+        let spec =
+            spec("env=A=b=c&env=B=&arg=&arg=-v&arg=-v&port=81&issuer=acme&spa=true&schedule=@daily /a")
+                .unwrap();
         assert_eq!(spec.template.env["A"], "b=c");
         assert_eq!(spec.template.args, ["", "-v", "-v"]);
         let change = Change { set: list(&spec), unset: Vec::new() };

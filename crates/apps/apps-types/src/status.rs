@@ -289,6 +289,8 @@ impl HostStatus {
     /// Whether a gateway routes the host to the application.
     #[must_use]
     pub fn is_routed(&self) -> bool {
-        self.conditions.iter().any(|one| one.type_ == condition::ROUTED && one.status == ConditionStatus::True)
+        self.conditions
+            .iter()
+            .any(|one| one.type_ == condition::ROUTED && one.status == ConditionStatus::True)
     }
 }

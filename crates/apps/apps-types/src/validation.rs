@@ -34,8 +34,16 @@ const UNHEALTHY_TIMEOUTS: RangeInclusive<Duration> = SECOND..=Duration::from_sec
 const DRAIN_TIMEOUTS: RangeInclusive<Duration> = SECOND..=Duration::from_secs(20 * 60);
 
 /// The fields that only a service can have.
-const SERVICE_FIELDS: [&str; 8] =
-    ["hosts", "issuer", "port", "scaleToZero", "healthPath", "unhealthyTimeout", "requestsPerInstance", "spa"];
+const SERVICE_FIELDS: [&str; 8] = [
+    "hosts",
+    "issuer",
+    "port",
+    "scaleToZero",
+    "healthPath",
+    "unhealthyTimeout",
+    "requestsPerInstance",
+    "spa",
+];
 /// The fields that need a number of replicas.
 const REPLICA_FIELDS: [&str; 4] = ["replicas", "scaleToZero", "maxReplicas", "targetCpu"];
 
@@ -133,7 +141,12 @@ fn validate_program(template: &Template) -> Result {
     check("serviceAccount", &template.service_account, "the name of a ServiceAccount", is_name)?;
     check("healthPath", &template.health_path, "a percent-encoded path such as /healthz", is_path)?;
     check("healthTimeout", &template.health_timeout, "a duration from 1s to 10m", within(HEALTH_TIMEOUTS))?;
-    check("unhealthyTimeout", &template.unhealthy_timeout, "a duration from 1s to 24h", within(UNHEALTHY_TIMEOUTS))?;
+    check(
+        "unhealthyTimeout",
+        &template.unhealthy_timeout,
+        "a duration from 1s to 24h",
+        within(UNHEALTHY_TIMEOUTS),
+    )?;
     check("drainTimeout", &template.drain_timeout, "a duration from 1s to 20m", within(DRAIN_TIMEOUTS))?;
     let expected = "an annotation that is not reserved for Coracle or Kubernetes";
     check("podAnnotations", template.pod_annotations.keys(), expected, is_allowed_annotation)
@@ -154,7 +167,9 @@ fn validate_storage(template: &Template) -> Result {
     let stays_inside = |path: &str| !path.is_empty() && path.split('/').all(|segment| segment != "..");
     check("volume", &template.volume, "a size of at least 1Mi, such as 1Gi", at_least("1Mi"))?;
     check("volumeClaim", &template.volume_claim, "the name of a PersistentVolumeClaim", is_name)?;
-    check("hostPath", &template.host_path, "an absolute path", |path| path.starts_with('/') && stays_inside(path))?;
+    check("hostPath", &template.host_path, "an absolute path", |path| {
+        path.starts_with('/') && stays_inside(path)
+    })?;
     check("sqlite", &template.sqlite, "a database label such as default", |text| {
         (1..=63).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -209,7 +224,11 @@ fn validate_combination(spec: &AppSpec, app_type: AppType) -> Result {
         forbid(spec, &REPLICA_FIELDS, "no value, because eachNode determines the number of pods")?;
         forbid(spec, &["volume", "volumeClaim"], "hostPath instead, because a volume is on only one node")?;
         if template.host_path.is_none() {
-            forbid(spec, &["sqlite", "migrations"], "hostPath as well, because each node needs its own database")?;
+            forbid(
+                spec,
+                &["sqlite", "migrations"],
+                "hostPath as well, because each node needs its own database",
+            )?;
         }
     }
     if template.volume.is_some() {

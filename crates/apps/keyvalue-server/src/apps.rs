@@ -16,7 +16,11 @@ use super::{Failure, KeyValueApi, VISITED_KEY_BYTES};
 const STORES_PER_PAGE: usize = 32;
 
 impl KeyValues for KeyValueApi {
-    fn execute<'a>(&'a self, id: &'a AppId, request: KeyValueRequest) -> BoxFuture<'a, Result<KeyValueResponse, Status>> {
+    fn execute<'a>(
+        &'a self,
+        id: &'a AppId,
+        request: KeyValueRequest,
+    ) -> BoxFuture<'a, Result<KeyValueResponse, Status>> {
         async move {
             let owner = self.owner(id.namespace(), id.name().to_owned()).await.map_err(to_status)?;
             self.execute_for(owner, request).await.map_err(to_status)
@@ -34,11 +38,7 @@ impl KeyValues for KeyValueApi {
 }
 
 impl KeyValueApi {
-    async fn execute_for(
-        &self,
-        owner: Owner,
-        request: KeyValueRequest,
-    ) -> Result<KeyValueResponse, Failure> {
+    async fn execute_for(&self, owner: Owner, request: KeyValueRequest) -> Result<KeyValueResponse, Failure> {
         let KeyValueRequest { store, key, operation, runtime_config, is_node_local } = request;
         let operation = match operation {
             KeyValueOperation::ListStores => return self.list_stores(&owner, store).await,

@@ -18,8 +18,8 @@ use crate::blobs::{BLOB_AGE_MIN, Blobs};
 use crate::garbage;
 use crate::metadata::{MetadataStore, link_keys};
 use crate::response::{HandlerResult, RegistryError, empty};
-use crate::uploads::parameter;
 use crate::route::{ManifestReference, Repository, Route};
+use crate::uploads::parameter;
 
 /// Where the API is served.
 const PREFIX: &str = "/v2";
@@ -171,7 +171,8 @@ impl Service {
             Route::Catalog if is_read => self.catalog(&parts).await,
             Route::Tags(repository) if is_read => self.list_tags(&repository, &parts).await,
             Route::Manifest(repository, ManifestReference::Tag(tag))
-                if parts.method == Method::DELETE && parameter(&parts, "prune").as_deref() == Some("true") =>
+                if parts.method == Method::DELETE
+                    && parameter(&parts, "prune").as_deref() == Some("true") =>
             {
                 self.prune(&repository, &tag, &parts).await
             }

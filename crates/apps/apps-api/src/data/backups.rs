@@ -77,7 +77,9 @@ pub(crate) async fn authorized_claim(caller: &Caller<'_>, id: &AppId) -> Result<
     let mut app = privileged.get::<App>(id).await?.unwrap_or_default();
     app.metadata.name = Some(id.name.clone());
     let name = app.status.volume_claim.clone().unwrap_or_else(|| names::claim(&id.name));
-    if let Some(claim) = volume::read::<PersistentVolumeClaim>(&privileged, Some(&id.namespace), &name).await? {
+    if let Some(claim) =
+        volume::read::<PersistentVolumeClaim>(&privileged, Some(&id.namespace), &name).await?
+    {
         volume::check_access(&app, &claim)?;
     }
     Ok(name)

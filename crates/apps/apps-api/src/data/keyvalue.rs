@@ -17,7 +17,11 @@ use crate::{application, request};
 /// The cluster's key-value stores. Callers must have authorized the request.
 pub trait KeyValues: Send + Sync {
     /// Executes a request on an application's stores, within the namespace's quotas.
-    fn execute<'a>(&'a self, id: &'a AppId, request: KeyValueRequest) -> BoxFuture<'a, Result<KeyValueResponse, Status>>;
+    fn execute<'a>(
+        &'a self,
+        id: &'a AppId,
+        request: KeyValueRequest,
+    ) -> BoxFuture<'a, Result<KeyValueResponse, Status>>;
 
     /// Deletes the stores under the application's name, and returns whether there were any. Shared ones remain.
     fn delete_all<'a>(&'a self, id: &'a AppId) -> BoxFuture<'a, Result<bool, Status>>;

@@ -19,11 +19,16 @@ use crate::id::AppId;
 
 /// Deletes the application's own claim, the volumes that its restores have left, and its key-value stores. Returns
 /// whether there were any.
-pub(crate) async fn delete(privileged: &Client, key_values: &dyn KeyValues, id: &AppId) -> Result<bool, Status> {
+pub(crate) async fn delete(
+    privileged: &Client,
+    key_values: &dyn KeyValues,
+    id: &AppId,
+) -> Result<bool, Status> {
     let name = names::claim(&id.name);
     let path = named_path::<PersistentVolumeClaim>(id, &name);
     let claim = privileged.read::<PersistentVolumeClaim>(&path).await?;
-    let own = claim.as_ref().filter(|claim| object::label(&claim.metadata, names::APP_LABEL) == Some(&id.name));
+    let own =
+        claim.as_ref().filter(|claim| object::label(&claim.metadata, names::APP_LABEL) == Some(&id.name));
     if claim.is_none() || own.is_some() {
         restore::delete_copies(privileged, &id.namespace, &name).await?;
     }
@@ -34,10 +39,15 @@ pub(crate) async fn delete(privileged: &Client, key_values: &dyn KeyValues, id: 
 }
 
 /// Reads a release's copy of the file that configures its key-value stores and databases; `None` if it has none.
-async fn runtime_config(privileged: &Client, id: &AppId, release: &Release) -> Result<Option<Vec<u8>>, Status> {
+async fn runtime_config(
+    privileged: &Client,
+    id: &AppId,
+    release: &Release,
+) -> Result<Option<Vec<u8>>, Status> {
     let Some(name) = &release.spec.runtime_config_copy else { return Ok(None) };
     let secret = privileged.read::<Secret>(&named_path::<Secret>(id, name)).await?;
     let file = secret.and_then(|secret| secret.data?.remove(names::RUNTIME_CONFIG_KEY));
-    let missing = || volume::conflict(format!("the Secret {name} with the runtime configuration was deleted"));
+    let missing =
+        || volume::conflict(format!("the Secret {name} with the runtime configuration was deleted"));
     Ok(Some(file.ok_or_else(missing)?.0))
 }

@@ -126,15 +126,22 @@ async fn settled_app(privileged: &Client, id: &AppId) -> Result<App, Status> {
     Ok(app)
 }
 
-async fn send(privileged: &Client, app: &App, database: Option<String>, action: Action<'_>) -> Result<Body, Status> {
+async fn send(
+    privileged: &Client,
+    app: &App,
+    database: Option<String>,
+    action: Action<'_>,
+) -> Result<Body, Status> {
     let claim = volume::claim(privileged, app).await?;
     let mut path = format!("{}/sql", AppVolume::bound_to(privileged, &claim).await?.proxy_path());
     let release = application::current_release(privileged, app).await?;
 
-    let database = database.as_deref().or(release.spec.template.sqlite.as_deref()).unwrap_or(DEFAULT_DATABASE);
+    let database =
+        database.as_deref().or(release.spec.template.sqlite.as_deref()).unwrap_or(DEFAULT_DATABASE);
     let mut command = Command { database, config: None, mounts: vec![(names::DATA_PATH, Some(""))], action };
     if let Some(file) = super::runtime_config(privileged, &AppId::of(app), &release).await? {
-        let text = String::from_utf8(file).map_err(|_| conflict(format!("invalid {}: expected UTF-8", names::RUNTIME_CONFIG_KEY)));
+        let text = String::from_utf8(file)
+            .map_err(|_| conflict(format!("invalid {}: expected UTF-8", names::RUNTIME_CONFIG_KEY)));
         command.config = Some(text?);
         command.mounts.push((names::RUNTIME_CONFIG_PATH, None));
     } else {

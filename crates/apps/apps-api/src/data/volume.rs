@@ -48,7 +48,8 @@ pub(crate) async fn claim(client: &Client, app: &App) -> Result<PersistentVolume
     let name = app.status.volume_claim.as_deref();
     let name = name.ok_or_else(|| conflict(format!("application {:?} has no volume", id.name)))?;
     let claim = read(client, Some(&id.namespace), name).await?;
-    let claim: PersistentVolumeClaim = claim.ok_or_else(|| conflict(format!("PersistentVolumeClaim {name:?} does not exist")))?;
+    let claim: PersistentVolumeClaim =
+        claim.ok_or_else(|| conflict(format!("PersistentVolumeClaim {name:?} does not exist")))?;
     check_access(app, &claim).map(|()| claim)
 }
 

@@ -67,7 +67,12 @@ pub(crate) struct Written {
 }
 
 /// Applies an edit to the current App, and repeats that if the App changes in between.
-pub(crate) async fn write(caller: &Caller<'_>, id: &AppId, mut edit: Edit, is_dry_run: bool) -> Result<Written, Status> {
+pub(crate) async fn write(
+    caller: &Caller<'_>,
+    id: &AppId,
+    mut edit: Edit,
+    is_dry_run: bool,
+) -> Result<Written, Status> {
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     let mut attempts = 1;
     loop {
@@ -81,10 +86,16 @@ pub(crate) async fn write(caller: &Caller<'_>, id: &AppId, mut edit: Edit, is_dr
 
 /// Whether another request has created or changed the App since it was read.
 fn is_race(status: &Status) -> bool {
-    status.code == 409 && status.details.as_ref().is_some_and(|details| details.group == coracle_apps_types::GROUP)
+    status.code == 409
+        && status.details.as_ref().is_some_and(|details| details.group == coracle_apps_types::GROUP)
 }
 
-async fn attempt(caller: &Caller<'_>, id: &AppId, edit: &mut Edit, is_dry_run: bool) -> Result<Written, Status> {
+async fn attempt(
+    caller: &Caller<'_>,
+    id: &AppId,
+    edit: &mut Edit,
+    is_dry_run: bool,
+) -> Result<Written, Status> {
     let mut current = caller.privileged().get::<App>(id).await?;
     if current.as_ref().is_some_and(|app| object::is_deleting(&app.metadata)) {
         return Err(Status::failure(409, "Conflict", format!("application {} is being deleted", id.name)));
@@ -98,7 +109,9 @@ async fn attempt(caller: &Caller<'_>, id: &AppId, edit: &mut Edit, is_dry_run: b
 
     let mut warnings = Vec::new();
     let spec = match edit {
-        Edit::Update(update) => update.prepare(caller, id, current.as_ref(), is_dry_run, &mut warnings).await?,
+        Edit::Update(update) => {
+            update.prepare(caller, id, current.as_ref(), is_dry_run, &mut warnings).await?
+        }
         Edit::Secrets(changes) => {
             // The Secret needs an owner, so secrets that are set before the first deployment create the App.
             let app = match current.take() {
@@ -107,7 +120,9 @@ async fn attempt(caller: &Caller<'_>, id: &AppId, edit: &mut Edit, is_dry_run: b
             };
             secrets::prepare(caller, current.insert(app), changes).await?
         }
-        Edit::Rollback(number) => roll_back(caller, current.as_ref().ok_or_else(|| not_found(id))?, *number).await?,
+        Edit::Rollback(number) => {
+            roll_back(caller, current.as_ref().ok_or_else(|| not_found(id))?, *number).await?
+        }
         Edit::Restart => {
             let app = current.as_ref().ok_or_else(|| not_found(id))?;
             AppSpec { restarted_at: Some(jiff::Timestamp::now().to_string()), ..app.spec.clone() }
@@ -127,21 +142,37 @@ async fn roll_back(caller: &Caller<'_>, app: &App, number: Option<u32>) -> Resul
         None => history.previous(),
     };
     let target = target.ok_or_else(|| {
-        let missing = number.map_or("previous release that served".to_owned(), |number| format!("release {number}"));
-        Status::failure(404, "NotFound", format!("application {} has no {missing}", object::name(&app.metadata)))
+        let missing =
+            number.map_or("previous release that served".to_owned(), |number| format!("release {number}"));
+        Status::failure(
+            404,
+            "NotFound",
+            format!("application {} has no {missing}", object::name(&app.metadata)),
+        )
     })?;
     if !target.has_served() {
-        return Err(crate::query::invalid("release", &target.spec.number.to_string(), "a release that has served"));
+        return Err(crate::query::invalid(
+            "release",
+            &target.spec.number.to_string(),
+            "a release that has served",
+        ));
     }
 
     let mut spec = AppSpec { template: target.rollback_template(), ..app.spec.clone() };
     update::retry_if_failed(&mut spec.template, app);
-    coracle_apps_types::validation::validate_for_image(&spec, target.spec.traits).map_err(|error| invalid_setting(&error))?;
+    coracle_apps_types::validation::validate_for_image(&spec, target.spec.traits)
+        .map_err(|error| invalid_setting(&error))?;
     Ok(spec)
 }
 
 /// Creates the App, or replaces the spec of exactly this version of it.
-async fn save(caller: &Caller<'_>, id: &AppId, current: Option<&App>, spec: AppSpec, is_dry_run: bool) -> Result<App, Status> {
+async fn save(
+    caller: &Caller<'_>,
+    id: &AppId,
+    current: Option<&App>,
+    spec: AppSpec,
+    is_dry_run: bool,
+) -> Result<App, Status> {
     let query = if is_dry_run { "?fieldManager=coracle-run&dryRun=All" } else { "?fieldManager=coracle-run" };
     let (request, body) = match current {
         Some(app) => {
@@ -169,7 +200,8 @@ async fn new_app(caller: &Caller<'_>, id: &AppId, spec: AppSpec) -> Result<App, 
     }
 
     let mut app = App { spec, ..App::default() };
-    app.metadata = ObjectMeta { name: Some(id.name.clone()), namespace: Some(id.namespace.clone()), ..app.metadata };
+    app.metadata =
+        ObjectMeta { name: Some(id.name.clone()), namespace: Some(id.namespace.clone()), ..app.metadata };
     if client_location::is_remote(caller).await? {
         app.metadata.annotations = Some([(names::REMOTE_CLIENT.to_owned(), "true".to_owned())].into());
     }

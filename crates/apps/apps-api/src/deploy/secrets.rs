@@ -31,8 +31,9 @@ pub(crate) struct SecretChanges {
 pub(crate) async fn read_changes(body: &mut Body) -> Result<SecretChanges, Status> {
     let body = request::read_body(body).await?;
     // The parser's message could contain a value.
-    let values: BTreeMap<String, Option<String>> = serde_json::from_slice(&body)
-        .map_err(|_| Status::bad_request("invalid secrets: expected a JSON object with strings or null as values"))?;
+    let values: BTreeMap<String, Option<String>> = serde_json::from_slice(&body).map_err(|_| {
+        Status::bad_request("invalid secrets: expected a JSON object with strings or null as values")
+    })?;
     match values.keys().find(|name| !is_variable_name(name)) {
         Some(name) => Err(invalid("variable name", name, "letters, digits, underscores, dashes and dots")),
         None => Ok(SecretChanges { values, created: None }),
@@ -40,7 +41,11 @@ pub(crate) async fn read_changes(body: &mut Body) -> Result<SecretChanges, Statu
 }
 
 /// Returns the spec with the changed variables, whose Secret now exists.
-pub(super) async fn prepare(caller: &Client, app: &App, changes: &mut SecretChanges) -> Result<AppSpec, Status> {
+pub(super) async fn prepare(
+    caller: &Client,
+    app: &App,
+    changes: &mut SecretChanges,
+) -> Result<AppSpec, Status> {
     let id = AppId::of(app);
     let privileged = caller.privileged();
     let mut spec = application::base_spec(caller, app).await?;
@@ -48,7 +53,8 @@ pub(super) async fn prepare(caller: &Client, app: &App, changes: &mut SecretChan
         Some(name) => privileged.read::<Secret>(&named_path::<Secret>(&id, name)).await?,
         None => None,
     };
-    let current = current.filter(|secret| object::is_controlled_by(&secret.metadata, object::uid(&app.metadata)));
+    let current =
+        current.filter(|secret| object::is_controlled_by(&secret.metadata, object::uid(&app.metadata)));
 
     let mut data = current.as_ref().and_then(|secret| secret.data.clone()).unwrap_or_default();
     for (name, value) in &changes.values {
@@ -60,12 +66,17 @@ pub(super) async fn prepare(caller: &Client, app: &App, changes: &mut SecretChan
     check_names(&spec.template, data.keys())?;
 
     let mut known = current.iter().chain(changes.created.as_deref());
-    let same = known.find(|secret| secret.data.as_ref() == Some(&data)).and_then(|secret| secret.metadata.name.clone());
+    let same = known
+        .find(|secret| secret.data.as_ref() == Some(&data))
+        .and_then(|secret| secret.metadata.name.clone());
     spec.template.secret_variables = match same {
         None if !data.is_empty() => {
             let name = format!("{}-secrets-{:08x}", id.name, rand::random::<u32>());
             let mut metadata = names::owned_metadata(app, name.clone());
-            metadata.labels.get_or_insert_default().insert(names::VARIABLES_LABEL.to_owned(), "true".to_owned());
+            metadata
+                .labels
+                .get_or_insert_default()
+                .insert(names::VARIABLES_LABEL.to_owned(), "true".to_owned());
             let secret = Secret { metadata, immutable: Some(true), data: Some(data), ..Secret::default() };
             changes.created = Some(Box::new(privileged.create(&id, &secret).await?));
             Some(name)
@@ -77,9 +88,14 @@ pub(super) async fn prepare(caller: &Client, app: &App, changes: &mut SecretChan
 }
 
 /// 400 if a variable would hide a secret, which would happen without any sign.
-pub(super) fn check_names<'a>(template: &Template, mut secrets: impl Iterator<Item = &'a String>) -> Result<(), Status> {
+pub(super) fn check_names<'a>(
+    template: &Template,
+    mut secrets: impl Iterator<Item = &'a String>,
+) -> Result<(), Status> {
     match secrets.find(|name| template.env.contains_key(*name)) {
-        Some(name) => Err(Status::bad_request(format!("{name} cannot be both a variable and a secret: unset it first"))),
+        Some(name) => {
+            Err(Status::bad_request(format!("{name} cannot be both a variable and a secret: unset it first")))
+        }
         None => Ok(()),
     }
 }

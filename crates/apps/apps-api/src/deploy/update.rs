@@ -99,7 +99,9 @@ impl Update {
             (Some(package), _) => Some(package.traits),
             (None, Some(app)) if self.image.is_none() => {
                 let release = application::release(client, app, app.status.serving_release).await?;
-                release.filter(|release| release.image() == spec.template.image).map(|release| release.spec.traits)
+                release
+                    .filter(|release| release.image() == spec.template.image)
+                    .map(|release| release.spec.traits)
             }
             // The controller reads what other images declare.
             (None, _) => None,
@@ -112,7 +114,11 @@ impl Update {
         if let (Some(package), Some(path)) = (&self.package, &spec.template.migrations)
             && !package.has_directory(&names::image_path(path))
         {
-            return Err(invalid_setting(&InvalidSetting::new("migrations", path, "a directory in the uploaded files")));
+            return Err(invalid_setting(&InvalidSetting::new(
+                "migrations",
+                path,
+                "a directory in the uploaded files",
+            )));
         }
         let secret_names = current.map_or(&[][..], |app| &app.status.secret_names);
         super::secrets::check_names(&spec.template, secret_names.iter())
@@ -130,7 +136,10 @@ impl Update {
             }
         }
         if self.starts_no_release() && before.first() != after.first() {
-            warnings.push("running pods keep their value of CORACLE_APP_URL until the next restart or release".to_owned());
+            warnings.push(
+                "running pods keep their value of CORACLE_APP_URL until the next restart or release"
+                    .to_owned(),
+            );
         }
 
         let has_volume = |template: &Template| template.names_storage() || template.has_database();
@@ -138,17 +147,29 @@ impl Update {
         let keeps_volume = has_volume(&spec.template) || declares_database;
         if (base.template.volume.is_some() || base.template.has_database()) && !keeps_volume {
             let claim = names::claim(&id.name);
-            warnings.push(format!("this release has no volume; the data remains in PersistentVolumeClaim {claim}"));
+            warnings.push(format!(
+                "this release has no volume; the data remains in PersistentVolumeClaim {claim}"
+            ));
         }
-        if keeps_volume && self.package.as_ref().is_some_and(|package| package.has_directory(names::DATA_PATH)) {
-            warnings.push(format!("the volume at {} hides the uploaded files in that directory", names::DATA_PATH));
+        if keeps_volume
+            && self.package.as_ref().is_some_and(|package| package.has_directory(names::DATA_PATH))
+        {
+            warnings.push(format!(
+                "the volume at {} hides the uploaded files in that directory",
+                names::DATA_PATH
+            ));
         }
         warnings
     }
 }
 
 /// Makes a template pick up the current image, Secrets and ConfigMaps. 400 if one of the latter does not exist.
-pub(super) async fn refresh(privileged: &Client, id: &AppId, template: &mut Template, current: Option<&App>) -> Result<(), Status> {
+pub(super) async fn refresh(
+    privileged: &Client,
+    id: &AppId,
+    template: &mut Template,
+    current: Option<&App>,
+) -> Result<(), Status> {
     let mut versions = vec![image_version(privileged, &template.image).await?];
     let secrets = template.secrets.iter().map(|name| ("secrets", name));
     for (field, name) in secrets.chain(template.runtime_config.iter().map(|name| ("runtimeConfig", name))) {
@@ -179,7 +200,10 @@ pub(super) fn retry_if_failed(template: &mut Template, app: &App) {
 
 /// Changes whenever the image may have.
 async fn image_version(privileged: &Client, image: &str) -> Result<String, Status> {
-    let tagged = image.parse::<Reference>().ok().filter(|image| image.digest().is_none() && !builtin::is_builtin(image));
+    let tagged = image
+        .parse::<Reference>()
+        .ok()
+        .filter(|image| image.digest().is_none() && !builtin::is_builtin(image));
     let Some(tagged) = tagged else { return Ok(String::new()) };
     if tagged.domain() == CLUSTER_REGISTRY {
         let path = format!("/v2/{}/manifests/{}", tagged.path(), tagged.tag().unwrap_or("latest"));
@@ -193,7 +217,12 @@ async fn image_version(privileged: &Client, image: &str) -> Result<String, Statu
     Ok(jiff::Timestamp::now().to_string())
 }
 
-async fn version<K: k8s_openapi::Resource>(privileged: &Client, id: &AppId, field: &'static str, name: &str) -> Result<String, Status> {
+async fn version<K: k8s_openapi::Resource>(
+    privileged: &Client,
+    id: &AppId,
+    field: &'static str,
+    name: &str,
+) -> Result<String, Status> {
     match privileged.read::<PartialObjectMeta>(&named_path::<K>(id, name)).await? {
         Some(found) => Ok(found.metadata.resource_version.unwrap_or_default()),
         None => {

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_apps_types::{ImageTraits, names};
 use coracle_hint::Message;
-use coracle_images::{AppImage, AppKind, Digest, ModuleInfo, PackError, describe_module_limit, embedded, media, module_bytes_max};
+use coracle_images::{
+    AppImage, AppKind, Digest, ModuleInfo, PackError, describe_module_limit, embedded, media,
+    module_bytes_max,
+};
 use coracle_util::fair::{Quota, Share, Turns};
 use coracle_util::lru::{self, LruCache};
 use futures::future::try_join_all;
@@ -179,7 +182,8 @@ impl Uploads {
             return Ok(*can_serve);
         }
         caller.server.validate(module.clone()).await?;
-        let info = tokio::task::spawn_blocking(move || ModuleInfo::of(&module)).await.map_err(Status::internal)?;
+        let info =
+            tokio::task::spawn_blocking(move || ModuleInfo::of(&module)).await.map_err(Status::internal)?;
         let can_serve = info.map_or(true, |info| caller.server.describe(&info)["canServe"] != false);
         self.valid.lock().insert(*digest, can_serve);
         Ok(can_serve)
@@ -235,7 +239,10 @@ impl Package {
         }
         let tag = names::upload_tag(&self.app.digest().to_hex());
         let request = Request::put(format!("{repository}/manifests/{tag}"));
-        client.send(request.header(CONTENT_TYPE, media::MANIFEST), self.app.manifest.clone().into()).await.map(drop)
+        client
+            .send(request.header(CONTENT_TYPE, media::MANIFEST), self.app.manifest.clone().into())
+            .await
+            .map(drop)
     }
 }
 

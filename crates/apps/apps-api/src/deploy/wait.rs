@@ -42,7 +42,11 @@ pub(crate) struct Watch {
 ///
 /// # Errors
 /// 422 if the release fails, 409 if it is superseded or deleted, and 504 after the time limit.
-pub(crate) async fn after_edit(caller: &Caller<'_>, written: Written, limit: Option<Duration>) -> Result<Application, Status> {
+pub(crate) async fn after_edit(
+    caller: &Caller<'_>,
+    written: Written,
+    limit: Option<Duration>,
+) -> Result<Application, Status> {
     let Written { app, starts_no_release, warnings, .. } = written;
     let template = app.spec.template.clone();
     let mut watch = Watch::start(caller, app);
@@ -129,7 +133,9 @@ impl Watch {
             Event::Init => self.is_listed = false,
             Event::InitDone if self.is_listed => {}
             Event::InitDone | Event::Delete(_) => return Err(deleted()),
-            Event::InitApply(app) | Event::Apply(app) if app.metadata.uid != self.app.metadata.uid => return Err(deleted()),
+            Event::InitApply(app) | Event::Apply(app) if app.metadata.uid != self.app.metadata.uid => {
+                return Err(deleted());
+            }
             Event::InitApply(app) | Event::Apply(app) => {
                 self.is_listed = true;
                 if app.metadata.generation >= self.app.metadata.generation {
@@ -151,7 +157,8 @@ impl Watch {
                 (Some(number), _) => return Ok(number),
                 (None, _) if self.app.spec.template.image.is_empty() => return Ok(0),
                 (None, _) if has_failed(&self.app) => {
-                    let message = status.condition(condition::RELEASED).map_or("", |released| &released.message);
+                    let message =
+                        status.condition(condition::RELEASED).map_or("", |released| &released.message);
                     return Err(failed(format!("failed to create a release: {message}")));
                 }
                 (None, _) => {}
@@ -173,7 +180,8 @@ impl Watch {
 
     /// Waits for the outcome of a release. Returns `false` if there will be none until a user acts.
     async fn until_released(&mut self, number: u32) -> Result<bool, Status> {
-        let superseded = || Status::failure(409, "Conflict", format!("release {number} was superseded by a later one"));
+        let superseded =
+            || Status::failure(409, "Conflict", format!("release {number} was superseded by a later one"));
         loop {
             let status = &self.app.status;
             if status.serving_release == Some(number) {
@@ -182,7 +190,8 @@ impl Watch {
             if number == 0 {
                 return Ok(false);
             }
-            let is_described = status.release == Some(number) && status.released() == ConditionStatus::Unknown;
+            let is_described =
+                status.release == Some(number) && status.released() == ConditionStatus::Unknown;
             if is_described && self.app.spec.suspend {
                 return Ok(false);
             }
@@ -191,11 +200,14 @@ impl Watch {
                 let release = release.ok_or_else(superseded)?;
                 match release.status.phase {
                     // A later release is serving, or the App's status is about to show this one.
-                    Phase::Serving | Phase::Retired if status.serving_release > Some(number) => return Ok(true),
+                    Phase::Serving | Phase::Retired if status.serving_release > Some(number) => {
+                        return Ok(true);
+                    }
                     Phase::Failed if status.release >= Some(number) || status.release.is_none() => {
                         let message = release.status.message.unwrap_or_default();
                         let cause = release.status.reason.unwrap_or_default();
-                        return Err(failed(format!("release {number} failed: {message}")).with_cause(&cause, message, ""));
+                        return Err(failed(format!("release {number} failed: {message}"))
+                            .with_cause(&cause, message, ""));
                     }
                     Phase::Superseded => return Err(superseded()),
                     _ => {}
@@ -229,14 +241,18 @@ impl Watch {
     }
 
     fn availability(&self) -> Availability {
-        let Some(available) = self.app.status.condition(condition::AVAILABLE).filter(|_| is_observed(&self.app)) else {
+        let Some(available) =
+            self.app.status.condition(condition::AVAILABLE).filter(|_| is_observed(&self.app))
+        else {
             return Availability::Pending;
         };
         match available.reason.as_str() {
             reason::SUSPENDED => return Availability::Stopped,
             _ if available.status == ConditionStatus::True => {}
             reason::NODE_OFFLINE => return Availability::Troubled(Ok(available.message.clone())),
-            code if is_in_progress(code) || code == FailureReason::RegistryUnavailable.as_str() => return Availability::Pending,
+            code if is_in_progress(code) || code == FailureReason::RegistryUnavailable.as_str() => {
+                return Availability::Pending;
+            }
             _ => return Availability::Troubled(Err(failed(available.message.clone()))),
         }
         if let Some(missing) = self.host_conditions().find(|one| one.reason == reason::NO_GATEWAY) {
@@ -251,12 +267,16 @@ impl Watch {
     /// Returns warnings about hosts and settings, unless the gateway does not route all hosts yet.
     async fn confirm_routes(&mut self) -> Option<Vec<String>> {
         let status = &self.app.status;
-        let problems = self.host_conditions().chain(status.condition(condition::READY).filter(|_| !has_failed(&self.app)));
+        let problems = self
+            .host_conditions()
+            .chain(status.condition(condition::READY).filter(|_| !has_failed(&self.app)));
         let problems = problems.filter(|one| one.status == ConditionStatus::False);
         let mut warnings: Vec<String> = problems.map(|one| one.message.clone()).collect();
 
         let is_reachable = status.desired_replicas > 0 || self.app.spec.scale_to_zero.is_some();
-        let Some(gateway) = status.gateway.as_ref().and_then(|address| address.parse().ok()).filter(|_| is_reachable) else {
+        let Some(gateway) =
+            status.gateway.as_ref().and_then(|address| address.parse().ok()).filter(|_| is_reachable)
+        else {
             return Some(warnings);
         };
         for host in status.hosts.iter().filter(|host| host.is_routed()) {
@@ -264,7 +284,9 @@ impl Watch {
                 Route::Ready => {}
                 Route::Missing => return None,
                 Route::Unreachable => {
-                    warnings.push(format!("the pods are ready, but the server cannot reach the gateway at {gateway}"));
+                    warnings.push(format!(
+                        "the pods are ready, but the server cannot reach the gateway at {gateway}"
+                    ));
                     break;
                 }
             }
@@ -279,7 +301,9 @@ impl Watch {
     /// The error after the time limit. Its cause is what the App waits for.
     pub(crate) fn timed_out(&self) -> Status {
         let status = &self.app.status;
-        let pending = [condition::RELEASED, condition::AVAILABLE].into_iter().filter_map(|type_| status.condition(type_));
+        let pending = [condition::RELEASED, condition::AVAILABLE]
+            .into_iter()
+            .filter_map(|type_| status.condition(type_));
         let mut pending = pending.chain(self.host_conditions()).filter(|one| match one.type_.as_str() {
             condition::AVAILABLE => one.status == ConditionStatus::False,
             _ => one.status == ConditionStatus::Unknown,

@@ -79,7 +79,9 @@ impl Sources {
                 return Ok(());
             }
         }
-        let message = format!("the user can neither get resource \"pods/log\" in the namespace {namespace:?}, nor patch the App");
+        let message = format!(
+            "the user can neither get resource \"pods/log\" in the namespace {namespace:?}, nor patch the App"
+        );
         Err(Status::forbidden("", "pods", pod, message))
     }
 

@@ -96,7 +96,8 @@ impl<'a> Changes<'a> {
     }
 
     fn rejection_of(&self, write: &Write) -> Option<usize> {
-        let is_same = |rejection: &Rejection| rejection.kind == write.resource().kind && rejection.name == write.name();
+        let is_same =
+            |rejection: &Rejection| rejection.kind == write.resource().kind && rejection.name == write.name();
         self.rejections.iter().position(is_same)
     }
 }

@@ -96,7 +96,9 @@ impl<'a> Context<'a> {
     /// The replicas of a release that are neither finished nor terminating.
     pub(super) fn active_replicas(&self, release: &Release) -> Vec<&'a Pod> {
         let number = Some(release.spec.number);
-        self.replicas().filter(|pod| object::is_active(pod) && names::release_of(&pod.metadata) == number).collect()
+        self.replicas()
+            .filter(|pod| object::is_active(pod) && names::release_of(&pod.metadata) == number)
+            .collect()
     }
 
     /// Whether a trial pod has not finished, although it may be terminating.
@@ -115,7 +117,8 @@ impl<'a> Context<'a> {
             let is_own = object::annotation(&pod.metadata, RETAIN_LOGS_AS) == Some(uid);
             let number = names::release_of(&pod.metadata).filter(|_| is_own);
             let other = number.and_then(|number| self.snapshot.history.get(number));
-            let is_exclusive = release.has_exclusive_volume() || other.is_some_and(Release::has_exclusive_volume);
+            let is_exclusive =
+                release.has_exclusive_volume() || other.is_some_and(Release::has_exclusive_volume);
             number != Some(release.spec.number) && is_exclusive
         };
         let all = self.snapshot.pods.iter().map(Arc::as_ref);
@@ -130,7 +133,8 @@ impl<'a> Context<'a> {
                 && pending.status.strategy == Strategy::Recreate
                 && pending.status.phase != Phase::Pending
         });
-        let is_other_kind = |pod: &&Pod| object::controller_of(&pod.metadata).is_none_or(|owner| owner.kind != kind);
+        let is_other_kind =
+            |pod: &&Pod| object::controller_of(&pod.metadata).is_none_or(|owner| owner.kind != kind);
         self.app.spec.suspend || is_replaced || self.volume_rivals(release).iter().any(is_other_kind)
     }
 

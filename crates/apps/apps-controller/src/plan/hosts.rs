@@ -62,7 +62,8 @@ impl Hosts {
             secret: needs_certificate(app, name).then(|| certificate_secret(app, name)),
             urls: urls(name, routing.gateway.as_ref()),
         };
-        let all = if app.spec.hosts.is_empty() { &defaults } else { &app.spec.hosts }.iter().map(host).collect();
+        let all =
+            if app.spec.hosts.is_empty() { &defaults } else { &app.spec.hosts }.iter().map(host).collect();
         Self { all, defaults, has_issuer: app.spec.issuer.is_some() }
     }
 
@@ -124,7 +125,8 @@ fn conflict(app: &App, routing: &Routing, owners: &HostOwners, host: &str) -> Op
     }
     let is_serving = |ingress: &Ingress| {
         !is_canary(ingress)
-            && served::paths(ingress).any(|(own, path)| own == host && path.path.as_deref().unwrap_or("/") == "/")
+            && served::paths(ingress)
+                .any(|(own, path)| own == host && path.path.as_deref().unwrap_or("/") == "/")
             && served::is_served(ingress, &routing.classes)
             && owners.check(host, Claimant::namespace(namespace(&ingress.metadata))).is_ok()
     };

@@ -13,8 +13,8 @@ use coracle_objects::action::Write;
 use coracle_objects::object;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, Job, JobSpec, JobTemplateSpec};
 use k8s_openapi::api::core::v1::{
-    Capabilities, Container, PodSecurityContext, PodSpec, PodTemplateSpec, ResourceRequirements, SeccompProfile,
-    SecurityContext,
+    Capabilities, Container, PodSecurityContext, PodSpec, PodTemplateSpec, ResourceRequirements,
+    SeccompProfile, SecurityContext,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -75,8 +75,12 @@ pub(super) fn schedule_statuses(context: &Context<'_>) -> Vec<ScheduleStatus> {
     let runs = runs(context);
     let status = |schedule: &Schedule| {
         let name = cron_job_name(context.name, &schedule.to_string());
-        let is_own = |job: &&&Job| object::controller_of(&job.metadata).is_some_and(|owner| owner.name == name);
-        ScheduleStatus { schedule: schedule.clone(), last_run: runs.iter().find(is_own).map(|job| run(context, job)) }
+        let is_own =
+            |job: &&&Job| object::controller_of(&job.metadata).is_some_and(|owner| owner.name == name);
+        ScheduleStatus {
+            schedule: schedule.clone(),
+            last_run: runs.iter().find(is_own).map(|job| run(context, job)),
+        }
     };
     context.app.spec.schedules.iter().map(status).collect()
 }
@@ -109,8 +113,12 @@ fn cron_jobs(context: &Context<'_>, release: &Release) -> BTreeMap<String, CronJ
     let is_job = release.app_type() == AppType::Job;
     for schedule in &context.app.spec.schedules {
         let spec = match (&schedule.path, release.app_type()) {
-            (None, AppType::Job) => cron_spec(&schedule.cron, job(context, release), context.must_stop(release, "Job")),
-            (Some(path), AppType::Service) => cron_spec(&schedule.cron, request(context, path), context.app.spec.suspend),
+            (None, AppType::Job) => {
+                cron_spec(&schedule.cron, job(context, release), context.must_stop(release, "Job"))
+            }
+            (Some(path), AppType::Service) => {
+                cron_spec(&schedule.cron, request(context, path), context.app.spec.suspend)
+            }
             _ => continue,
         };
         specs.insert(cron_job_name(context.name, &schedule.to_string()), spec);
@@ -169,7 +177,19 @@ fn request(context: &Context<'_>, path: &str) -> JobTemplateSpec {
     let url = format!("http://{}{}", context.name, pods::escape(path));
     let header = format!("Host: {}", context.hosts.main().unwrap_or_else(|| context.name.to_owned()));
     let timeout = DEADLINE_S.to_string();
-    let command = ["wget", "-q", "-O", "/dev/null", "-T", &timeout, "-U", "coracle-schedule", "--header", &header, &url];
+    let command = [
+        "wget",
+        "-q",
+        "-O",
+        "/dev/null",
+        "-T",
+        &timeout,
+        "-U",
+        "coracle-schedule",
+        "--header",
+        &header,
+        &url,
+    ];
     let amounts = |cpu: &str, memory: &str| {
         let amounts = [("cpu", cpu), ("memory", memory)];
         Some(amounts.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned()))).into())
@@ -200,7 +220,10 @@ fn request(context: &Context<'_>, path: &str) -> JobTemplateSpec {
         security_context: Some(PodSecurityContext {
             run_as_non_root: Some(true),
             run_as_user: Some(NOBODY),
-            seccomp_profile: Some(SeccompProfile { type_: "RuntimeDefault".to_owned(), localhost_profile: None }),
+            seccomp_profile: Some(SeccompProfile {
+                type_: "RuntimeDefault".to_owned(),
+                localhost_profile: None,
+            }),
             ..PodSecurityContext::default()
         }),
         ..PodSpec::default()

@@ -8,9 +8,10 @@ use coracle_images::{Reference, builtin};
 use coracle_objects::object;
 use coracle_objects::well_known::{ACCEPT_CLIENT_ERRORS, REPORT_TRIGGERS, RETAIN_LOGS_AS};
 use k8s_openapi::api::core::v1::{
-    Container, ContainerPort, EnvFromSource, EnvVar, EnvVarSource, ObjectFieldSelector, HTTPGetAction, HTTPHeader, HostPathVolumeSource,
-    PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodTemplateSpec, Probe, ResourceRequirements,
-    SecretEnvSource, SecretVolumeSource, TCPSocketAction, Toleration, Volume, VolumeMount,
+    Container, ContainerPort, EnvFromSource, EnvVar, EnvVarSource, HTTPGetAction, HTTPHeader,
+    HostPathVolumeSource, ObjectFieldSelector, PersistentVolumeClaimVolumeSource, Pod, PodSpec,
+    PodTemplateSpec, Probe, ResourceRequirements, SecretEnvSource, SecretVolumeSource, TCPSocketAction,
+    Toleration, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -105,7 +106,8 @@ pub(super) fn trial_pod(context: &Context<'_>, release: &Release) -> Pod {
         }
         // The container's `started` field then shows whether it listens at all.
         container.startup_probe = Some(until_success(port_probe()));
-        container.readiness_probe = Some(Probe { period_seconds: Some(1), ..health_probe(context, template) });
+        container.readiness_probe =
+            Some(Probe { period_seconds: Some(1), ..health_probe(context, template) });
     }
     let spec = PodSpec { restart_policy: Some("Never".to_owned()), ..spec(release, container) };
     Pod { metadata, spec: Some(spec), status: None }
@@ -113,7 +115,8 @@ pub(super) fn trial_pod(context: &Context<'_>, release: &Release) -> Pod {
 
 /// The template of the pod in which a job runs.
 pub(super) fn job_template(context: &Context<'_>, release: &Release) -> PodTemplateSpec {
-    let spec = PodSpec { restart_policy: Some("Never".to_owned()), ..spec(release, container(context, release)) };
+    let spec =
+        PodSpec { restart_policy: Some("Never".to_owned()), ..spec(release, container(context, release)) };
     PodTemplateSpec { metadata: Some(metadata(context, release)), spec: Some(spec) }
 }
 
@@ -289,7 +292,8 @@ pub(super) fn limits(template: &Template) -> BTreeMap<String, Quantity> {
 
 fn resources(template: &Template) -> Option<ResourceRequirements> {
     let limits = limits(template);
-    (!limits.is_empty()).then(|| ResourceRequirements { limits: Some(limits), ..ResourceRequirements::default() })
+    (!limits.is_empty())
+        .then(|| ResourceRequirements { limits: Some(limits), ..ResourceRequirements::default() })
 }
 
 /// Adds the checks of a running service. A pod that fails gets no traffic, and is restarted if it keeps failing.
@@ -316,7 +320,11 @@ fn health_probe(context: &Context<'_>, template: &Template) -> Probe {
         http_headers: host.map(|header| vec![header]),
         ..HTTPGetAction::default()
     };
-    Probe { http_get: Some(request), timeout_seconds: Some(seconds(template.health_timeout())), ..Probe::default() }
+    Probe {
+        http_get: Some(request),
+        timeout_seconds: Some(seconds(template.health_timeout())),
+        ..Probe::default()
+    }
 }
 
 fn port_probe() -> Probe {

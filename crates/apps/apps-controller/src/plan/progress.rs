@@ -31,7 +31,8 @@ pub(super) const STUCK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long it waits for a registry. A kubelet retries a pull after 10 seconds, and again after 20 more.
 const REGISTRY_PATIENCE: Duration = Duration::from_secs(60);
 /// The kinds without which a release cannot run. A rejected Ingress, for example, does not fail it.
-const ESSENTIAL_KINDS: [&str; 6] = ["Deployment", "DaemonSet", "CronJob", "Service", "Pod", "PersistentVolumeClaim"];
+const ESSENTIAL_KINDS: [&str; 6] =
+    ["Deployment", "DaemonSet", "CronJob", "Service", "Pod", "PersistentVolumeClaim"];
 
 /// What became of the latest release.
 pub(super) enum Progress {
@@ -92,7 +93,11 @@ impl From<Wait> for Verdict {
 }
 
 /// Decides the next step of the pending release. `changes` has the writes that its current phase still needs.
-pub(super) fn advance(context: &Context<'_>, changes: &Changes<'_>, prefetch: prefetch::Progress) -> Progress {
+pub(super) fn advance(
+    context: &Context<'_>,
+    changes: &Changes<'_>,
+    prefetch: prefetch::Progress,
+) -> Progress {
     let Some(release) = context.pending else { return Progress::Settled };
     let wait = match decide(context, changes, release, prefetch) {
         Verdict::Next(status) => return Progress::Advanced(transition(context, release, status)),
@@ -106,7 +111,8 @@ pub(super) fn advance(context: &Context<'_>, changes: &Changes<'_>, prefetch: pr
 
     let Wait { problem, pod, patience, then } = wait;
     let reason = pod.is_none().then_some(problem.reason);
-    let mut timer = Timer { release: release.spec.number, phase: release.status.phase, pod, reason, since: context.now };
+    let mut timer =
+        Timer { release: release.spec.number, phase: release.status.phase, pod, reason, since: context.now };
     if let Some(running) = &context.snapshot.timer
         && *running == (Timer { since: running.since, ..timer.clone() })
     {
@@ -115,13 +121,19 @@ pub(super) fn advance(context: &Context<'_>, changes: &Changes<'_>, prefetch: pr
 
     let deadline = patience.and_then(|patience| timer.since.checked_add(patience).ok());
     if deadline.is_some_and(|deadline| deadline <= context.now) {
-        let gave_up = || failed(release, Problem::new(problem.reason, format!("gave up {}", problem.message)));
+        let gave_up =
+            || failed(release, Problem::new(problem.reason, format!("gave up {}", problem.message)));
         return Progress::Advanced(transition(context, release, then.map_or_else(gave_up, |status| *status)));
     }
     Progress::Waiting { problem, timer, deadline }
 }
 
-fn decide(context: &Context<'_>, changes: &Changes<'_>, release: &Release, prefetch: prefetch::Progress) -> Verdict {
+fn decide(
+    context: &Context<'_>,
+    changes: &Changes<'_>,
+    release: &Release,
+    prefetch: prefetch::Progress,
+) -> Verdict {
     if context.app.spec.suspend {
         return Wait::new(reason::SUSPENDED, "waiting for the application to be started").forever().into();
     }
@@ -131,7 +143,9 @@ fn decide(context: &Context<'_>, changes: &Changes<'_>, release: &Release, prefe
     // A device that returns continues where it left off, so nothing is stopped or given up meanwhile.
     let is_offline = context.snapshot.is_data_offline || needs_offline_node(context, release);
     if is_offline && !release.spec.template.is_per_node() {
-        return Wait::new(reason::NODE_OFFLINE, "waiting for the application's node, which is offline").forever().into();
+        return Wait::new(reason::NODE_OFFLINE, "waiting for the application's node, which is offline")
+            .forever()
+            .into();
     }
     if let Some(problem) = changes.problem(|kind| ESSENTIAL_KINDS.contains(&kind)) {
         return match trial::make_room(context, release) {
@@ -166,7 +180,9 @@ fn prepare(context: &Context<'_>, release: &Release, prefetch: prefetch::Progres
         return Verdict::Next(entering(release, first_running_phase(release)));
     }
     match prefetch {
-        prefetch::Progress::Done => Verdict::Next(ReleaseStatus { strategy, ..entering(release, Phase::Stopping) }),
+        prefetch::Progress::Done => {
+            Verdict::Next(ReleaseStatus { strategy, ..entering(release, Phase::Stopping) })
+        }
         prefetch::Progress::Failed(message) => {
             Verdict::Next(failed(release, Problem::new(FailureReason::InvalidImage.as_str(), message)))
         }
@@ -194,7 +210,11 @@ fn first_running_phase(release: &Release) -> Phase {
 
 fn stop_previous(context: &Context<'_>, release: &Release) -> Verdict {
     if let Some(pod) = context.volume_rivals(release).first() {
-        return Wait::new(reason::STOPPING, format!("waiting for pod {} to stop", object::name(&pod.metadata))).into();
+        return Wait::new(
+            reason::STOPPING,
+            format!("waiting for pod {} to stop", object::name(&pod.metadata)),
+        )
+        .into();
     }
     if !workloads::has_made_room(context, release.status.strategy) {
         return Wait::new(reason::STOPPING, "waiting for the previous release to stop").into();
@@ -221,9 +241,16 @@ fn transition(context: &Context<'_>, release: &Release, status: ReleaseStatus) -
     let app = object::reference(context.app);
     let number = release.spec.number;
     match (changed.status.phase, changed.status.message) {
-        (Phase::Serving, _) => plan.event(app, Severity::Normal, "Released", format!("Release {number} is serving")),
+        (Phase::Serving, _) => {
+            plan.event(app, Severity::Normal, "Released", format!("Release {number} is serving"))
+        }
         (Phase::Failed, Some(message)) => {
-            plan.event(app, Severity::Warning, "ReleaseFailed", format!("Release {number} failed: {message}"));
+            plan.event(
+                app,
+                Severity::Warning,
+                "ReleaseFailed",
+                format!("Release {number} failed: {message}"),
+            );
         }
         _ => {}
     }
@@ -289,7 +316,8 @@ pub(super) fn wait_for_pod(context: &Context<'_>, release: &Release, pod: &Pod, 
 
 /// The scheduler's explanation, if it has found no node for a pod.
 pub(super) fn unschedulable(pod: &Pod) -> Option<&str> {
-    let condition = object::pod_condition(pod, "PodScheduled").filter(|condition| condition.status == "False")?;
+    let condition =
+        object::pod_condition(pod, "PodScheduled").filter(|condition| condition.status == "False")?;
     Some(condition.message.as_deref().unwrap_or_default())
 }
 

@@ -81,24 +81,32 @@ pub(super) fn create(context: &Context<'_>, changes: &mut Changes<'_>) -> Option
 }
 
 fn check(app: &App, inputs: &Inputs) -> Result<(), Problem> {
-    validate_for_image(&app.spec, inputs.traits).map_err(|error| Problem::new(reason::INVALID_SETTINGS, error))?;
+    validate_for_image(&app.spec, inputs.traits)
+        .map_err(|error| Problem::new(reason::INVALID_SETTINGS, error))?;
 
     let template = &app.spec.template;
     let has_trial = !template.is_per_node() && template.type_ != Some(AppType::Job);
     if !has_trial && !pods::is_pinned(&inputs.image) {
         let message = format!("image {} has no digest, which a job or eachNode requires", inputs.image);
-        let message = Message::new(message).hint("specify the digest, or push the image to the cluster's registry");
+        let message =
+            Message::new(message).hint("specify the digest, or push the image to the cluster's registry");
         return Err(Problem::new(FailureReason::InvalidImage.as_str(), message));
     }
     Ok(())
 }
 
 /// Returns the name of a copy with this data, and creates one if there is none.
-fn ensure_copy(context: &Context<'_>, changes: &mut Changes<'_>, suffix: &str, data: &SecretData) -> Option<String> {
+fn ensure_copy(
+    context: &Context<'_>,
+    changes: &mut Changes<'_>,
+    suffix: &str,
+    data: &SecretData,
+) -> Option<String> {
     if data.is_empty() {
         return None;
     }
-    let copies = || owned_secrets(context).filter(|secret| object::label(&secret.metadata, COPY_LABEL).is_some());
+    let copies =
+        || owned_secrets(context).filter(|secret| object::label(&secret.metadata, COPY_LABEL).is_some());
     if let Some(same) = copies().find(|secret| secret.data.as_ref() == Some(data)) {
         return same.metadata.name.clone();
     }

@@ -81,7 +81,9 @@ pub(super) fn status(context: &Context<'_>) -> Option<RestoreStatus> {
 
     if let Some(volume) = oldest_in(context, SWITCHING) {
         let mut status = start(volume, RestorePhase::Switching);
-        if let Some(recorded) = recorded.filter(|one| one.phase == status.phase && one.volume == status.volume) {
+        if let Some(recorded) =
+            recorded.filter(|one| one.phase == status.phase && one.volume == status.volume)
+        {
             return Some(recorded);
         }
         if let Some(claim) = context.claim(claim_name(volume)) {
@@ -118,7 +120,8 @@ fn oldest_in<'a>(context: &Context<'a>, wanted: &str) -> Option<&'a PersistentVo
     });
     // A switch that has begun is finished first, even if an older volume took longer to fill.
     let recorded = context.app.status.restore.as_ref().map(|status| &status.volume);
-    volumes.min_by_key(|volume| (volume.metadata.name.as_ref() != recorded, &volume.metadata.creation_timestamp))
+    volumes
+        .min_by_key(|volume| (volume.metadata.name.as_ref() != recorded, &volume.metadata.creation_timestamp))
 }
 
 fn find<'a>(context: &Context<'a>, name: &str) -> Option<&'a PersistentVolume> {
@@ -158,7 +161,11 @@ fn retain(context: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Persis
 }
 
 /// The claim that binds to a restored volume.
-fn successor(context: &Context<'_>, volume: &PersistentVolume, recorded: &RestoreStatus) -> PersistentVolumeClaim {
+fn successor(
+    context: &Context<'_>,
+    volume: &PersistentVolume,
+    recorded: &RestoreStatus,
+) -> PersistentVolumeClaim {
     let name = claim_name(volume);
     let mut labels = recorded.claim_labels.clone();
     if name == names::claim(context.name) {
@@ -174,7 +181,10 @@ fn successor(context: &Context<'_>, volume: &PersistentVolume, recorded: &Restor
     let provided = volume.spec.clone().unwrap_or_default();
     let spec = PersistentVolumeClaimSpec {
         access_modes: provided.access_modes,
-        resources: provided.capacity.and_then(|mut capacity| capacity.remove("storage")).map(storage::requests),
+        resources: provided
+            .capacity
+            .and_then(|mut capacity| capacity.remove("storage"))
+            .map(storage::requests),
         storage_class_name: provided.storage_class_name,
         volume_name: volume.metadata.name.clone(),
         ..PersistentVolumeClaimSpec::default()
@@ -186,7 +196,8 @@ fn successor(context: &Context<'_>, volume: &PersistentVolume, recorded: &Restor
 fn delete_pods(context: &Context<'_>, changes: &mut Changes<'_>, claim: &str, except_on: Option<&str>) {
     for pod in &context.snapshot.pods {
         let node = node_name(pod);
-        let is_user = node.is_some() && !object::is_finished(pod) && pod_claim_names(pod).any(|name| name == claim);
+        let is_user =
+            node.is_some() && !object::is_finished(pod) && pod_claim_names(pod).any(|name| name == claim);
         if is_user && node != except_on {
             changes.write(delete_now(&**pod));
         }

@@ -102,7 +102,8 @@ fn judge_nodes(context: &Context<'_>, release: &Release, served: &ReleaseStatus)
     };
     let status = node_status(context, set);
     let number = Some(release.spec.number);
-    let pods: Vec<&Pod> = context.replicas().filter(|pod| names::release_of(&pod.metadata) == number).collect();
+    let pods: Vec<&Pod> =
+        context.replicas().filter(|pod| names::release_of(&pod.metadata) == number).collect();
 
     let failures: Vec<Problem> = pods.iter().filter_map(|pod| node_failure(set, &status, pod)).collect();
     if let Some(first) = failures.first() {
@@ -113,7 +114,11 @@ fn judge_nodes(context: &Context<'_>, release: &Release, served: &ReleaseStatus)
     // A device times its replacement itself. Nothing times a node's first pod, or a pod on any other node.
     let is_unhealthy = |pod: &&&Pod| {
         let is_running = progress::container(pod).is_some_and(progress::is_running);
-        is_running && object::is_active(pod) && !object::is_ready(pod) && !is_pod_away(pod) && !is_unconfirmed(pod)
+        is_running
+            && object::is_active(pod)
+            && !object::is_ready(pod)
+            && !is_pod_away(pod)
+            && !is_unconfirmed(pod)
     };
     if let Some(pod) = pods.iter().find(is_unhealthy) {
         return Some(wait_for_pod(context, release, pod).into());
@@ -138,7 +143,10 @@ fn judge_nodes(context: &Context<'_>, release: &Release, served: &ReleaseStatus)
 
     // Devices have observed their replacements already, but not their first pods.
     let is_unobserved = |pod: &&Pod| coracle_device_rollout::predecessor_uid(pod).is_none();
-    if release.app_type() == AppType::Worker && !release.spec.traits.triggers && pods.iter().any(is_unobserved) {
+    if release.app_type() == AppType::Worker
+        && !release.spec.traits.triggers
+        && pods.iter().any(is_unobserved)
+    {
         let wait = Wait::new(reason::OBSERVING, "waiting to see whether the pods keep running");
         return Some(wait.at_most(WORKER_OBSERVATION).then(served.clone()).into());
     }
@@ -166,11 +174,15 @@ fn node_failure(set: &DaemonSet, status: &RolloutStatus, pod: &Pod) -> Option<Pr
 fn judge_triggers(context: &Context<'_>, release: &Release, served: &ReleaseStatus) -> Option<Verdict> {
     let pods = context.active_replicas(release);
     // Of several pods on one node, only one subscribes to a broker.
-    if !release.spec.traits.triggers || pods.is_empty() || pods.iter().any(|pod| health::has_working_triggers(pod)) {
+    if !release.spec.traits.triggers
+        || pods.is_empty()
+        || pods.iter().any(|pod| health::has_working_triggers(pod))
+    {
         return None;
     }
     let failing = pods.iter().find_map(|pod| {
-        let failure = health::failure(pod).filter(|failure| failure.reason == FailureReason::TriggersFailing)?;
+        let failure =
+            health::failure(pod).filter(|failure| failure.reason == FailureReason::TriggersFailing)?;
         Some(failed(release, progress::describe_failure(pod, &failure)))
     });
     let wait = Wait::new(reason::OBSERVING, "waiting for the triggers to handle an event");

@@ -38,7 +38,9 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     if changes.writes_kind("Ingress") {
         return;
     }
-    for secret in snapshot.secrets.iter().filter(|secret| object::annotation(&secret.metadata, ISSUER_NAME).is_some()) {
+    for secret in
+        snapshot.secrets.iter().filter(|secret| object::annotation(&secret.metadata, ISSUER_NAME).is_some())
+    {
         if context.hosts.all.iter().all(|host| host.secret != secret.metadata.name) {
             changes.remove(Some(&**secret));
         }
@@ -68,7 +70,8 @@ fn route_state(context: &Context<'_>, changes: &Changes<'_>, host: &Host) -> Sta
         return State::failed(Problem::new(reason::HOST_CONFLICT, message));
     }
     let ingress = context.snapshot.ingress.as_deref().filter(|ingress| context.owns(*ingress));
-    let mut rules = ingress.iter().flat_map(|ingress| ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()));
+    let mut rules =
+        ingress.iter().flat_map(|ingress| ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()));
     if !rules.any(|rule| rule.host.as_ref() == Some(&host.name)) {
         return match changes.problem(|kind| kind == "Ingress") {
             Some(problem) => State::failed(problem),
@@ -76,7 +79,10 @@ fn route_state(context: &Context<'_>, changes: &Changes<'_>, host: &Host) -> Sta
         };
     }
     if context.snapshot.routing.gateway.is_none() {
-        return State::failed(Problem::new(reason::NO_GATEWAY, "no gateway is running, or its ports are in use"));
+        return State::failed(Problem::new(
+            reason::NO_GATEWAY,
+            "no gateway is running, or its ports are in use",
+        ));
     }
     State::holds(reason::READY, "")
 }
@@ -99,7 +105,9 @@ fn certificate_state(context: &Context<'_>, secret: &str) -> State {
         Some((event, reason))
     });
     match failures.max_by_key(|(event, _)| &event.last_timestamp) {
-        Some((event, reason)) => State::failed(Problem::new(reason, event.message.as_deref().unwrap_or_default())),
+        Some((event, reason)) => {
+            State::failed(Problem::new(reason, event.message.as_deref().unwrap_or_default()))
+        }
         None => State::unknown(Problem::new(reason::ISSUING, "waiting for a certificate")),
     }
 }
@@ -156,6 +164,10 @@ fn ingress(context: &Context<'_>, live: Option<&Ingress>) -> Ingress {
         tls: (!tls.is_empty()).then_some(tls),
         default_backend: None,
     });
-    set_annotation(&mut ingress, ISSUER, context.app.spec.issuer.map(|issuer| issuer.annotation().to_owned()));
+    set_annotation(
+        &mut ingress,
+        ISSUER,
+        context.app.spec.issuer.map(|issuer| issuer.annotation().to_owned()),
+    );
     ingress
 }

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use coracle_apps_types::validation::validate_for_image;
 use coracle_apps_types::{
-    AppStatus, AppType, Condition, ConditionStatus, Crash, NodeCounts, Phase, Release, condition, names, reason,
+    AppStatus, AppType, Condition, ConditionStatus, Crash, NodeCounts, Phase, Release, condition, names,
+    reason,
 };
 use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::gateway::INGRESS_PORTS;
@@ -70,7 +71,8 @@ pub(super) fn compute(
     let available = available(context, changes);
     let ready = ready(context, changes, &released, &available);
     let secret_names = secret_names(context, &released);
-    let conditions = [(condition::READY, ready), (condition::RELEASED, released), (condition::AVAILABLE, available)];
+    let conditions =
+        [(condition::READY, ready), (condition::RELEASED, released), (condition::AVAILABLE, available)];
 
     let hosts = routes::host_statuses(context, changes);
     let gateway = context.snapshot.routing.gateway.as_ref().filter(|_| !hosts.is_empty());
@@ -86,7 +88,9 @@ pub(super) fn compute(
 
     AppStatus {
         observed_generation: context.app.metadata.generation.unwrap_or(0),
-        conditions: conditions.map(|(type_, state)| condition(context, &earlier.conditions, type_, state)).into(),
+        conditions: conditions
+            .map(|(type_, state)| condition(context, &earlier.conditions, type_, state))
+            .into(),
         type_: context.current().map(Release::app_type).or(context.app.spec.template.type_),
         release: release.map(|release| release.spec.number),
         serving_release: context.serving.map(|release| release.spec.number),
@@ -100,7 +104,11 @@ pub(super) fn compute(
         default_hosts: context.hosts.defaults.clone(),
         gateway,
         restarts: containers.fold(0, |sum, container| sum.saturating_add(container.restart_count)),
-        last_crash: replicas.iter().filter_map(|pod| crash(pod)).chain(earlier.last_crash.clone()).max_by_key(|one| one.time),
+        last_crash: replicas
+            .iter()
+            .filter_map(|pod| crash(pod))
+            .chain(earlier.last_crash.clone())
+            .max_by_key(|one| one.time),
         schedules: jobs::schedule_statuses(context),
         last_run: jobs::last_run(context),
         secret_names,
@@ -112,7 +120,12 @@ pub(super) fn compute(
 }
 
 /// Builds a condition. Its transition time is retained from `earlier` while its status is the same.
-pub(super) fn condition(context: &Context<'_>, earlier: &[Condition], type_: &str, state: State) -> Condition {
+pub(super) fn condition(
+    context: &Context<'_>,
+    earlier: &[Condition],
+    type_: &str,
+    state: State,
+) -> Condition {
     let same = earlier.iter().find(|one| one.type_ == type_ && one.status == state.status);
     let now = Timestamp::from_second(context.now.as_second()).unwrap_or(context.now);
     Condition {
@@ -128,7 +141,9 @@ pub(super) fn condition(context: &Context<'_>, earlier: &[Condition], type_: &st
 fn released(release: Option<&Release>, creation: Option<Problem>, obstacle: Option<Problem>) -> State {
     let Some(release) = release else {
         return match creation {
-            Some(problem) if problem.reason == FailureReason::RegistryUnavailable.as_str() => State::unknown(problem),
+            Some(problem) if problem.reason == FailureReason::RegistryUnavailable.as_str() => {
+                State::unknown(problem)
+            }
             Some(problem) => State::failed(problem),
             None => State::unknown(Problem::new(reason::NO_IMAGE, "waiting for an image")),
         };
@@ -176,9 +191,13 @@ fn available(context: &Context<'_>, changes: &Changes<'_>) -> State {
     let is_written = !changes.writes_kind("Deployment") && !changes.writes_kind("DaemonSet");
     let is_running = is_written && !restore::is_switching(context);
     match (release.spec.template.is_per_node(), context.daemon_set(), context.deployment()) {
-        (true, Some(set), _) if is_running && are_nodes_updated(context, set) => State::holds(reason::READY, ""),
+        (true, Some(set), _) if is_running && are_nodes_updated(context, set) => {
+            State::holds(reason::READY, "")
+        }
         (false, _, Some(deployment))
-            if is_running && rollout::is_rolled_out(deployment) && !context.must_stop(release, "ReplicaSet") =>
+            if is_running
+                && rollout::is_rolled_out(deployment)
+                && !context.must_stop(release, "ReplicaSet") =>
         {
             // The Deployment's status can still count pods that were deleted.
             let ready = context.active_replicas(release).iter().filter(|pod| object::is_ready(pod)).count();
@@ -203,9 +222,10 @@ fn not_ready(context: &Context<'_>, release: &Release) -> Problem {
         return problem;
     }
     match context.active_replicas(release).into_iter().find(|pod| !object::is_ready(pod)) {
-        Some(pod) if is_pod_away(pod) => {
-            Problem::new(reason::NODE_OFFLINE, format!("node {} is offline", node_name(pod).unwrap_or_default()))
-        }
+        Some(pod) if is_pod_away(pod) => Problem::new(
+            reason::NODE_OFFLINE,
+            format!("node {} is offline", node_name(pod).unwrap_or_default()),
+        ),
         Some(pod) if let Some(cause) = progress::unschedulable(pod) => {
             Problem::new(reason::UNSCHEDULABLE, format!("waiting for a node: {cause}"))
         }
@@ -288,7 +308,9 @@ fn log_nodes(context: &Context<'_>) -> Vec<String> {
             continue;
         }
         if nodes.len() >= LOG_NODES_MAX {
-            let Some(oldest) = nodes.iter().position(|known| !current.contains(known.as_str())) else { break };
+            let Some(oldest) = nodes.iter().position(|known| !current.contains(known.as_str())) else {
+                break;
+            };
             nodes.remove(oldest);
         }
         nodes.push((*node).to_owned());

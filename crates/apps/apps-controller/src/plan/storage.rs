@@ -11,7 +11,9 @@ use coracle_objects::action::Write;
 use coracle_objects::object;
 use coracle_objects::storage::BACKUP_ENABLED;
 use coracle_objects::storage::claim::requested_bytes;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements};
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
+};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as WireQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -26,7 +28,8 @@ const ANCHOR_SIZE: &str = "1Mi";
 pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     let releases = [context.pending, context.serving].into_iter().flatten();
     let volume = releases.clone().filter_map(Release::volume_size).max_by_key(|size| bytes(size));
-    let needs_anchor = releases.clone().any(|release| release.has_node_local_data() && release.data_claim().is_none());
+    let needs_anchor =
+        releases.clone().any(|release| release.has_node_local_data() && release.data_claim().is_none());
     let Some(size) = volume.or(needs_anchor.then_some(ANCHOR_SIZE)) else { return };
 
     let name = names::claim(context.name);
@@ -36,7 +39,8 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
         None => {
             let labels = Some(names::labels(context.name));
             let namespace = context.app.metadata.namespace.clone();
-            let metadata = ObjectMeta { name: Some(name.clone()), namespace, labels, ..ObjectMeta::default() };
+            let metadata =
+                ObjectMeta { name: Some(name.clone()), namespace, labels, ..ObjectMeta::default() };
             let access_modes = Some(vec!["ReadWriteOnce".to_owned()]);
             let spec = PersistentVolumeClaimSpec { access_modes, ..PersistentVolumeClaimSpec::default() };
             PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
@@ -63,7 +67,10 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
 
 /// The resources of a claim of this size.
 pub(super) fn requests(size: WireQuantity) -> VolumeResourceRequirements {
-    VolumeResourceRequirements { requests: Some(BTreeMap::from([("storage".to_owned(), size)])), limits: None }
+    VolumeResourceRequirements {
+        requests: Some(BTreeMap::from([("storage".to_owned(), size)])),
+        limits: None,
+    }
 }
 
 fn bytes(size: &str) -> i128 {

@@ -63,11 +63,15 @@ impl World {
         let mut pod = self.get("Deployment/web")["spec"]["template"].clone();
         let number = pod["metadata"]["labels"]["apps.coracle.dev/release"].as_str().unwrap();
         let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "set", "controller": true});
-        let metadata = json!({"name": format!("web-{number}"), "namespace": "default", "ownerReferences": [owner]});
+        let metadata =
+            json!({"name": format!("web-{number}"), "namespace": "default", "ownerReferences": [owner]});
         merge(&mut pod, json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata}));
         merge(&mut pod, running(true));
         self.objects.push(pod);
-        self.patch("Deployment/web", json!({"status": {"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1}}));
+        self.patch(
+            "Deployment/web",
+            json!({"status": {"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1}}),
+        );
     }
 
     fn patch(&mut self, id: &str, patch: Value) -> Vec<String> {
@@ -106,7 +110,8 @@ impl World {
         let id = format!("{kind}/{}", write.name());
         match write {
             Write::Create { .. } if kind == self.rejected => {
-                self.rejections = vec![Rejection { kind, name: write.name().to_owned(), message: "denied".to_owned() }];
+                self.rejections =
+                    vec![Rejection { kind, name: write.name().to_owned(), message: "denied".to_owned() }];
                 None
             }
             Write::Create { object, .. } => {
@@ -202,7 +207,11 @@ fn running(is_ready: bool) -> Value {
 }
 
 fn exited(code: i32) -> Value {
-    pod_status(if code == 0 { "Succeeded" } else { "Failed" }, false, json!({"terminated": {"exitCode": code}}))
+    pod_status(
+        if code == 0 { "Succeeded" } else { "Failed" },
+        false,
+        json!({"terminated": {"exitCode": code}}),
+    )
 }
 
 fn waiting(reason: &str) -> Value {
@@ -224,7 +233,9 @@ fn each_type_and_placement_gets_its_objects() {
         world.settle();
         let mut ids: Vec<String> = world.objects[2..]
             .iter()
-            .map(|one| format!("{}/{}", one["kind"].as_str().unwrap(), one["metadata"]["name"].as_str().unwrap()))
+            .map(|one| {
+                format!("{}/{}", one["kind"].as_str().unwrap(), one["metadata"]["name"].as_str().unwrap())
+            })
             .collect();
         ids.sort_by_key(|id| expected.iter().position(|one| one == id));
         assert_eq!(ids, expected, "{settings}");

@@ -23,7 +23,8 @@ const INTERRUPTIONS_MAX: u32 = 3;
 
 /// Creates the trial pod, deletes those that are no longer needed, and returns the progress of the compilation.
 pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) -> prefetch::Progress {
-    let tried = context.pending.filter(|release| release.status.phase == Phase::Trial && !context.app.spec.suspend);
+    let tried =
+        context.pending.filter(|release| release.status.phase == Phase::Trial && !context.app.spec.suspend);
     let mut exists = false;
     for pod in context.pods().filter(|pod| pods::is_trial(pod) && context.owns(*pod)) {
         let number = names::release_of(&pod.metadata);
@@ -33,7 +34,11 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) -> prefetch
             // A service without data has nothing to finish, and its resources are needed for the rollout.
             let release = number.and_then(|number| context.snapshot.history.get(number));
             let is_worker = release.is_some_and(|release| release.app_type() == AppType::Worker);
-            changes.write(if is_worker || pods::mounts_data(pod) { Write::delete(pod) } else { delete_now(pod) });
+            changes.write(if is_worker || pods::mounts_data(pod) {
+                Write::delete(pod)
+            } else {
+                delete_now(pod)
+            });
         }
     }
     if let Some(release) = tried
@@ -68,7 +73,10 @@ fn compile_ahead(context: &Context<'_>, changes: &mut Changes<'_>) -> prefetch::
 pub(super) fn judge(context: &Context<'_>, release: &Release) -> Verdict {
     let Some(pod) = find(context, release).filter(|pod| !object::is_deleting(&pod.metadata)) else {
         return match context.volume_rivals(release).first() {
-            Some(rival) => Wait::new(reason::STOPPING, format!("waiting for pod {} to stop", object::name(&rival.metadata))),
+            Some(rival) => Wait::new(
+                reason::STOPPING,
+                format!("waiting for pod {} to stop", object::name(&rival.metadata)),
+            ),
             None => Wait::new(reason::STARTING, "waiting for the pod to start"),
         }
         .into();
@@ -76,7 +84,9 @@ pub(super) fn judge(context: &Context<'_>, release: &Release) -> Verdict {
     if let Some(verdict) = progress::judge_failures(release, &[pod]) {
         return verdict;
     }
-    if object::is_finished(pod) || health::failure(pod).is_some_and(|one| one.reason == FailureReason::Interrupted) {
+    if object::is_finished(pod)
+        || health::failure(pod).is_some_and(|one| one.reason == FailureReason::Interrupted)
+    {
         return retry(release, pod);
     }
 
@@ -85,7 +95,8 @@ pub(super) fn judge(context: &Context<'_>, release: &Release) -> Verdict {
         return make_room(context, release)
             .unwrap_or_else(|| progress::wait_for_pod(context, release, pod, health_timeout).into());
     }
-    let passed = ReleaseStatus { image: resolved_image(release, pod), ..entering(release, Phase::RollingOut) };
+    let passed =
+        ReleaseStatus { image: resolved_image(release, pod), ..entering(release, Phase::RollingOut) };
     if release.app_type() == AppType::Service {
         return Verdict::Next(passed);
     }
@@ -119,7 +130,10 @@ fn retry(release: &Release, pod: &Pod) -> Verdict {
         let message = format!("the trial pod was interrupted {interruptions} times{cause}");
         return Verdict::Next(failed(release, Problem::new(FailureReason::Interrupted.as_str(), message)));
     }
-    Verdict::NextAndWrite(ReleaseStatus { interruptions, ..release.status.clone() }, Box::new(delete_now(pod)))
+    Verdict::NextAndWrite(
+        ReleaseStatus { interruptions, ..release.status.clone() },
+        Box::new(delete_now(pod)),
+    )
 }
 
 /// Adds the digest that the pod's node reports to an image without one. The tag remains, because image rules can

@@ -18,8 +18,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::changes::{Changes, set_annotation};
 use super::context::Context;
-use super::{jobs, pods};
 use super::trial::WORKER_OBSERVATION;
+use super::{jobs, pods};
 
 /// Annotation of a Deployment whose pods are stopped for a release or a suspension: the number to return to.
 const STOPPED_REPLICAS: &str = "apps.coracle.dev/stopped-replicas";
@@ -83,7 +83,10 @@ pub(super) fn has_made_room(context: &Context<'_>, strategy: Strategy) -> bool {
     });
     let requested: i32 = sets.iter().map(|set| set.spec.replicas.unwrap_or(1)).sum();
     let running = context.replicas().filter(|pod| !object::is_finished(pod)).count();
-    is_scaled_down && are_sets_settled && requested <= allowed && i32::try_from(running).is_ok_and(|count| count <= allowed)
+    is_scaled_down
+        && are_sets_settled
+        && requested <= allowed
+        && i32::try_from(running).is_ok_and(|count| count <= allowed)
 }
 
 /// The label selector of the App's replicas.
@@ -94,7 +97,10 @@ pub(super) fn selector(context: &Context<'_>) -> BTreeMap<String, String> {
 fn deployment(context: &Context<'_>, release: &Release, live: Option<&Deployment>) -> Deployment {
     let spec = &context.app.spec;
     let mut deployment = live.cloned().unwrap_or_else(|| {
-        let mut new = Deployment { metadata: names::owned_metadata(context.app, context.name.to_owned()), ..Deployment::default() };
+        let mut new = Deployment {
+            metadata: names::owned_metadata(context.app, context.name.to_owned()),
+            ..Deployment::default()
+        };
         new.spec.selector = LabelSelector { match_labels: Some(selector(context)), match_expressions: None };
         // The history is in the releases. More ReplicaSets would only retain images.
         new.spec.revision_history_limit = Some(0);
@@ -108,7 +114,8 @@ fn deployment(context: &Context<'_>, release: &Release, live: Option<&Deployment
     // Nodes hold requests only for a Service with an activation, so the pods stop after it has one.
     let is_held = release.app_type() == AppType::Service && !spec.suspend;
     let service = context.snapshot.service.as_ref();
-    let is_activated = service.is_some_and(|service| object::annotation(&service.metadata, ACTIVATION).is_some());
+    let is_activated =
+        service.is_some_and(|service| object::annotation(&service.metadata, ACTIVATION).is_some());
     let remembered = live.and_then(|live| object::annotation(&live.metadata, STOPPED_REPLICAS)?.parse().ok());
     let to_stop = stopped_replicas(context, release);
     let is_stopping = to_stop > 0 && (!is_held || is_activated || remembered.is_some() || live.is_none());
@@ -124,10 +131,18 @@ fn deployment(context: &Context<'_>, release: &Release, live: Option<&Deployment
     let is_paused = has_gaps && (to_stop > 0 || !scales_to_zero);
     let scaling = scales_to_zero.then_some(spec);
     set_annotation(&mut deployment, IDLE_TIME, scaling.and_then(|spec| spec.scale_to_zero.clone()));
-    set_annotation(&mut deployment, MAX_REPLICAS, scaling.and_then(|spec| Some(spec.max_replicas?.to_string())));
+    set_annotation(
+        &mut deployment,
+        MAX_REPLICAS,
+        scaling.and_then(|spec| Some(spec.max_replicas?.to_string())),
+    );
     set_annotation(&mut deployment, SCALING_PAUSED, is_paused.then(|| "true".to_owned()));
     if has_gaps {
-        set_annotation(&mut deployment, ACTIVATION_TIMEOUT, Some(format!("{}s", hold_time(context, release).as_secs())));
+        set_annotation(
+            &mut deployment,
+            ACTIVATION_TIMEOUT,
+            Some(format!("{}s", hold_time(context, release).as_secs())),
+        );
     }
     deployment
 }
@@ -135,7 +150,8 @@ fn deployment(context: &Context<'_>, release: &Release, live: Option<&Deployment
 /// How long a request may wait: for the old pod to stop, for the trial to pass or fail, and for a pod to start.
 fn hold_time(context: &Context<'_>, release: &Release) -> Duration {
     let next = &context.pending.unwrap_or(release).spec.template;
-    let time = release.spec.template.drain_timeout() + next.health_timeout() + next.drain_timeout() + HOLD_TIME;
+    let time =
+        release.spec.template.drain_timeout() + next.health_timeout() + next.drain_timeout() + HOLD_TIME;
     time.min(HOLD_TIME_MAX)
 }
 
@@ -157,7 +173,8 @@ fn full_replicas(context: &Context<'_>, release: &Release, current: Option<i32>,
 /// How many of a release's replicas must not run.
 fn stopped_replicas(context: &Context<'_>, release: &Release) -> i32 {
     let makes_room = context.pending.is_some_and(|pending| {
-        pending.status.strategy == Strategy::ReplaceOne && matches!(pending.status.phase, Phase::Stopping | Phase::Trial)
+        pending.status.strategy == Strategy::ReplaceOne
+            && matches!(pending.status.phase, Phase::Stopping | Phase::Trial)
     });
     if context.must_stop(release, "ReplicaSet") { i32::MAX } else { makes_room.into() }
 }
@@ -165,7 +182,8 @@ fn stopped_replicas(context: &Context<'_>, release: &Release) -> i32 {
 /// How the Deployment replaces its pods with those of `release`: in a rollout, after a failed one, or in a restart.
 fn strategy(context: &Context<'_>, release: &Release) -> Strategy {
     // The first release with a volume can overlap with one that has none.
-    let has_stateless_pods = context.replicas().any(|pod| !object::is_finished(pod) && !pods::mounts_data(pod));
+    let has_stateless_pods =
+        context.replicas().any(|pod| !object::is_finished(pod) && !pods::mounts_data(pod));
     if (release.has_exclusive_volume() && !has_stateless_pods) || !context.volume_rivals(release).is_empty() {
         return Strategy::Recreate;
     }
@@ -176,7 +194,9 @@ fn strategy(context: &Context<'_>, release: &Release) -> Strategy {
 
 fn deployment_strategy(strategy: Strategy) -> DeploymentStrategy {
     let (max_surge, max_unavailable) = match strategy {
-        Strategy::Recreate => return DeploymentStrategy { type_: Some("Recreate".to_owned()), rolling_update: None },
+        Strategy::Recreate => {
+            return DeploymentStrategy { type_: Some("Recreate".to_owned()), rolling_update: None };
+        }
         // A trial has shown that there is room for one more pod, and a release that does not start takes none away.
         Strategy::Surge => (1, 0),
         Strategy::ReplaceOne => (0, 1),
@@ -188,7 +208,11 @@ fn deployment_strategy(strategy: Strategy) -> DeploymentStrategy {
     DeploymentStrategy { type_: Some("RollingUpdate".to_owned()), rolling_update: Some(rolling) }
 }
 
-fn autoscaler(context: &Context<'_>, target: &str, live: Option<&HorizontalPodAutoscaler>) -> HorizontalPodAutoscaler {
+fn autoscaler(
+    context: &Context<'_>,
+    target: &str,
+    live: Option<&HorizontalPodAutoscaler>,
+) -> HorizontalPodAutoscaler {
     let spec = &context.app.spec;
     let mut autoscaler = live.cloned().unwrap_or_else(|| HorizontalPodAutoscaler {
         metadata: names::owned_metadata(context.app, context.name.to_owned()),
@@ -203,21 +227,26 @@ fn autoscaler(context: &Context<'_>, target: &str, live: Option<&HorizontalPodAu
     autoscaler.spec.max_replicas = spec.max_replicas.unwrap_or(MAX_REPLICAS_DEFAULT).into();
 
     // The API server stores the canonical form, which the next plan compares with.
-    let canonical = target.parse::<coracle_api::quantity::Quantity>().map_or(target.to_owned(), |one| one.to_string());
+    let canonical =
+        target.parse::<coracle_api::quantity::Quantity>().map_or(target.to_owned(), |one| one.to_string());
     let target = MetricTarget {
         type_: "AverageValue".to_owned(),
         average_value: Some(Quantity(canonical)),
         ..MetricTarget::default()
     };
     let resource = Some(ResourceMetricSource { name: "cpu".to_owned(), target });
-    autoscaler.spec.metrics = Some(vec![MetricSpec { type_: "Resource".to_owned(), resource, ..MetricSpec::default() }]);
+    autoscaler.spec.metrics =
+        Some(vec![MetricSpec { type_: "Resource".to_owned(), resource, ..MetricSpec::default() }]);
     autoscaler
 }
 
 /// The default update strategy exposes one node at a time to a release that is not proven.
 fn daemon_set(context: &Context<'_>, release: &Release, live: Option<&DaemonSet>) -> DaemonSet {
     let mut set = live.cloned().unwrap_or_else(|| {
-        let mut new = DaemonSet { metadata: names::owned_metadata(context.app, context.name.to_owned()), ..DaemonSet::default() };
+        let mut new = DaemonSet {
+            metadata: names::owned_metadata(context.app, context.name.to_owned()),
+            ..DaemonSet::default()
+        };
         new.spec.selector = LabelSelector { match_labels: Some(selector(context)), match_expressions: None };
         new.spec.revision_history_limit = Some(1);
         new

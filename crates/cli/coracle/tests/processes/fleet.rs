@@ -32,7 +32,8 @@ async fn bad_release_stops_at_one_device_and_offline_ones_get_the_good_one() -> 
     let token = testbed.token();
     let flags = ["--autonomous", "--node-label=site=plant", "--shutdown-grace-period=5s"];
     let start = |index: u8| testbed.start_agent(&format!("device-{index}"), index, &token, &flags);
-    let count_ready = |list: &Value| items(list).filter(|one| ready_condition(one)["status"] == "True").count();
+    let count_ready =
+        |list: &Value| items(list).filter(|one| ready_condition(one)["status"] == "True").count();
     let mut agents: Vec<_> = (1..=10).map(start).collect();
     testbed.until("/api/v1/nodes", |list| count_ready(list) == 10).await?;
     for agent in agents.drain(8..) {
@@ -44,13 +45,20 @@ async fn bad_release_stops_at_one_device_and_offline_ones_get_the_good_one() -> 
     let nodes = json!({"updated": 8, "pending": 0, "failed": 0, "offline": 2});
     ensure!(code == 201 && app["status"]["nodes"] == nodes, "{app}");
 
-    let watch = Request::get(format!("{PODS}?watch=true&timeoutSeconds=1&resourceVersion={}", version(&testbed).await?));
+    let watch = Request::get(format!(
+        "{PODS}?watch=true&timeoutSeconds=1&resourceVersion={}",
+        version(&testbed).await?
+    ));
     let (code, error) = deploy(&testbed, CRASH).await?;
     ensure!(code == 422, "{error}");
-    testbed.until(APP, |app| app["status"]["nodes"]["failed"] == 1 && app["status"]["servingRelease"] == 1).await?;
+    testbed
+        .until(APP, |app| app["status"]["nodes"]["failed"] == 1 && app["status"]["servingRelease"] == 1)
+        .await?;
 
     agents.extend([9, 10].map(start));
-    testbed.until(PODS, |list| count_ready(list) == 10 && items(list).all(|pod| release_of(pod) == "1")).await?;
+    testbed
+        .until(PODS, |list| count_ready(list) == 10 && items(list).all(|pod| release_of(pod) == "1"))
+        .await?;
     testbed.until(APP, |app| app["status"]["nodes"]["updated"] == 10).await?;
 
     // The watch replays every pod that has existed since the bad release was requested.

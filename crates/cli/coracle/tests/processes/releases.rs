@@ -174,8 +174,10 @@ impl Site {
         let gateway = format!("{}:8080", machines.ip(AGENTS[0]));
         let mut site = Self { machines, gateway, server: 0, served: vec![0] };
 
-        let paths = SUBJECTS.map(|one| format!("{APPS}/{}?wait=true&secret=keys&env=STEP=0&{}", one.name, one.settings));
-        let requests = paths.iter().zip(&SUBJECTS).map(|(path, one)| site.request("PUT", path, one.module.to_vec()));
+        let paths = SUBJECTS
+            .map(|one| format!("{APPS}/{}?wait=true&secret=keys&env=STEP=0&{}", one.name, one.settings));
+        let requests =
+            paths.iter().zip(&SUBJECTS).map(|(path, one)| site.request("PUT", path, one.module.to_vec()));
         try_join_all(requests).await?;
         site.step(1, Action::Deploy, None).await.map(|()| site)
     }
@@ -192,8 +194,9 @@ impl Site {
         };
         let allowed = Arc::new(Mutex::new([current].into_iter().chain(expected).collect()));
         let stop = CancellationToken::new();
-        let traffic = ["web.test", "files.test"]
-            .map(|host| tokio::spawn(traffic(self.gateway.clone(), host, Arc::clone(&allowed), stop.clone())));
+        let traffic = ["web.test", "files.test"].map(|host| {
+            tokio::spawn(traffic(self.gateway.clone(), host, Arc::clone(&allowed), stop.clone()))
+        });
 
         let releases = self.submit(step, action).await?;
         let killed = match phase {
@@ -232,8 +235,11 @@ impl Site {
     async fn kill_leader(&mut self, releases: &[String], phase: &str) -> Result<&'static str> {
         let phases = self.until_phases(releases, &[phase, "Serving", "Failed"]).await?;
         ensure!(phases.iter().any(|one| one == phase), "{releases:?}: {phases:?}");
-        let holder = self.kubectl("get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity}").await;
-        let leader = SERVERS.iter().position(|name| holder.starts_with(name)).with_context(|| holder.clone())?;
+        let holder = self
+            .kubectl("get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity}")
+            .await;
+        let leader =
+            SERVERS.iter().position(|name| holder.starts_with(name)).with_context(|| holder.clone())?;
         self.machines.kill(SERVERS[leader]);
         self.server = (leader + 1) % SERVERS.len();
         self.hold("").await;
@@ -277,7 +283,8 @@ impl Site {
             let pods = list["items"].as_array().context("no items")?;
             let is_current = |pod: &Value| {
                 let variables = pod["spec"]["containers"][0]["env"].as_array().unwrap();
-                variables.contains(&json!({"name": "STEP", "value": step.to_string()})) && pod["status"]["phase"] == "Running"
+                variables.contains(&json!({"name": "STEP", "value": step.to_string()}))
+                    && pod["status"]["phase"] == "Running"
             };
             ensure!(!pods.is_empty() && pods.iter().all(is_current), "{list}");
             Ok(())
@@ -307,7 +314,12 @@ impl Site {
 }
 
 /// Sends requests until it is stopped. Fails unless every response is from one of the allowed steps.
-async fn traffic(gateway: String, host: &str, allowed: Arc<Mutex<Vec<u32>>>, stop: CancellationToken) -> Result<()> {
+async fn traffic(
+    gateway: String,
+    host: &str,
+    allowed: Arc<Mutex<Vec<u32>>>,
+    stop: CancellationToken,
+) -> Result<()> {
     for variable in ["STEP", "KEY"].iter().cycle().take(REQUESTS_MAX).take_while(|_| !stop.is_cancelled()) {
         let allowed = allowed.lock().unwrap().clone();
         let mut stream = TcpStream::connect(&gateway).await?;

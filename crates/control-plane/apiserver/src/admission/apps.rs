@@ -64,7 +64,8 @@ impl Plugin for Apps {
 fn record_author(attributes: &Attributes<'_>, object: &mut Value) {
     let template = |app: &Value| Template::deserialize(&app["spec"]).ok();
     let unchanged = attributes.old.filter(|old| template(old) == template(object));
-    let author = unchanged.and_then(|old| meta::annotation(old, names::AUTHOR)).unwrap_or(&attributes.user.name);
+    let author =
+        unchanged.and_then(|old| meta::annotation(old, names::AUTHOR)).unwrap_or(&attributes.user.name);
     if let Some(metadata) = get_or_insert(object, "metadata", json!({}))
         && let Some(Value::Object(annotations)) = get_or_insert(metadata, "annotations", json!({}))
     {
@@ -73,7 +74,9 @@ fn record_author(attributes: &Attributes<'_>, object: &mut Value) {
 }
 
 fn check_release(attributes: &Attributes<'_>, release: &Value) -> Result<(), Status> {
-    if attributes.operation == Operation::Update && attributes.old.is_some_and(|old| old["spec"] != release["spec"]) {
+    if attributes.operation == Operation::Update
+        && attributes.old.is_some_and(|old| old["spec"] != release["spec"])
+    {
         let error = FieldError::forbidden("spec", "a Release is immutable");
         return Err(Status::invalid(GROUP, "Release", attributes.name, vec![error]));
     }
@@ -123,11 +126,13 @@ impl Request<'_> {
             self.require("get", ("", "secrets"), Some(name), &format!("adding Secret {name:?}")).await?;
         }
         for name in added(&new.config_maps, &old.config_maps) {
-            self.require("get", ("", "configmaps"), Some(name), &format!("adding ConfigMap {name:?}")).await?;
+            self.require("get", ("", "configmaps"), Some(name), &format!("adding ConfigMap {name:?}"))
+                .await?;
         }
 
         let Some(name) = added(&new.secret_variables, &old.secret_variables).next() else { return Ok(()) };
-        let secret = self.handles.lister.get_cached_or_latest("", "secrets", self.attributes.namespace, name).await?;
+        let secret =
+            self.handles.lister.get_cached_or_latest("", "secrets", self.attributes.namespace, name).await?;
         let is_own = secret.and_then(|secret| secret.value()).is_some_and(|secret| {
             secret["metadata"]["labels"][names::VARIABLES_LABEL] == "true"
                 && self.attributes.old.is_some_and(|app| controller_uid(&secret) == Some(meta::uid(app)))
@@ -144,7 +149,8 @@ impl Request<'_> {
             return Ok(());
         }
         let reject = |expected: &str| invalid(self.app, &InvalidSetting::new("image", &new.image, expected));
-        let image: Reference = new.image.parse().map_err(|error| reject(&format!("an image reference ({error})")))?;
+        let image: Reference =
+            new.image.parse().map_err(|error| reject(&format!("an image reference ({error})")))?;
         // Only repositories below a namespace are private.
         let Some(owner) = image.owner().filter(|_| !builtin::is_builtin(&image)) else { return Ok(()) };
         if owner != self.attributes.namespace {
@@ -207,7 +213,9 @@ impl Request<'_> {
         }
         let user = &self.attributes.user.name;
         let (_, plural) = resource;
-        Err(self.attributes.forbidden(format!("{action} requires permission to {verb} {plural}, which {user:?} lacks")))
+        Err(self
+            .attributes
+            .forbidden(format!("{action} requires permission to {verb} {plural}, which {user:?} lacks")))
     }
 
     async fn is_allowed(&self, verb: &str, (group, plural): (&str, &str), name: Option<&str>) -> bool {
@@ -227,7 +235,8 @@ where
 
 /// Whether some name matches both hosts. A wildcard is taken to match any number of labels.
 fn overlap(first: &str, second: &str) -> bool {
-    let covers = |wildcard: &str, host: &str| wildcard.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix));
+    let covers =
+        |wildcard: &str, host: &str| wildcard.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix));
     first == second || covers(first, second) || covers(second, first)
 }
 

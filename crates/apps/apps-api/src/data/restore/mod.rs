@@ -101,9 +101,11 @@ pub(crate) async fn handle(
     volumes::prune(&restore.admin, &restore.claim, &restored.node).await?;
     if let Some(timeout) = timeout {
         let available = within(caller, timeout, watch.until_available()).await;
-        available.and_then(|warnings| warnings.ok_or_else(|| watch.timed_out())).map_err(|status| Status {
-            message: format!("the data was restored on node {}, but {}", restored.node, status.message),
-            ..status
+        available.and_then(|warnings| warnings.ok_or_else(|| watch.timed_out())).map_err(|status| {
+            Status {
+                message: format!("the data was restored on node {}, but {}", restored.node, status.message),
+                ..status
+            }
         })?;
     }
     Ok(restored)
@@ -114,7 +116,9 @@ async fn until_switched(watch: &mut Watch, volume: &str) -> Result<(), Status> {
         let restore = watch.app.status.restore.as_ref().filter(|restore| restore.volume == volume);
         match restore.map(|restore| restore.phase) {
             Some(RestorePhase::Completed) => return Ok(()),
-            Some(RestorePhase::Failed) => return Err(conflict(format!("PersistentVolume {volume} was deleted"))),
+            Some(RestorePhase::Failed) => {
+                return Err(conflict(format!("PersistentVolume {volume} was deleted")));
+            }
             _ => watch.changed(SWITCH_TIMEOUT).await?,
         }
     }
@@ -123,7 +127,11 @@ async fn until_switched(watch: &mut Watch, volume: &str) -> Result<(), Status> {
 fn unfinished(app: &App) -> Status {
     let ready = app.status.condition(coracle_apps_types::condition::READY);
     let cause = ready.map(|ready| format!(": {}", ready.message)).unwrap_or_default();
-    Status::failure(504, "Timeout", format!("timed out replacing the PersistentVolumeClaim; the restore continues{cause}"))
+    Status::failure(
+        504,
+        "Timeout",
+        format!("timed out replacing the PersistentVolumeClaim; the restore continues{cause}"),
+    )
 }
 
 /// Where the archive comes from.
@@ -173,14 +181,22 @@ impl Restore<'_> {
         volumes::fill(admin, &volume, archive, bytes_max).await?;
 
         let previous_volume = Some(volume_of(claim).to_owned()).filter(|name| !name.is_empty());
-        Ok(Restored { backup, node: node.to_owned(), volume: object::name(&volume.metadata).to_owned(), previous_volume })
+        Ok(Restored {
+            backup,
+            node: node.to_owned(),
+            volume: object::name(&volume.metadata).to_owned(),
+            previous_volume,
+        })
     }
 
     /// The controller replaces the claim and the application's pods, and nothing that belongs to others.
     async fn check_unshared(&self) -> Result<(), Status> {
         let claim = object::name(&self.claim.metadata);
         if let Some(owner) = self.claim.metadata.owner_references.iter().flatten().next() {
-            return Err(conflict(format!("PersistentVolumeClaim {claim} belongs to {} {}", owner.kind, owner.name)));
+            return Err(conflict(format!(
+                "PersistentVolumeClaim {claim} belongs to {} {}",
+                owner.kind, owner.name
+            )));
         }
         for pod in self.admin.list::<Pod>(Some(self.id.namespace()), "").await? {
             let is_own = object::label(&pod.metadata, names::APP_LABEL) == Some(self.id.name());
@@ -198,7 +214,8 @@ impl Restore<'_> {
         for quota in &quotas {
             if let Some(resource) = plan::exceeded_resource(quota, class_of(&self.claim)) {
                 let quota = object::name(&quota.metadata);
-                let message = format!("the claim cannot be recreated: {resource} already exceeds quota {quota}");
+                let message =
+                    format!("the claim cannot be recreated: {resource} already exceeds quota {quota}");
                 return Err(Status::failure(403, "Forbidden", message));
             }
         }
@@ -210,7 +227,9 @@ impl Restore<'_> {
         let request = Request::post(path).header(CONTENT_TYPE, "application/json");
         // The current claim still occupies the name, and counts against any quota.
         match self.admin.send(request, copy.to_json().map_err(Status::internal)?.into()).await {
-            Err(status) if status.code == 403 && quotas.iter().any(|quota| plan::limits_claims(quota)) => Ok(()),
+            Err(status) if status.code == 403 && quotas.iter().any(|quota| plan::limits_claims(quota)) => {
+                Ok(())
+            }
             Err(status) if status.code != 409 => Err(status),
             _ => Ok(()),
         }

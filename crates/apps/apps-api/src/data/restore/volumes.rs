@@ -41,11 +41,7 @@ pub(crate) async fn delete_copies(admin: &Client, namespace: &str, claim: &str) 
 }
 
 /// A claim's volumes that have a [`STATE`] and are not being deleted.
-async fn labeled(
-    admin: &Client,
-    namespace: &str,
-    claim: &str,
-) -> Result<Vec<Arc<PersistentVolume>>, Status> {
+async fn labeled(admin: &Client, namespace: &str, claim: &str) -> Result<Vec<Arc<PersistentVolume>>, Status> {
     let mut volumes = admin.list::<PersistentVolume>(None, STATE).await?;
     volumes
         .retain(|volume| plan::owner(volume) == (namespace, claim) && !object::is_deleting(&volume.metadata));
@@ -208,7 +204,10 @@ async fn patch(admin: &Client, volume: &PersistentVolume, operations: Vec<Value>
 }
 
 /// Lists the objects of a cluster-scoped kind that `is_wanted` accepts.
-async fn find<K: Resource + FromJson + Clone>(admin: &Client, is_wanted: impl Fn(&K) -> bool) -> Result<Vec<Arc<K>>, Status> {
+async fn find<K: Resource + FromJson + Clone>(
+    admin: &Client,
+    is_wanted: impl Fn(&K) -> bool,
+) -> Result<Vec<Arc<K>>, Status> {
     admin.find(|object: &K| is_wanted(object).then(|| Arc::new(object.clone()))).await
 }
 
