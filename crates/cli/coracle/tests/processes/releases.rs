@@ -255,7 +255,8 @@ impl Site {
         let mut phases = Vec::new();
         for name in releases {
             let path = format!("/apis/apps.coracle.dev/v1alpha1/namespaces/default/releases/{name}");
-            let phase = eventually(&format!("release {name} to be in {accepted:?}"), || async {
+            let what = format!("release {name} to be in {accepted:?}");
+            let phase = eventually(&what, || async {
                 let release = self.request("GET", &path, Vec::new()).await?;
                 let phase = release["status"]["phase"].as_str().unwrap_or("Pending");
                 ensure!(accepted.contains(&phase), "{release}");
