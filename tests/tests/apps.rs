@@ -176,7 +176,7 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
         ("default/apps/web?image=a", HELLO, 400, "cannot be combined"),
         ("default/apps/web?replica=2", HELLO, 400, "unknown parameter"),
         ("default/apps/web?env=A=b&host=Not_A_Host", HELLO, 400, "invalid host"),
-        ("default/apps/web?secret=absent", HELLO, 400, "invalid secrets \"absent\""),
+        ("default/apps/web?secret=absent", HELLO, 400, "invalid secret \"absent\""),
         ("default/apps/..%2Fweb", HELLO, 400, "invalid application name"),
         ("default/apps/kubernetes", HELLO, 409, "Service kubernetes already exists"),
         ("nowhere/apps/web", HELLO, 404, "nowhere"),
@@ -379,7 +379,7 @@ async fn waiting_does_not_wake_an_idle_application() -> Result<()> {
 async fn logs_outlive_pods_but_not_the_application() -> Result<()> {
     let cluster = Cluster::start().await?;
     let admin = User::new(&cluster, &[]);
-    let failing = "PUT default/apps/web?wait=true&image=coracle.local/samples/cli&arg=echo:";
+    let failing = "PUT default/apps/web?wait=true&scaleToZero=1s&image=coracle.local/samples/cli&arg=echo:";
     for word in ["first", "second"] {
         admin.expect(201, "PUT default/apps/web?wait=true&scaleToZero=1s", HELLO).await?;
         admin.expect(422, &format!("{failing}{word}"), b"").await?;

@@ -122,6 +122,10 @@ impl World {
             Write::Update { object, part, .. } => {
                 let at = self.position(&id).unwrap();
                 self.objects[at] = object.clone();
+                // The Deployment controller has not seen the change.
+                if kind == "Deployment" {
+                    self.objects[at]["status"] = json!({});
+                }
                 part.subresource().is_none().then(|| format!("update {id}"))
             }
             Write::Delete { .. } => {

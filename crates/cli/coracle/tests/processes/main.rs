@@ -3,6 +3,7 @@
 
 mod addons;
 mod agents;
+mod app_fleet;
 mod app_guides;
 mod app_restore;
 mod app_types;
@@ -30,7 +31,6 @@ mod edge;
 mod envtest;
 mod failover;
 mod fair_shares;
-mod fleet;
 mod harness;
 #[cfg(target_os = "linux")]
 mod host_commands;

@@ -238,8 +238,9 @@ impl Site {
         let holder = self
             .kubectl("get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity}")
             .await;
+        let identity = |server| std::fs::read_to_string(self.machines.data(server).join("identity")).unwrap();
         let leader =
-            SERVERS.iter().position(|name| holder.starts_with(name)).with_context(|| holder.clone())?;
+            SERVERS.iter().position(|server| identity(server) == holder).with_context(|| holder.clone())?;
         self.machines.kill(SERVERS[leader]);
         self.server = (leader + 1) % SERVERS.len();
         self.hold("").await;
