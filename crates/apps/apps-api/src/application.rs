@@ -249,6 +249,11 @@ fn state(app: &App) -> (State, Option<String>) {
         return (State::Progressing, Some("waiting for the App controller".to_owned()));
     };
     let message = Some(ready.message.clone());
+    // A failed release is the reason of `Ready` even while the application is stopped.
+    let available = app.status.condition(condition::AVAILABLE);
+    if has_failed(app) && available.is_some_and(|available| available.reason == reason::SUSPENDED) {
+        return (State::Stopped, message);
+    }
     match (ready.status, ready.reason.as_str()) {
         (_, reason::SUSPENDED) => (State::Stopped, None),
         (ConditionStatus::True, reason::IDLE) => (State::Idle, None),
