@@ -5,6 +5,7 @@ use coracle_apps_api::{Application, ReleaseSummary};
 use coracle_apps_types::{
     AppStatus, ConditionStatus, Crash, HostStatus, NodeCounts, RestoreStatus, Run, ScheduleStatus, settings,
 };
+use coracle_hint::Message;
 use coracle_http_client::full;
 use http::{Method, Request};
 use jiff::{SignedDuration, Timestamp};
@@ -45,6 +46,7 @@ pub(super) async fn show(client: &AppClient, format: AppOutput) -> Result<()> {
 /// Fields without a value are omitted.
 fn describe(app: &Application) -> String {
     let status = &app.status;
+    let message = Message::parse(app.message.as_deref().unwrap_or_default()).lines();
     let settings = settings::list(&app.options);
     let settings = settings.iter().map(|(setting, text)| format!("{} {text}", setting.flag()));
     let fields = [
@@ -52,7 +54,7 @@ fn describe(app: &Application) -> String {
         ("Namespace:", vec![app.namespace.clone()]),
         ("Type:", vec![app_type(app)]),
         ("Latest release:", vec![format!("{} ({:?})", app.release, app.state)]),
-        ("Message:", app.message.as_deref().map(lines).unwrap_or_default()),
+        ("Message:", lines(&message)),
         ("Serving release:", vec![serving(app)]),
         ("Ready pods:", vec![ready(app)]),
         ("Nodes:", status.nodes.into_iter().map(node_counts).collect()),
