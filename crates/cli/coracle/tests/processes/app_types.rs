@@ -1,8 +1,9 @@
 //! Tests of `coracle run` and `coracle app` with jobs and workers, and of restarting, stopping and starting.
 
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use crate::harness::{Cluster, expect_exit};
+use crate::harness::{Cluster, Shell, Testbed, expect_exit, ready_condition};
 
 const HELLO: &str = "coracle.local/samples/hello";
 /// Pauses for a second, and starts over.
@@ -93,6 +94,35 @@ async fn worker_is_inferred_and_must_keep_running() {
     let error = expect_exit(1, &mut cluster.script("coracle run task.wasm")).1;
     assert_contains(&error, &["] working\n", "release 4 failed: on node ", "release 3 is still serving"]);
     cluster.until("coracle app status task", "1 failed").await;
+
+    assert_eq!(cluster.run("coracle app stop task"), "task is stopped");
+    assert_contains(&status(&cluster, "task"), &["Latest release: 4 (Stopped) Message: on node "]);
+}
+
+#[tokio::test]
+async fn release_waits_for_an_offline_device() -> Result<()> {
+    const NODE: &str = "/api/v1/nodes/edge-1";
+    let testbed = Testbed::new();
+    let _server = testbed.start_server();
+    let token = testbed.token();
+    let start = || testbed.start_agent("edge-1", 1, &token, &["--autonomous", "--node-label=role=sensor"]);
+    let shell = Shell::new(&testbed.data(""), &testbed.data("server").join("kubeconfig"));
+    let agent = start();
+    testbed.ready(NODE).await?;
+    ensure!(agent.stop().success());
+    testbed.until(NODE, |node| ready_condition(node)["status"] != "True").await?;
+
+    let run = format!("coracle run {HELLO} --type worker --each-node role=sensor");
+    let error = expect_exit(1, &mut shell.script(&format!("{run} --timeout 10s"))).1;
+    assert_contains(
+        &error,
+        &["timed out: waiting for 1 offline", "release 1 continues when a node reconnects"],
+    );
+    assert_contains(&shell.run("coracle app status hello"), &["0 updated, 0 pending, 0 failed, 1 offline"]);
+
+    let _agent = start();
+    assert_eq!(shell.run(&run), "hello is running as a worker\nupdated 1 node");
+    Ok(())
 }
 
 #[test]
@@ -136,4 +166,9 @@ fn broken_host_is_reported_and_blocks_nothing() {
         &status(&cluster, "other"),
         &["other.localhost (Ready)", "web.localhost (HostConflict: "],
     );
+
+    // No ACME server is configured.
+    let run = format!("coracle run {HELLO} --name web --host shop.example.com --issuer acme");
+    assert_contains(&expect_exit(0, &mut cluster.script(&run)).1, &["warning: "]);
+    assert_contains(&status(&cluster, "web"), &["(Serving)", "shop.example.com (CannotIssue: "]);
 }

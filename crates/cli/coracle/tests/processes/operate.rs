@@ -63,12 +63,15 @@ fn operates_an_application_without_kubectl() {
 
     let status = app("status");
     std::fs::write(cluster.path("app.wasm"), wat::parse_str(BROKEN).unwrap()).unwrap();
-    let printed = stderr(1, "coracle run --replace");
+    let printed = stderr(1, "coracle run --replace --type service");
     let still_serving = format!("release {} is still serving", status["release"]);
     for expected in ["removing settings: host:store.localhost", "] broken\n", still_serving.as_str()] {
         assert!(printed.contains(expected) && !printed.contains("kubectl"), "{expected}: {printed}");
     }
-    assert_eq!(cluster.get(&format!("{}?env,API_KEY", status["url"].as_str().unwrap())), "example");
+    // Hosts belong to the App, so they have changed although the release failed.
+    let url = app("status")["url"].as_str().unwrap().to_owned();
+    assert!(url.starts_with("http://shop.localhost:"), "{url}");
+    assert_eq!(cluster.get(&format!("{url}?env,API_KEY")), "example");
     let logs = cluster.run("coracle app logs -o json");
     let mut records = logs.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     assert!(records.any(|record| record["message"] == "broken" && record["time"].is_string()), "{logs}");

@@ -27,7 +27,7 @@ fn serves_file_and_redeploys_on_change() {
     assert!(failure(&data, &["run", path]).contains("hint: start a cluster"));
     let printed = output(&data, &["run", path, "--dry-run=client", "-o", "yaml"]);
     assert!(
-        printed.contains("kind: App\n") && printed.contains("image: coracle.local/default/my-app@sha256:"),
+        printed.contains("kind: App\n") && printed.contains(" coracle.local/default/my-app@sha256:"),
         "{printed}"
     );
 
