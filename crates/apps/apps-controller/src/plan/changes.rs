@@ -82,9 +82,13 @@ impl<'a> Changes<'a> {
             let message = format!("{kind} {name} already exists and is not part of the application");
             return Some(Problem::new(reason::NAME_CONFLICT, message));
         }
-        let selected = self.writes.iter().filter(|write| is_selected(&write.resource().kind));
-        let position = selected.filter_map(|write| self.rejection_of(write)).min()?;
-        Some(Problem::new(reason::REJECTED, &self.rejections[position].message))
+        let mut selected = self.writes.iter().filter(|write| is_selected(&write.resource().kind));
+        selected.find_map(|write| self.rejection(write))
+    }
+
+    /// Why the API server has rejected the previous write of the same object.
+    pub(super) fn rejection(&self, write: &Write) -> Option<Problem> {
+        Some(Problem::new(reason::REJECTED, &self.rejections[self.rejection_of(write)?].message))
     }
 
     /// Appends the writes to a plan. A failed write ends a plan, so those that were rejected before come last.

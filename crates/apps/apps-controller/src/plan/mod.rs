@@ -33,6 +33,7 @@ mod tests;
 mod trial;
 mod workloads;
 
+use coracle_apps_types::{App, AppStatus};
 use coracle_objects::action::{Plan, Write};
 use coracle_objects::object;
 use jiff::Timestamp;
@@ -83,7 +84,15 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     let mut obstacle = None;
     match progress::advance(&context, &changes, prefetch) {
         Progress::Settled => {}
-        Progress::Advanced(plan) => return Decision { plan, timer: None },
+        Progress::Advanced(transition) => {
+            // Admission may keep rejecting the transition.
+            let mut plan = Plan::default();
+            if let Some(problem) = transition.writes().find_map(|write| changes.rejection(write)) {
+                write_status(&context, status::compute(&context, &changes, None, Some(problem)), &mut plan);
+            }
+            plan.actions.extend(transition.actions);
+            return Decision { plan, timer: None };
+        }
         Progress::Waiting { problem, timer: running, deadline } => {
             if let Some(deadline) = deadline {
                 plan.requeue(deadline);
@@ -97,11 +106,12 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     }
 
     // The status is first, so that it reports a write that keeps failing.
-    let status = status::compute(&context, &changes, creation_problem, obstacle);
-    if status != snapshot.app.status {
-        let mut app = (*snapshot.app).clone();
-        app.status = status;
-        plan.write(Write::update_status(&app));
-    }
+    write_status(&context, status::compute(&context, &changes, creation_problem, obstacle), &mut plan);
     Decision { plan: changes.into_plan(plan), timer }
+}
+
+fn write_status(context: &Context<'_>, status: AppStatus, plan: &mut Plan) {
+    if status != context.app.status {
+        plan.write(Write::update_status(&App { status, ..context.app.clone() }));
+    }
 }

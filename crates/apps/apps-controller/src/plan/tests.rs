@@ -109,7 +109,7 @@ impl World {
         let kind = write.resource().kind.to_string();
         let id = format!("{kind}/{}", write.name());
         match write {
-            Write::Create { .. } if kind == self.rejected => {
+            Write::Create { .. } | Write::Update { .. } if kind == self.rejected => {
                 self.rejections =
                     vec![Rejection { kind, name: write.name().to_owned(), message: "denied".to_owned() }];
                 None
@@ -321,6 +321,15 @@ fn rejections_appear_in_the_status() {
         assert_eq!(world.release(1).status.phase, phase, "{kind}");
         assert!(world.objects[0]["status"].to_string().contains("denied"), "{kind}");
     }
+}
+
+#[test]
+fn rejected_change_of_phase_appears_in_the_status() {
+    let mut world = World::new("");
+    world.settle();
+    world.rejected = "Release";
+    world.patch(TRIAL_1, running(true));
+    assert_eq!(world.ready_reason(), "Rejected");
 }
 
 #[test]
