@@ -51,9 +51,17 @@ impl Store {
         self.check_pull(reference, namespace).ok()?;
         let loaded = self.loaded_images();
         let id = self.find(&loaded, reference)?.id;
+        // Knowing a digest does not grant access to another repository, even of the same namespace.
+        let pinned = reference.parse::<Reference>().ok().filter(|name| name.digest().is_some());
+        let is_reachable = |name: &Reference, entry: &IndexedImage| {
+            pinned.as_ref().is_none_or(|pinned| {
+                is_visible(name, entry, None) || name.repository() == pinned.repository()
+            })
+        };
         let visible: Images = loaded
             .iter()
             .filter(|(name, entry)| entry.digest == id && is_visible(name, entry, Some(namespace)))
+            .filter(|(name, entry)| is_reachable(name, entry))
             .map(|(name, entry)| (name.clone(), *entry))
             .collect();
         self.by_digest(&visible, id)
