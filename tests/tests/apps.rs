@@ -21,9 +21,11 @@ const MISSING_IMPORT: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x0f\x01\
     \x03\x02\x01\0\x07\x0a\x01\x06_start\0\x01\x0a\x04\x01\x02\0\x0b";
 
 const APPS: &str = "/apis/apps.coracle.dev/v1alpha1/namespaces/default/apps";
-/// A Secret, and the permission of the user `ann` to deploy the App `web`.
+/// A Secret, an Ingress, and the permission of the user `ann` to deploy the App `web`.
 const ONE_APP: &str = "
 {apiVersion: v1, kind: Secret, metadata: {name: keys}, stringData: {KEY: a}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: manual}, spec: {rules: [{host: '*.manual.test'}]}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -501,6 +503,7 @@ async fn single_app_user_cannot_escalate() -> Result<()> {
     let releases = ann.expect(200, "GET default/apps/web/releases", b"").await?;
     ensure!(releases["items"][0]["author"] == "ann", "{releases}");
 
+    let (_, digest) = other["image"].as_str().and_then(|image| image.split_once('@')).context("no digest")?;
     for (spec, code, expected) in [
         (json!({"secrets": ["keys"]}), 403, "get secrets"),
         (json!({"runtimeConfig": "keys"}), 403, "get secrets"),
@@ -515,12 +518,16 @@ async fn single_app_user_cannot_escalate() -> Result<()> {
         (json!({"eachNode": {"site": "a"}}), 403, "create daemonsets"),
         (json!({"hosts": ["shop.test"]}), 403, "overlaps"),
         (json!({"hosts": ["*.test"]}), 403, "overlaps"),
+        (json!({"hosts": ["login.manual.test"]}), 403, "overlaps"),
+        (json!({"image": digest}), 422, "with a repository"),
         (json!({"podAnnotations": {"keyvalue.coracle.dev/store": "node"}}), 422, "reserved"),
     ] {
         let body = json!({"spec": spec}).to_string();
         let message = ann.error(code, &format!("PATCH {APPS}/web"), body.as_bytes()).await?;
         ensure!(message.contains(expected), "{spec}: {message}");
     }
+    let finalizer = br#"{"metadata": {"finalizers": ["example.com/keep"]}}"#;
+    ensure!(ann.error(403, &format!("PATCH {APPS}/web"), finalizer).await?.contains("delete apps"));
     for path in ["", "/logs", "/secrets", "/keyvalue", "/backups"] {
         ann.expect(403, &format!("GET default/apps/other{path}"), b"").await?;
     }

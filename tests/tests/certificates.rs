@@ -78,7 +78,7 @@ async fn cluster_ca_signs_only_for_development() -> Result<()> {
 async fn broken_tls_entries_have_separate_events_and_block_no_others() -> Result<()> {
     let with_hosts = |namespace: &str, hosts: &[&str]| {
         let annotations = json!({"gateway.coracle.dev/issuer": "cluster"});
-        let mut object: Value = serde_json::from_str(&ingress("app", "", annotations)).unwrap();
+        let mut object: Value = serde_json::from_str(&ingress("app", "", annotations)).expect("valid JSON");
         let http = object["spec"]["rules"][0]["http"].take();
         object["metadata"]["namespace"] = namespace.into();
         object["spec"]["rules"] = hosts.iter().map(|host| json!({"host": host, "http": http})).collect();

@@ -69,8 +69,13 @@ pub fn is_served(ingress: &Value, classes: impl Iterator<Item = Value>) -> bool 
 /// The value of [`CLAIMED_AT`] for an Ingress or Gateway API object that is created, or that replaces `old`.
 pub fn claimed_at(object: &Value, old: Option<&Value>, is_ingress: bool, now: Timestamp) -> Option<String> {
     let Some(old) = old else { return Some(claim_times::on_create(now)) };
-    let items = if is_ingress { ingress_items } else { gateway_api_items };
-    claim_times::on_update(meta::annotation(old, CLAIMED_AT), &items(old), &items(object), now)
+    let recorded = meta::annotation(old, CLAIMED_AT);
+    claim_times::on_update(recorded, &items(old, is_ingress), &items(object, is_ingress), now)
+}
+
+/// What an Ingress or Gateway API object claims: its hosts, and other items that are not valid host names.
+pub fn items(object: &Value, is_ingress: bool) -> BTreeSet<String> {
+    if is_ingress { ingress_items(object) } else { gateway_api_items(object) }
 }
 
 fn claimant(ingress: &Ingress) -> Claimant<'_> {

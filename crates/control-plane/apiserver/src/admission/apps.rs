@@ -8,9 +8,11 @@ use coracle_api::field::FieldError;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_apps_types::validation::{self, InvalidSetting};
-use coracle_apps_types::{App, AppSpec, GROUP, Template, names};
+use coracle_apps_types::{AppSpec, GROUP, Release, Template, names};
 use coracle_authorization::rbac::Target;
-use coracle_images::{Reference, builtin};
+use coracle_host_ownership::claims;
+use coracle_images::{Digest, Reference, builtin};
+use coracle_objects::gateway;
 use futures::future::BoxFuture;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -19,6 +21,15 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
 
 /// The user of the App controller, the garbage collector and the namespace controller.
 const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
+
+/// The groups and resources whose objects receive the requests for a host.
+const HOST_USERS: [(&str, &str); 5] = [
+    (GROUP, "apps"),
+    ("networking.k8s.io", "ingresses"),
+    (gateway::GROUP, "httproutes"),
+    (gateway::GROUP, "grpcroutes"),
+    (gateway::GROUP, "tlsroutes"),
+];
 
 /// The plugin.
 pub(super) struct Apps;
@@ -97,6 +108,8 @@ async fn check_scale(attributes: &Attributes<'_>, scale: &Value, handles: &Handl
 }
 
 async fn check_app(attributes: &Attributes<'_>, app: &Value, handles: &Handles) -> Result<(), Status> {
+    let request = Request { attributes, handles, app };
+    request.check_lifetime().await?;
     if attributes.old.is_some_and(|old| old["spec"] == app["spec"]) {
         return Ok(());
     }
@@ -105,14 +118,13 @@ async fn check_app(attributes: &Attributes<'_>, app: &Value, handles: &Handles) 
     let valid = validation::validate_name(meta::name(app)).and_then(|()| validation::validate(&spec));
     valid.map_err(|error| invalid(app, &error))?;
 
-    let request = Request { attributes, handles, app };
     request.check_sources(&spec.template, &old.template).await?;
     request.check_image(&spec.template, &old.template).await?;
     request.check_pod_access(&spec.template, &old.template).await?;
     request.check_hosts(&spec, &old).await
 }
 
-/// A valid write of an App.
+/// A write of an App.
 struct Request<'a> {
     attributes: &'a Attributes<'a>,
     handles: &'a Handles,
@@ -120,6 +132,23 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
+    /// A finalizer keeps a deleted App running, and an owner that does not exist deletes it.
+    async fn check_lifetime(&self) -> Result<(), Status> {
+        let old = self.attributes.old.unwrap_or(&Value::Null);
+        for field in ["finalizers", "ownerReferences"] {
+            if self.app["metadata"][field] != old["metadata"][field] {
+                self.require(
+                    "delete",
+                    (GROUP, "apps"),
+                    Some(meta::name(self.app)),
+                    &format!("changing {field}"),
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn check_sources(&self, new: &Template, old: &Template) -> Result<(), Status> {
         // A program sees all of a Secret in `secrets`, but only some results of its runtime configuration.
         for name in added(&new.secrets, &old.secrets).chain(added(&new.runtime_config, &old.runtime_config)) {
@@ -149,6 +178,10 @@ impl Request<'_> {
             return Ok(());
         }
         let reject = |expected: &str| invalid(self.app, &InvalidSetting::new("image", &new.image, expected));
+        // A node would look for an image with this ID, in any repository.
+        if new.image.parse::<Digest>().is_ok() {
+            return Err(reject("an image reference with a repository"));
+        }
         let image: Reference =
             new.image.parse().map_err(|error| reject(&format!("an image reference ({error})")))?;
         // Only repositories below a namespace are private.
@@ -158,11 +191,28 @@ impl Request<'_> {
         }
 
         let repository = image.path().split_once('/').map_or("", |(_, repository)| repository);
-        if repository == meta::name(self.app) {
+        if repository == meta::name(self.app) || self.has_released(&new.image).await? {
             return Ok(());
         }
         let action = format!("using image {:?}", new.image);
         self.require("get", ("registry.coracle.dev", "repositories"), Some(repository), &action).await
+    }
+
+    /// Whether the latest or the serving release runs an image. The REST API replaces a tag with its digest.
+    async fn has_released(&self, image: &str) -> Result<bool, Status> {
+        let Some(old) = self.attributes.old else { return Ok(false) };
+        for field in ["release", "servingRelease"] {
+            let Ok(number) = u32::deserialize(&old["status"][field]) else { continue };
+            let name = names::release(meta::name(old), number);
+            let stored =
+                self.handles.lister.get_cached_or_latest(GROUP, "releases", self.attributes.namespace, &name);
+            let Some(stored) = stored.await? else { continue };
+            let release: Release = serde_json::from_slice(stored.json()).map_err(Status::internal)?;
+            if release.belongs_to(meta::uid(old)) && release.image() == image {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn check_pod_access(&self, new: &Template, old: &Template) -> Result<(), Status> {
@@ -175,27 +225,32 @@ impl Request<'_> {
         if let Some((field, _)) = fields.iter().find(|(_, value)| value.is_some()) {
             self.require("create", ("", "pods"), None, &format!("setting {field}")).await?;
         }
-        if new.is_per_node() && new.each_node != old.each_node {
-            self.require("create", ("apps", "daemonsets"), None, "setting eachNode").await?;
+        if new.each_node != old.each_node {
+            self.require("create", ("apps", "daemonsets"), None, "changing eachNode").await?;
         }
         Ok(())
     }
 
-    /// The gateway keeps namespaces apart. Within one, a host or a wildcard could divert another App's requests.
+    /// The gateway keeps namespaces apart. Within one, a host or a wildcard could divert the requests of others.
     async fn check_hosts(&self, new: &AppSpec, old: &AppSpec) -> Result<(), Status> {
         let hosts: Vec<&String> = added(&new.hosts, &old.hosts).collect();
         if hosts.is_empty() || self.is_allowed("patch", (GROUP, "apps"), None).await {
             return Ok(());
         }
-        for object in self.handles.lister.list_latest_in(GROUP, "apps", self.attributes.namespace).await? {
-            if object.name() == meta::name(self.app) {
-                continue;
-            }
-            let other: App = serde_json::from_slice(object.json()).map_err(Status::internal)?;
-            let mut taken = other.spec.hosts.iter().chain(&other.status.default_hosts);
-            if let Some(host) = taken.find_map(|taken| hosts.iter().find(|host| overlap(host, taken))) {
-                let action = format!("adding host {host:?}, which overlaps with a host of another App,");
-                self.require("patch", (GROUP, "apps"), Some(object.name()), &action).await?;
+        for (group, plural) in HOST_USERS {
+            for object in self.handles.lister.list_latest_in(group, plural, self.attributes.namespace).await?
+            {
+                let other: Value = serde_json::from_slice(object.json()).map_err(Status::internal)?;
+                let own_uid = self.attributes.old.map(meta::uid);
+                if own_uid.is_some_and(|uid| meta::uid(&other) == uid || controller_uid(&other) == Some(uid))
+                {
+                    continue;
+                }
+                let taken = hosts_of(&other, plural);
+                if let Some(host) = hosts.iter().find(|host| taken.iter().any(|taken| overlap(host, taken))) {
+                    let action = format!("adding host {host:?}, which overlaps with a host that is in use,");
+                    return self.require("patch", (GROUP, "apps"), None, &action).await;
+                }
             }
         }
         Ok(())
@@ -231,6 +286,14 @@ where
     &'a T: IntoIterator<Item = &'a String>,
 {
     new.into_iter().filter(move |value| !old.into_iter().any(|old| old == *value))
+}
+
+fn hosts_of(object: &Value, plural: &str) -> Vec<String> {
+    if plural != "apps" {
+        return Vec::from_iter(claims::items(object, plural == "ingresses"));
+    }
+    let lists = [&object["spec"]["hosts"], &object["status"]["defaultHosts"]];
+    lists.into_iter().flat_map(|hosts| Vec::<String>::deserialize(hosts).unwrap_or_default()).collect()
 }
 
 /// Whether some name matches both hosts. A wildcard is taken to match any number of labels.
