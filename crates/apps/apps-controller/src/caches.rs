@@ -19,9 +19,12 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// The index of objects by the App that they belong to, as `NAMESPACE/NAME`.
 const BY_APP: &str = "app";
+/// The index of events by the UID of the object that they concern.
+const BY_SUBJECT: &str = "app-subject";
 /// The index of Ingresses by each host, and by `.DOMAIN` for each domain above a host.
 const BY_HOST: &str = "app-host";
 /// The index of nodes with a usable gateway, in the two buckets below.
@@ -53,6 +56,7 @@ pub(crate) struct Caches {
     pub(crate) classes: Informer<IngressClass>,
     pub(crate) certificates: Informer<Secret>,
     pub(crate) events: Informer<Event>,
+    pub(crate) pod_rejections: Informer<Event>,
     pub(crate) claims: Informer<PersistentVolumeClaim>,
     pub(crate) volumes: Informer<PersistentVolume>,
     pub(crate) nodes: Informer<Node>,
@@ -79,6 +83,7 @@ impl Caches {
             classes: informers.get(),
             certificates: informers.get_filtered(None, Some("type=kubernetes.io/tls")),
             events: informers.get_filtered(None, Some("involvedObject.kind=Ingress,type=Warning")),
+            pod_rejections: informers.get_filtered(None, Some("reason=FailedCreate")),
             claims: informers.get(),
             volumes: informers.get(),
             nodes: informers.get(),
@@ -89,6 +94,9 @@ impl Caches {
         caches
             .volumes
             .add_index(BY_APP, |volume| Vec::from_iter(app_of_volume(volume).map(|key| key.to_string())));
+        caches
+            .pod_rejections
+            .add_index(BY_SUBJECT, |event| Vec::from_iter(event.involved_object.uid.clone()));
         caches.ingresses.add_index(BY_HOST, host_keys);
         caches.nodes.add_index(BY_GATEWAY, |node| {
             let bucket = if is_autonomous(node) { AUTONOMOUS } else { ORDINARY };
@@ -118,6 +126,11 @@ impl Caches {
         found.into_values().collect()
     }
 
+    /// The `FailedCreate` events of a controller of pods.
+    pub(crate) fn pod_rejections(&self, owner: &ObjectMeta) -> Vec<Arc<Event>> {
+        self.pod_rejections.by_index(BY_SUBJECT, object::uid(owner))
+    }
+
     /// The Apps that lack one of their hosts.
     pub(crate) fn conflicted_apps(&self) -> Vec<Arc<App>> {
         self.apps.by_index(BY_INTEREST, CONFLICTED)
@@ -145,7 +158,7 @@ pub(crate) fn app_of<K: Object>(object: &K) -> Option<ObjectKey> {
     Some(ObjectKey::new(metadata.namespace.as_deref()?, object::label(metadata, APP_LABEL)?))
 }
 
-/// An App's Ingress has the App's name.
+/// The key of the object that an event concerns. An App's Ingress and DaemonSet have the App's name.
 pub(crate) fn app_of_event(event: &Event) -> Option<ObjectKey> {
     Some(ObjectKey::new(event.metadata.namespace.as_deref()?, event.involved_object.name.as_deref()?))
 }

@@ -50,7 +50,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
         timers: Mutex::default(),
         rejections: Mutex::default(),
     };
-    let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes] =
+    let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes, for_rejections] =
         std::array::from_fn(|_| caches.clone());
     Driver::new(client.clone(), controller)
         .clock(clock)
@@ -78,6 +78,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
             enqueue_labeled(change, queue);
             enqueue_users(&for_claims, change, queue);
         })
+        .watch(&caches.pod_rejections, move |change, queue| on_pod_rejection(&for_rejections, change, queue))
         .watch(&caches.volumes, on_volume)
         .watch(&caches.nodes, move |change, queue| on_node(&for_nodes, &gateway, change, queue))
 }
@@ -110,6 +111,12 @@ fn on_ingress(caches: &Caches, change: &Delta<Ingress>, queue: &Queue<ObjectKey>
     if may_free_hosts {
         enqueue_all(caches.conflicted_apps(), queue);
     }
+}
+
+fn on_pod_rejection(caches: &Caches, change: &Delta<Event>, queue: &Queue<ObjectKey>) {
+    let Some(subject) = caches::app_of_event(change.object()) else { return };
+    let of_job = caches.jobs.get_key(&subject).and_then(|job| caches::app_of(&*job));
+    queue.add(of_job.unwrap_or(subject));
 }
 
 fn on_volume(change: &Delta<PersistentVolume>, queue: &Queue<ObjectKey>) {
@@ -153,6 +160,13 @@ impl Controller for Apps {
             return Ok(None);
         };
         let mut snapshot = self.read_caches(key, app);
+        let owners = snapshot
+            .daemon_set
+            .iter()
+            .map(|set| &set.metadata)
+            .chain(snapshot.jobs.iter().map(|job| &job.metadata));
+        snapshot.pod_rejections = owners.flat_map(|owner| self.caches.pod_rejections(owner)).collect();
+        snapshot.lacks_nodes = snapshot.history.latest().is_some_and(|latest| self.lacks_nodes(latest));
         if plan::needs_release(&snapshot.app, &snapshot.history) {
             snapshot.inputs = Some(inputs::read(&self.client, &snapshot.app, &snapshot.history).await?);
         }
@@ -253,6 +267,16 @@ impl Apps {
             restores.iter().filter_map(|volume| volume.spec.as_ref()?.claim_ref.as_ref()?.name.clone()),
         );
         claims.iter().filter_map(|name| self.caches.claims.get(key.namespace(), name)).collect()
+    }
+
+    fn lacks_nodes(&self, release: &Release) -> bool {
+        let selector = &release.spec.template.each_node;
+        let matches = |node: &Arc<Node>| {
+            selector.iter().all(|(key, value)| object::label(&node.metadata, key) == Some(value))
+        };
+        release.status.phase == Phase::Pending
+            && !selector.is_empty()
+            && !self.caches.nodes.list().iter().any(matches)
     }
 
     /// Whether the claim that decides where a release runs is on an offline device.

@@ -45,6 +45,8 @@ pub mod restore {
     pub const REPLACED: &str = "replaced";
     /// The volume is about to be deleted.
     pub const DISCARDED: &str = "discarded";
+    /// The annotation with the UID of the App for which a volume is restored.
+    pub const REQUESTED_BY: &str = "apps.coracle.dev/restore-for";
     /// The annotation with the time at which a volume was replaced.
     pub const REPLACED_AT: &str = "apps.coracle.dev/replaced-at";
 }

@@ -24,7 +24,7 @@ pub struct Run {
     pub started_at: Option<Timestamp>,
     /// Running, Succeeded or Failed.
     pub result: RunResult,
-    /// Why it failed.
+    /// Why it failed, or cannot start.
     #[serde(skip_serializing_if = "is_default")]
     pub message: Option<String>,
 }

@@ -118,7 +118,7 @@ async fn attempt(
                 Some(app) => app,
                 None => save(caller, id, None, AppSpec::default(), false).await?,
             };
-            secrets::prepare(caller, current.insert(app), changes).await?
+            secrets::prepare(caller, current.insert(app), changes, &mut warnings).await?
         }
         Edit::Rollback(number) => {
             roll_back(caller, current.as_ref().ok_or_else(|| not_found(id))?, *number).await?

@@ -19,6 +19,9 @@ use crate::id::AppId;
 use crate::query::invalid;
 use crate::{application, request};
 
+/// The Secrets of one App, including those that the controller has yet to delete. Further changes get 429.
+const SECRETS_MAX: usize = 64;
+
 /// New values of secret variables.
 pub(crate) struct SecretChanges {
     /// `None` removes a variable.
@@ -45,6 +48,7 @@ pub(super) async fn prepare(
     caller: &Client,
     app: &App,
     changes: &mut SecretChanges,
+    warnings: &mut Vec<String>,
 ) -> Result<AppSpec, Status> {
     let id = AppId::of(app);
     let privileged = caller.privileged();
@@ -55,6 +59,10 @@ pub(super) async fn prepare(
     };
     let current =
         current.filter(|secret| object::is_controlled_by(&secret.metadata, object::uid(&app.metadata)));
+    if let (Some(name), None) = (&spec.template.secret_variables, &current) {
+        warnings
+            .push(format!("Secret {name} was deleted, so the earlier secret variables must be set again"));
+    }
 
     let mut data = current.as_ref().and_then(|secret| secret.data.clone()).unwrap_or_default();
     for (name, value) in &changes.values {
@@ -71,6 +79,7 @@ pub(super) async fn prepare(
         .and_then(|secret| secret.metadata.name.clone());
     spec.template.secret_variables = match same {
         None if !data.is_empty() => {
+            check_count(&privileged, &id).await?;
             let name = format!("{}-secrets-{:08x}", id.name, rand::random::<u32>());
             let mut metadata = names::owned_metadata(app, name.clone());
             metadata
@@ -85,6 +94,17 @@ pub(super) async fn prepare(
     };
     update::refresh(&privileged, &id, &mut spec.template, Some(app)).await?;
     Ok(spec)
+}
+
+async fn check_count(privileged: &Client, id: &AppId) -> Result<(), Status> {
+    let selector = format!("{},{}", id.selector(), names::VARIABLES_LABEL);
+    if privileged.list::<Secret>(Some(&id.namespace), &selector).await?.len() < SECRETS_MAX {
+        return Ok(());
+    }
+    Err(Status::too_many_requests(
+        format!("the secrets of application {} are changing too often", id.name),
+        60,
+    ))
 }
 
 /// 400 if a variable would hide a secret, which would happen without any sign.

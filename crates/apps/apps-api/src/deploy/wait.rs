@@ -273,6 +273,12 @@ impl Watch {
         let problems = problems.filter(|one| one.status == ConditionStatus::False);
         let mut warnings: Vec<String> = problems.map(|one| one.message.clone()).collect();
 
+        if self.app.spec.issuer.is_some() && status.hosts.iter().all(|host| host.secret_name.is_none()) {
+            warnings.push(
+                "the certificate is self-signed, because ACME cannot validate a host below localhost"
+                    .to_owned(),
+            );
+        }
         let is_reachable = status.desired_replicas > 0 || self.app.spec.scale_to_zero.is_some();
         let Some(gateway) =
             status.gateway.as_ref().and_then(|address| address.parse().ok()).filter(|_| is_reachable)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use coracle_apps_types::{App, AppType, Phase, Release, Strategy, names};
 use coracle_objects::action::TypedObject;
+use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::object;
 use coracle_objects::well_known::RETAIN_LOGS_AS;
 use jiff::Timestamp;
@@ -133,9 +134,29 @@ impl<'a> Context<'a> {
                 && pending.status.strategy == Strategy::Recreate
                 && pending.status.phase != Phase::Pending
         });
-        let is_other_kind =
-            |pod: &&Pod| object::controller_of(&pod.metadata).is_none_or(|owner| owner.kind != kind);
-        self.app.spec.suspend || is_replaced || self.volume_rivals(release).iter().any(is_other_kind)
+        let is_independent = |pod: &&Pod| match object::controller_of(&pod.metadata) {
+            // A deleted DaemonSet's pod on an offline device must not hold back the other nodes.
+            Some(owner) if owner.kind == kind && kind == "DaemonSet" => {
+                !is_pod_away(pod)
+                    && self.daemon_set().is_none_or(|set| object::uid(&set.metadata) != owner.uid)
+            }
+            owner => owner.is_none_or(|owner| owner.kind != kind),
+        };
+        self.app.spec.suspend || is_replaced || self.volume_rivals(release).iter().any(is_independent)
+    }
+
+    /// Why admission has rejected a pod of a DaemonSet or a Job, unless one was created since.
+    pub(super) fn pod_rejection(&self, owner: &impl TypedObject) -> Option<&'a str> {
+        let uid = object::uid(owner.metadata());
+        let events = self
+            .snapshot
+            .pod_rejections
+            .iter()
+            .filter(|event| event.involved_object.uid.as_deref() == Some(uid));
+        let latest = events.max_by_key(|event| &event.last_timestamp)?;
+        let mut created = self.pods().filter(|pod| object::is_controlled_by(&pod.metadata, uid));
+        let is_resolved = created.any(|pod| pod.metadata.creation_timestamp >= latest.last_timestamp);
+        latest.message.as_deref().filter(|_| !is_resolved)
     }
 
     /// Whether a release scales to zero. The setting belongs to the App, so it may not suit every release.

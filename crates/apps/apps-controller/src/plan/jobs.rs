@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coracle_apps_types::{AppType, Release, Run, RunResult, Schedule, ScheduleStatus, names};
+use coracle_apps_types::{AppType, Release, Run, RunResult, Schedule, ScheduleStatus, names, reason};
 use coracle_images::{Digest, builtin};
 use coracle_json::ToJson as _;
 use coracle_objects::action::Write;
@@ -21,7 +21,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::changes::{Changes, set_annotation};
 use super::context::Context;
-use super::pods;
+use super::snapshot::Problem;
+use super::{pods, progress};
 
 /// Annotation of a CronJob: the digest of the spec that the controller last wrote, before defaults were added.
 const SPEC_DIGEST: &str = "apps.coracle.dev/spec-digest";
@@ -39,7 +40,15 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     let desired = context.deployed.map(|release| cron_jobs(context, release)).unwrap_or_default();
     let existing = || context.snapshot.cron_jobs.iter().map(Arc::as_ref);
     for cron_job in existing().filter(|one| !desired.contains_key(object::name(&one.metadata))) {
-        changes.remove(Some(cron_job));
+        // Deleting it would kill its run.
+        let uid = object::uid(&cron_job.metadata);
+        let is_running = |job: &&Job| object::is_controlled_by(&job.metadata, uid) && !Run::is_finished(job);
+        if runs(context).iter().any(is_running) {
+            let spec = CronJobSpec { suspend: Some(true), ..cron_job.spec.clone() };
+            changes.ensure(Some(cron_job), |_| CronJob { spec, ..cron_job.clone() });
+        } else {
+            changes.remove(Some(cron_job));
+        }
     }
     for (name, spec) in desired {
         let live = existing().find(|one| object::name(&one.metadata) == name && context.owns(*one));
@@ -54,7 +63,8 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     let latest = context.snapshot.history.latest().map(|release| release.spec.number);
     for job in runs(context) {
         let is_outdated = names::release_of(&job.metadata).is_some_and(|number| Some(number) != latest);
-        if is_outdated && !Run::is_finished(job) && run(context, job).result == RunResult::Failed {
+        let is_stuck = run(context, job).result == RunResult::Failed || obstacle(context, job).is_some();
+        if is_outdated && !Run::is_finished(job) && is_stuck {
             changes.write(Write::delete(job));
         }
     }
@@ -104,7 +114,26 @@ fn runs<'a>(context: &Context<'a>) -> Vec<&'a Job> {
 }
 
 fn run(context: &Context<'_>, job: &Job) -> Run {
-    Run::new(job, &context.pods().collect::<Vec<_>>())
+    let run = Run::new(job, &context.pods().collect::<Vec<_>>());
+    Run { message: run.message.or_else(|| Some(obstacle(context, job)?.message)), ..run }
+}
+
+/// Why a run of the App has no pod on a node.
+pub(super) fn first_obstacle(context: &Context<'_>) -> Option<Problem> {
+    runs(context).into_iter().find_map(|job| obstacle(context, job))
+}
+
+fn obstacle(context: &Context<'_>, job: &Job) -> Option<Problem> {
+    if Run::is_finished(job) {
+        return None;
+    }
+    match context.pods().find(|pod| object::is_controlled_by(&pod.metadata, object::uid(&job.metadata))) {
+        Some(pod) => {
+            let cause = progress::unschedulable(pod)?;
+            Some(Problem::new(reason::UNSCHEDULABLE, format!("waiting for a node: {cause}")))
+        }
+        None => context.pod_rejection(job).map(|cause| Problem::new(reason::REJECTED, cause)),
+    }
 }
 
 /// The specs of the CronJobs, by name. Schedules belong to the App, so some may not suit the type of the release.

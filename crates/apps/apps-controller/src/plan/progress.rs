@@ -175,9 +175,24 @@ fn needs_offline_node(context: &Context<'_>, release: &Release) -> bool {
 
 /// Chooses the strategy. If it stops pods, their node compiles the image first.
 fn prepare(context: &Context<'_>, release: &Release, prefetch: prefetch::Progress) -> Verdict {
+    // A mistake in the selector would stop the application everywhere.
+    if context.snapshot.lacks_nodes && context.serving.is_some() {
+        return Verdict::Next(failed(
+            release,
+            Problem::new(reason::UNSCHEDULABLE, "no node matches eachNode"),
+        ));
+    }
     let strategy = strategy(context, release);
     if strategy == Strategy::Surge {
         return Verdict::Next(entering(release, first_running_phase(release)));
+    }
+    // Nothing is stopped while one of the pods cannot be.
+    if strategy == Strategy::Recreate
+        && context.replicas().any(|pod| !object::is_finished(pod) && is_pod_away(pod))
+    {
+        return Wait::new(reason::NODE_OFFLINE, "waiting for an offline node to stop its pod")
+            .forever()
+            .into();
     }
     match prefetch {
         prefetch::Progress::Done => {
@@ -200,7 +215,12 @@ pub(super) fn strategy(context: &Context<'_>, release: &Release) -> Strategy {
     let is_exclusive = release.has_exclusive_volume() || serving.has_exclusive_volume();
     // A DaemonSet never runs two pods on one node.
     let is_per_node = release.spec.template.is_per_node() && serving.spec.template.is_per_node();
-    if shares_volume && is_exclusive && !is_per_node { Strategy::Recreate } else { release.status.strategy }
+    // Without a trial, nothing would notice that a replica holds the device.
+    let devices = &release.spec.template.devices;
+    let needs_device = release.spec.template.is_per_node()
+        && devices.iter().any(|one| serving.spec.template.devices.contains(one));
+    let needs_room = (shares_volume && is_exclusive) || needs_device;
+    if needs_room && !is_per_node { Strategy::Recreate } else { release.status.strategy }
 }
 
 fn first_running_phase(release: &Release) -> Phase {

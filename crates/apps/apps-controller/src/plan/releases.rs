@@ -155,15 +155,12 @@ pub(super) fn retire_and_prune(context: &Context<'_>, changes: &mut Changes<'_>,
         changes.write(Write::update_status(&changed));
     }
 
-    // The copies for a release that could not be created yet are not unused.
-    if context.snapshot.inputs.is_some() {
-        return;
-    }
     let mut used: BTreeSet<&str> = history.iter().flat_map(Release::secret_names).collect();
     used.extend(context.app.spec.template.secret_variables.as_deref());
     for secret in owned_secrets(context).filter(|secret| !used.contains(object::name(&secret.metadata))) {
         if object::label(&secret.metadata, COPY_LABEL).is_some() {
-            changes.remove(Some(secret));
+            // The copies for a release that could not be created yet are not unused.
+            changes.remove(Some(secret).filter(|_| context.snapshot.inputs.is_none()));
         } else if object::label(&secret.metadata, names::VARIABLES_LABEL).is_some() {
             let created = secret.metadata.creation_timestamp.as_ref().map_or(context.now, |time| time.0);
             let expiry = object::after(created, UNUSED_VARIABLES_S);

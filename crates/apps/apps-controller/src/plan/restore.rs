@@ -11,7 +11,9 @@
 
 use std::sync::Arc;
 
-use coracle_apps_types::names::restore::{FILLING, REPLACED, REPLACED_AT, STATE, SWITCHING};
+use coracle_apps_types::names::restore::{
+    DISCARDED, FILLING, REPLACED, REPLACED_AT, REQUESTED_BY, STATE, SWITCHING,
+};
 use coracle_apps_types::{RestorePhase, RestoreStatus, names};
 use coracle_objects::action::Write;
 use coracle_objects::object;
@@ -35,6 +37,13 @@ pub(super) fn is_switching(context: &Context<'_>) -> bool {
 /// Takes the next step of the oldest switch.
 pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     let Some(volume) = oldest_in(context, SWITCHING) else { return };
+    if is_abandoned(context, volume) {
+        let mut discarded = volume.clone();
+        discarded.metadata.labels.get_or_insert_default().insert(STATE.to_owned(), DISCARDED.to_owned());
+        discarded.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some("Delete".to_owned());
+        changes.write(Write::update(&discarded));
+        return changes.write(Write::delete(&discarded));
+    }
     let recorded = context.app.status.restore.as_ref().filter(|status| {
         status.phase == RestorePhase::Switching && status.volume == object::name(&volume.metadata)
     });
@@ -58,7 +67,7 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
             }
             // The claim goes first, so that replacement pods are not scheduled.
             if !object::is_deleting(&old.metadata) {
-                changes.write(Write::delete(old));
+                return changes.write(Write::delete(old));
             }
             delete_pods(context, changes, name, None);
         }
@@ -110,6 +119,14 @@ pub(super) fn status(context: &Context<'_>) -> Option<RestoreStatus> {
         }
     }
     oldest_in(context, FILLING).map(|volume| start(volume, RestorePhase::Filling)).or(recorded)
+}
+
+/// Whether a restore was for an earlier App with this name, and has not touched the claim. This App keeps that data.
+fn is_abandoned(context: &Context<'_>, volume: &PersistentVolume) -> bool {
+    let is_own =
+        object::annotation(&volume.metadata, REQUESTED_BY) == Some(object::uid(&context.app.metadata));
+    let claim = context.claim(claim_name(volume)).filter(|claim| !object::is_deleting(&claim.metadata));
+    !is_own && !is_claimed(volume) && claim.is_some_and(|claim| !is_about_to_bind(claim, volume))
 }
 
 fn oldest_in<'a>(context: &Context<'a>, wanted: &str) -> Option<&'a PersistentVolume> {

@@ -23,7 +23,10 @@ use super::trial::WORKER_OBSERVATION;
 pub(super) fn judge(context: &Context<'_>, changes: &Changes<'_>, release: &Release) -> Verdict {
     let served = ReleaseStatus { served_at: Some(context.now), ..entering(release, Phase::Serving) };
     let unfinished = match release.app_type() {
-        AppType::Job => changes.writes_kind("CronJob").then(|| starting("the job to be updated").into()),
+        AppType::Job => {
+            let is_busy = changes.writes_kind("CronJob") || !context.volume_rivals(release).is_empty();
+            is_busy.then(|| starting("the job to be updated").into())
+        }
         _ if release.spec.template.is_per_node() => judge_nodes(context, release, &served),
         _ => judge_replicas(context, changes, release),
     };
@@ -127,6 +130,17 @@ fn judge_nodes(context: &Context<'_>, release: &Release, served: &ReleaseStatus)
     // The counts can still describe the previous revision, whose pods would pass for updated ones.
     let RolloutStatus { observed, updated, pending, offline, .. } = status;
     let started = pods.iter().filter(|pod| object::is_active(pod) && !is_unconfirmed(pod)).count();
+    if pending > 0 {
+        if let Some(pod) =
+            pods.iter().find(|pod| object::is_active(pod) && progress::unschedulable(pod).is_some())
+        {
+            return Some(wait_for_pod(context, release, pod).into());
+        }
+        if let Some(cause) = context.pod_rejection(set) {
+            let wait = Wait::new(reason::REJECTED, format!("waiting for a pod to be created: {cause}"));
+            return Some(wait.at_most(STUCK_PATIENCE).into());
+        }
+    }
     if !observed || pending > 0 || started < updated {
         let cause = status.nodes.iter().find(|node| !node.message.is_empty());
         let cause = cause.map(|node| format!("; node {}: {}", node.name, node.message)).unwrap_or_default();

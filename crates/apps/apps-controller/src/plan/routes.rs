@@ -1,8 +1,11 @@
 //! The Service and the Ingress of a service, and the state of each host.
 
 use coracle_apps_types::{ConditionStatus, HostStatus, Issuer, condition, names, reason};
-use coracle_objects::gateway::{CLASS, ISSUER, tls_field_path};
+use coracle_host_ownership::claim_times::CLAIMED_AT;
+use coracle_images::Digest;
+use coracle_objects::gateway::{CLASS, ISSUED_DIGEST, ISSUER, tls_field_path};
 use coracle_objects::object;
+use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{
     HTTPIngressPath, HTTPIngressRuleValue, Ingress, IngressBackend, IngressRule, IngressServiceBackend,
@@ -28,9 +31,15 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     let snapshot = context.snapshot;
     if context.hosts.all.is_empty() {
         changes.remove(snapshot.service.as_deref());
-        changes.remove(snapshot.ingress.as_deref());
     } else {
         changes.ensure(snapshot.service.as_deref(), |live| service(context, live));
+    }
+    // Annotations can restrict access, and must still be there when the App is a service again.
+    let is_annotated =
+        snapshot.ingress.as_deref().is_some_and(|live| context.owns(live) && has_user_annotations(live));
+    if context.hosts.all.is_empty() && !is_annotated {
+        changes.remove(snapshot.ingress.as_deref());
+    } else {
         changes.ensure(snapshot.ingress.as_deref(), |live| ingress(context, live));
     }
 
@@ -38,13 +47,24 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     if changes.writes_kind("Ingress") {
         return;
     }
-    for secret in
-        snapshot.secrets.iter().filter(|secret| object::annotation(&secret.metadata, ISSUER_NAME).is_some())
-    {
+    for secret in snapshot.secrets.iter().filter(|secret| is_issued(secret)) {
         if context.hosts.all.iter().all(|host| host.secret != secret.metadata.name) {
             changes.remove(Some(&**secret));
         }
     }
+}
+
+fn has_user_annotations(ingress: &Ingress) -> bool {
+    let mut keys = ingress.metadata.annotations.iter().flat_map(|all| all.keys());
+    keys.any(|key| key != ISSUER && key != CLAIMED_AT)
+}
+
+/// Whether a Secret still has the certificate that the issuer stored, rather than a user's.
+fn is_issued(secret: &Secret) -> bool {
+    let chain = secret.data.as_ref().and_then(|data| data.get("tls.crt"));
+    chain.is_some_and(|chain| {
+        object::annotation(&secret.metadata, ISSUED_DIGEST) == Some(&Digest::of(&chain.0).to_hex())
+    })
 }
 
 /// The state of each host.

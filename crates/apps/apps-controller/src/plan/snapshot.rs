@@ -55,6 +55,10 @@ pub(crate) struct Snapshot {
     pub(crate) capacity: Option<Capacity>,
     /// The result of the last failed probe of the pod that the timer concerns.
     pub(crate) probe_failure: Option<String>,
+    /// The `FailedCreate` events of its DaemonSet and its Jobs.
+    pub(crate) pod_rejections: Vec<Arc<Event>>,
+    /// Whether the latest release has not started, and no node matches its `eachNode`.
+    pub(crate) lacks_nodes: bool,
     /// The writes that the API server has rejected, least recent first.
     pub(crate) rejections: Vec<Rejection>,
     pub(crate) timer: Option<Timer>,

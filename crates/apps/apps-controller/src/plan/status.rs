@@ -172,7 +172,8 @@ fn available(context: &Context<'_>, changes: &Changes<'_>) -> State {
         return State::failed(Problem::new(reason::NO_RELEASE, "no release is serving"));
     };
     if release.app_type() == AppType::Job {
-        return State::holds(reason::IDLE, "the job runs on request or on its schedules");
+        let idle = || State::holds(reason::IDLE, "the job runs on request or on its schedules");
+        return jobs::first_obstacle(context).map_or_else(idle, State::failed);
     }
 
     // A pod that was evicted is replaced. One that a device has rolled back remains as the record of that.
@@ -220,6 +221,9 @@ fn are_nodes_updated(context: &Context<'_>, set: &DaemonSet) -> bool {
 fn not_ready(context: &Context<'_>, release: &Release) -> Problem {
     if let Some(problem) = context.deployment().and_then(rollout::replica_failure) {
         return problem;
+    }
+    if let Some(cause) = context.daemon_set().and_then(|set| context.pod_rejection(set)) {
+        return Problem::new(reason::REJECTED, cause);
     }
     match context.active_replicas(release).into_iter().find(|pod| !object::is_ready(pod)) {
         Some(pod) if is_pod_away(pod) => Problem::new(

@@ -9,8 +9,8 @@ use coracle_api::quantity::Quantity;
 use coracle_apps_types::{Release, names};
 use coracle_objects::action::Write;
 use coracle_objects::object;
-use coracle_objects::storage::BACKUP_ENABLED;
-use coracle_objects::storage::claim::requested_bytes;
+use coracle_objects::storage::claim::{requested_bytes, volume_of};
+use coracle_objects::storage::{BACKUP_ENABLED, SELECTED_NODE};
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
 };
@@ -24,10 +24,10 @@ use super::restore;
 /// The size of a claim that only keeps replicas on the node that has their node-local data.
 const ANCHOR_SIZE: &str = "1Mi";
 
-/// Creates or expands the claim. It never shrinks, so that a rollback can have a smaller size.
+/// Creates or expands the claim. Its volume never shrinks, so that a rollback can have a smaller size.
 pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     let releases = [context.pending, context.serving].into_iter().flatten();
-    let volume = releases.clone().filter_map(Release::volume_size).max_by_key(|size| bytes(size));
+    let volume = releases.clone().find_map(Release::volume_size);
     let needs_anchor =
         releases.clone().any(|release| release.has_node_local_data() && release.data_claim().is_none());
     let Some(size) = volume.or(needs_anchor.then_some(ANCHOR_SIZE)) else { return };
@@ -49,6 +49,14 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
             return changes.add_conflict(live);
         }
         Some(live) if object::is_deleting(&live.metadata) => return,
+        // A claim cannot be resized before it has a volume, and has no data to lose.
+        Some(live) if is_unassigned(live) && requested_bytes(live) != bytes(size) => {
+            let mut write = Write::delete(live);
+            if let Write::Delete { resource_version, .. } = &mut write {
+                resource_version.clone_from(&live.metadata.resource_version);
+            }
+            return changes.write(write);
+        }
         Some(live) => live.clone(),
     };
 
@@ -63,6 +71,10 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
         Some(live) if *live != claim => changes.write(Write::update(&claim)),
         Some(_) => {}
     }
+}
+
+fn is_unassigned(claim: &PersistentVolumeClaim) -> bool {
+    volume_of(claim).is_empty() && object::annotation(&claim.metadata, SELECTED_NODE).is_none()
 }
 
 /// The resources of a claim of this size.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use coracle_apps_types::names::{APP_LABEL, restore};
 use coracle_apps_types::settings::{self, Change};
 use coracle_apps_types::{App, AppSpec, History, Phase, Release, Strategy, condition};
 use coracle_json::FromJson;
@@ -16,6 +17,7 @@ use super::{Inputs, Rejection, Snapshot, Timer, needs_release, plan};
 
 const UID: &str = "11111111-uid";
 const IMAGE: &str = "coracle.local/samples/hello";
+const CLAIM: &str = "PersistentVolumeClaim/web-data";
 const TRIAL_1: &str = "Pod/web-trial-1";
 const TRIAL_2: &str = "Pod/web-trial-2";
 
@@ -80,6 +82,15 @@ impl World {
         self.settle()
     }
 
+    /// Adds an object in the App's namespace, as another client would.
+    fn add(&mut self, api_version: &str, id: &str, mut object: Value) -> Vec<String> {
+        let (kind, name) = id.split_once('/').unwrap();
+        let metadata = json!({"name": name, "namespace": "default", "uid": id});
+        merge(&mut object, json!({"apiVersion": api_version, "kind": kind, "metadata": metadata}));
+        self.objects.push(object);
+        self.settle()
+    }
+
     fn remove(&mut self, id: &str) -> Vec<String> {
         self.objects.remove(self.position(id).unwrap());
         self.settle()
@@ -116,7 +127,9 @@ impl World {
             }
             Write::Create { object, .. } => {
                 assert_eq!(self.position(&id), None, "{id} already exists");
-                self.objects.push(object.clone());
+                let mut object = object.clone();
+                object["metadata"]["uid"] = id.as_str().into();
+                self.objects.push(object);
                 Some(format!("create {id}"))
             }
             Write::Update { object, part, .. } => {
@@ -150,6 +163,10 @@ impl World {
             service: self.all().pop(),
             ingress: self.all().pop(),
             claims: self.all(),
+            volumes: self.all(),
+            jobs: self.all(),
+            pod_rejections: self.all(),
+            lacks_nodes: app.spec.template.each_node.contains_key("absent"),
             rejections: self.rejections.clone(),
             timer: self.timer.clone(),
             history,
@@ -354,6 +371,107 @@ fn releases_take_turns_on_a_volume() {
         assert_eq!(world.get("Deployment/web")["spec"]["replicas"], 1);
         world.roll_out();
         assert_eq!(world.app().status.serving_release, Some(serving));
+    }
+}
+
+#[test]
+fn pod_of_a_command_yields_the_volume() {
+    let mut world = World::serving("volume=1Gi");
+    world.patch("Pod/web-1", running(false));
+    let mut pod = world.get("Deployment/web")["spec"]["template"].clone();
+    pod["metadata"]["labels"].as_object_mut().unwrap().remove("apps.coracle.dev/replica-of");
+    pod["metadata"]["ownerReferences"] = json!([object::controller_reference(&world.app())]);
+    assert!(world.add("v1", "Pod/command", pod).is_empty());
+    assert!(world.change("env=A=1").contains(&"delete Pod/command".to_owned()));
+}
+
+#[test]
+fn unbound_claim_follows_the_size() {
+    for (volume, expected) in [("", "1Gi"), ("bound", "2Gi")] {
+        let mut world = World::new("volume=2Gi");
+        world.settle();
+        world.patch(CLAIM, json!({"spec": {"volumeName": volume}}));
+        world.change("volume=1Gi");
+        assert_eq!(world.get(CLAIM)["spec"]["resources"]["requests"]["storage"], expected);
+    }
+}
+
+#[test]
+fn annotated_ingress_outlives_the_service() {
+    let mut world = World::serving("");
+    world.patch("Ingress/web", json!({"metadata": {"annotations": {"example.com/allow": "nobody"}}}));
+    world.change("type=job");
+    assert_eq!(world.position("Service/web"), None);
+    assert_eq!(world.get("Ingress/web")["spec"]["rules"][0]["host"], format!("{UID}.invalid"));
+}
+
+#[test]
+fn selector_without_nodes_stops_nothing() {
+    let mut world = World::serving("");
+    assert_eq!(world.change("eachNode=absent=a"), ["create Release/web-2"]);
+    assert_eq!(world.release(2).status.reason.as_deref(), Some("Unschedulable"));
+}
+
+/// A job with one schedule, whose CronJob has started the Job `run`. Also returns the CronJob.
+fn scheduled_run() -> (World, String) {
+    let mut world = World::new("type=job&schedule=@daily");
+    let log = world.settle();
+    let created = log.iter().filter_map(|write| write.strip_prefix("create "));
+    let id = created.into_iter().find(|id| id.starts_with("CronJob/") && !id.contains("-run-")).unwrap();
+    let mut job = world.get(id)["spec"]["jobTemplate"].clone();
+    let name = &world.get(id)["metadata"]["name"];
+    job["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "batch/v1", "kind": "CronJob", "name": name, "uid": id, "controller": true}]);
+    world.add("batch/v1", "Job/run", job);
+    (world, id.to_owned())
+}
+
+#[test]
+fn removed_schedule_finishes_its_run() {
+    let (mut world, cron_job) = scheduled_run();
+    world.patch("App/web", json!({"spec": {"schedules": []}}));
+    assert_eq!(world.get(&cron_job)["spec"]["suspend"], true);
+    let complete = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
+    assert_eq!(world.patch("Job/run", complete), [format!("delete {cron_job}")]);
+}
+
+#[test]
+fn rejected_run_is_reported_and_yields_to_the_next_release() {
+    let (mut world, _) = scheduled_run();
+    world.add("v1", "Event/denied", json!({"involvedObject": {"uid": "Job/run"}, "message": "denied"}));
+    assert_eq!(world.ready_reason(), "Rejected");
+    assert!(world.change("env=A=1").contains(&"delete Job/run".to_owned()));
+}
+
+/// Each plan starts from the stored objects alone, so this also holds if the leader changes between any two.
+#[test]
+fn restore_replaces_the_claim_only_for_its_app() {
+    let switch = [
+        "update PersistentVolume/old",
+        "delete PersistentVolumeClaim/web-data",
+        "create PersistentVolumeClaim/web-data",
+    ];
+    let discard = ["update PersistentVolume/new", "delete PersistentVolume/new"];
+    for (requester, writes, bound) in [(UID, &switch[..], "new"), ("earlier", &discard[..], "old")] {
+        let mut world = World::serving("volume=1Gi");
+        world.patch(CLAIM, json!({"metadata": {"annotations": {"a": "b"}}, "spec": {"volumeName": "old"}}));
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": {"storage": "1Gi"},
+            "claimRef": {"namespace": "default", "name": "web-data"},
+            "persistentVolumeReclaimPolicy": "Delete",
+        });
+        world.add("v1", "PersistentVolume/old", json!({"spec": spec}));
+        let metadata = json!({
+            "labels": {restore::STATE: restore::SWITCHING, APP_LABEL: "web"},
+            "annotations": {restore::REQUESTED_BY: requester},
+        });
+        assert_eq!(
+            world.add("v1", "PersistentVolume/new", json!({"metadata": metadata, "spec": spec})),
+            writes
+        );
+        assert_eq!(world.get(CLAIM)["spec"]["volumeName"], bound);
+        assert_eq!(world.get(CLAIM)["metadata"]["annotations"]["a"], "b");
     }
 }
 

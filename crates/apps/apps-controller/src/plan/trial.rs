@@ -47,6 +47,12 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) -> prefetch
     {
         changes.write(Write::create(&pods::trial_pod(context, release)));
     }
+    // Nothing else stops the pod of a command, which can run for hours.
+    if let Some(release) = context.pending.filter(|release| release.status.phase == Phase::Stopping) {
+        for pod in context.volume_rivals(release).into_iter().filter(|pod| !pods::is_trial(pod)) {
+            changes.remove(Some(pod));
+        }
+    }
     compile_ahead(context, changes)
 }
 

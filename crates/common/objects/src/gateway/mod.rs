@@ -22,6 +22,9 @@ pub const SIMULATED: &str = "gateway.coracle.dev/simulated-controller";
 pub const WATCH_WITHOUT_CLASS: &str = "watch-ingress-without-class";
 /// On an Ingress or a Gateway: `acme` or `cluster`.
 pub const ISSUER: &str = "gateway.coracle.dev/issuer";
+/// On a Secret: the SHA-256 digest of the certificate that Coracle put there. If the certificate is replaced, Coracle
+/// stops managing the Secret.
+pub const ISSUED_DIGEST: &str = "gateway.coracle.dev/certificate-sha256";
 
 /// The `involvedObject.fieldPath` of events about the `tls` entry of an Ingress that names this Secret.
 #[must_use]

@@ -31,7 +31,7 @@ pub(crate) use self::volumes::delete_copies;
 use super::backups::VolumeBackups;
 use super::volume::{self, conflict};
 use crate::application;
-use crate::caller::{Caller, Client, collection_path};
+use crate::caller::{Caller, Client, collection_path, named_path};
 use crate::deploy::wait::{Watch, within};
 use crate::id::AppId;
 use crate::query::Query;
@@ -84,8 +84,16 @@ pub(crate) async fn handle(
         }
     }
 
+    let may_delete_claims = caller.may::<PersistentVolumeClaim>("delete", &id.namespace, None).await.is_ok();
     let mut source = Source::of(backup, headers, std::mem::take(body)).await?;
-    let restore = Restore { admin, backups, id, claim };
+    let restore = Restore {
+        admin,
+        backups,
+        id,
+        app_uid: object::uid(&app.metadata).to_owned(),
+        claim,
+        may_delete_claims,
+    };
     let turn = RESTORES.wait(&id.namespace).await;
     let filled = restore.fill(node.as_deref(), &mut source).await;
     drop(turn);
@@ -98,7 +106,7 @@ pub(crate) async fn handle(
     let mut watch = Watch::start(caller, app);
     let switched = within(caller, SWITCH_TIMEOUT, until_switched(&mut watch, &restored.volume)).await?;
     switched.ok_or_else(|| unfinished(&watch.app))?;
-    volumes::prune(&restore.admin, &restore.claim, &restored.node).await?;
+    volumes::prune(&restore.admin, &restore.claim, &restored.node, restore.may_delete_claims).await?;
     if let Some(timeout) = timeout {
         let available = within(caller, timeout, watch.until_available()).await;
         available.and_then(|warnings| warnings.ok_or_else(|| watch.timed_out())).map_err(|status| {
@@ -160,7 +168,10 @@ struct Restore<'a> {
     admin: Client,
     backups: &'a dyn VolumeBackups,
     id: &'a AppId,
+    app_uid: String,
     claim: PersistentVolumeClaim,
+    /// Whether the data that earlier restores have retained for other claims may be pruned.
+    may_delete_claims: bool,
 }
 
 impl Restore<'_> {
@@ -169,7 +180,9 @@ impl Restore<'_> {
         let Self { admin, id, claim, .. } = self;
         self.check_unshared().await?;
         self.check_admission().await?;
-        let volume = volumes::place(admin, claim, &id.name, node).await?;
+        let mut volume = volumes::place(admin, claim, &id.name, node).await?;
+        let annotations = volume.metadata.annotations.get_or_insert_default();
+        annotations.insert(names::restore::REQUESTED_BY.to_owned(), self.app_uid.clone());
         let node = local_path::node_of(&volume).unwrap_or_default();
 
         let (backup, archive) = self.open(source, claim).await?;
@@ -177,7 +190,7 @@ impl Restore<'_> {
         let bytes_max = if backup.is_some() { u64::MAX } else { plan::upload_bytes_max(claim) };
         // Without a limit, a slow upload would delay the node's other restores.
         let bytes_max = source.upload.is_some().then_some(bytes_max);
-        volumes::prune(admin, claim, node).await?;
+        volumes::prune(admin, claim, node, self.may_delete_claims).await?;
         volumes::fill(admin, &volume, archive, bytes_max).await?;
 
         let previous_volume = Some(volume_of(claim).to_owned()).filter(|name| !name.is_empty());
@@ -208,7 +221,7 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Checks that the claim can be created again, which must not fail after it is deleted.
+    /// Checks that the claim can be deleted and created again, which must not fail once the switch has begun.
     async fn check_admission(&self) -> Result<(), Status> {
         let quotas = self.admin.list::<ResourceQuota>(Some(self.id.namespace()), "").await?;
         for quota in &quotas {
@@ -218,6 +231,12 @@ impl Restore<'_> {
                     format!("the claim cannot be recreated: {resource} already exceeds quota {quota}");
                 return Err(Status::failure(403, "Forbidden", message));
             }
+        }
+
+        let path = named_path::<PersistentVolumeClaim>(self.id, object::name(&self.claim.metadata));
+        match self.admin.send(Request::delete(path + "?dryRun=All"), Body::empty()).await {
+            Err(status) if status.code != 404 => return Err(status),
+            _ => {}
         }
 
         let ObjectMeta { name, labels, annotations, .. } = self.claim.metadata.clone();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_apps_types::names::APP_LABEL;
-use coracle_apps_types::names::restore::{DISCARDED, FILLING, STATE, SWITCHING};
+use coracle_apps_types::names::restore::{DISCARDED, FILLING, REPLACED, STATE, SWITCHING};
 use coracle_json::{FromJson, ToJson as _};
 use coracle_local_path as local_path;
 use coracle_objects::object;
@@ -166,12 +166,21 @@ pub(super) async fn fill(
     })
 }
 
-/// Deletes the [`plan::surplus`] of a claim's namespace.
-pub(super) async fn prune(admin: &Client, claim: &PersistentVolumeClaim, node: &str) -> Result<(), Status> {
+/// Deletes the [`plan::surplus`] of a claim's namespace. Replaced volumes of other claims remain unless `prunes_others`.
+pub(super) async fn prune(
+    admin: &Client,
+    claim: &PersistentVolumeClaim,
+    node: &str,
+    prunes_others: bool,
+) -> Result<(), Status> {
     let volumes =
         find(admin, |volume: &PersistentVolume| plan::owner(volume).0 == plan::key(claim).0).await?;
     for volume in plan::surplus(&volumes, claim, node, Timestamp::now()) {
-        discard(admin, volume).await?;
+        let is_data_of_others =
+            plan::state(volume) == Some(REPLACED) && plan::owner(volume) != plan::key(claim);
+        if prunes_others || !is_data_of_others {
+            discard(admin, volume).await?;
+        }
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use coracle_host_ownership::owners::HostOwners;
 use coracle_host_ownership::served;
 use coracle_objects::action::Write;
-use coracle_objects::gateway::{ISSUER, tls_field_path};
+use coracle_objects::gateway::{ISSUED_DIGEST, ISSUER, tls_field_path};
 use coracle_objects::object;
 use coracle_objects::object::annotation;
 use coracle_objects::well_known::APP_LABEL;
@@ -28,9 +28,6 @@ pub use self::ledger::Ledger;
 
 /// On a Secret: who issued its certificate, as [`Authority::id`].
 const ISSUED_BY: &str = "gateway.coracle.dev/issued-by";
-/// On a Secret: the digest of the certificate that Coracle put there. If the certificate is replaced, Coracle
-/// stops managing the Secret.
-const DIGEST: &str = "gateway.coracle.dev/certificate-sha256";
 /// The reserved domains (RFC 6761) that the cluster CA signs for. Signing any other name would let the author
 /// of an Ingress impersonate the API server, a node or a webhook.
 const DEVELOPMENT_DOMAINS: [&str; 2] = [".localhost", ".test"];
@@ -201,7 +198,7 @@ impl Request {
         let value =
             |key| secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |value| &value.0);
         let chain = value(CERTIFICATE);
-        if annotation(&secret.metadata, DIGEST) != Some(&digest(chain)) {
+        if annotation(&secret.metadata, ISSUED_DIGEST) != Some(&digest(chain)) {
             let message = format!(
                 "Secret {} contains a certificate not issued by Coracle; delete the Secret to request one",
                 self.secret
@@ -277,7 +274,7 @@ impl Request {
             ("cert-manager.io/certificate-name", self.secret.clone()),
             ("cert-manager.io/issuer-name", issuer.to_owned()),
             (ISSUED_BY, authority.id.to_owned()),
-            (DIGEST, digest(issued.chain_pem.as_bytes())),
+            (ISSUED_DIGEST, digest(issued.chain_pem.as_bytes())),
         ];
         secret
             .metadata
