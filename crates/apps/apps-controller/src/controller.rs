@@ -50,7 +50,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
         timers: Mutex::default(),
         rejections: Mutex::default(),
     };
-    let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes, for_rejections] =
+    let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes, for_rejections, for_volumes] =
         std::array::from_fn(|_| caches.clone());
     Driver::new(client.clone(), controller)
         .clock(clock)
@@ -79,7 +79,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
             enqueue_users(&for_claims, change, queue);
         })
         .watch(&caches.pod_rejections, move |change, queue| on_pod_rejection(&for_rejections, change, queue))
-        .watch(&caches.volumes, on_volume)
+        .watch(&caches.volumes, move |change, queue| on_volume(&for_volumes, change, queue))
         .watch(&caches.nodes, move |change, queue| on_node(&for_nodes, &gateway, change, queue))
 }
 
@@ -119,7 +119,14 @@ fn on_pod_rejection(caches: &Caches, change: &Delta<Event>, queue: &Queue<Object
     queue.add(of_job.unwrap_or(subject));
 }
 
-fn on_volume(change: &Delta<PersistentVolume>, queue: &Queue<ObjectKey>) {
+/// A restore also waits for changes to the volume that it replaces, which has no label of the App.
+fn on_volume(caches: &Caches, change: &Delta<PersistentVolume>, queue: &Queue<ObjectKey>) {
+    let claim = change.object().spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    if let Some((namespace, name)) =
+        claim.and_then(|claim| claim.namespace.as_deref().zip(claim.name.as_deref()))
+    {
+        enqueue_all(caches.apps_using(&ObjectKey::new(namespace, name)), queue);
+    }
     let versions = change.old().into_iter().chain([change.object()]);
     versions.filter_map(|volume| caches::app_of_volume(volume)).for_each(|key| queue.add(key));
 }

@@ -73,3 +73,14 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
     machines.run(SERVER, &format!("{RESTORE} stale.tgz"));
     assert_eq!(machines.retry(SERVER, &via_new).await, "10");
 }
+
+/// Each step of a switch must wake the controller, even if nothing else about the App changes.
+#[test]
+fn repeated_restores_complete() {
+    let Some(cluster) = crate::harness::Cluster::local(&[], &[]) else { return };
+    cluster.run("coracle run coracle.local/samples/hello --name web --sqlite default");
+    cluster.run("coracle app sql -a web 'CREATE TABLE t (a)' && coracle app backup create -a web");
+    for _ in 0..12 {
+        cluster.run("coracle app restore -a web");
+    }
+}
