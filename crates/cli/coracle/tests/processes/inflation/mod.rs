@@ -41,7 +41,8 @@ async fn every_namespaced_kind_has_a_valid_seed() {
     let discovery = Discovery::new(subject.client()).run().await.unwrap();
     for (resource, capabilities) in discovery.groups().flat_map(|group| group.resources_by_stability()) {
         let is_stored = ["create", "list"].iter().all(|verb| capabilities.supports_operation(verb));
-        if is_stored && capabilities.scope == Scope::Namespaced {
+        // Only the App controller writes Releases.
+        if is_stored && capabilities.scope == Scope::Namespaced && resource.kind != "Release" {
             assert!(
                 seeds.iter().any(|seed| seed["kind"] == resource.kind),
                 "add a seed for {}",

@@ -248,3 +248,12 @@
     maxExpirationSeconds: 3600
     unverifiedUserAnnotations: {"example.com/a#": a}
     stubPKCS10Request: MH8wMwIBADAAMCowBQYDK2VwAyEAn3RM8BY11L/8OB+uj3RX/TOXMrO1d6Sx0mc5XlDqwsqgADAFBgMrZXADQQCWv4ELAYhI0snbCCubdZ6V6zN1WGHE4/tj3dj2bydc6WsraDSZmSUkNvWewd4w5VDXkfRtUTK/dehCdH2ddgYP
+- apiVersion: apps.coracle.dev/v1alpha1
+  kind: App
+  spec:
+    image: coracle.local/samples/hello
+    hosts: ["h#.test"]
+    env: {"E#": a}
+    args: ["a#"]
+    podAnnotations: {"a#": a}
+    schedules: [{cron: "@yearly", path: "/p#"}]
