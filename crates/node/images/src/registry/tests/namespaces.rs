@@ -38,7 +38,7 @@ async fn cached_image_is_private_under_every_name_after_a_restart() {
     let repositories = ["coracle.local/a/app", "coracle.local/app", "CORACLE.local:443/a/app", "x.io/x"];
     let by_digest = repositories.map(|repository| format!("{repository}@{id}"));
     for name in by_digest.into_iter().chain([PRIVATE.to_owned(), id.to_string()]) {
-        let is_other_repository = name.contains('@') && !name.contains("/a/app");
+        let is_other_repository = name.contains('@') && !name.starts_with("coracle.local/a/app");
         assert_eq!(store.resolve_for(&name, "a").is_none(), is_other_repository, "{name}");
         assert_eq!(store.resolve_for(&name, "b"), None, "{name}");
         assert_eq!(store.resolve_local(&name), None, "{name}");
