@@ -17,7 +17,7 @@ mod union;
 mod wait;
 
 use std::any::{Any, TypeId};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
 
@@ -350,6 +350,12 @@ impl<K: Object> Informer<K> {
     #[must_use]
     pub fn by_index(&self, index: &str, key: &str) -> Vec<Arc<K>> {
         self.all_typed(self.store.by_index(index, key))
+    }
+
+    /// Like [`Self::by_index`] for several buckets. An object that is in more than one is returned once.
+    #[must_use]
+    pub fn by_index_keys(&self, index: &str, keys: &BTreeSet<String>) -> Vec<Arc<K>> {
+        self.all_typed(self.store.by_index_keys(index, keys))
     }
 
     /// The size of one bucket of an index, in constant time. It includes objects that this view filters out.

@@ -6,11 +6,13 @@
 //! subscriber misses nothing. No lock is held across an await.
 
 use std::any::Any;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
 use coracle_api::time;
 use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::watcher::Event;
@@ -56,12 +58,17 @@ pub(super) fn decode<K: Object>(json: &str) -> Result<ErasedObject, serde_json::
 }
 
 /// Decoding allocates at least four elements for most lists, which wastes a quarter of a typical pod's memory. The
-/// lists of a clone have no spare capacity. Other kinds save too little to justify the copy.
+/// lists of a clone have no spare capacity. Kinds without a pod spec save too little to justify the copy.
 fn release_spare_capacity(object: &mut dyn Any) {
-    if let Some(pod) = object.downcast_mut::<Pod>() {
-        let compact = Pod::clone(pod);
-        *pod = compact;
+    fn replace_with_clone<K: Any + Clone>(object: &mut dyn Any) {
+        if let Some(object) = object.downcast_mut::<K>() {
+            let compact = K::clone(object);
+            *object = compact;
+        }
     }
+    replace_with_clone::<Pod>(object);
+    replace_with_clone::<Deployment>(object);
+    replace_with_clone::<ReplicaSet>(object);
 }
 
 /// Replaces times that the API accepts and k8s-openapi does not: a missing `lastTransitionTime`, as in a Service's
@@ -96,7 +103,7 @@ pub(super) type IndexKeys = Box<dyn Fn(&dyn Any) -> Vec<String> + Send + Sync>;
 struct Index {
     name: &'static str,
     keys: IndexKeys,
-    buckets: HashMap<String, BTreeMap<ObjectKey, ErasedObject>>,
+    buckets: HashMap<String, Bucket>,
     /// Per-bucket subscribers, which cost nothing when other buckets change.
     subscribers: HashMap<String, Vec<Weak<DeltaQueue>>>,
 }
@@ -125,25 +132,79 @@ impl Index {
             self.remove(key, old_buckets);
         }
         for bucket in buckets {
-            let members = self.buckets.entry(bucket).or_default();
-            if let Some(member) = members.get_mut(key) {
-                *member = Arc::clone(object);
-            } else {
-                members.insert(key.clone(), Arc::clone(object));
+            match self.buckets.entry(bucket) {
+                Entry::Occupied(members) => members.into_mut().put(key, object),
+                Entry::Vacant(free) => drop(free.insert(Bucket::One(Arc::clone(object)))),
             }
         }
     }
 
     fn remove(&mut self, key: &ObjectKey, buckets: Vec<String>) {
         for bucket in buckets {
-            if let Some(members) = self.buckets.get_mut(&bucket) {
-                members.remove(key);
-                if members.is_empty() {
-                    self.buckets.remove(&bucket);
+            let is_empty = match self.buckets.get_mut(&bucket) {
+                None => false,
+                Some(Bucket::One(object)) => has_key(object, key),
+                Some(Bucket::Many(members)) => {
+                    members.remove(key);
+                    members.is_empty()
                 }
+            };
+            if is_empty {
+                self.buckets.remove(&bucket);
             }
         }
     }
+}
+
+/// The objects with one key in an index. Most keys have one object, for which a tree would take 800 bytes.
+enum Bucket {
+    One(ErasedObject),
+    Many(BTreeMap<ObjectKey, ErasedObject>),
+}
+
+impl Bucket {
+    fn put(&mut self, key: &ObjectKey, object: &ErasedObject) {
+        let object = Arc::clone(object);
+        match self {
+            Self::One(member) if has_key(member, key) => *member = object,
+            Self::One(member) => {
+                *self = Self::Many([(key_of(member), Arc::clone(member)), (key.clone(), object)].into())
+            }
+            Self::Many(members) => match members.get_mut(key) {
+                Some(member) => *member = object,
+                None => drop(members.insert(key.clone(), object)),
+            },
+        }
+    }
+
+    /// The objects, ordered by namespace and name.
+    fn objects(&self) -> Vec<ErasedObject> {
+        match self {
+            Self::One(object) => vec![Arc::clone(object)],
+            Self::Many(members) => members.values().cloned().collect(),
+        }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::One(_) => 1,
+            Self::Many(members) => members.len(),
+        }
+    }
+}
+
+fn key_of(object: &ErasedObject) -> ObjectKey {
+    let metadata = object.metadata();
+    ObjectKey::new(
+        metadata.namespace.as_deref().unwrap_or_default(),
+        metadata.name.as_deref().unwrap_or_default(),
+    )
+}
+
+fn has_key(object: &ErasedObject, key: &ObjectKey) -> bool {
+    let metadata = object.metadata();
+    metadata.name.as_deref().unwrap_or_default() == key.name
+        && metadata.namespace.as_deref().unwrap_or_default() == key.namespace
 }
 
 struct State {
@@ -327,16 +388,23 @@ impl Store {
     pub(super) fn by_index(&self, index: &str, key: &str) -> Vec<ErasedObject> {
         let state = self.state.read();
         let found = state.indexes.iter().find(|candidate| candidate.name == index);
-        found
-            .and_then(|index| index.buckets.get(key))
-            .map(|members| members.values().cloned().collect())
-            .unwrap_or_default()
+        found.and_then(|index| index.buckets.get(key)).map(Bucket::objects).unwrap_or_default()
+    }
+
+    pub(super) fn by_index_keys(&self, index: &str, keys: &BTreeSet<String>) -> Vec<ErasedObject> {
+        let state = self.state.read();
+        let Some(index) = state.indexes.iter().find(|candidate| candidate.name == index) else {
+            return Vec::new();
+        };
+        let objects = keys.iter().filter_map(|key| index.buckets.get(key)).flat_map(Bucket::objects);
+        let unique: BTreeMap<_, _> = objects.map(|object| (key_of(&object), object)).collect();
+        unique.into_values().collect()
     }
 
     pub(super) fn bucket_len(&self, index: &str, key: &str) -> usize {
         let state = self.state.read();
         let found = state.indexes.iter().find(|candidate| candidate.name == index);
-        found.and_then(|index| index.buckets.get(key)).map_or(0, BTreeMap::len)
+        found.and_then(|index| index.buckets.get(key)).map_or(0, Bucket::len)
     }
 
     pub(super) fn subscribe(&self) -> Arc<DeltaQueue> {
@@ -365,8 +433,8 @@ impl Store {
         let Some(index) = state.indexes.iter_mut().find(|candidate| candidate.name == index) else {
             return pending;
         };
-        for (key, object) in index.buckets.get(bucket).into_iter().flatten() {
-            pending.push(Arc::new(key.clone()), None, Some(Arc::clone(object)));
+        for object in index.buckets.get(bucket).map(Bucket::objects).unwrap_or_default() {
+            pending.push(Arc::new(key_of(&object)), None, Some(object));
         }
         index.subscribers.entry(bucket.to_owned()).or_default().push(Arc::downgrade(&pending));
         pending
