@@ -1,13 +1,14 @@
 //! kube-proxy: watches Services, EndpointSlices, Nodes and NetworkPolicies and programs a node's
-//! network over the node network API, always with the full state and a growing generation.
+//! network over the node network API, with a growing generation.
 //!
-//! Changes are coalesced: the first is sent immediately, and those that arrive during or shortly after a sync
-//! are batched into the next. Nothing is sent while the routing is unchanged. A restarted network receives
+//! A change to one ordinary Service is sent at once, at a cost that does not grow with the cluster. With a checkpoint,
+//! which encodes all Services anyway, that is done only for Services that scale to zero. Everything else takes a full
+//! sync. Those are coalesced: the first is sent immediately, and changes that arrive during or shortly
+//! after it are batched into the next. Nothing is sent while the routing is unchanged. A restarted network receives
 //! the full state again. A node port that cannot be opened is reported as an event on its Service and
 //! retried. The proxy also serves the health check node ports that load balancers probe.
 //!
-//! Services that scale to zero cannot wait for that: their endpoints are sent one Service at a time, without a pause and
-//! at a cost that does not grow with the cluster. Their load goes the other way, from the network to the controller.
+//! The load of Services that scale to zero goes the other way, from the network to the controller.
 //!
 //! State owned: what was sent last, and a view of the cluster, on an agent also in a file. It never decides where a
 //! connection goes: the rules are in `coracle_routing`, the choice per connection is the network's.
@@ -29,15 +30,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use coracle_client::events::Recorder;
 use coracle_client::{Delta, Informer, Informers, ObjectKey, Subscription};
+use coracle_cri::network::v1::SyncServiceRequest;
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_load_reports::Reporter;
 use coracle_metrics::{Component, Definition, MetricSet as _, Registry};
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
-use coracle_objects::well_known::ACTIVATION;
 use coracle_routing::local::{LocalPods, Selector};
 use coracle_routing::services;
-use coracle_routing::services::{Routing, SERVICE_NAME, affects_routing, routing};
+use coracle_routing::services::activation::Activation;
+use coracle_routing::services::{NamespaceShares, Routing, SERVICE_NAME, affects_routing, routing};
 use coracle_util::backoff::Backoff;
 use coracle_util::checkpoint::Checkpoint;
 use futures::future::{BoxFuture, OptionFuture};
@@ -53,8 +55,8 @@ use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
 use crate::health::HealthServers;
-use crate::health::plan::health_checks;
-use crate::metrics::{Observer, ProxyMetrics};
+use crate::health::plan::{health_check_port, health_checks};
+use crate::metrics::{Observer, ProxyMetrics, Synced};
 use crate::policies::Policies;
 use crate::problems::PortProblems;
 use crate::restart_detector::RestartDetector;
@@ -69,9 +71,17 @@ const SYNC_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// Cap on that interval: how stale a node's routing may be in a very large cluster.
 const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SYNC_INTERVAL_FACTOR: u32 = 4;
-/// After an endpoints-only update, the full sync that their DNS names need follows after this many intervals,
-/// so that few wake-ups collide with one.
+/// If a Service that scales to zero also needs a full sync, that follows after this many intervals, so that few
+/// wake-ups collide with one.
 const FOLLOW_UP_INTERVALS: u32 = 20;
+/// Changes to Services with more endpoints than this are batched into full syncs, unless they scale to zero.
+const IMMEDIATE_ENDPOINTS_MAX: usize = 256;
+/// Single Services are sent within the same share of a core as full syncs, averaged over this time. Further changes are
+/// batched into full syncs.
+const IMMEDIATE_BURST: Duration = Duration::from_secs(2);
+/// How soon a full sync follows a single Service. It corrects the rare cases in which Services affect each other, such
+/// as a cluster IP that two of them have while the informer lists again.
+const RESYNC_DELAY: Duration = Duration::from_secs(60);
 /// Initial and maximum back-off after a failed sync.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -190,7 +200,9 @@ struct Cluster {
 
 impl Cluster {
     fn new(informers: &Informers, directory: Option<NodeDirectory>) -> Self {
-        Self { services: informers.get(), slices: informers.get(), nodes: informers.get(), directory }
+        let slices: Informer<EndpointSlice> = informers.get();
+        slices.add_index(SERVICE_NAME, services::slice_index_keys);
+        Self { services: informers.get(), slices, nodes: informers.get(), directory }
     }
 
     async fn synced(&self) {
@@ -236,13 +248,9 @@ impl Cluster {
         routing
     }
 
-    /// The Service of a slice, if it scales to zero.
-    fn activated_service(&self, slice: &EndpointSlice) -> Option<services::Service> {
-        let (namespace, name) = services::service_of_slice(slice)?;
-        let service = self.services.get(Some(namespace), name)?;
-        object::annotation(&service.metadata, ACTIVATION)?;
-        let slices = self.slices.by_index(SERVICE_NAME, &ObjectKey::of(&*service).to_string());
-        services::service_routing(&service, &slices)
+    fn service_routing(&self, service: &KubeService) -> Option<services::Service> {
+        let slices = self.slices.by_index(SERVICE_NAME, &ObjectKey::of(service).to_string());
+        services::service_routing(service, &slices)
     }
 
     fn is_autonomous(&self, node_name: &str) -> bool {
@@ -276,27 +284,35 @@ struct Changes {
     directory: Option<NodeDirectory>,
 }
 
+/// What a change in the informers affects.
+enum Change {
+    /// Only this Service. The EndpointSlice is set if that is what changed.
+    Service { key: ObjectKey, slice: Option<Arc<EndpointSlice>> },
+    /// Anything.
+    Cluster,
+}
+
 /// The informers have been shut down.
 struct InformersEnded;
 
 impl Changes {
-    /// Waits for a relevant change, and returns the EndpointSlice if one changed. Cancel safe.
-    async fn next(&mut self) -> Result<Option<Arc<EndpointSlice>>, InformersEnded> {
+    /// Waits for a relevant change. Cancel safe.
+    async fn next(&mut self) -> Result<Change, InformersEnded> {
         loop {
             tokio::select! {
                 change = self.services.next() => {
-                    change.ok_or(InformersEnded)?;
+                    let change = change.ok_or(InformersEnded)?;
                     self.observer.service_changed(Timestamp::now());
-                    return Ok(None);
+                    return Ok(Change::of_service(ObjectKey::of(&**change.object()), None));
                 }
                 change = self.slices.next() => {
                     let change = change.ok_or(InformersEnded)?;
                     self.observer.slice_changed(&change, Timestamp::now());
-                    return Ok(Some(Arc::clone(change.object())));
+                    return Ok(Change::of_slice(&change));
                 }
-                Some(Ok(())) = OptionFuture::from(self.directory.as_mut().map(NodeDirectory::changed)) => return Ok(None),
+                Some(Ok(())) = OptionFuture::from(self.directory.as_mut().map(NodeDirectory::changed)) => return Ok(Change::Cluster),
                 change = self.nodes.next() => if is_relevant(&change.ok_or(InformersEnded)?) {
-                    return Ok(None);
+                    return Ok(Change::Cluster);
                 },
             }
         }
@@ -314,11 +330,40 @@ impl Changes {
     }
 }
 
+impl Change {
+    fn of_service(key: ObjectKey, slice: Option<Arc<EndpointSlice>>) -> Self {
+        if services::is_system_service(&key.namespace, &key.name) {
+            return Self::Cluster;
+        }
+        Self::Service { key, slice }
+    }
+
+    fn of_slice(change: &Delta<EndpointSlice>) -> Self {
+        let slice = change.object();
+        let service = services::service_of_slice(slice);
+        let Some((namespace, name)) = service else { return Self::Cluster };
+        let has_moved = change.old().is_some_and(|old| services::service_of_slice(old) != service);
+        if has_moved || services::is_system_service(namespace, object::name(&slice.metadata)) {
+            return Self::Cluster;
+        }
+        Self::of_service(ObjectKey::new(namespace, name), Some(Arc::clone(slice)))
+    }
+}
+
 fn is_relevant(change: &Delta<Node>) -> bool {
     match change {
         Delta::Updated { old, new } => affects_routing(old, new),
         Delta::Added(_) | Delta::Deleted(_) => true,
     }
+}
+
+/// When a change needs a full sync.
+enum FullSync {
+    /// The network has the change.
+    Eventually,
+    /// The network has the change, but health checks, port problems or the checkpoint lack it.
+    Later,
+    Soon,
 }
 
 /// The loop's state.
@@ -338,7 +383,14 @@ struct Proxy {
     generation: u64,
     /// The state last synced to the network; `None` if unknown.
     sent: Option<Arc<View>>,
+    /// Whether the next full sync must be sent even if it equals `sent`.
+    is_resend_needed: bool,
+    /// The view at the last full sync.
     view: Arc<View>,
+    /// What the namespaces use in `sent`.
+    shares: NamespaceShares,
+    /// When the time spent on single Services will have been made up for by pauses.
+    paid_until: Instant,
     /// Whether the view comes from the informers rather than from the checkpoint.
     is_live: bool,
 }
@@ -364,7 +416,10 @@ impl Proxy {
             checkpoint,
             generation: 0,
             sent: None,
+            is_resend_needed: false,
             view: Arc::default(),
+            shares: NamespaceShares::default(),
+            paid_until: Instant::now(),
             is_live: false,
             config,
             cluster,
@@ -391,7 +446,7 @@ impl Proxy {
                 Ok(()) => {
                     failures = 0;
                     backoff.reset();
-                    changes.observer.synced(None, started.elapsed(), Timestamp::now());
+                    changes.observer.synced(Synced::All, started.elapsed(), Timestamp::now());
                     (started.elapsed() * SYNC_INTERVAL_FACTOR).clamp(SYNC_INTERVAL_MIN, SYNC_INTERVAL_MAX)
                 }
                 Err(status) => {
@@ -440,8 +495,7 @@ impl Proxy {
         combined.map_or_else(|| Arc::clone(&self.view), Arc::new)
     }
 
-    /// Waits until another sync is needed, and at least for `interval`. Meanwhile sends the endpoints of
-    /// Services that scale to zero.
+    /// Waits until another full sync is needed, and at least for `interval`. Meanwhile sends single Services.
     async fn wait(&mut self, changes: &mut Changes, interval: Duration) -> Result<(), InformersEnded> {
         let earliest = Instant::now() + interval;
         let retry =
@@ -452,11 +506,10 @@ impl Proxy {
             let sync_at = tokio::select! {
                 () = self.cluster.synced(), if !self.is_live && due != Some(earliest) => earliest,
                 Some(Ok(())) = OptionFuture::from(local_pods.map(watch::Receiver::changed)) => earliest,
-                change = changes.next() => match change? {
-                    Some(slice) if self.sync_endpoints(&slice, &mut changes.observer).await => {
-                        Instant::now() + interval * FOLLOW_UP_INTERVALS
-                    }
-                    _ => earliest,
+                change = changes.next() => match self.apply_within_budget(change?, due == Some(earliest), &mut changes.observer).await {
+                    FullSync::Eventually => Instant::now() + RESYNC_DELAY,
+                    FullSync::Later => Instant::now() + interval * FOLLOW_UP_INTERVALS,
+                    FullSync::Soon => earliest,
                 },
                 change = self.policies.next() => change.map(|()| earliest).ok_or(InformersEnded)?,
                 () = self.restart_detector.disconnected() => {
@@ -469,36 +522,108 @@ impl Proxy {
             due = Some(due.map_or(sync_at, |due| due.min(sync_at)));
         }
         if retry.is_some() && due == retry {
-            self.sent = None;
+            self.is_resend_needed = true;
         }
         changes.drain();
         Ok(())
     }
 
-    /// Prepares for Services that scale to zero. Clusters without any pay for none of it.
-    fn start_activations(&mut self) {
-        self.cluster.slices.add_index(SERVICE_NAME, services::slice_index_keys);
-        let reporter = Reporter::new(self.client.clone(), COMPONENT, &self.config.node_name);
-        self.load = Some(AbortOnDropHandle::new(tokio::spawn(load::report(self.network.clone(), reporter))));
+    /// Starts to report load, unless that has happened. Clusters where nothing scales to zero pay for none of it.
+    fn report_load(&mut self) {
+        if self.load.is_none() {
+            let reporter = Reporter::new(self.client.clone(), COMPONENT, &self.config.node_name);
+            self.load =
+                Some(AbortOnDropHandle::new(tokio::spawn(load::report(self.network.clone(), reporter))));
+        }
     }
 
-    /// Sends the endpoints of a slice's Service if it scales to zero. Returns whether they were synced.
-    async fn sync_endpoints(&mut self, slice: &EndpointSlice, observer: &mut Observer) -> bool {
+    /// Like [`Self::apply`], unless that has used up its share of a core.
+    async fn apply_within_budget(
+        &mut self,
+        change: Change,
+        is_sync_due: bool,
+        observer: &mut Observer,
+    ) -> FullSync {
         let started = Instant::now();
-        // An autonomous node keeps its workloads running, and combines these endpoints with its own.
+        if self.paid_until > started + IMMEDIATE_BURST {
+            return FullSync::Soon;
+        }
+        let full_sync = self.apply(change, is_sync_due, observer).await;
+        self.paid_until = self.paid_until.max(started) + started.elapsed() * SYNC_INTERVAL_FACTOR;
+        full_sync
+    }
+
+    /// Sends a change on its own if it concerns one Service, and if that saves a full sync or the Service cannot wait
+    /// for one.
+    async fn apply(&mut self, change: Change, is_sync_due: bool, observer: &mut Observer) -> FullSync {
+        let started = Instant::now();
+        let Change::Service { key, slice } = change else { return FullSync::Soon };
+        // An autonomous node combines the endpoints with its own pods.
         if !self.is_live || self.cluster.is_autonomous(&self.config.node_name) {
+            return FullSync::Soon;
+        }
+        let object = self.cluster.services.get_key(&key);
+        let is_urgent = object.as_deref().and_then(Activation::of).is_some();
+        if !is_urgent && (is_sync_due || self.checkpoint.is_some()) {
+            return FullSync::Soon;
+        }
+
+        let new = object.as_deref().and_then(|object| self.cluster.service_routing(object));
+        let old = self.sent.as_ref().and_then(|sent| sent.routing.service(&key.namespace, &key.name));
+        let is_exposed = old.into_iter().chain(&new).any(services::Service::is_exposed);
+        let mut checks = self.view.health_checks.values();
+        let has_health_check = object.as_deref().and_then(health_check_port).is_some()
+            || checks.any(|check| check.namespace == key.namespace && check.service == key.name);
+        let endpoints = new.iter().flat_map(|service| &service.ports).map(|port| port.endpoints.len());
+        let is_large = endpoints.sum::<usize>() > IMMEDIATE_ENDPOINTS_MAX;
+        if !is_urgent && (is_exposed || has_health_check || is_large) {
+            return FullSync::Soon;
+        }
+
+        if !self.sync_service(&key, new).await {
+            return FullSync::Soon;
+        }
+        observer.synced(Synced::Service(slice.as_deref()), started.elapsed(), Timestamp::now());
+        if is_exposed || has_health_check || self.checkpoint.is_some() {
+            FullSync::Later
+        } else {
+            FullSync::Eventually
+        }
+    }
+
+    /// Sends one Service, or with `None` its deletion, unless it is unchanged. Returns whether the network has it.
+    async fn sync_service(&mut self, key: &ObjectKey, service: Option<services::Service>) -> bool {
+        let Some(sent) = &self.sent else { return false };
+        let old = sent.routing.service(&key.namespace, &key.name);
+        if !self.shares.try_replace(&key.namespace, old, service.as_ref()) {
             return false;
         }
-        let Some(service) = self.load.as_ref().and_then(|_| self.cluster.activated_service(slice)) else {
-            return false;
+        if old == service.as_ref() {
+            return true;
+        }
+        if service.as_ref().is_some_and(|service| service.activation_timeout.is_some()) {
+            self.report_load();
+        }
+
+        let request = SyncServiceRequest {
+            base_generation: self.generation,
+            generation: next_generation(self.generation),
+            namespace: key.namespace.clone(),
+            name: key.name.clone(),
+            service: service.as_ref().map(wire::service),
         };
-        self.sent = None;
-        let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync_endpoints(wire::service(&service)));
-        let is_synced = matches!(result.await, Ok(Ok(_)));
-        if is_synced {
-            observer.synced(Some(slice), started.elapsed(), Timestamp::now());
+        self.generation = request.generation;
+        // Only a full sync reports the ports that failed to open, and resolves conflicts between Services.
+        self.is_resend_needed = true;
+        let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync_service(request)).await;
+        match (result, &mut self.sent) {
+            // This copies the state once after each full sync, because it is shared with the view until then.
+            (Ok(Ok(_)), Some(sent)) => {
+                Arc::make_mut(sent).routing.set_service(&key.namespace, &key.name, service)
+            }
+            _ => self.sent = None,
         }
-        is_synced
+        self.sent.is_some()
     }
 
     /// Sends the routing and policy rules, unless they are unchanged.
@@ -509,11 +634,11 @@ impl Proxy {
             .await
             .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         let View { routing, rules, .. } = &*state;
-        if self.load.is_none() && routing.services.iter().any(|service| service.activation_timeout.is_some())
-        {
-            self.start_activations();
+        if routing.services.iter().any(|service| service.activation_timeout.is_some()) {
+            self.report_load();
         }
-        if self.sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &state) || *sent == state) {
+        let is_sent = self.sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &state) || *sent == state);
+        if is_sent && !self.is_resend_needed {
             return Ok(());
         }
         let is_restored = !self.is_live && self.view.local.is_none();
@@ -530,6 +655,8 @@ impl Proxy {
         }
         let response = result.inspect_err(log_rejection)?.into_inner();
         self.problems.update(&self.cluster.services, response.problems);
+        self.shares = NamespaceShares::of(routing);
+        self.is_resend_needed = false;
         self.sent = Some(state);
         Ok(())
     }

@@ -44,6 +44,14 @@ metrics! {
     }
 }
 
+/// What a sync has covered.
+#[derive(Clone, Copy)]
+pub(crate) enum Synced<'a> {
+    All,
+    /// One Service, after a change to itself or to this EndpointSlice.
+    Service(Option<&'a EndpointSlice>),
+}
+
 /// Records changes, and the syncs that apply them.
 pub(crate) struct Observer {
     metrics: ProxyMetrics,
@@ -80,13 +88,15 @@ impl Observer {
         }
     }
 
-    /// Records a successful sync of one slice's Service, or with `None` of all Services.
-    pub(crate) fn synced(&mut self, slice: Option<&EndpointSlice>, duration: Duration, now: Timestamp) {
+    /// Records a successful sync.
+    pub(crate) fn synced(&mut self, synced: Synced<'_>, duration: Duration, now: Timestamp) {
         self.metrics.sync_duration.with(IP_FAMILY).observe(duration);
         self.metrics.last_sync.with(IP_FAMILY).set(unix_seconds(now));
-        let triggers: Vec<Timestamp> = match slice {
-            Some(slice) => self.triggers.remove(&ObjectKey::of(slice)).into_iter().collect(),
-            None => std::mem::take(&mut self.triggers).into_values().collect(),
+        let triggers: Vec<Timestamp> = match synced {
+            Synced::Service(slice) => {
+                Vec::from_iter(slice.and_then(|slice| self.triggers.remove(&ObjectKey::of(slice))))
+            }
+            Synced::All => std::mem::take(&mut self.triggers).into_values().collect(),
         };
         for trigger in triggers {
             // The duration is unknown if another machine's clock is ahead.
@@ -149,10 +159,10 @@ mod tests {
                 .lines()
                 .find_map(|line| line.strip_prefix(&series)?.parse().ok())
         };
-        observer.synced(Some(&slice("partial", 104)), Duration::ZERO, at(105));
+        observer.synced(Synced::Service(Some(&slice("partial", 104))), Duration::ZERO, at(105));
         assert_eq!((total("count"), total("sum")), (Some(1.0), Some(1.0)));
         for second in [110, 300] {
-            observer.synced(None, Duration::ZERO, at(second));
+            observer.synced(Synced::All, Duration::ZERO, at(second));
             assert_eq!((total("count"), total("sum")), (Some(2.0), Some(9.0)));
         }
     }

@@ -68,9 +68,9 @@ pub enum Error {
     /// The name servers did not respond in time (`temporary-resolver-failure`).
     #[error("lookup {0}: timed out")]
     LookupTimedOut(String),
-    /// A sync request is older than the applied one.
+    /// A sync request is older than the applied state, or changes another state.
     #[error(
-        "stale network configuration: generation {offered} is older than the current generation {current}"
+        "stale network configuration: the request has generation {offered}, and the network has {current}"
     )]
     StaleGeneration {
         /// Generation of the rejected request.

@@ -24,7 +24,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use coracle_cri::network::v1::{Protocol, Service, SyncRequest, SyncResponse};
+use coracle_cri::network::v1::{Protocol, SyncRequest, SyncResponse, SyncServiceRequest};
 use coracle_util::fair::Quota;
 use futures::future::BoxFuture;
 use ipnet::{IpNet, Ipv4Net};
@@ -263,30 +263,40 @@ impl Fabric {
         if request.generation < current.generation {
             return Err(Error::StaleGeneration { offered: request.generation, current: current.generation });
         }
-        let node =
-            LocalNode { name: &inner.config.node_name, address: inner.config.node_ip, loads: &inner.loads };
-        let routes = Arc::new(Routes::build(request, node, &current)?);
+        let routes = Arc::new(Routes::build(request, self.local_node(), &current)?);
         inner.routes.store(Arc::clone(&routes));
         inner.syncs.send_replace(routes.generation);
         if let Some(tunnels) = &inner.tunnels {
             tunnels.update_routes(&routes);
         }
-        let mut problems = routes.unsupported_node_ports.clone();
+        let mut problems = routes.external.unsupported_node_ports.clone();
         problems.extend(inner.node_ports.reconcile(self, &routes));
         Ok(SyncResponse { generation: routes.generation, problems })
     }
 
-    /// Replaces the endpoints of one scale-to-zero Service, at a cost independent of the number of Services,
-    /// and wakes its held connections. Returns `false` if the last sync had no such Service. DNS is updated
-    /// by the next sync.
+    /// Adds, replaces or deletes one Service, and wakes its held connections. The cost does not depend on the
+    /// number of Services. For one with node ports or external addresses, it depends on the number of those.
     ///
     /// # Errors
-    /// [`Error::InvalidRequest`].
-    pub fn sync_endpoints(&self, service: &Service) -> Result<bool, Error> {
-        let _guard = self.inner.sync_lock.lock();
-        let replaced = self.routes().replace_endpoints(service, &self.inner.config.node_name);
-        self.inner.syncs.send_modify(|_| ());
-        replaced
+    /// [`Error::StaleGeneration`] if the request is not based on the applied generation, or
+    /// [`Error::InvalidRequest`]; the routes are then unchanged.
+    pub fn sync_service(&self, request: &SyncServiceRequest) -> Result<(), Error> {
+        let inner = &self.inner;
+        let _guard = inner.sync_lock.lock();
+        let current = inner.routes.load_full();
+        if current.generation == 0 || request.base_generation != current.generation {
+            return Err(Error::StaleGeneration {
+                offered: request.base_generation,
+                current: current.generation,
+            });
+        }
+        let routes = Arc::new(current.with_service(request, self.local_node())?);
+        inner.routes.store(Arc::clone(&routes));
+        inner.syncs.send_replace(routes.generation);
+        if !Arc::ptr_eq(&routes.external, &current.external) {
+            inner.node_ports.reconcile(self, &routes);
+        }
+        Ok(())
     }
 
     /// Watches the load of scale-to-zero Services. Ends any previous watch.
@@ -361,7 +371,8 @@ impl Fabric {
     /// their connections through a proxy.
     async fn dial_address_for_host(&self, to: SocketAddr) -> Result<Stream, Error> {
         let routes = self.routes();
-        let is_node_port = routes.node_by_ip(to.ip()).is_some() && routes.node_ports.contains_key(&to.port());
+        let is_node_port =
+            routes.node_by_ip(to.ip()).is_some() && routes.external.node_ports.contains_key(&to.port());
         if is_node_port || routes.is_host_route_target(to) {
             let io = self.connect_host(to, to).await?;
             return Ok(Stream::new(io, self.node_source(Peer::Other), to, None));
@@ -521,6 +532,11 @@ impl Fabric {
         listening: SocketAddr,
     ) -> Result<Box<HostListener>, Error> {
         self.inner.node_ports.open_for_host_network(self, pod, listening).map(Box::new)
+    }
+
+    fn local_node(&self) -> LocalNode<'_> {
+        let Inner { config, loads, .. } = &*self.inner;
+        LocalNode { name: &config.node_name, address: config.node_ip, loads }
     }
 
     /// The node's own address in the fabric and a source port.

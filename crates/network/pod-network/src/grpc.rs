@@ -1,4 +1,4 @@
-//! The node network API (`proto/coracle/network/v1`) over a fabric: `Sync`, `SyncEndpoints` and
+//! The node network API (`proto/coracle/network/v1`) over a fabric: `Sync`, `SyncService` and
 //! `WatchLoad` for the proxy, `Dial` for port forwarding, `Ask` for probes.
 
 use std::net::IpAddr;
@@ -10,8 +10,8 @@ use coracle_cri::network::v1::dial_request::Frame as RequestFrame;
 use coracle_cri::network::v1::dial_response::Frame as ResponseFrame;
 use coracle_cri::network::v1::node_network_server::{NodeNetwork, NodeNetworkServer};
 use coracle_cri::network::v1::{
-    AskRequest, AskResponse, DialOpen, DialRequest, DialResponse, Load, Service, SyncEndpointsResponse,
-    SyncRequest, SyncResponse, WatchLoadRequest,
+    AskRequest, AskResponse, DialOpen, DialRequest, DialResponse, Load, SyncRequest, SyncResponse,
+    SyncServiceRequest, SyncServiceResponse, WatchLoadRequest,
 };
 use futures::Stream as FuturesStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -64,14 +64,12 @@ impl NodeNetwork for NodeNetworkService {
         self.fabric.sync(request.get_ref()).map(Response::new).map_err(|error| status(&error))
     }
 
-    async fn sync_endpoints(
+    async fn sync_service(
         &self,
-        request: Request<Service>,
-    ) -> Result<Response<SyncEndpointsResponse>, Status> {
-        match self.fabric.sync_endpoints(request.get_ref()).map_err(|error| status(&error))? {
-            true => Ok(Response::new(SyncEndpointsResponse {})),
-            false => Err(Status::not_found("scale-to-zero service not found")),
-        }
+        request: Request<SyncServiceRequest>,
+    ) -> Result<Response<SyncServiceResponse>, Status> {
+        self.fabric.sync_service(request.get_ref()).map_err(|error| status(&error))?;
+        Ok(Response::new(SyncServiceResponse {}))
     }
 
     async fn watch_load(

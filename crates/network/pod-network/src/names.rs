@@ -5,11 +5,11 @@
 //! They follow the [specification](https://github.com/kubernetes/dns/blob/master/docs/specification.md) of
 //! Kubernetes, version 1.1.0.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use coracle_cri::network::v1::Protocol;
+use rpds::HashTrieMapSync;
 
 use crate::custom_names::CustomNames;
 
@@ -18,14 +18,14 @@ const ALIASES_MAX: usize = 8;
 /// The label, under the cluster domain, of the TXT record with the specification's version.
 pub(crate) const VERSION_LABEL: &[u8] = b"dns-version";
 
-/// The cluster's names.
-#[derive(Debug, Default)]
+/// The cluster's names. Clones share the data of Services.
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Names {
     /// Lower case, without leading or trailing dots.
     domain: String,
     /// The SOA serial, derived from the sync generation and truncated to 32 bits.
     serial: u32,
-    namespaces: HashMap<String, HashMap<String, ServiceNames>>,
+    namespaces: HashTrieMapSync<String, HashTrieMapSync<String, ServiceNames>>,
     /// Namespace and name of the built-in DNS Service, if any.
     server: Option<(String, String)>,
     /// Takes precedence over the names of Services.
@@ -112,13 +112,31 @@ impl Names {
     /// Creates an empty table for a sync generation.
     pub(crate) fn new(domain: &str, generation: u64) -> Self {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
+        let mut names = Self { domain, ..Self::default() };
+        names.set_generation(generation);
+        names
+    }
+
+    pub(crate) fn set_generation(&mut self, generation: u64) {
         // Generations are timestamps in microseconds, DNS serials in seconds.
-        let serial = (generation / 1_000_000) as u32;
-        Self { domain, serial, ..Self::default() }
+        self.serial = (generation / 1_000_000) as u32;
     }
 
     pub(crate) fn add(&mut self, namespace: &str, service: &str, names: ServiceNames) {
-        self.namespaces.entry(namespace.to_owned()).or_default().insert(service.to_owned(), names);
+        if !self.namespaces.contains_key(namespace) {
+            self.namespaces.insert_mut(namespace.to_owned(), HashTrieMapSync::default());
+        }
+        if let Some(services) = self.namespaces.get_mut(namespace) {
+            services.insert_mut(service.to_owned(), names);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, namespace: &str, service: &str) {
+        let Some(services) = self.namespaces.get_mut(namespace) else { return };
+        services.remove_mut(service);
+        if services.is_empty() {
+            self.namespaces.remove_mut(namespace);
+        }
     }
 
     /// Sets the built-in DNS Service.

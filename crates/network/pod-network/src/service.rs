@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
 use coracle_util::lru::{self, LruCache};
 use ipnet::IpNet;
 use parking_lot::Mutex;
@@ -62,8 +61,7 @@ pub(crate) struct PortRoute {
     pub(crate) id: PortId,
     /// Whether this is the DNS port that each node serves itself.
     pub(crate) is_name_server: bool,
-    /// Replaced between syncs where the Service scales to zero.
-    pub(crate) endpoints: Arc<ArcSwap<Endpoints>>,
+    pub(crate) endpoints: Arc<Endpoints>,
     /// `None` unless the Service scales to zero.
     pub(crate) activation: Option<Activation>,
     /// A load balancer's `loadBalancerSourceRanges`. Empty allows all clients.
@@ -140,13 +138,12 @@ impl PortRoute {
 
     /// Whether `client` may keep using a previously picked endpoint.
     pub(crate) fn is_endpoint_usable(&self, origin: Origin, client: IpAddr, endpoint: SocketAddr) -> bool {
-        self.admits(client) && self.endpoints.load().for_origin(origin).contains(&endpoint)
+        self.admits(client) && self.endpoints.for_origin(origin).contains(&endpoint)
     }
 
     /// The endpoint for a connection of `client`, if there is any and the client is admitted.
     pub(crate) fn pick(&self, origin: Origin, client: IpAddr, now: Instant) -> Option<SocketAddr> {
-        let endpoints = self.endpoints.load();
-        let endpoints = endpoints.for_origin(origin);
+        let endpoints = self.endpoints.for_origin(origin);
         if endpoints.is_empty() || !self.admits(client) {
             return None;
         }
@@ -225,10 +222,7 @@ mod tests {
         PortRoute {
             id: PortId { namespace: "d".into(), service: "s".into(), port: 80 },
             is_name_server: false,
-            endpoints: Arc::new(ArcSwap::from_pointee(Endpoints {
-                internal: endpoints.clone(),
-                external: endpoints,
-            })),
+            endpoints: Arc::new(Endpoints { internal: endpoints.clone(), external: endpoints }),
             activation: None,
             source_ranges: Vec::new(),
             external_policy: TrafficPolicy::Cluster,

@@ -30,7 +30,7 @@ where
 {
     let mut checks = BTreeMap::new();
     for service in services {
-        let (service, Some(port)) = (service.borrow(), port(service.borrow())) else { continue };
+        let (service, Some(port)) = (service.borrow(), health_check_port(service.borrow())) else { continue };
         let namespace = service.metadata.namespace.clone().unwrap_or_default();
         let name = service.metadata.name.clone().unwrap_or_default();
         let is_service_slice = |slice: &&EndpointSlice| {
@@ -50,7 +50,8 @@ where
     checks
 }
 
-fn port(service: &Service) -> Option<u16> {
+/// The port at which a Service needs a health check, if any.
+pub fn health_check_port(service: &Service) -> Option<u16> {
     let spec = service.spec.as_ref()?;
     let needs_check = spec.type_.as_deref() == Some("LoadBalancer")
         && spec.external_traffic_policy.as_deref() == Some("Local");

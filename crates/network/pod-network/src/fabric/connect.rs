@@ -63,8 +63,9 @@ impl Fabric {
         let (io, load) = match node_target {
             Some(NodeTarget::NodePort(route)) => {
                 let call = ServiceConnection { origin: Origin::Internal, client: pod.ip, to };
-                let picker =
-                    EndpointPicker::new(self, &route, call, |routes| routes.node_ports.get(&to.port()));
+                let picker = EndpointPicker::new(self, &route, call, |routes| {
+                    routes.external.node_ports.get(&to.port())
+                });
                 self.connect_service(picker, originator, from).await?
             }
             Some(NodeTarget::HostPort(target)) => {
@@ -113,7 +114,7 @@ impl Fabric {
         routes: &'a Routes,
         to: SocketAddr,
     ) -> Option<&'a Arc<PortRoute>> {
-        routes.datagram_node_ports.get(&to.port()).filter(|_| self.is_node_address(pod, to, true))
+        routes.external.datagram_node_ports.get(&to.port()).filter(|_| self.is_node_address(pod, to, true))
     }
 
     /// The target of the UDP host port that a pod sends to.
@@ -129,7 +130,7 @@ impl Fabric {
         if LocalKubelet::listens_at(to) {
             return Some(NodeTarget::Kubelet);
         }
-        if let Some(route) = self.routes().node_ports.get(&to.port()) {
+        if let Some(route) = self.routes().external.node_ports.get(&to.port()) {
             return Some(NodeTarget::NodePort(Arc::clone(route)));
         }
         self.resolve_host_port(to, false).map(NodeTarget::HostPort)

@@ -113,7 +113,7 @@ impl NodePorts {
     pub(crate) fn reconcile(&self, fabric: &Fabric, routes: &Routes) -> Vec<PortProblem> {
         let desired = self.desired_sockets(routes);
         let is_balanced = |socket: &SocketKey| {
-            let routes = routes.load_balancers.get(socket).zip(desired.get(socket));
+            let routes = routes.external.load_balancers.get(socket).zip(desired.get(socket));
             routes.is_some_and(|(balanced, desired)| Arc::ptr_eq(balanced, desired))
         };
         let mut open = self.open.lock();
@@ -148,7 +148,9 @@ impl NodePorts {
             };
             problems.push(PortProblem { is_load_balancer, fallback_port, ..problem(route, socket, message) });
         }
-        for (&socket, route) in routes.load_balancers.iter().filter(|(socket, _)| !is_balanced(socket)) {
+        for (&socket, route) in
+            routes.external.load_balancers.iter().filter(|(socket, _)| !is_balanced(socket))
+        {
             let message = format!("{} is already in use as a node port", socket.1);
             problems.push(PortProblem { is_load_balancer: true, ..problem(route, socket, message) });
         }
@@ -160,11 +162,11 @@ impl NodePorts {
     /// The sockets that Services need, with the precedence of [`Routes::service_at_host`].
     fn desired_sockets<'a>(&self, routes: &'a Routes) -> BTreeMap<SocketKey, &'a Arc<PortRoute>> {
         let here = |((protocol, port), route)| ((protocol, SocketAddr::new(self.address, port)), route);
-        let streams = routes.node_ports.iter().map(|(port, route)| ((Protocol::Tcp, *port), route));
+        let streams = routes.external.node_ports.iter().map(|(port, route)| ((Protocol::Tcp, *port), route));
         let datagrams =
-            routes.datagram_node_ports.iter().map(|(port, route)| ((Protocol::Udp, *port), route));
-        let mut desired: BTreeMap<_, _> = routes.service_ports_at(self.address).map(here).collect();
-        desired.extend(routes.load_balancers.iter().map(|(socket, route)| (*socket, route)));
+            routes.external.datagram_node_ports.iter().map(|(port, route)| ((Protocol::Udp, *port), route));
+        let mut desired: BTreeMap<_, _> = routes.external.service_ports_at(self.address).map(here).collect();
+        desired.extend(routes.external.load_balancers.iter().map(|(socket, route)| (*socket, route)));
         desired.extend(streams.chain(datagrams).map(here));
         desired
     }

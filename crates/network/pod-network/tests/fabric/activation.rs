@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coracle_cri::network::v1::{Protocol, Service, SyncRequest};
+use coracle_cri::network::v1::{Protocol, Service, SyncRequest, SyncServiceRequest};
 use coracle_pod_network::{Error, Fabric, LoadWatch, PodNet};
 use futures::future::{join_all, select_all};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,6 +23,17 @@ fn sync(fabric: &Fabric, services: Vec<Service>) {
     fabric.sync(&SyncRequest { generation: 1, services, ..SyncRequest::default() }).unwrap();
 }
 
+/// Changes the state that [`sync`] has applied.
+fn sync_service(fabric: &Fabric, service: Service) -> Result<(), Error> {
+    fabric.sync_service(&SyncServiceRequest {
+        base_generation: 1,
+        generation: 1,
+        namespace: service.namespace.clone(),
+        name: service.name.clone(),
+        service: Some(service),
+    })
+}
+
 async fn connections(watch: &mut LoadWatch) -> u32 {
     watch.next().await.unwrap().services.iter().map(|service| service.connections).sum()
 }
@@ -33,13 +44,13 @@ async fn a_connection_waits_for_an_endpoint_and_counts_until_it_is_closed() {
     let client = attach(&fabric, "client");
     let server = attach(&fabric, "server");
     let _listener = server.listen(None, 8080).unwrap();
-    assert!(!fabric.sync_endpoints(&web(&[])).unwrap());
+    assert!(matches!(sync_service(&fabric, web(&[])), Err(Error::StaleGeneration { .. })));
     sync(&fabric, vec![web(&[])]);
     let mut watch = fabric.watch_load();
     let started_at = Instant::now();
     let (stream, ()) = tokio::join!(client.connect(WEB.parse().unwrap()), async {
         assert_eq!(connections(&mut watch).await, 1);
-        assert!(fabric.sync_endpoints(&web(&[&server])).unwrap());
+        sync_service(&fabric, web(&[&server])).unwrap();
     });
     let stream = stream.unwrap();
     assert_eq!(started_at.elapsed(), Duration::ZERO, "activation should not wait for a timer");

@@ -25,6 +25,7 @@ use k8s_openapi::api::discovery::v1 as discovery;
 use serde::{Deserialize, Serialize};
 
 use self::load_balancer::LoadBalancer;
+pub use self::shares::NamespaceShares;
 use crate::custom_dns::{self, CustomNames};
 use crate::services::activation::Activation;
 
@@ -36,6 +37,8 @@ const SKIP_PROXY_LABELS: [&str; 2] = ["service.kubernetes.io/service-proxy-name"
 const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Namespace and name of the cluster DNS Service.
 const NAME_SERVER: (&str, &str) = (custom_dns::NAMESPACE, custom_dns::SERVICE);
+/// Namespace and name of the API server's Service and EndpointSlice.
+const API_SERVER: (&str, &str) = ("default", "kubernetes");
 /// The default session affinity timeout, as in Kubernetes.
 const AFFINITY_TIMEOUT_DEFAULT_S: u32 = 10_800;
 
@@ -173,13 +176,40 @@ impl Routing {
         self.unrouted.extend(shares::enforce_namespace_shares(&mut self.services));
     }
 
+    /// The Service with this namespace and name.
+    pub fn service(&self, namespace: &str, name: &str) -> Option<&Service> {
+        self.services.get(self.position(namespace, name).ok()?)
+    }
+
+    /// Adds or replaces a Service, or with `None` removes it. It must not be a [system Service](is_system_service).
+    pub fn set_service(&mut self, namespace: &str, name: &str, service: Option<Service>) {
+        match (self.position(namespace, name), service) {
+            (Ok(index), Some(service)) => self.services[index] = service,
+            (Ok(index), None) => drop(self.services.remove(index)),
+            (Err(index), Some(service)) => self.services.insert(index, service),
+            (Err(_), None) => {}
+        }
+    }
+
     /// The cluster DNS address, if the node's network serves it.
     pub fn name_server(&self) -> Option<IpAddr> {
         self.services.iter().find(|service| service.is_name_server)?.cluster_ips.first().copied()
     }
+
+    fn position(&self, namespace: &str, name: &str) -> Result<usize, usize> {
+        self.services
+            .binary_search_by(|service| (&*service.namespace, &*service.name).cmp(&(namespace, name)))
+    }
 }
 
 impl Service {
+    /// Whether nodes may have to listen on the host network for it.
+    pub fn is_exposed(&self) -> bool {
+        self.load_balancer.is_some()
+            || !self.external_ips.is_empty()
+            || self.ports.iter().any(|port| port.node_port != 0)
+    }
+
     /// Adapts the Service for an autonomous node, which may be disconnected at any time. Its serving local
     /// endpoints count as ready even if the cluster marked it away, and a port with ready local endpoints
     /// drops all others. A headless Service keeps all endpoints for DNS.
@@ -237,6 +267,11 @@ pub fn port_routing<E: Borrow<discovery::EndpointSlice>>(
 ) -> Option<Service> {
     let slices: Vec<&discovery::EndpointSlice> = slices.iter().map(Borrow::borrow).collect();
     service(object, &slices_by_service(&slices), Some(port))
+}
+
+/// Whether a Service or EndpointSlice of this name affects more of [`Routing`] than one of its `services`.
+pub fn is_system_service(namespace: &str, name: &str) -> bool {
+    [NAME_SERVER, API_SERVER].contains(&(namespace, name))
 }
 
 /// Namespace and name of the Service that a slice belongs to.
@@ -442,7 +477,7 @@ pub fn node_routing(object: &core::Node) -> Option<NodeRouting> {
 /// who may write some EndpointSlice could otherwise reach the host's loopback.
 fn host_routes(slice: &discovery::EndpointSlice) -> Vec<HostRoute> {
     let meta = &slice.metadata;
-    if meta.namespace.as_deref() != Some("default") || meta.name.as_deref() != Some("kubernetes") {
+    if meta.namespace.as_deref().zip(meta.name.as_deref()) != Some(API_SERVER) {
         return Vec::new();
     }
     let hosts = meta.annotations.as_ref().and_then(|all| all.get(HOST_ADDRESS));

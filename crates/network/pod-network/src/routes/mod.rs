@@ -1,17 +1,21 @@
-//! The routing snapshot: one sync request, indexed for the lookups that a connect makes. It is immutable and
+//! The routing snapshot: the synced state, indexed for the lookups that a connect makes. It is immutable and
 //! replaced atomically; building it reads no clock and touches no socket. Only per-port state (round-robin
-//! position, affinity, load) is carried over, and only the endpoints of scale-to-zero Services change between
-//! syncs.
+//! position, affinity, load) is carried over.
+//!
+//! Services are in persistent maps, so a snapshot that differs in one Service shares the others with its predecessor.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+mod external;
+
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use coracle_cri::network::v1::{self as wire, Protocol};
 use ipnet::IpNet;
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
+use self::external::ExternalRoutes;
 use crate::custom_names::CustomNames;
 use crate::error::Error;
 use crate::load::Loads;
@@ -20,35 +24,40 @@ use crate::pod::AttachSpec;
 use crate::policies::{DNS_PORT, Policies, Verdict};
 use crate::service::{Activation, Candidate, Endpoints, PortId, PortRoute, TrafficPolicy, usable_endpoints};
 
-/// The fabric's routing tables.
-#[derive(Debug, Default)]
+/// The fabric's routing tables. Cheap to clone.
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Routes {
     pub(crate) generation: u64,
     pub(crate) names: Names,
-    pub(crate) node_ports: BTreeMap<u16, Arc<PortRoute>>,
-    /// UDP node ports.
-    pub(crate) datagram_node_ports: BTreeMap<u16, Arc<PortRoute>>,
-    /// Node ports with an unsupported protocol.
-    pub(crate) unsupported_node_ports: Vec<wire::PortProblem>,
-    /// Where load balancers listen on the host network: at this node's address, or at a dedicated one.
-    pub(crate) load_balancers: BTreeMap<(Protocol, SocketAddr), Arc<PortRoute>>,
     pub(crate) policies: Arc<Policies>,
-    /// Services that scale to zero, by namespace and name.
-    activated: HashMap<(String, String), ActivatedService>,
-    tcp_services: HashMap<SocketAddr, Arc<PortRoute>>,
-    udp_services: HashMap<SocketAddr, Arc<PortRoute>>,
-    service_ips: HashSet<IpAddr>,
+    /// Derived from `exposed`.
+    pub(crate) external: Arc<ExternalRoutes>,
+    services: HashTrieMapSync<ServiceKey, Arc<ServiceRoutes>>,
+    by_cluster_ip: HashTrieMapSync<IpAddr, Arc<ServiceRoutes>>,
+    /// The Services with node ports or addresses other than cluster IPs, in their order of precedence.
+    exposed: RedBlackTreeMapSync<ServiceKey, wire::Service>,
+    topology: Arc<Topology>,
+}
+
+/// The namespace and name of a Service.
+type ServiceKey = (String, String);
+
+/// The routes of one Service.
+#[derive(Debug)]
+struct ServiceRoutes {
+    cluster_ips: Vec<IpAddr>,
+    ports: BTreeMap<(Protocol, u16), Arc<PortRoute>>,
+    /// `None` unless the Service scales to zero.
+    activation: Option<Activation>,
+}
+
+/// Where the addresses that belong to no Service lead.
+#[derive(Debug, Default)]
+struct Topology {
     /// Keyed by network address; pod CIDRs do not overlap.
     nodes: BTreeMap<IpAddr, (IpNet, Arc<NodeRoute>)>,
     nodes_by_name: HashMap<String, Arc<NodeRoute>>,
     host_routes: HashMap<SocketAddr, SocketAddr>,
-}
-
-/// A Service that scales to zero.
-#[derive(Debug)]
-struct ActivatedService {
-    activation: Activation,
-    ports: Vec<(Protocol, Arc<PortRoute>)>,
 }
 
 /// The node that routes are built for.
@@ -83,6 +92,7 @@ impl Routes {
                 Some(policies) => Arc::new(Policies::build(policies)?),
                 None => Arc::clone(&previous.policies),
             },
+            topology: Arc::new(Topology::build(request)?),
             ..Self::default()
         };
         routes.names.custom = if previous.names.custom.source == request.custom_names {
@@ -90,43 +100,31 @@ impl Routes {
         } else {
             Arc::new(CustomNames::new(request.custom_names.as_ref()))
         };
-        let states = [Protocol::Tcp, Protocol::Udp].map(|protocol| previous.states(protocol));
         for service in &request.services {
-            let activation = previous.activation(service, node.loads);
-            routes.add_service(service, node.name, activation, &states)?;
+            routes.add_service(service, node, previous)?;
         }
-        for node in &request.nodes {
-            routes.add_node(node)?;
-        }
-        for route in &request.host_routes {
-            let from = SocketAddr::new(ip(&route.address)?, port(route.port)?);
-            let to = route.host_address.parse().map_err(|_| {
-                Error::InvalidRequest(format!("invalid host address {:?}", route.host_address))
-            })?;
-            routes.host_routes.insert(from, to);
-        }
-        for service in &request.services {
-            routes.add_load_balancer(service, node.address)?;
-        }
-        for service in &request.services {
-            routes.add_external_ips(service)?;
-        }
+        routes.external = Arc::new(ExternalRoutes::build(&routes, node.address)?);
         Ok(routes)
     }
 
-    /// Replaces the endpoints of a scale-to-zero Service. Returns `false` if there is no such Service.
-    pub(crate) fn replace_endpoints(&self, service: &wire::Service, node: &str) -> Result<bool, Error> {
-        let key = (service.namespace.clone(), service.name.clone());
-        let Some(activated) = self.activated.get(&key) else { return Ok(false) };
-        for (protocol, route) in &activated.ports {
-            let mut ports = service.ports.iter();
-            if let Some(port) =
-                ports.find(|port| port.protocol() == *protocol && port.port == u32::from(route.id.port))
-            {
-                route.endpoints.store(Arc::new(endpoints(service, port, node)?));
-            }
+    /// These routes with one Service added, replaced or deleted.
+    pub(crate) fn with_service(
+        &self,
+        request: &wire::SyncServiceRequest,
+        node: LocalNode<'_>,
+    ) -> Result<Self, Error> {
+        let mut routes = Self { generation: request.generation, ..self.clone() };
+        routes.names.set_generation(request.generation);
+
+        let key = (request.namespace.clone(), request.name.clone());
+        routes.remove_service(&key);
+        if let Some(service) = &request.service {
+            routes.add_service(service, node, self)?;
         }
-        Ok(true)
+        if self.exposed.contains_key(&key) || routes.exposed.contains_key(&key) {
+            routes.external = Arc::new(ExternalRoutes::build(&routes, node.address)?);
+        }
+        Ok(routes)
     }
 
     /// Evaluates whether a pod may resolve names outside the cluster.
@@ -136,12 +134,12 @@ impl Routes {
 
     /// The Service port at a cluster address.
     pub(crate) fn service(&self, to: &SocketAddr) -> Option<&Arc<PortRoute>> {
-        self.tcp_services.get(to)
+        self.service_port(Protocol::Tcp, *to)
     }
 
     /// The UDP Service port at a cluster address.
     pub(crate) fn datagram_service(&self, to: &SocketAddr) -> Option<&Arc<PortRoute>> {
-        self.udp_services.get(to)
+        self.service_port(Protocol::Udp, *to)
     }
 
     /// The Service port behind a host socket. In order of precedence: a node port, a load balancer port, or
@@ -152,49 +150,42 @@ impl Routes {
         node: IpAddr,
         at: SocketAddr,
     ) -> Option<&Arc<PortRoute>> {
-        let (node_ports, claims) = match protocol {
-            Protocol::Udp => (&self.datagram_node_ports, &self.udp_services),
-            _ => (&self.node_ports, &self.tcp_services),
+        let node_ports = match protocol {
+            Protocol::Udp => &self.external.datagram_node_ports,
+            _ => &self.external.node_ports,
         };
-        let node_port = node_ports.get(&at.port()).filter(|_| at.ip() == node);
-        node_port.or_else(|| self.load_balancers.get(&(protocol, at))).or_else(|| claims.get(&at))
-    }
-
-    /// Every Service port at one address.
-    pub(crate) fn service_ports_at(
-        &self,
-        address: IpAddr,
-    ) -> impl Iterator<Item = ((Protocol, u16), &Arc<PortRoute>)> {
-        let streams = self.tcp_services.iter().map(|(to, route)| (Protocol::Tcp, to, route));
-        let datagrams = self.udp_services.iter().map(|(to, route)| (Protocol::Udp, to, route));
-        let here = streams.chain(datagrams).filter(move |(_, to, _)| to.ip() == address);
-        here.map(|(protocol, to, route)| ((protocol, to.port()), route))
+        if at.ip() == node
+            && let Some(route) = node_ports.get(&at.port())
+        {
+            return Some(route);
+        }
+        self.external.load_balancers.get(&(protocol, at)).or_else(|| self.service_port(protocol, at))
     }
 
     /// Whether `address` is the cluster IP of a Service.
     pub(crate) fn is_service_ip(&self, address: &IpAddr) -> bool {
-        self.service_ips.contains(address)
+        self.by_cluster_ip.contains_key(address)
     }
 
     /// The host address that a fabric address is forwarded to.
     pub(crate) fn host_route(&self, to: &SocketAddr) -> Option<SocketAddr> {
-        self.host_routes.get(to).copied()
+        self.topology.host_routes.get(to).copied()
     }
 
     /// Whether a fabric address is forwarded to this host address, as for an API server.
     pub(crate) fn is_host_route_target(&self, address: SocketAddr) -> bool {
-        self.host_routes.values().any(|target| *target == address)
+        self.topology.host_routes.values().any(|target| *target == address)
     }
 
     /// The node whose pod range holds the address.
     pub(crate) fn node_by_pod_ip(&self, address: &IpAddr) -> Option<&Arc<NodeRoute>> {
-        let (_, (range, node)) = self.nodes.range(..=*address).next_back()?;
+        let (_, (range, node)) = self.topology.nodes.range(..=*address).next_back()?;
         range.contains(address).then_some(node)
     }
 
     /// Whether `address` is the one that a node has in its own pod range.
     pub(crate) fn is_node_address(&self, address: IpAddr) -> bool {
-        let range = self.nodes.range(..=address).next_back().map(|(_, (range, _))| *range);
+        let range = self.topology.nodes.range(..=address).next_back().map(|(_, (range, _))| *range);
         range.is_some_and(|range| crate::address::IpAllocator::new(range).node_ip() == address)
     }
 
@@ -202,159 +193,123 @@ impl Routes {
     pub(crate) fn node_by_ip(&self, address: IpAddr) -> Option<&Arc<NodeRoute>> {
         let is_there =
             |node: &NodeRoute| node.tunnel_address.parse().is_ok_and(|at: SocketAddr| at.ip() == address);
-        self.nodes.values().map(|(_, node)| node).find(|node| is_there(node))
+        self.topology.nodes.values().map(|(_, node)| node).find(|node| is_there(node))
     }
 
     /// The node of this name.
     pub(crate) fn node(&self, name: &str) -> Option<&Arc<NodeRoute>> {
-        self.nodes_by_name.get(name)
+        self.topology.nodes_by_name.get(name)
     }
 
-    /// The routes of one protocol, whose round-robin position and session affinity the next snapshot inherits.
-    fn states(&self, protocol: Protocol) -> HashMap<&PortId, &Arc<PortRoute>> {
-        let (services, node_ports) = match protocol {
-            Protocol::Udp => (&self.udp_services, &self.datagram_node_ports),
-            _ => (&self.tcp_services, &self.node_ports),
-        };
-        services.values().chain(node_ports.values()).map(|route| (&route.id, route)).collect()
+    /// A cluster IP takes precedence over any claim to it.
+    fn service_port(&self, protocol: Protocol, to: SocketAddr) -> Option<&Arc<PortRoute>> {
+        match self.by_cluster_ip.get(&to.ip()) {
+            Some(service) => service.ports.get(&(protocol, to.port())),
+            None => self.external.claims.get(&(protocol, to)),
+        }
     }
 
     fn add_service(
         &mut self,
         service: &wire::Service,
-        node: &str,
-        activation: Option<Activation>,
-        [tcp_states, udp_states]: &[HashMap<&PortId, &Arc<PortRoute>>; 2],
+        node: LocalNode<'_>,
+        previous: &Self,
     ) -> Result<(), Error> {
-        let cluster_ips = ips(&service.cluster_ips)?;
-        self.names.add(&service.namespace, &service.name, service_names(service, &cluster_ips)?);
+        let key = (service.namespace.clone(), service.name.clone());
+        let before = previous.services.get(&key).map(Arc::as_ref);
+        let routes = Arc::new(ServiceRoutes::build(service, node, before)?);
+
+        self.names.add(&service.namespace, &service.name, service_names(service, &routes.cluster_ips)?);
         if service.is_name_server {
             self.names.set_dns_service(&service.namespace, &service.name);
         }
-        self.service_ips.extend(&cluster_ips);
+        for address in &routes.cluster_ips {
+            self.by_cluster_ip.insert_mut(*address, Arc::clone(&routes));
+        }
+        if external::is_exposed(service) {
+            self.exposed.insert_mut(key.clone(), service.clone());
+        }
+        self.services.insert_mut(key, routes);
+        Ok(())
+    }
+
+    fn remove_service(&mut self, key: &ServiceKey) {
+        let Some(removed) = self.services.get(key).cloned() else { return };
+        for address in &removed.cluster_ips {
+            // A newer Service may have the address already.
+            if self.by_cluster_ip.get(address).is_some_and(|owner| Arc::ptr_eq(owner, &removed)) {
+                self.by_cluster_ip.remove_mut(address);
+            }
+        }
+        let (namespace, name) = key;
+        self.names.remove(namespace, name);
+        self.exposed.remove_mut(key);
+        self.services.remove_mut(key);
+    }
+}
+
+impl ServiceRoutes {
+    /// The load counter, round-robin positions and session affinity are inherited from `before`.
+    fn build(service: &wire::Service, node: LocalNode<'_>, before: Option<&Self>) -> Result<Self, Error> {
+        let activation = (service.activation_timeout_ms > 0).then(|| Activation {
+            timeout: Duration::from_millis(service.activation_timeout_ms.into()),
+            load: match before.and_then(|before| before.activation.as_ref()) {
+                Some(activation) => Arc::clone(&activation.load),
+                None => node.loads.counter(&service.namespace, &service.name),
+            },
+        });
+        let mut routes = Self { cluster_ips: ips(&service.cluster_ips)?, ports: BTreeMap::new(), activation };
         if !service.external_name.is_empty() {
-            return Ok(());
+            return Ok(routes);
         }
-        let mut ports = Vec::new();
+
         for wire_port in &service.ports {
-            match Protocol::try_from(wire_port.protocol) {
-                Ok(Protocol::Tcp) => {}
-                Ok(Protocol::Udp) => {
-                    let route = Arc::new(port_route(service, wire_port, node, udp_states)?);
-                    ports.push((Protocol::Udp, Arc::clone(&route)));
-                    let at = |address: &IpAddr| ((*address, route.id.port).into(), Arc::clone(&route));
-                    self.udp_services.extend(cluster_ips.iter().map(at));
-                    if wire_port.node_port != 0 {
-                        self.datagram_node_ports.insert(port(wire_port.node_port)?, route);
-                    }
-                    continue;
-                }
-                Ok(Protocol::Sctp) => {
-                    self.unsupported_node_ports.extend(unsupported_node_port(service, wire_port));
-                    continue;
-                }
+            let protocol = match Protocol::try_from(wire_port.protocol) {
+                Ok(protocol @ (Protocol::Tcp | Protocol::Udp)) => protocol,
+                Ok(Protocol::Sctp) => continue,
                 Ok(Protocol::Unspecified) | Err(_) => {
-                    let number = wire_port.protocol;
-                    return Err(Error::InvalidRequest(format!("unknown protocol {number}")));
+                    return Err(Error::InvalidRequest(format!("unknown protocol {}", wire_port.protocol)));
                 }
-            }
-            if cluster_ips.is_empty() && wire_port.node_port == 0 {
-                continue;
-            }
-            let route = port_route(service, wire_port, node, tcp_states)?;
-            let route = Arc::new(PortRoute { activation: activation.clone(), ..route });
-            ports.push((Protocol::Tcp, Arc::clone(&route)));
-            for address in &cluster_ips {
-                self.tcp_services.insert((*address, route.id.port).into(), Arc::clone(&route));
-            }
-            if wire_port.node_port != 0 {
-                self.node_ports.insert(port(wire_port.node_port)?, route);
-            }
-        }
-        if let Some(activation) = activation {
-            let key = (service.namespace.clone(), service.name.clone());
-            self.activated.insert(key, ActivatedService { activation, ports });
-        }
-        Ok(())
-    }
-
-    /// Builds a Service's activation for the next snapshot, reusing its load counter.
-    fn activation(&self, service: &wire::Service, loads: &Arc<Loads>) -> Option<Activation> {
-        if service.activation_timeout_ms == 0 {
-            return None;
-        }
-        let load = match self.activated.get(&(service.namespace.clone(), service.name.clone())) {
-            Some(before) => Arc::clone(&before.activation.load),
-            None => loads.counter(&service.namespace, &service.name),
-        };
-        Some(Activation { timeout: Duration::from_millis(service.activation_timeout_ms.into()), load })
-    }
-
-    /// Records where this node listens for a Service's load balancer, and routes pod traffic for its virtual
-    /// IPs to its endpoints. Node addresses are not redirected, so pods can still reach other listeners
-    /// there.
-    fn add_load_balancer(&mut self, service: &wire::Service, node_address: IpAddr) -> Result<(), Error> {
-        let (Some(balancer), Some(cluster_ip)) = (&service.load_balancer, service.cluster_ips.first()) else {
-            return Ok(());
-        };
-        let source_ranges: Vec<IpNet> =
-            balancer.source_ranges.iter().map(|range| parse_cidr(range)).collect::<Result<_, _>>()?;
-        let is_here = ips(&balancer.node_addresses)?.contains(&node_address);
-        let mut virtual_ips = ips(&balancer.virtual_addresses)?;
-        virtual_ips.retain(|address| !self.is_service_ip(address) && self.node_by_pod_ip(address).is_none());
-        for wire_port in service.ports.iter().filter(|port| port.load_balanced) {
-            let protocol = wire_port.protocol();
-            let number = port(wire_port.port)?;
-            let table = match protocol {
-                Protocol::Tcp => &mut self.tcp_services,
-                Protocol::Udp => &mut self.udp_services,
-                Protocol::Sctp | Protocol::Unspecified => continue,
             };
-            let Some(route) = table.get(&SocketAddr::new(ip(cluster_ip)?, number)) else { continue };
-            let route =
-                Arc::new(PortRoute { source_ranges: source_ranges.clone(), ..PortRoute::clone(route) });
-            // With a Local policy, a node without endpoints leaves the virtual IP to nodes that have some.
-            let serves = !service.external_local
-                || route.activation.is_some()
-                || !route.endpoints.load().external.is_empty();
-            for at in virtual_ips.iter().map(|address| SocketAddr::new(*address, number)) {
-                table.entry(at).or_insert_with(|| Arc::clone(&route));
-                if serves {
-                    self.load_balancers.entry((protocol, at)).or_insert_with(|| Arc::clone(&route));
-                }
-            }
-            if is_here {
-                self.load_balancers.entry((protocol, SocketAddr::new(node_address, number))).or_insert(route);
-            }
-        }
-        Ok(())
-    }
-
-    /// Routes a Service's `externalIPs` like its cluster IP. The cluster's own addresses cannot be claimed,
-    /// and on a conflict the first Service wins.
-    fn add_external_ips(&mut self, service: &wire::Service) -> Result<(), Error> {
-        let Some(cluster_ip) = service.cluster_ips.first() else { return Ok(()) };
-        let cluster_ip = ip(cluster_ip)?;
-        for external_ip in &service.external_ips {
-            let external_ip = ip(external_ip)?;
-            if self.service_ips.contains(&external_ip) || self.node_by_pod_ip(&external_ip).is_some() {
+            if routes.cluster_ips.is_empty() && wire_port.node_port == 0 {
                 continue;
             }
-            for wire_port in &service.ports {
-                let number = port(wire_port.port)?;
-                let from = SocketAddr::new(cluster_ip, number);
-                let to = SocketAddr::new(external_ip, number);
-                if self.host_routes.contains_key(&to) {
-                    continue;
-                }
-                for table in [&mut self.tcp_services, &mut self.udp_services] {
-                    if let Some(route) = table.get(&from).cloned() {
-                        table.entry(to).or_insert(route);
-                    }
-                }
-            }
+            let number = port(wire_port.port)?;
+            let earlier = before.and_then(|before| before.ports.get(&(protocol, number)));
+            let route = PortRoute {
+                id: PortId {
+                    namespace: service.namespace.clone(),
+                    service: service.name.clone(),
+                    port: number,
+                },
+                is_name_server: service.is_name_server && number == DNS_PORT,
+                endpoints: Arc::new(endpoints(service, wire_port, node.name)?),
+                activation: if protocol == Protocol::Tcp { routes.activation.clone() } else { None },
+                source_ranges: Vec::new(),
+                external_policy: TrafficPolicy::local_if(service.external_local),
+                affinity: Duration::from_secs(service.affinity_timeout_s.into()),
+                state: earlier.map(|route| Arc::clone(&route.state)).unwrap_or_default(),
+            };
+            routes.ports.insert((protocol, number), Arc::new(route));
         }
-        Ok(())
+        Ok(routes)
+    }
+}
+
+impl Topology {
+    fn build(request: &wire::SyncRequest) -> Result<Self, Error> {
+        let mut topology = Self::default();
+        for node in &request.nodes {
+            topology.add_node(node)?;
+        }
+        for route in &request.host_routes {
+            let from = SocketAddr::new(ip(&route.address)?, port(route.port)?);
+            let to = route.host_address.parse().map_err(|_| {
+                Error::InvalidRequest(format!("invalid host address {:?}", route.host_address))
+            })?;
+            topology.host_routes.insert(from, to);
+        }
+        Ok(topology)
     }
 
     fn add_node(&mut self, node: &wire::Node) -> Result<(), Error> {
@@ -370,29 +325,6 @@ impl Routes {
         }
         Ok(())
     }
-}
-
-fn port_route(
-    service: &wire::Service,
-    wire_port: &wire::ServicePort,
-    node: &str,
-    states: &HashMap<&PortId, &Arc<PortRoute>>,
-) -> Result<PortRoute, Error> {
-    let id = PortId {
-        namespace: service.namespace.clone(),
-        service: service.name.clone(),
-        port: port(wire_port.port)?,
-    };
-    Ok(PortRoute {
-        is_name_server: service.is_name_server && id.port == DNS_PORT,
-        endpoints: Arc::new(ArcSwap::from_pointee(endpoints(service, wire_port, node)?)),
-        activation: None,
-        source_ranges: Vec::new(),
-        external_policy: TrafficPolicy::local_if(service.external_local),
-        affinity: Duration::from_secs(service.affinity_timeout_s.into()),
-        state: states.get(&id).map(|route| Arc::clone(&route.state)).unwrap_or_default(),
-        id,
-    })
 }
 
 fn endpoints(service: &wire::Service, wire_port: &wire::ServicePort, node: &str) -> Result<Endpoints, Error> {
@@ -439,20 +371,6 @@ fn service_names(service: &wire::Service, cluster_ips: &[IpAddr]) -> Result<Serv
         cluster_ips: cluster_ips.to_vec(),
         external_name: Some(service.external_name.clone()).filter(|name| !name.is_empty()),
         ports: service.ports.iter().map(port).collect::<Result<_, _>>()?,
-    })
-}
-
-fn unsupported_node_port(
-    service: &wire::Service,
-    wire_port: &wire::ServicePort,
-) -> Option<wire::PortProblem> {
-    (wire_port.node_port != 0).then(|| wire::PortProblem {
-        namespace: service.namespace.clone(),
-        service: service.name.clone(),
-        protocol: wire_port.protocol,
-        node_port: wire_port.node_port,
-        message: "node ports support only TCP and UDP".to_owned(),
-        ..wire::PortProblem::default()
     })
 }
 
@@ -545,10 +463,10 @@ mod tests {
     fn builds_routes_from_sync_request() {
         let routes = build(&request()).unwrap();
         let web = routes.service(&"10.0.0.9:80".parse().unwrap()).unwrap();
-        assert_eq!(web.endpoints.load().internal, ["10.128.0.5:8080".parse().unwrap()]);
+        assert_eq!(web.endpoints.internal, ["10.128.0.5:8080".parse().unwrap()]);
         assert!(routes.service(&"10.0.0.9:81".parse().unwrap()).is_none());
         assert!(routes.is_service_ip(&"10.0.0.9".parse().unwrap()));
-        assert!(routes.node_ports.contains_key(&30080));
+        assert!(routes.external.node_ports.contains_key(&30080));
         let host = routes.host_route(&"10.127.255.1:6443".parse().unwrap());
         assert_eq!(host, Some("127.0.0.1:7000".parse().unwrap()));
         let node =
@@ -573,7 +491,7 @@ mod tests {
         assert!(leads("192.0.2.7:6443") && leads("10.0.0.9:6443") && !leads("192.0.2.7:80"));
         assert!(!leads("10.128.0.5:6443") && !leads("10.127.255.1:6443"));
         let outside: Vec<_> =
-            routes.service_ports_at("192.0.2.7".parse().unwrap()).map(|(port, _)| port).collect();
+            routes.external.service_ports_at("192.0.2.7".parse().unwrap()).map(|(port, _)| port).collect();
         assert_eq!(outside, [(Protocol::Tcp, 6443)]);
         assert!(
             !routes.is_service_ip(&"192.0.2.7".parse().unwrap()),
@@ -613,15 +531,55 @@ mod tests {
         assert!(Arc::ptr_eq(before, after) && !Arc::ptr_eq(before, &old.state));
     }
 
+    fn with_service(routes: &Routes, name: &str, service: Option<&wire::Service>) -> Routes {
+        let request = wire::SyncServiceRequest {
+            namespace: "default".into(),
+            name: name.into(),
+            service: service.map(|service| wire::Service { name: name.into(), ..service.clone() }),
+            ..wire::SyncServiceRequest::default()
+        };
+        let node = LocalNode { name: "a", address: [127, 0, 0, 1].into(), loads: &Arc::default() };
+        routes.with_service(&request, node).unwrap()
+    }
+
+    #[test]
+    fn one_service_is_replaced_in_all_tables() {
+        let first = build(&request()).unwrap();
+        let at = "10.0.0.9:80".parse().unwrap();
+        let mut web = request().services.remove(0);
+        web.ports[0].endpoints.clear();
+        let second = with_service(&first, "web", Some(&web));
+        assert!(second.service(&at).unwrap().endpoints.internal.is_empty());
+        assert!(second.external.node_ports[&30080].endpoints.external.is_empty());
+        assert!(!second.names.has_endpoints("default", "web"));
+        assert!(Arc::ptr_eq(&first.service(&at).unwrap().state, &second.service(&at).unwrap().state));
+        assert_eq!(first.service(&at).unwrap().endpoints.internal.len(), 1, "snapshots are immutable");
+
+        let third = with_service(&second, "web", None);
+        assert!(third.service(&at).is_none() && third.external.node_ports.is_empty());
+        assert!(matches!(third.names.resolve("default.svc.cluster.local").answer, Answer::NxDomain));
+    }
+
+    #[test]
+    fn reused_cluster_ip_outlives_its_former_service() {
+        let mut service = request().services.remove(0);
+        service.ports[0].node_port = 0;
+        let first = build(&request()).unwrap();
+        let second = with_service(&first, "next", Some(&service));
+        assert!(Arc::ptr_eq(&first.external, &second.external));
+        let third = with_service(&second, "web", None);
+        assert_eq!(third.service(&"10.0.0.9:80".parse().unwrap()).unwrap().id.service, "next");
+    }
+
     #[test]
     fn local_traffic_policy_uses_only_local_endpoints() {
         let mut request = request();
         request.services[0].external_local = true;
         request.services[0].ports[0].endpoints[0].node = "b".into();
         let routes = build(&request).unwrap();
-        let web = &routes.node_ports[&30080];
-        assert_eq!(web.endpoints.load().internal.len(), 1);
-        assert!(web.endpoints.load().external.is_empty());
+        let web = &routes.external.node_ports[&30080];
+        assert_eq!(web.endpoints.internal.len(), 1);
+        assert!(web.endpoints.external.is_empty());
     }
 
     #[test]
@@ -629,15 +587,15 @@ mod tests {
         let mut request = request();
         request.services[0].ports[0].protocol = Protocol::Sctp.into();
         let routes = build(&request).unwrap();
-        assert!(routes.node_ports.is_empty() && routes.datagram_node_ports.is_empty());
-        assert_eq!(routes.unsupported_node_ports[0].node_port, 30080);
+        assert!(routes.external.node_ports.is_empty() && routes.external.datagram_node_ports.is_empty());
+        assert_eq!(routes.external.unsupported_node_ports[0].node_port, 30080);
         request.services[0].ports[0].protocol = Protocol::Udp.into();
         let routes = build(&request).unwrap();
-        assert!(routes.node_ports.is_empty() && routes.unsupported_node_ports.is_empty());
-        assert!(routes.datagram_node_ports.contains_key(&30080));
+        assert!(routes.external.node_ports.is_empty() && routes.external.unsupported_node_ports.is_empty());
+        assert!(routes.external.datagram_node_ports.contains_key(&30080));
         let at = "10.0.0.9:80".parse().unwrap();
         assert!(routes.service(&at).is_none());
-        assert_eq!(routes.datagram_service(&at).unwrap().endpoints.load().internal.len(), 1);
+        assert_eq!(routes.datagram_service(&at).unwrap().endpoints.internal.len(), 1);
     }
 
     #[test]
