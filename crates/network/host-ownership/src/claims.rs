@@ -5,18 +5,15 @@ use std::sync::Arc;
 
 use coracle_api::meta::{self, text};
 use coracle_json::FromJson as _;
-use coracle_objects::object::annotation;
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::Value;
 
 use crate::claim_times;
 use crate::claim_times::{CLAIMED_AT, ClaimTimes, class_item, parent_item};
+use crate::nginx::{redirects_www, www_counterpart};
 use crate::owners::{ANY, CERTIFICATE, Claim, Claimant, HostOwners, path_name};
 use crate::served::{self, HOSTS_MAX};
-
-/// The annotation with which an Ingress also serves the `www` counterparts of its hosts.
-const REDIRECTS_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
 
 /// The owners of all names, given the claims of the Gateway API's objects.
 pub fn host_owners(
@@ -88,10 +85,9 @@ fn names(ingress: &Ingress) -> BTreeSet<String> {
     let served = hosts().take(HOSTS_MAX).chain(served::paths(ingress).map(|(host, _)| host));
     let mut names: BTreeSet<String> =
         served.filter(|host| !host.is_empty()).map(str::to_ascii_lowercase).collect();
-    if annotation(&ingress.metadata, REDIRECTS_WWW) == Some("true") {
-        let other =
-            |name: &String| name.strip_prefix("www.").map_or_else(|| format!("www.{name}"), str::to_owned);
-        let others: Vec<String> = names.iter().filter(|name| !name.starts_with('*')).map(other).collect();
+    if redirects_www(ingress) {
+        let exact = names.iter().filter(|name| !name.starts_with('*'));
+        let others: Vec<String> = exact.map(|name| www_counterpart(name)).collect();
         names.extend(others);
     }
     let without_host = served::paths(ingress).filter(|(host, _)| host.is_empty());
@@ -137,6 +133,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn every_spelling_of_the_www_redirect_claims_its_host() {
+        for value in ["true", "True", "1"] {
+            let annotations = json!({"nginx.ingress.kubernetes.io/from-to-www-redirect": value});
+            let ingress =
+                json!({"metadata": {"annotations": annotations}, "spec": {"rules": [{"host": "a.test"}]}});
+            assert!(names(&Ingress::deserialize(ingress).unwrap()).contains("www.a.test"), "{value}");
+        }
+    }
 
     #[test]
     fn an_ingress_claims_a_bounded_number_of_hosts() {

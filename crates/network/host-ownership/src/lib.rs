@@ -7,6 +7,7 @@
 
 pub mod claim_times;
 pub mod claims;
+pub mod index;
 pub mod nginx;
 pub mod owners;
 pub mod served;

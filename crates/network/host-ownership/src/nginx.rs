@@ -12,6 +12,17 @@ pub fn is_canary(ingress: &Ingress) -> bool {
     annotations(&ingress.metadata).any(|(name, value)| name == "canary" && boolean(value) != Some(false))
 }
 
+/// Whether an Ingress also serves the [`www_counterpart`] of each host, with a redirect.
+pub fn redirects_www(ingress: &Ingress) -> bool {
+    annotations(&ingress.metadata)
+        .any(|(name, value)| name == "from-to-www-redirect" && boolean(value) == Some(true))
+}
+
+/// `www.example.com` for `example.com`, and the reverse.
+pub fn www_counterpart(host: &str) -> String {
+    host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned)
+}
+
 /// The names, without their prefix, and values of the ingress-nginx annotations.
 pub fn annotations(meta: &ObjectMeta) -> impl Iterator<Item = (&str, &str)> {
     meta.annotations

@@ -15,7 +15,9 @@ use coracle_objects::gateway::{CLASS, SKIP_DEFAULTS};
 use coracle_objects::object;
 use coracle_pki::Credential;
 use coracle_routing::gateway::copies::{CERTIFICATE, PRIVATE_KEY};
-use coracle_routing::gateway::ingress::{password_secret, service_names, tls_secrets};
+use coracle_routing::gateway::ingress::{
+    BY_SERVICE, password_secret, service_index_keys, service_names, tls_secrets,
+};
 use coracle_routing::gateway::table::Reference;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Secret, Service};
@@ -25,8 +27,7 @@ use self::plan::Snapshot;
 
 pub(crate) const CLASS_CONTROLLER_NAME: &str = "ingress-class-controller";
 
-/// Indexes of Ingresses: by `namespace/name` of their Services and Secrets, and by their hosts and paths.
-const BY_SERVICE: &str = "ingress-service";
+/// Indexes of Ingresses: by `namespace/name` of their Secrets, and by their hosts and paths.
 pub(crate) const BY_SECRET: &str = "ingress-secret";
 pub(crate) const BY_PASSWORDS: &str = "ingress-passwords";
 const BY_CLAIM: &str = "ingress-claim";
@@ -48,10 +49,7 @@ pub(crate) struct DefaultClass {
 /// The informer of Ingresses, with the indexes above.
 pub(crate) fn informer(informers: &Informers) -> Informer<Ingress> {
     let ingresses = informers.get::<Ingress>();
-    ingresses.add_index(BY_SERVICE, |ingress| {
-        let namespace = ObjectKey::of(ingress).namespace;
-        service_names(ingress).map(|name| format!("{namespace}/{name}")).collect()
-    });
+    ingresses.add_index(BY_SERVICE, service_index_keys);
     ingresses.add_index(BY_SECRET, |ingress| {
         tls_secrets(ingress).map(|secret| format!("{}/{}", secret.namespace, secret.name)).collect()
     });

@@ -1,8 +1,10 @@
 //! A map keyed by hostname pattern. Matching a name takes about one lookup per label.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use coracle_routing::gateway::table::Host;
+use rpds::HashTrieMapSync;
 
 /// A [`Host`] that borrows its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,37 +31,63 @@ fn after_dot(name: &str, skipped: usize) -> Option<&str> {
     name.get(skipped + at + 1..)
 }
 
-/// Values for exact, wildcard and catch-all host patterns.
-#[derive(Debug)]
+/// Values for exact, wildcard and catch-all host patterns. A clone shares the entries that it does not change.
+#[derive(Debug, Clone)]
 pub(super) struct HostMap<T> {
-    exact: HashMap<String, Option<T>>,
-    one_label: HashMap<String, Option<T>>,
-    subdomain: HashMap<String, Option<T>>,
-    any: Option<T>,
+    exact: HashTrieMapSync<String, T>,
+    one_label: HashTrieMapSync<String, T>,
+    subdomain: HashTrieMapSync<String, T>,
+    any: Option<Arc<T>>,
 }
 
 impl<T> Default for HostMap<T> {
     fn default() -> Self {
-        Self { exact: HashMap::new(), one_label: HashMap::new(), subdomain: HashMap::new(), any: None }
+        Self {
+            exact: HashTrieMapSync::default(),
+            one_label: HashTrieMapSync::default(),
+            subdomain: HashTrieMapSync::default(),
+            any: None,
+        }
     }
 }
 
 impl<T> HostMap<T> {
-    pub(super) fn slot(&mut self, host: &Host) -> &mut Option<T> {
+    pub(super) fn insert(&mut self, host: &Host, value: T) {
         match host {
-            Host::Exact(name) => self.exact.entry(name.clone()).or_default(),
-            Host::OneLabel(domain) => self.one_label.entry(domain.clone()).or_default(),
-            Host::Subdomain(domain) => self.subdomain.entry(domain.clone()).or_default(),
-            Host::Any => &mut self.any,
+            Host::Exact(name) => self.exact.insert_mut(name.clone(), value),
+            Host::OneLabel(domain) => self.one_label.insert_mut(domain.clone(), value),
+            Host::Subdomain(domain) => self.subdomain.insert_mut(domain.clone(), value),
+            Host::Any => self.any = Some(Arc::new(value)),
         }
+    }
+
+    pub(super) fn remove_exact(&mut self, name: &str) {
+        self.exact.remove_mut(name);
     }
 
     pub(super) fn get(&self, pattern: Pattern<'_>) -> Option<&T> {
         match pattern {
-            Pattern::Exact(name) => self.exact.get(name)?.as_ref(),
-            Pattern::OneLabel(domain) => self.one_label.get(domain)?.as_ref(),
-            Pattern::Subdomain(domain) => self.subdomain.get(domain)?.as_ref(),
-            Pattern::Any => self.any.as_ref(),
+            Pattern::Exact(name) => self.exact.get(name),
+            Pattern::OneLabel(domain) => self.one_label.get(domain),
+            Pattern::Subdomain(domain) => self.subdomain.get(domain),
+            Pattern::Any => self.any.as_deref(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.exact.is_empty() && self.one_label.is_empty() && self.subdomain.is_empty() && self.any.is_none()
+    }
+}
+
+impl<T> HostMap<Arc<[T]>> {
+    /// Groups values by host, in their order. Each group replaces the host's earlier entry.
+    pub(super) fn insert_groups<'a>(&mut self, values: impl Iterator<Item = (&'a Host, T)>) {
+        let mut groups: BTreeMap<&Host, Vec<T>> = BTreeMap::new();
+        for (host, value) in values {
+            groups.entry(host).or_default().push(value);
+        }
+        for (host, group) in groups {
+            self.insert(host, group.into());
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The compiled routing table: hosts are hashed, header names parsed, regexes compiled and Services resolved
-//! to upstreams. It is rebuilt and replaced as a whole; a request keeps the rule it started with.
+//! to upstreams. It is replaced atomically, and shares unchanged hosts with its predecessor. A request keeps the rule it started with.
 
 mod canary;
 mod cors;
@@ -10,7 +10,7 @@ mod matcher;
 mod rule;
 mod spellings;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -46,13 +46,13 @@ pub(crate) struct Listener {
     pub(crate) tls: Option<ServerTls>,
     /// Whether it carries byte streams instead of requests.
     pub(crate) is_stream: bool,
-    routes: HostMap<Vec<Route>>,
+    routes: HostMap<Arc<[Route]>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default, Clone)]
 struct Ingresses {
-    routes: HostMap<Vec<Route>>,
-    certificates: HostMap<Vec<Reference>>,
+    routes: HostMap<Arc<[Route]>>,
+    certificates: HostMap<Arc<[Reference]>>,
 }
 
 /// See [`table::Route`].
@@ -81,27 +81,55 @@ pub(crate) fn compile(
     for listener in &table.listeners {
         let router = routers.entry((listener.address, listener.port)).or_default();
         router.has_tls = !matches!(listener.protocol, Protocol::Http(_));
-        *router.listeners.slot(&listener.host) = Some(compiler.listener(&listener.protocol));
+        router.listeners.insert(&listener.host, compiler.listener(&listener.protocol));
     }
-    if !table.ingress_routes.is_empty() {
-        let mut ingresses =
-            Ingresses { routes: compiler.routes(&table.ingress_routes), certificates: HostMap::default() };
-        for (host, reference) in &table.ingress_certificates {
-            ingresses.certificates.slot(host).get_or_insert_default().push(reference.clone());
-        }
-        let ingresses = Arc::new(ingresses);
-        for (port, has_tls) in INGRESS_PORTS.into_iter().zip([false, true]) {
-            let router = routers.entry((None, port)).or_insert_with(|| Router::empty(has_tls));
-            router.ingresses = (router.has_tls == has_tls).then(|| Arc::clone(&ingresses));
-        }
+    compiler.finish(routers, Ingresses::default(), table, false)
+}
+
+/// Like [`compile`] for a table without listeners, but only `hosts` are taken from `table`. The other hosts keep the
+/// routes that they have in `current`.
+pub(crate) fn compile_hosts(
+    current: &Router,
+    hosts: &BTreeSet<String>,
+    table: &Table,
+    regexes: &mut Regexes,
+    upstream: &mut dyn FnMut(&ServicePort) -> Arc<Upstream>,
+) -> BTreeMap<Bind, Router> {
+    let mut ingresses = current.ingresses.as_deref().cloned().unwrap_or_default();
+    for host in hosts {
+        ingresses.routes.remove_exact(host);
+        ingresses.certificates.remove_exact(host);
     }
-    let has_access_control = compiler.rules.values().any(|rule| rule.access.is_some());
-    routers.values_mut().for_each(|router| router.has_access_control = has_access_control);
-    regexes.prune();
-    routers
+    let compiler = Compiler { upstream, regexes, rules: HashMap::new() };
+    compiler.finish(BTreeMap::new(), ingresses, table, current.has_access_control)
 }
 
 impl Compiler<'_> {
+    /// Adds the table's Ingress routes to `ingresses`, and those to the routers.
+    fn finish(
+        mut self,
+        mut routers: BTreeMap<Bind, Router>,
+        mut ingresses: Ingresses,
+        table: &Table,
+        had_access_control: bool,
+    ) -> BTreeMap<Bind, Router> {
+        self.add_routes(&mut ingresses.routes, &table.ingress_routes);
+        let certificates = table.ingress_certificates.iter();
+        ingresses.certificates.insert_groups(certificates.map(|(host, reference)| (host, reference.clone())));
+        if !ingresses.routes.is_empty() {
+            let ingresses = Arc::new(ingresses);
+            for (port, has_tls) in INGRESS_PORTS.into_iter().zip([false, true]) {
+                let router = routers.entry((None, port)).or_insert_with(|| Router::empty(has_tls));
+                router.ingresses = (router.has_tls == has_tls).then(|| Arc::clone(&ingresses));
+            }
+        }
+
+        let has_access_control = had_access_control || self.rules.values().any(|rule| rule.access.is_some());
+        routers.values_mut().for_each(|router| router.has_access_control = has_access_control);
+        self.regexes.prune();
+        routers
+    }
+
     fn listener(&mut self, protocol: &Protocol) -> Listener {
         match protocol {
             Protocol::Http(routes) => Listener { tls: None, is_stream: false, routes: self.routes(routes) },
@@ -109,29 +137,27 @@ impl Compiler<'_> {
                 Listener { tls: Some(tls.clone()), is_stream: false, routes: self.routes(routes) }
             }
             Protocol::Tls(tls, streams) => {
-                let mut routes: HostMap<Vec<Route>> = HostMap::default();
-                for stream in streams {
-                    let route = Route { matcher: Matcher::default(), rule: self.rule(&stream.rule) };
-                    routes.slot(&stream.host).get_or_insert_default().push(route);
-                }
+                let mut routes = HostMap::default();
+                routes.insert_groups(streams.iter().map(|stream| {
+                    (&stream.host, Route { matcher: Matcher::default(), rule: self.rule(&stream.rule) })
+                }));
                 Listener { tls: tls.clone(), is_stream: true, routes }
             }
         }
     }
 
-    fn routes(&mut self, routes: &[table::Route]) -> HostMap<Vec<Route>> {
-        let mut by_host: HostMap<Vec<Route>> = HostMap::default();
-        for route in routes {
-            // `coracle_routing` has left out what cannot be compiled.
-            let Some(matcher) = Matcher::new(&route.matcher, self.regexes) else { continue };
-            let rule = self.rule(&route.rule);
-            // Most hosts have one route.
-            by_host
-                .slot(&route.host)
-                .get_or_insert_with(|| Vec::with_capacity(1))
-                .push(Route { matcher, rule });
-        }
+    fn routes(&mut self, routes: &[table::Route]) -> HostMap<Arc<[Route]>> {
+        let mut by_host = HostMap::default();
+        self.add_routes(&mut by_host, routes);
         by_host
+    }
+
+    fn add_routes(&mut self, by_host: &mut HostMap<Arc<[Route]>>, routes: &[table::Route]) {
+        by_host.insert_groups(routes.iter().filter_map(|route| {
+            // `coracle_routing` has left out what cannot be compiled.
+            let matcher = Matcher::new(&route.matcher, self.regexes)?;
+            Some((&route.host, Route { matcher, rule: self.rule(&route.rule) }))
+        }));
     }
 
     fn rule(&mut self, rule: &Arc<table::Rule>) -> Arc<Rule> {
@@ -211,7 +237,9 @@ impl Router {
             // A host named by an Ingress is exclusive: unmatched paths do not fall through to a wildcard
             // Ingress.
             ingresses.take_if(|_| ingress_routes.is_some());
-            listener_routes.into_iter().chain(ingress_routes).flatten().find(|route| is_match(&route.matcher))
+            let mut routes =
+                listener_routes.into_iter().chain(ingress_routes).flat_map(|routes| routes.iter());
+            routes.find(|route| is_match(&route.matcher))
         })
     }
 
@@ -242,7 +270,8 @@ impl Router {
 
     /// The certificates that Ingresses have for a server name, the most specific first.
     pub(crate) fn ingress_certificates<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Reference> {
-        patterns(name).filter_map(|pattern| self.ingresses.as_ref()?.certificates.get(pattern)).flatten()
+        let groups = patterns(name).filter_map(|pattern| self.ingresses.as_ref()?.certificates.get(pattern));
+        groups.flat_map(|group| group.iter())
     }
 }
 

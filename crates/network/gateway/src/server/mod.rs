@@ -105,6 +105,12 @@ impl Server {
         self.closed = routers;
     }
 
+    /// The router of the HTTP port, if that is open and serves Ingresses.
+    pub(crate) fn ingress_router(&self) -> Option<Arc<Router>> {
+        let (port, _) = self.open.get(&(None, INGRESS_PORTS[0]))?;
+        Some(port.router.load_full()).filter(|router| router.has_ingresses())
+    }
+
     /// Tries to open the ports that are still closed.
     pub(crate) fn open_ports(&mut self) -> Vec<PortProblem> {
         let mut problems = Vec::new();

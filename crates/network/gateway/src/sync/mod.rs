@@ -1,6 +1,7 @@
 //! Keeps the gateway in sync with the cluster. Endpoint and certificate changes apply immediately and
-//! incrementally. Route changes rebuild the whole table; rebuilds are rate-limited and batch their changes,
-//! so churn in a large cluster costs a bounded share of a core.
+//! incrementally. A change to an Ingress with exact hosts rebuilds the routes of those hosts, and other route changes
+//! rebuild the whole table. Builds are rate-limited and batch their changes, so churn in a large cluster costs a
+//! bounded share of a core.
 //!
 //! The loop starts with the checkpointed routes, if there are any, and replaces them once the informers have synced.
 
@@ -10,19 +11,20 @@ mod checkpoint;
 mod initial;
 mod secrets;
 mod services;
+mod stale;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use coracle_client::events::{Recorder, Type};
-use coracle_client::{Delta, Informer, Informers, Object, Subscription};
-use coracle_gateway_informers::{self as gateway_informers, GatewayApi, changes_routes};
-use coracle_host_ownership::claims;
+use coracle_client::{Delta, Informer, Informers, Object, ObjectKey, Subscription};
+use coracle_gateway_informers::{self as gateway_informers, GatewayApi};
+use coracle_host_ownership::{claims, index};
 use coracle_load_reports::Reporter;
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::gateway::INGRESS_PORTS;
@@ -35,7 +37,7 @@ use coracle_util::backoff::Backoff;
 use coracle_util::checkpoint::Checkpoint;
 use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt as _};
-use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference, Secret};
+use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference, Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -45,13 +47,14 @@ use tracing::warn;
 use self::checkpoint::SavedRoutes;
 use self::initial::InitialState;
 use self::secrets::SecretWatch;
-use self::services::Services;
+use self::services::{Applied, Services};
+use self::stale::Stale;
 use crate::Clients;
 use crate::access::{PasswordChecker, RateLimiter};
 use crate::certificates::Certificates;
 use crate::challenges::Challenges;
 use crate::proxy::GatewayState;
-use crate::routing::{self, Regexes, Router};
+use crate::routing::{self, Bind, Regexes, Router};
 use crate::server::Server;
 use crate::settings::Config;
 use crate::telemetry::Telemetry;
@@ -159,6 +162,8 @@ impl Sync {
     ) -> Self {
         let informers = clients.informers.clone();
         let ingresses = informers.get::<Ingress>();
+        ingresses.add_index(index::BY_HOST, index::keys);
+        ingresses.add_index(ingress::BY_SERVICE, ingress::service_index_keys);
         let classes = informers.get::<IngressClass>();
         let services = Services::new(&informers, &config.node_name, config.local_pods.clone());
         Self {
@@ -212,7 +217,8 @@ impl Sync {
         let mut autonomy = self.informers.get::<Node>().filtered(is_own_and_autonomous).subscribe();
         let mut is_unsaved = false;
         let mut next_save = Instant::now();
-        let mut is_stale = true;
+        let mut stale = Stale::Everything;
+        let mut has_built = false;
         let mut next_build = Instant::now();
         let mut next_open = Instant::now();
         let mut open_backoff = Backoff::new(PORT_RETRY_MIN, PORT_RETRY_MAX);
@@ -225,23 +231,39 @@ impl Sync {
                     self.apply_initial_state(state);
                     has_synced = true;
                 }
-                change = ingresses.next() => is_stale |= changes_routes(&change?),
-                change = autonomy.next() => is_stale |= !matches!(change?, Delta::Updated { .. }),
-                change = classes.next() => is_stale |= change.map(|_| true)?,
-                changes_table = self.services.apply_next_change() => is_stale |= changes_table?,
-                api = self.gateway_api_changes.next(), if has_synced => (self.gateway_api, is_stale) = (Some(api?), true),
+                change = ingresses.next() => stale.ingress_changed(&change?),
+                change = autonomy.next() => if !matches!(change?, Delta::Updated { .. }) {
+                    stale = Stale::Everything;
+                },
+                change = classes.next() => {
+                    change?;
+                    stale = Stale::Everything;
+                }
+                applied = self.services.apply_next_change() => match applied? {
+                    Applied::Complete => {}
+                    Applied::AffectsRoutes(change) => self.service_changed(&change, &mut stale),
+                },
+                api = self.gateway_api_changes.next(), if has_synced => {
+                    self.gateway_api = Some(api?);
+                    stale = Stale::Everything;
+                }
                 change = namespace.next() => has_namespace = !matches!(change?, Delta::Deleted(_)),
                 change = revocations.next(), if has_synced => {
                     change?;
                     secret_watch.apply_access(self.secrets.is_some());
                 }
-                change = next_change(&mut self.secrets) => is_stale |= self.apply_secret(change?),
-                () = sleep_until(next_build), if has_synced && is_stale => {
+                change = next_change(&mut self.secrets) => if self.apply_secret(change?) {
+                    stale = Stale::Everything;
+                },
+                () = sleep_until(next_build), if has_synced && stale != Stale::NOTHING => {
                     // The table is built from the informer caches, which already include these changes.
-                    while ingresses.try_next().is_some() {}
+                    while let Some(change) = ingresses.try_next() {
+                        stale.ingress_changed(&change);
+                    }
                     let started_at = Instant::now();
-                    self.build(server);
-                    is_stale = false;
+                    let read = self.build(&stale, server);
+                    stale = self.changed_during_build(&read, &mut ingresses);
+                    has_built = true;
                     next_build = Instant::now() + (started_at.elapsed() * REBUILD_DELAY_FACTOR).min(REBUILD_DELAY_MAX);
                     open_backoff.reset();
                     next_open = Instant::now() + open_backoff.next_delay();
@@ -250,7 +272,7 @@ impl Sync {
                     self.open_ports(server);
                     next_open = Instant::now() + open_backoff.next_delay();
                 }
-                () = sleep_until(next_save), if is_unsaved && !is_stale => {
+                () = sleep_until(next_save), if is_unsaved && has_built => {
                     self.update_checkpoint();
                     is_unsaved = false;
                     next_save = Instant::now() + CHECKPOINT_INTERVAL;
@@ -300,28 +322,51 @@ impl Sync {
         translation.listeners(self.node_ip)
     }
 
-    fn build(&mut self, server: &mut Server) {
-        let node = self.informers.get::<Node>().get(None, &self.node_name);
-        let autonomous = node.is_some_and(|node| is_autonomous(&node));
-        self.services.use_informers(autonomous);
-        let ingresses = self.ingresses.list();
-        let classes = self.classes.list();
-        let (listeners, owners) = match &self.gateway_api {
-            Some(api) => {
-                let objects = api.objects();
-                (self.listeners(api, &objects), objects.owners)
+    fn service_changed(&self, change: &Delta<Service>, stale: &mut Stale) {
+        match self.gateway_api {
+            Some(_) => *stale = Stale::Everything,
+            None => stale.service_changed(change, &self.ingresses),
+        }
+    }
+
+    /// Subscriptions merge changes, so a build can read a version of an object that no change reports. Only an object
+    /// with a pending change can have had one.
+    fn changed_during_build(
+        &mut self,
+        read: &[Arc<Ingress>],
+        ingresses: &mut Subscription<Ingress>,
+    ) -> Stale {
+        let mut stale = Stale::NOTHING;
+        while let Some(change) = ingresses.try_next() {
+            stale.ingress_changed(&change);
+            let key = ObjectKey::of(&**change.object());
+            if let Ok(at) = read.binary_search_by_key(&key, |ingress| ObjectKey::of(&**ingress)) {
+                stale.ingress_changed(&Delta::Updated {
+                    old: Arc::clone(&read[at]),
+                    new: Arc::clone(change.object()),
+                });
             }
-            None => (Vec::new(), claims::host_owners(&ingresses, &classes, Vec::new())),
+        }
+        while let Some(change) = self.services.apply_pending_service_change() {
+            self.service_changed(&change, &mut stale);
+        }
+        stale
+    }
+
+    /// Returns the Ingresses that it has read, sorted by namespace and name.
+    fn build(&mut self, stale: &Stale, server: &mut Server) -> Vec<Arc<Ingress>> {
+        // The Gateway API's objects claim hosts too, and a checkpoint needs the whole table.
+        let is_divisible = self.gateway_api.is_none() && self.table_to_save.is_none();
+        let (mut routers, read) = match (stale, server.ingress_router()) {
+            (Stale::Hosts(hosts), Some(current)) if is_divisible => {
+                let overlapping = self.ingresses.by_index_keys(index::BY_HOST, &index::route_keys(hosts));
+                (self.build_hosts(hosts, &overlapping, &current), overlapping)
+            }
+            _ => {
+                let all = self.ingresses.list();
+                (self.build_all(&all), all)
+            }
         };
-        let mut table = ingress::table(
-            &ingresses,
-            &classes,
-            &|namespace, name| self.services.get(namespace, name),
-            &owners,
-        );
-        table.listeners = listeners;
-        let mut routers =
-            routing::compile(&table, &mut self.regexes, &mut |port| self.services.upstream(port));
         if !self.gateway.challenges.is_empty() {
             for (port, has_tls) in INGRESS_PORTS.into_iter().zip([false, true]) {
                 routers.entry((None, port)).or_insert_with(|| Router::empty(has_tls));
@@ -329,6 +374,44 @@ impl Sync {
         }
         server.set_routers(routers);
         self.services.prune();
+        self.open_ports(server);
+        read
+    }
+
+    fn build_hosts(
+        &mut self,
+        hosts: &BTreeSet<String>,
+        overlapping: &[Arc<Ingress>],
+        current: &Router,
+    ) -> BTreeMap<Bind, Router> {
+        let services = |namespace: &str, name: &str| self.services.get(namespace, name);
+        let table = ingress::table_for_hosts(hosts, overlapping, &self.classes.list(), &services);
+        routing::compile_hosts(current, hosts, &table, &mut self.regexes, &mut |port| {
+            self.services.upstream(port)
+        })
+    }
+
+    fn build_all(&mut self, ingresses: &[Arc<Ingress>]) -> BTreeMap<Bind, Router> {
+        let node = self.informers.get::<Node>().get(None, &self.node_name);
+        let autonomous = node.is_some_and(|node| is_autonomous(&node));
+        self.services.use_informers(autonomous);
+        let classes = self.classes.list();
+        let (listeners, owners) = match &self.gateway_api {
+            Some(api) => {
+                let objects = api.objects();
+                (self.listeners(api, &objects), objects.owners)
+            }
+            None => (Vec::new(), claims::host_owners(ingresses, &classes, Vec::new())),
+        };
+        let mut table = ingress::table(
+            ingresses,
+            &classes,
+            &|namespace, name| self.services.get(namespace, name),
+            &owners,
+        );
+        table.listeners = listeners;
+        let routers = routing::compile(&table, &mut self.regexes, &mut |port| self.services.upstream(port));
+
         let listener_routes = table.listeners.iter().flat_map(|listener| match &listener.protocol {
             Protocol::Http(routes) | Protocol::Https(_, routes) => &routes[..],
             Protocol::Tls(..) => &[],
@@ -337,8 +420,8 @@ impl Sync {
         metrics
             .retain_routes(&mut listener_routes.chain(&table.ingress_routes).map(|route| &route.rule.source));
         metrics.retain_services(|namespace, name| self.services.get(namespace, name).is_some());
-        self.open_ports(server);
         self.table_to_save = (autonomous && self.checkpoint.is_some()).then_some(table);
+        routers
     }
 
     fn update_checkpoint(&self) {

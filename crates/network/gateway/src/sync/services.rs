@@ -28,6 +28,13 @@ pub(super) struct Services {
     local_changes: Option<watch::Receiver<LocalPods>>,
 }
 
+/// What remains to be done after a change.
+pub(super) enum Applied {
+    Complete,
+    /// The routes that lead to this Service may have changed.
+    AffectsRoutes(Delta<Service>),
+}
+
 struct Stores {
     node_name: String,
     services: Informer<Service>,
@@ -101,9 +108,17 @@ impl Services {
         self.upstreams.prune();
     }
 
-    /// Applies the next change and returns whether it may affect the table; `None` when an informer has
-    /// ended. Cancel-safe.
-    pub(super) async fn apply_next_change(&mut self) -> Option<bool> {
+    /// Applies and returns a change to a Service, if one is waiting.
+    pub(super) fn apply_pending_service_change(&mut self) -> Option<Delta<Service>> {
+        let change = self.services.try_next()?;
+        for upstream in self.upstreams.for_service(&ObjectKey::of(&**change.object())) {
+            upstream.set_endpoints(self.stores.endpoints(&upstream.port));
+        }
+        Some(change)
+    }
+
+    /// Applies the next change; `None` when an informer has ended. Cancel-safe.
+    pub(super) async fn apply_next_change(&mut self) -> Option<Applied> {
         let refresh = |upstream: Arc<Upstream>| upstream.set_endpoints(self.stores.endpoints(&upstream.port));
         let local_changes = self.local_changes.as_mut().filter(|_| self.stores.is_autonomous);
         tokio::select! {
@@ -113,7 +128,9 @@ impl Services {
             change = self.services.next() => {
                 let change = change?;
                 self.upstreams.for_service(&ObjectKey::of(&**change.object())).for_each(refresh);
-                return Some(!matches!(change, Delta::Updated { old, new } if has_same_routes(&old, &new)));
+                if !matches!(&change, Delta::Updated { old, new } if has_same_routes(old, new)) {
+                    return Some(Applied::AffectsRoutes(change));
+                }
             }
             change = self.slices.next() => {
                 let change = change?;
@@ -132,7 +149,7 @@ impl Services {
                 self.upstreams.all().filter(|_| added_or_deleted).for_each(refresh);
             }
         }
-        Some(false)
+        Some(Applied::Complete)
     }
 }
 

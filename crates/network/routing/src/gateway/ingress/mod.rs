@@ -16,7 +16,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use coracle_host_ownership::nginx::is_canary;
+use coracle_host_ownership::claims;
+use coracle_host_ownership::nginx::{is_canary, www_counterpart};
 use coracle_host_ownership::served::{HOSTS_MAX, PATHS_MAX, all_paths, is_served, paths};
 use coracle_objects::object;
 use k8s_openapi::api::core::v1::Service;
@@ -36,6 +37,9 @@ use super::table::{
     ReferenceKind, Route, Rule, RuleSource, ServicePort, Table, Trust,
 };
 use coracle_host_ownership::owners::HostOwners;
+
+/// The name of the informer index with [`service_index_keys`].
+pub const BY_SERVICE: &str = "service";
 
 /// The response status for a missing backend, as in ingress-nginx.
 const NO_BACKEND: u16 = 503;
@@ -101,6 +105,22 @@ pub fn table(
     table
 }
 
+/// The part of [`table`] for some exact hosts, in a cluster where only Ingresses claim hosts. `overlapping` must include
+/// the Ingresses with the [keys](coracle_host_ownership::index::route_keys) of these hosts.
+pub fn table_for_hosts(
+    hosts: &BTreeSet<String>,
+    overlapping: &[Arc<Ingress>],
+    classes: &[Arc<IngressClass>],
+    services: Services<'_>,
+) -> Table {
+    let owners = claims::host_owners(overlapping, classes, Vec::new());
+    let mut table = table(overlapping, classes, services, &owners);
+    let is_requested = |host: &Host| matches!(host, Host::Exact(name) if hosts.contains(name));
+    table.ingress_routes.retain(|route| is_requested(&route.host));
+    table.ingress_certificates.retain(|(host, _)| is_requested(host));
+    table
+}
+
 /// Collects the backends of canaries. Of several for one path, the first counts.
 fn canaries<'a>(served: &[&'a Ingress]) -> Canaries<'a> {
     let mut canaries = Canaries::new();
@@ -128,7 +148,17 @@ pub fn tls_secrets(ingress: &Ingress) -> impl Iterator<Item = Reference> {
 
 /// The names of an Ingress's backend Services.
 pub fn service_names(ingress: &Ingress) -> impl Iterator<Item = &str> {
-    backends(ingress).filter_map(|(_, backend)| Some(backend.service.as_ref()?.name.as_str()))
+    // The Service of a path beyond the limit still decides whether that path is protected.
+    let of_paths = all_paths(ingress).map(|(_, path)| &path.backend);
+    let default = ingress.spec.iter().flat_map(|spec| &spec.default_backend);
+    of_paths.chain(default).filter_map(|backend| Some(backend.service.as_ref()?.name.as_str()))
+}
+
+/// An Ingress's keys (`namespace/name` of each backend Service) in the index called [`BY_SERVICE`].
+pub fn service_index_keys(ingress: &Ingress) -> Vec<String> {
+    let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
+    let names: BTreeSet<&str> = service_names(ingress).collect();
+    names.into_iter().map(|name| format!("{namespace}/{name}")).collect()
 }
 
 fn backends(ingress: &Ingress) -> impl Iterator<Item = (BackendKey<'_>, &IngressBackend)> {
@@ -287,9 +317,9 @@ impl<'a> Translator<'a> {
                 self.translation.routes.insert(0, (Precedence::new("/", true), route));
             }
             if let (Host::Exact(name), true) = (host, self.annotations.redirects_www) {
-                let other = name.strip_prefix("www.").map_or_else(|| format!("www.{name}"), str::to_owned);
                 let redirect = Redirect { host: Some(name.clone()), status: 308, ..Redirect::default() };
-                let route = route(Host::Exact(other), PathMatch::default(), self.redirect(redirect));
+                let route =
+                    route(Host::Exact(www_counterpart(name)), PathMatch::default(), self.redirect(redirect));
                 self.translation.default_routes.push(route);
             }
         }

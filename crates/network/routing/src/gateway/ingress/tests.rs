@@ -1,7 +1,9 @@
 //! Tests of Ingress translation. Request matching is tested in the gateway crate.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
+use coracle_host_ownership::index;
 use coracle_host_ownership::served::{IS_DEFAULT_CLASS, LEGACY_CLASS};
 use coracle_objects::gateway::CONTROLLER;
 use serde_json::{Value, json};
@@ -385,4 +387,73 @@ fn bounds_regular_expressions() {
     assert!(translation.problems[0].message.ends_with("too complex regular expressions"));
     let guarded = translate(&ingress("a", &paths, &[("auth-type", "digest")]), &services);
     assert_eq!(guarded.routes.len(), 2 * 2000, "every path must still be denied");
+}
+
+/// An Ingress that differs with each `seed`, from few enough parts that several of them often conflict.
+fn generated(seed: u64) -> Arc<Ingress> {
+    let choose = |part: &str, options: &[&'static str]| {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((seed, part));
+        options[hash as usize % options.len()]
+    };
+    let hosts = ["a.x.test", "www.a.x.test", "b.a.x.test", "*.x.test", "*.a.x.test", "y.test", ""];
+    let annotation =
+        choose("annotation", &["", "", "canary", "use-regex", "from-to-www-redirect", "auth-tls-secret"]);
+    let name = format!("i{seed}");
+    let paths = [("Prefix", choose("path", &["/", "/app"]))];
+    let mut object = serde_json::to_value(ingress(&name, &paths, &[(annotation, "true")])).unwrap();
+    object["metadata"]["namespace"] = choose("namespace", &["m", "n"]).into();
+    object["spec"]["rules"][0]["host"] = choose("host", &hosts).into();
+    match choose("extra", &["", "", "tls", "tls without hosts", "default", "only default"]) {
+        "tls" => object["spec"]["tls"] = json!([{"secretName": name, "hosts": [choose("tls", &hosts)]}]),
+        "tls without hosts" => object["spec"]["tls"] = json!([{"secretName": name}]),
+        "default" => object["spec"]["defaultBackend"] = backend(&name, 80.into()),
+        "only default" => object["spec"] = json!({"defaultBackend": backend(&name, 80.into())}),
+        _ => {}
+    }
+    Arc::new(serde_json::from_value(object).unwrap())
+}
+
+#[test]
+fn a_host_depends_only_on_overlapping_ingresses() {
+    let classes = [class("ours", CONTROLLER, true)];
+    for seed in 0..500 {
+        let all: Vec<_> = (0..6).map(|number| generated(seed * 6 + number)).collect();
+        let whole = table(&all, &classes, &services, &claims::host_owners(&all, &classes, Vec::new()));
+        for name in ["a.x.test", "www.a.x.test", "b.a.x.test", "www.y.test"] {
+            let hosts = BTreeSet::from([name.to_owned()]);
+            let keys = index::route_keys(&hosts);
+            let mut overlapping = all.clone();
+            overlapping.retain(|ingress| index::keys(ingress).iter().any(|key| keys.contains(key)));
+
+            let mut expected = whole.clone();
+            expected.ingress_routes.retain(|route| route.host == host_pattern(name));
+            expected.ingress_certificates.retain(|(host, _)| *host == host_pattern(name));
+            assert_eq!(
+                table_for_hosts(&hosts, &overlapping, &classes, &services),
+                expected,
+                "seed {seed}: {name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_ingress_with_exact_hosts_affects_no_other_host() {
+    let classes = [class("ours", CONTROLLER, true)];
+    for seed in 0..500 {
+        let all: Vec<_> = (0..6).map(|number| generated(seed * 6 + number)).collect();
+        let hosts = index::hosts(&all[0]);
+        if !hosts.iter().all(|host| index::is_exact(host)) {
+            continue;
+        }
+        let [with, without] = [&all[..], &all[1..]].map(|ingresses| {
+            let owners = claims::host_owners(ingresses, &classes, Vec::new());
+            let mut others = table(ingresses, &classes, &services, &owners);
+            let is_other = |host: &Host| hosts.iter().all(|own| host_pattern(own) != *host);
+            others.ingress_routes.retain(|route| is_other(&route.host));
+            others.ingress_certificates.retain(|(host, _)| is_other(host));
+            others
+        });
+        assert_eq!(with, without, "seed {seed}");
+    }
 }
