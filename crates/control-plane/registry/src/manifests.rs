@@ -66,7 +66,10 @@ impl Service {
             ManifestReference::Tag(tag) => Some(tag.as_str()),
             ManifestReference::Digest(_) => None,
         };
-        self.0.metadata.ensure_room_for_manifest(repository, &digest, stored.text.len(), tag).await?;
+        self.0
+            .quotas
+            .ensure_room_for_manifest(&self.0.metadata, repository, &digest, stored.text.len(), tag)
+            .await?;
         if let Some(tag) = tag {
             self.0.metadata.touch_tagged(repository, tag, stored.at).await?;
         }

@@ -266,9 +266,15 @@ impl MetadataStore {
 
     /// Reads the metadata in a range of keys.
     pub(crate) async fn inventory_of(&self, range: KeyRange) -> Result<Inventory, RegistryError> {
-        let found = self.0.range(RangeRequest::new(range)).await?;
-        let mut all = Inventory::default();
-        for kv in &found.kvs {
+        Inventory::of(&self.0.range(RangeRequest::new(range)).await?.kvs)
+    }
+}
+
+impl Inventory {
+    /// Decodes stored records.
+    pub(crate) fn of(records: &[coracle_store::KeyValue]) -> Result<Self, RegistryError> {
+        let mut all = Self::default();
+        for kv in records {
             let Some(key) = std::str::from_utf8(&kv.key).ok().and_then(|key| key.strip_prefix(PREFIX)) else {
                 continue;
             };

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use coracle_images::{ClusterRegistry, Digest};
-use coracle_store::WatchRequest;
+use coracle_store::{EventKind, WatchMessage, WatchRequest};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::blobs::BLOB_AGE_MIN;
-use crate::metadata::link_keys;
+use crate::metadata::{Inventory, link_keys};
 use crate::response::RegistryError;
 use crate::service::Service;
 
@@ -48,25 +48,40 @@ impl Service {
     async fn run_inner(self, shutdown: CancellationToken) -> Result<(), Infallible> {
         let catching_up = async {
             loop {
-                let changes = self.0.metadata.0.watch(WatchRequest::new(link_keys())).await;
-                self.note_link_change();
-                match (self.catch_up().await, changes) {
-                    (Ok(()), Ok(mut changes)) => {
-                        changes.recv().await;
-                        self.note_link_change();
-                        sleep(SETTLE_DELAY).await;
-                    }
-                    (result, _) => {
-                        tracing::debug!(
-                            why = result.err().map(|error| error.message),
-                            "failed to fetch all image blobs"
-                        );
-                        sleep(CATCH_UP_RETRY).await;
-                    }
-                }
+                let why = self.follow_links().await.err().map(|error| error.message);
+                tracing::debug!(why, "failed to fetch all image blobs");
+                sleep(CATCH_UP_RETRY).await;
             }
         };
         shutdown.run_until_cancelled(catching_up).await;
+        Ok(())
+    }
+
+    /// Fetches the blobs of all links, and then those of each new link. Returns when one fails or the watch ends.
+    async fn follow_links(&self) -> Result<(), RegistryError> {
+        let changes = self.0.metadata.0.watch(WatchRequest::new(link_keys())).await;
+        self.note_link_change();
+        self.catch_up().await?;
+
+        let mut changes = changes?;
+        while let Some(first) = changes.recv().await {
+            self.note_link_change();
+            sleep(SETTLE_DELAY).await;
+            let mut messages = vec![first];
+            let queued = changes.len();
+            changes.recv_many(&mut messages, queued).await;
+            self.note_link_change();
+
+            let mut written = Vec::new();
+            for message in messages {
+                if let WatchMessage::Events { events, .. } = message? {
+                    written.extend(
+                        events.into_iter().filter(|event| event.kind == EventKind::Put).map(|event| event.kv),
+                    );
+                }
+            }
+            self.fetch_missing(Inventory::of(&written)?).await?;
+        }
         Ok(())
     }
 
@@ -91,9 +106,13 @@ impl Service {
     }
 
     async fn catch_up(&self) -> Result<(), RegistryError> {
+        self.fetch_missing(self.0.metadata.inventory_of(link_keys()).await?).await
+    }
+
+    async fn fetch_missing(&self, inventory: Inventory) -> Result<(), RegistryError> {
         let mut result = Ok(());
         let mut is_swept = false;
-        for (repository, digest, link) in self.0.metadata.inventory_of(link_keys()).await?.links {
+        for (repository, digest, link) in inventory.links {
             if self.0.blobs.find(&digest, link.size).is_some() {
                 continue;
             }

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use crate::blobs::{BLOB_AGE_MIN, Blobs};
 use crate::garbage;
 use crate::metadata::{MetadataStore, link_keys};
+use crate::quota::Quotas;
 use crate::response::{HandlerResult, RegistryError, empty};
 use crate::route::{ManifestReference, Repository, Route};
 use crate::uploads::parameter;
@@ -87,6 +88,7 @@ pub struct Service(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
     pub(crate) metadata: MetadataStore,
+    pub(crate) quotas: Quotas,
     pub(crate) blobs: Blobs,
     pub(crate) deltas: delta::Encoder,
     pub(crate) peers: Arc<dyn Peers>,
@@ -116,6 +118,7 @@ impl Service {
         let Config { dir, durable, quota_bytes, kv, peers } = config;
         Self(Arc::new(Inner {
             metadata: MetadataStore(kv),
+            quotas: Quotas::default(),
             blobs: Blobs::new(dir, durable, quota_bytes),
             deltas: delta::Encoder::default(),
             peers,

@@ -307,13 +307,30 @@ async fn oversized_uploads_cannot_repeat_garbage_collection() {
 }
 
 #[tokio::test]
+async fn allowance_ends_at_the_limit() {
+    let registry = Registry::new(100).await;
+    let metadata = &registry.service.0.metadata;
+    let repository = Repository::parse("a/x").unwrap();
+    let stored = StoredManifest { media_type: "x".into(), text: "x".into(), at: i64::MAX };
+    for number in 0..=250 {
+        let tag = format!("v{number}");
+        let checked =
+            registry.service.0.quotas.ensure_count(metadata, &repository, tag_key("a/x", &tag), 250, "tags");
+        assert_eq!(checked.await.is_ok(), number < 250, "{tag}");
+        metadata.put_manifest(&repository, &Digest::of(b"x"), &stored, Some(&tag)).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn metadata_is_limited_per_namespace() {
     let registry = Registry::new(100).await;
     assert_eq!(registry.push("a/x", "v1", b"layer").await, 201);
     let metadata = &registry.service.0.metadata;
     let repository = Repository::parse("a/x").unwrap();
     for (tag, fits) in [("v1", true), ("v2", false)] {
-        assert_eq!(metadata.ensure_count(&repository, tag_key("a/x", tag), 1, "tags").await.is_ok(), fits);
+        let checked =
+            registry.service.0.quotas.ensure_count(metadata, &repository, tag_key("a/x", tag), 1, "tags");
+        assert_eq!(checked.await.is_ok(), fits);
     }
     let large = StoredManifest { media_type: "x".into(), text: "x".repeat(1 << 20), at: i64::MAX };
     for index in 0..32 {

@@ -150,7 +150,7 @@ impl Service {
         size: u64,
         commit: Option<RwLockReadGuard<'_, ()>>,
     ) -> HandlerResult {
-        self.0.metadata.ensure_room_for_link(repository, digest).await?;
+        self.0.quotas.ensure_room_for_link(&self.0.metadata, repository, digest).await?;
         self.0.metadata.put_link(repository, digest, Link { size, at: now_s() }).await?;
         drop(commit);
         self.trigger_gc();
