@@ -161,7 +161,7 @@ impl Puller {
             session: None,
             progress: &progress,
             purpose: Purpose::Run,
-            reusable: Default::default(),
+            name: None,
             scope: None,
             earlier: None,
         };

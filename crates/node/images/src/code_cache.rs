@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use ring::hmac;
 
 use crate::Digest;
@@ -30,6 +31,9 @@ const KEY_BYTES: usize = 32;
 
 /// Maximum cache size; beyond it the least recently used files are evicted.
 pub const CODE_BYTES_MAX: u64 = 2 << 30;
+/// The most that one process writes between two measurements of the cache, which list all files. Other processes that
+/// share the cache can exceed its size by this much.
+const UNMEASURED_BYTES_MAX: u64 = 32 << 20;
 
 /// A compilation target.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +56,8 @@ struct OnDisk {
     dir: PathBuf,
     key: hmac::Key,
     bytes_max: u64,
+    /// How much may be written before the cache is measured again.
+    allowance_bytes: Mutex<u64>,
 }
 
 impl CodeCache {
@@ -107,7 +113,7 @@ impl CodeCache {
         };
         let tag = disk.tag(module, target, code);
         disk::replace(&disk.path(module, target), &[MAGIC, tag.as_ref(), code])?;
-        disk.evict();
+        disk.charge((HEADER_BYTES + code.len()) as u64);
         Ok(())
     }
 
@@ -168,6 +174,7 @@ impl OnDisk {
             dir: dir.to_path_buf(),
             key: hmac::Key::new(hmac::HMAC_SHA256, &key.unwrap_or_default()),
             bytes_max,
+            allowance_bytes: Mutex::new(0),
         })
     }
 
@@ -202,17 +209,28 @@ impl OnDisk {
             .collect()
     }
 
-    fn evict(&self) {
+    /// Accounts for a new file, and evicts others if the cache is too large.
+    fn charge(&self, bytes: u64) {
+        let mut allowance = self.allowance_bytes.lock();
+        *allowance = match allowance.checked_sub(bytes) {
+            Some(left) => left,
+            None => self.bytes_max.saturating_sub(self.evict()).min(UNMEASURED_BYTES_MAX),
+        };
+    }
+
+    /// Returns the remaining size.
+    fn evict(&self) -> u64 {
         let mut files = self.files();
         let mut total: u64 = files.iter().map(|(_, meta)| meta.len()).sum();
         files.sort_by_key(|(_, meta)| meta.modified().unwrap_or(SystemTime::UNIX_EPOCH));
         for (path, meta) in files {
             if total <= self.bytes_max {
-                return;
+                break;
             }
             total -= meta.len();
             let _ = disk::remove(&path);
         }
+        total
     }
 }
 

@@ -25,7 +25,6 @@ use crate::module_size::{describe_module_limit, mebibytes, module_bytes_max};
 use crate::{CodeCache, Digest, InvalidReference, Reference};
 
 pub use access::PrivateImage;
-pub(crate) use access::Reusable;
 pub use builtin::{Builtin, BuiltinEntry};
 pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};

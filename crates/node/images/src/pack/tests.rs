@@ -2,7 +2,6 @@
 
 mod embedded_layers;
 
-use std::collections::HashSet;
 use std::fs;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -55,7 +54,7 @@ async fn import(store: &Store, manifest: Bytes, blobs: &[(Digest, Bytes)]) -> Re
         session: None,
         progress: &progress,
         purpose: Purpose::Run,
-        reusable: HashSet::new(),
+        name: None,
         scope: None,
         earlier: None,
     };

@@ -1,7 +1,7 @@
 //! Blob downloads: serialized per digest, resumable even across processes, and verified against the
 //! manifest's size and digest.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use crate::delta::Content;
 use crate::form::Purpose;
 use crate::oci::{self, digest_of};
 use crate::registry::{RegistryError, Session};
-use crate::{CompilationTarget, Digest, DiskError, Store};
+use crate::{CompilationTarget, Digest, DiskError, Reference, Store};
 
 /// Leftovers of pulls are never deleted before this age, since the pull may be in progress.
 const LEFTOVER_AGE_MIN: Duration = Duration::from_secs(24 * 3600);
@@ -55,8 +55,8 @@ pub(crate) struct Fetcher<'a> {
     pub(crate) session: Option<&'a Session>,
     pub(crate) progress: &'a Progress,
     pub(crate) purpose: Purpose,
-    /// The stored blobs that need not be downloaded. An archive may use any.
-    pub(crate) reusable: HashSet<Digest>,
+    /// The pulled name, which decides the stored blobs that need not be downloaded. An archive has none, and may use any.
+    pub(crate) name: Option<Reference>,
     /// The repository, if it is private. Pulls from other repositories do not see its unfinished downloads.
     pub(crate) scope: Option<String>,
     /// The images that deltas may be based on. `None` requests plain blobs.
@@ -75,12 +75,14 @@ impl Fetcher<'_> {
         let _guard = lock.lock().await;
         let complete = self.download_path(&blob.digest)?;
         let stored = self.inner.store.existing_blob_path(&blob.digest);
-        let may_reuse = self.session.is_none() || self.reusable.contains(&blob.digest);
+        let store = self.inner.store.clone();
+        let name = self.name.clone();
         let downloaded = complete.clone();
         let is_present = tokio::task::spawn_blocking(move || {
             // Checked even if it may not be reused, because a commit does not replace a stored blob.
             let is_stored = remove_corrupt(stored.as_slice(), &blob.digest)?;
-            Ok::<_, DiskError>(remove_corrupt(&[downloaded], &blob.digest)? || (is_stored && may_reuse))
+            let may_reuse = || name.is_none_or(|name| store.may_reuse_blob(&name, &blob.digest));
+            Ok::<_, DiskError>(remove_corrupt(&[downloaded], &blob.digest)? || (is_stored && may_reuse()))
         });
         if is_present.await.map_err(|error| PullError::Aborted(error.to_string()))?? {
             self.progress.add_done(blob.size);

@@ -26,7 +26,7 @@ use crate::oci::Document;
 use crate::registry::hosts::{self, Capability, Endpoint, TlsSettings};
 use crate::registry::http::HttpClient;
 use crate::registry::{RegistryError, Session};
-use crate::store::{NewImage, Reusable};
+use crate::store::NewImage;
 use crate::{Credentials, Digest, ImageInfo, Reference, Store};
 use blobs::Fetcher;
 pub use error::PullError;
@@ -355,8 +355,8 @@ async fn pull_from(
         (body, id) = session.manifest(chosen.digest().as_ref()).await?;
     }
     let names = references_to_store(name, top_digest, id);
-    let Reusable { images, blobs: reusable } = store.reusable_content(name);
-    if let Some(existing) = store.resolve(&id.to_string()).filter(|_| images.contains(&id))
+    if let Some(existing) = store.resolve(&id.to_string())
+        && store.may_reuse_image(name, &id)
         && let Some(record) = store.record(&id)
     {
         let staged = Vec::new();
@@ -370,7 +370,15 @@ async fn pull_from(
     let scope = (name.owner().is_some() || session.has_credentials()).then(|| name.repository());
     let uses_deltas = name.domain() == CLUSTER_REGISTRY && inner.uses_deltas.load(Ordering::Relaxed);
     let earlier = uses_deltas.then(|| store.recent_manifests(name));
-    let fetcher = Fetcher { inner, session: Some(session), progress, purpose, reusable, scope, earlier };
+    let fetcher = Fetcher {
+        inner,
+        session: Some(session),
+        progress,
+        purpose,
+        name: Some(name.clone()),
+        scope,
+        earlier,
+    };
     let assembled = assemble::assemble(&fetcher, body, id, names).await;
     if let Some(error) = assembled.as_ref().err().filter(|error| error.is_caused_by_layers()) {
         inner.rejected.lock().insert((id, purpose), error.to_string());

@@ -4,9 +4,7 @@
 //! visible only to that namespace, and an image is visible if one of its names is. The index is therefore all that
 //! a decision needs, even offline. An image gains a name only from a source that can see it or supplies its bytes.
 
-use std::collections::HashSet;
-
-use super::{ImageInfo, Store};
+use super::{ImageInfo, Record, Store};
 use crate::index::{Images, IndexedImage};
 use crate::{CLUSTER_REGISTRY, Digest, Reference};
 
@@ -20,15 +18,6 @@ use crate::{CLUSTER_REGISTRY, Digest, Reference};
 pub struct PrivateImage {
     owner: String,
     namespace: String,
-}
-
-/// The cached content that a pull need not download. Any registry can claim to have any digest, so it must prove
-/// that it has the rest.
-#[derive(Default)]
-pub(crate) struct Reusable {
-    /// Image ids. They are separate from blobs, because a blob can be a copy of a private image's manifest.
-    pub(crate) images: HashSet<Digest>,
-    pub(crate) blobs: HashSet<Digest>,
 }
 
 impl Store {
@@ -67,32 +56,37 @@ impl Store {
         self.by_digest(&visible, id)
     }
 
-    /// What a pull of `name` may reuse: the images of its repository, and those that are visible to its owner and
-    /// needed no credentials.
-    pub(crate) fn reusable_content(&self, name: &Reference) -> Reusable {
-        let mut visible = HashSet::new();
-        let mut in_repository = HashSet::new();
-        for (known, entry) in self.loaded_images().iter() {
-            if is_visible(known, entry, name.owner()) {
-                visible.insert((entry.digest, entry.has_record));
-            }
-            if (known.domain(), known.path()) == (name.domain(), name.path()) {
-                in_repository.insert(entry.digest);
-            }
-        }
-        let mut reusable = Reusable::default();
-        for (id, has_record) in visible {
-            if !has_record {
-                reusable.blobs.insert(id);
-            } else if let Some(record) = self.record(&id)
-                && (!record.is_private || in_repository.contains(&id))
-            {
-                reusable.images.insert(id);
-                reusable.blobs.extend(record.parts());
-            }
-        }
-        reusable
+    /// Whether a pull of `name` may reuse a cached image. Any registry can claim to have any digest, so it must prove
+    /// that it has all other content. A reusable blob does not count, because it can be a copy of a private manifest.
+    pub(crate) fn may_reuse_image(&self, name: &Reference, id: &Digest) -> bool {
+        let images = self.loaded_images();
+        let mut visible = images.iter().filter(|(known, entry)| is_visible(known, entry, name.owner()));
+        visible.any(|(_, entry)| entry.digest == *id && entry.has_record)
+            && self.record(id).is_some_and(|record| is_shared_with(name, id, &record, &images))
     }
+
+    /// Like [`Self::may_reuse_image`] for a blob. This reads the records of all images until one has it.
+    pub(crate) fn may_reuse_blob(&self, name: &Reference, blob: &Digest) -> bool {
+        let images = self.loaded_images();
+        let mut visible = images.iter().filter(|(known, entry)| is_visible(known, entry, name.owner()));
+        visible.any(|(_, entry)| {
+            if !entry.has_record {
+                return entry.digest == *blob;
+            }
+            self.record(&entry.digest).is_some_and(|record| {
+                record.parts().any(|part| part == *blob)
+                    && is_shared_with(name, &entry.digest, &record, &images)
+            })
+        })
+    }
+}
+
+/// An image that needed credentials is shared only within its repository.
+fn is_shared_with(name: &Reference, id: &Digest, record: &Record, images: &Images) -> bool {
+    let is_in_repository = |(known, entry): (&Reference, &IndexedImage)| {
+        entry.digest == *id && (known.domain(), known.path()) == (name.domain(), name.path())
+    };
+    !record.is_private || images.iter().any(is_in_repository)
 }
 
 /// Whether a name is visible to `namespace` or, without one, to all namespaces.
