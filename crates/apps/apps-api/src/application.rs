@@ -245,7 +245,8 @@ pub(crate) fn is_in_progress(code: &str) -> bool {
 }
 
 fn state(app: &App) -> (State, Option<String>) {
-    let Some(ready) = app.status.condition(condition::READY).filter(|_| is_observed(app)) else {
+    let ready = if is_observed(app) { app.status.condition(condition::READY) } else { None };
+    let Some(ready) = ready else {
         return (State::Progressing, Some("waiting for the App controller".to_owned()));
     };
     let message = Some(ready.message.clone());

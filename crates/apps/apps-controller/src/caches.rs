@@ -1,12 +1,11 @@
-//! The informers that snapshots are read from. Every lookup uses a key or an index, so its cost does not depend on the
-//! number of Apps.
+//! The informers that snapshots are read from. The cost of a lookup does not depend on the number of Apps.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coracle_apps_types::names::{APP_LABEL, restore};
 use coracle_apps_types::{App, ConditionStatus, Release};
 use coracle_client::{Informer, Informers, Object, ObjectKey};
+use coracle_host_ownership::index;
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::gateway::INGRESS_PORTS;
 use coracle_objects::gateway::nodes::GatewayNode;
@@ -25,8 +24,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 const BY_APP: &str = "app";
 /// The index of events by the UID of the object that they concern.
 const BY_SUBJECT: &str = "app-subject";
-/// The index of Ingresses by each host, and by `.DOMAIN` for each domain above a host.
-const BY_HOST: &str = "app-host";
 /// The index of nodes with a usable gateway, in the two buckets below.
 const BY_GATEWAY: &str = "app-gateway";
 const ORDINARY: &str = "ordinary";
@@ -97,7 +94,7 @@ impl Caches {
         caches
             .pod_rejections
             .add_index(BY_SUBJECT, |event| Vec::from_iter(event.involved_object.uid.clone()));
-        caches.ingresses.add_index(BY_HOST, host_keys);
+        caches.ingresses.add_index(index::BY_HOST, index::keys);
         caches.nodes.add_index(BY_GATEWAY, |node| {
             let bucket = if is_autonomous(node) { AUTONOMOUS } else { ORDINARY };
             Vec::from_iter(usable_gateway(node).map(|_| bucket.to_owned()))
@@ -112,18 +109,16 @@ impl Caches {
         buckets.find_map(|bucket| usable_gateway(self.nodes.by_index(BY_GATEWAY, bucket).first()?))
     }
 
-    /// The Ingresses with one of these hosts, with a wildcard above one, or with a host below a wildcard.
+    /// Whether a gateway is running that has not tried to open its HTTP port. This reads all nodes.
+    pub(crate) fn has_dormant_gateway(&self) -> bool {
+        let nodes = self.nodes.list();
+        let mut gateways = nodes.iter().filter_map(|node| GatewayNode::of(node));
+        gateways.any(|gateway| !gateway.ports.node.contains_key(&INGRESS_PORTS[0]))
+    }
+
+    /// The Ingresses that decide who may serve these hosts.
     pub(crate) fn overlapping_ingresses(&self, hosts: &[String]) -> Vec<Arc<Ingress>> {
-        let mut found = BTreeMap::new();
-        for host in hosts {
-            let below = host.strip_prefix('*').map(str::to_owned);
-            let above = parent_domains(host).map(|domain| format!("*{domain}"));
-            for key in above.chain(below).chain([host.clone()]) {
-                let ingresses = self.ingresses.by_index(BY_HOST, &key);
-                found.extend(ingresses.into_iter().map(|ingress| (ObjectKey::of(&*ingress), ingress)));
-            }
-        }
-        found.into_values().collect()
+        self.ingresses.by_index_keys(index::BY_HOST, &index::owner_keys(hosts))
     }
 
     /// The `FailedCreate` events of a controller of pods.
@@ -179,25 +174,6 @@ pub(crate) fn usable_gateway(node: &Node) -> Option<GatewayNode> {
 fn by_label<K: Object>(informer: Informer<K>) -> Informer<K> {
     informer.add_index(BY_APP, |object: &K| Vec::from_iter(app_of(object).map(|key| key.to_string())));
     informer
-}
-
-fn host_keys(ingress: &Ingress) -> Vec<String> {
-    let Some(spec) = &ingress.spec else { return Vec::new() };
-    let in_rules = spec.rules.iter().flatten().filter_map(|rule| rule.host.as_ref());
-    let in_tls = spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());
-    let mut keys = Vec::new();
-    for host in in_rules.chain(in_tls) {
-        keys.push(host.clone());
-        keys.extend(parent_domains(host).map(str::to_owned));
-    }
-    keys.sort_unstable();
-    keys.dedup();
-    keys
-}
-
-/// `.example.com` and `.com` for `www.example.com`.
-fn parent_domains(host: &str) -> impl Iterator<Item = &str> {
-    host.match_indices('.').map(|(at, _)| &host[at..])
 }
 
 fn interests(app: &App) -> Vec<String> {

@@ -104,7 +104,9 @@ fn enqueue_all(apps: Vec<Arc<App>>, queue: &Queue<ObjectKey>) {
 fn on_ingress(caches: &Caches, change: &Delta<Ingress>, queue: &Queue<ObjectKey>) {
     enqueue_same_name(change, queue);
     let may_free_hosts = match change {
-        Delta::Updated { old, new } => old.spec != new.spec,
+        Delta::Updated { old, new } => {
+            old.spec != new.spec || old.metadata.annotations != new.metadata.annotations
+        }
         Delta::Deleted(_) => true,
         Delta::Added(_) => false,
     };
@@ -301,6 +303,9 @@ impl Apps {
         // The first plans can run before the nodes' event handler has.
         let gateway = self.gateway.lock().clone().or_else(|| caches.gateway());
         let mut routing = Routing { gateway, classes: caches.classes.list(), ..Routing::default() };
+        // The gateway may have opened its ports since it was looked up.
+        routing.has_dormant_gateway =
+            routing.gateway.is_none() && (caches.has_dormant_gateway() || caches.gateway().is_some());
         let hosts = plan::candidate_hosts(app, &routing);
         routing.ingresses = caches.overlapping_ingresses(&hosts);
         if app.spec.issuer.is_some() {

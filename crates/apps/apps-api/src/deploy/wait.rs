@@ -241,9 +241,10 @@ impl Watch {
     }
 
     fn availability(&self) -> Availability {
-        let Some(available) =
-            self.app.status.condition(condition::AVAILABLE).filter(|_| is_observed(&self.app))
-        else {
+        if !is_observed(&self.app) {
+            return Availability::Pending;
+        }
+        let Some(available) = self.app.status.condition(condition::AVAILABLE) else {
             return Availability::Pending;
         };
         match available.reason.as_str() {
@@ -267,9 +268,8 @@ impl Watch {
     /// Returns warnings about hosts and settings, unless the gateway does not route all hosts yet.
     async fn confirm_routes(&mut self) -> Option<Vec<String>> {
         let status = &self.app.status;
-        let problems = self
-            .host_conditions()
-            .chain(status.condition(condition::READY).filter(|_| !has_failed(&self.app)));
+        let ready = if has_failed(&self.app) { None } else { status.condition(condition::READY) };
+        let problems = self.host_conditions().chain(ready);
         let problems = problems.filter(|one| one.status == ConditionStatus::False);
         let mut warnings: Vec<String> = problems.map(|one| one.message.clone()).collect();
 
@@ -280,9 +280,10 @@ impl Watch {
             );
         }
         let is_reachable = status.desired_replicas > 0 || self.app.spec.scale_to_zero.is_some();
-        let Some(gateway) =
-            status.gateway.as_ref().and_then(|address| address.parse().ok()).filter(|_| is_reachable)
-        else {
+        if !is_reachable {
+            return Some(warnings);
+        }
+        let Some(gateway) = status.gateway.as_ref().and_then(|address| address.parse().ok()) else {
             return Some(warnings);
         };
         for host in status.hosts.iter().filter(|host| host.is_routed()) {

@@ -52,8 +52,8 @@ impl<'a> Context<'a> {
         }
 
         // A service reserves its hosts before its first release serves.
-        let first = snapshot.history.latest().filter(|_| serving.is_none());
-        let mut releases = [serving, context.deployed, first].into_iter().flatten();
+        let current = serving.or(snapshot.history.latest());
+        let mut releases = [current, context.deployed].into_iter().flatten();
         if releases.any(|release| release.app_type() == AppType::Service) {
             context.hosts = Hosts::new(context.app, &snapshot.routing);
         }
@@ -116,7 +116,7 @@ impl<'a> Context<'a> {
         let uid = object::uid(&self.app.metadata);
         let is_rival = |pod: &&Pod| {
             let is_own = object::annotation(&pod.metadata, RETAIN_LOGS_AS) == Some(uid);
-            let number = names::release_of(&pod.metadata).filter(|_| is_own);
+            let number = if is_own { names::release_of(&pod.metadata) } else { None };
             let other = number.and_then(|number| self.snapshot.history.get(number));
             let is_exclusive =
                 release.has_exclusive_volume() || other.is_some_and(Release::has_exclusive_volume);
@@ -156,7 +156,7 @@ impl<'a> Context<'a> {
         let latest = events.max_by_key(|event| &event.last_timestamp)?;
         let mut created = self.pods().filter(|pod| object::is_controlled_by(&pod.metadata, uid));
         let is_resolved = created.any(|pod| pod.metadata.creation_timestamp >= latest.last_timestamp);
-        latest.message.as_deref().filter(|_| !is_resolved)
+        if is_resolved { None } else { latest.message.as_deref() }
     }
 
     /// Whether a release scales to zero. The setting belongs to the App, so it may not suit every release.

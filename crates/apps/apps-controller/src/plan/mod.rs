@@ -104,6 +104,9 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     if creation_problem.is_some() || changes.has_conflicts() {
         plan.requeue(object::after(now, RETRY_S));
     }
+    if let Some(deadline) = routes::gateway_deadline(&context) {
+        plan.requeue(deadline);
+    }
 
     // The status is first, so that it reports a write that keeps failing.
     write_status(&context, status::compute(&context, &changes, creation_problem, obstacle), &mut plan);

@@ -160,7 +160,9 @@ pub(super) fn retire_and_prune(context: &Context<'_>, changes: &mut Changes<'_>,
     for secret in owned_secrets(context).filter(|secret| !used.contains(object::name(&secret.metadata))) {
         if object::label(&secret.metadata, COPY_LABEL).is_some() {
             // The copies for a release that could not be created yet are not unused.
-            changes.remove(Some(secret).filter(|_| context.snapshot.inputs.is_none()));
+            if context.snapshot.inputs.is_none() {
+                changes.remove(Some(secret));
+            }
         } else if object::label(&secret.metadata, names::VARIABLES_LABEL).is_some() {
             let created = secret.metadata.creation_timestamp.as_ref().map_or(context.now, |time| time.0);
             let expiry = object::after(created, UNUSED_VARIABLES_S);

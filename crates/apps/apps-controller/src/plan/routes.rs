@@ -5,6 +5,7 @@ use coracle_host_ownership::claim_times::CLAIMED_AT;
 use coracle_images::Digest;
 use coracle_objects::gateway::{CLASS, ISSUED_DIGEST, ISSUER, tls_field_path};
 use coracle_objects::object;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{
@@ -25,6 +26,8 @@ use super::workloads;
 const ISSUER_NAME: &str = "cert-manager.io/issuer-name";
 /// The reasons of the events that explain a missing certificate.
 const ISSUANCE_FAILURES: [&str; 4] = ["CannotIssue", "IssuingFailed", "OrderDelayed", "HostConflict"];
+/// How long after the creation of its Ingress an App waits for a gateway to open its ports, in seconds.
+const GATEWAY_START_S: i64 = 10;
 
 /// Brings the Service and the Ingress up to date, and deletes the certificates of removed hosts.
 pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
@@ -76,13 +79,28 @@ pub(super) fn host_statuses(context: &Context<'_>, changes: &Changes<'_>) -> Vec
         let routed = route_state(context, changes, host);
         let urls = if routed.status == ConditionStatus::True { host.urls.to_vec() } else { Vec::new() };
         let mut conditions = vec![status::condition(context, earlier, condition::ROUTED, routed)];
-        if let Some(secret) = host.secret.as_deref().filter(|_| host.conflict.is_none()) {
+        if let Some(secret) = &host.secret
+            && host.conflict.is_none()
+        {
             let state = certificate_state(context, secret);
             conditions.push(status::condition(context, earlier, condition::CERTIFICATE_READY, state));
         }
         HostStatus { name: host.name.clone(), urls, secret_name: host.secret.clone(), conditions }
     };
     context.hosts.all.iter().map(status).collect()
+}
+
+/// Until when the App waits for a gateway, if it does.
+pub(super) fn gateway_deadline(context: &Context<'_>) -> Option<Timestamp> {
+    let created = context.snapshot.ingress.as_ref()?.metadata.creation_timestamp.as_ref()?;
+    let deadline = object::after(created.0, GATEWAY_START_S);
+    (context.snapshot.routing.has_dormant_gateway && context.now < deadline).then_some(deadline)
+}
+
+/// The state of a host that is about to be routed, if there is one.
+pub(super) fn pending_route(context: &Context<'_>, changes: &Changes<'_>) -> Option<State> {
+    let mut states = context.hosts.all.iter().map(|host| route_state(context, changes, host));
+    states.find(|state| state.status == ConditionStatus::Unknown)
 }
 
 fn route_state(context: &Context<'_>, changes: &Changes<'_>, host: &Host) -> State {
@@ -97,6 +115,9 @@ fn route_state(context: &Context<'_>, changes: &Changes<'_>, host: &Host) -> Sta
             Some(problem) => State::failed(problem),
             None => State::unknown(Problem::new(reason::STARTING, "waiting for the Ingress")),
         };
+    }
+    if gateway_deadline(context).is_some() {
+        return State::unknown(Problem::new(reason::STARTING, "waiting for a gateway to open its ports"));
     }
     if context.snapshot.routing.gateway.is_none() {
         return State::failed(Problem::new(

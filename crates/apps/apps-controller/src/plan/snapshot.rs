@@ -19,7 +19,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 /// The data of a Secret.
 pub(crate) type SecretData = BTreeMap<String, ByteString>;
 
-/// An App and the objects with its name or its label, whoever owns them.
+/// An App and the objects with its name or its label, regardless of their owner.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Snapshot {
     pub(crate) app: Arc<App>,
@@ -79,6 +79,8 @@ pub(crate) struct Inputs {
 pub(crate) struct Routing {
     /// The gateway that URLs refer to.
     pub(crate) gateway: Option<GatewayNode>,
+    /// Whether there is no such gateway, but one that has not tried to open its ports. It does for the first Ingress.
+    pub(crate) has_dormant_gateway: bool,
     pub(crate) classes: Vec<Arc<IngressClass>>,
     /// The Ingresses of all namespaces whose hosts overlap with the App's.
     pub(crate) ingresses: Vec<Arc<Ingress>>,

@@ -75,11 +75,7 @@ pub(super) fn compute(
         [(condition::READY, ready), (condition::RELEASED, released), (condition::AVAILABLE, available)];
 
     let hosts = routes::host_statuses(context, changes);
-    let gateway = context.snapshot.routing.gateway.as_ref().filter(|_| !hosts.is_empty());
-    let gateway = gateway.and_then(|gateway| {
-        let port = (*gateway.ports.node.get(&INGRESS_PORTS[0])?)?;
-        Some(SocketAddr::new(gateway.address, port).to_string())
-    });
+    let gateway = if hosts.is_empty() { None } else { gateway_address(context) };
 
     let replicas: Vec<&Pod> = context.replicas().filter(|pod| object::is_active(pod)).collect();
     let containers = replicas.iter().filter_map(|pod| progress::container(pod));
@@ -248,10 +244,22 @@ fn ready(context: &Context<'_>, changes: &Changes<'_>, released: &State, availab
     }
     // The settings that belong to the App can change without a release, and so without the check for one.
     let checked = context.serving.map(|release| validate_for_image(&context.app.spec, release.spec.traits));
-    match checked {
-        Some(Err(error)) => State::failed(Problem::new(reason::INVALID_SETTINGS, error)),
-        _ => available.clone(),
+    if let Some(Err(error)) = checked {
+        return State::failed(Problem::new(reason::INVALID_SETTINGS, error));
     }
+    // Clients use the URL as soon as the App is ready. A host that has failed does not delay that.
+    if available.status == ConditionStatus::True
+        && let Some(pending) = routes::pending_route(context, changes)
+    {
+        return State { status: ConditionStatus::False, ..pending };
+    }
+    available.clone()
+}
+
+fn gateway_address(context: &Context<'_>) -> Option<String> {
+    let gateway = context.snapshot.routing.gateway.as_ref()?;
+    let port = (*gateway.ports.node.get(&INGRESS_PORTS[0])?)?;
+    Some(SocketAddr::new(gateway.address, port).to_string())
 }
 
 fn desired_replicas(context: &Context<'_>) -> i32 {

@@ -7,13 +7,14 @@ use coracle_apps_types::settings::{self, Change};
 use coracle_apps_types::{App, AppSpec, History, Phase, Release, Strategy, condition};
 use coracle_json::FromJson;
 use coracle_objects::action::Write;
+use coracle_objects::gateway::nodes::{GatewayNode, OpenPorts};
 use coracle_objects::object;
 use coracle_objects::well_known::ACTIVATION;
 use jiff::Timestamp;
 use k8s_openapi::Resource;
 use serde_json::{Value, json};
 
-use super::{Inputs, Rejection, Snapshot, Timer, needs_release, plan};
+use super::{Inputs, Rejection, Routing, Snapshot, Timer, needs_release, plan};
 
 const UID: &str = "11111111-uid";
 const IMAGE: &str = "coracle.local/samples/hello";
@@ -29,6 +30,7 @@ struct World {
     /// The kind whose objects admission rejects.
     rejected: &'static str,
     rejections: Vec<Rejection>,
+    routing: Routing,
 }
 
 impl World {
@@ -41,7 +43,14 @@ impl World {
         app.spec = changed(&app.spec, settings);
         app.spec.template.image = IMAGE.to_owned();
         let now = Timestamp::UNIX_EPOCH;
-        Self { objects: vec![json!(app)], timer: None, now, rejected: "", rejections: Vec::new() }
+        Self {
+            objects: vec![json!(app)],
+            timer: None,
+            now,
+            rejected: "",
+            rejections: Vec::new(),
+            routing: Routing::default(),
+        }
     }
 
     /// A service whose first release is serving in the pod `web-1`.
@@ -168,6 +177,7 @@ impl World {
             pod_rejections: self.all(),
             lacks_nodes: app.spec.template.each_node.contains_key("absent"),
             rejections: self.rejections.clone(),
+            routing: self.routing.clone(),
             timer: self.timer.clone(),
             history,
             app,
@@ -304,6 +314,23 @@ fn settings_of_the_app_start_no_release_and_replace_no_pods() {
         let template = world.get("Deployment/web")["spec"]["template"].clone();
         assert_eq!(world.change(settings), [expected], "{settings}");
         assert_eq!(world.get("Deployment/web")["spec"]["template"], template, "{settings}");
+    }
+}
+
+#[test]
+fn readiness_waits_briefly_for_the_gateway() {
+    for (ports, seconds, reason, url) in [
+        (None, 9, "Starting", None),
+        (None, 10, "Ready", None),
+        (Some("80=8080,443=8443"), 0, "Ready", Some("http://web.localhost:8080/")),
+    ] {
+        let mut world = World::serving("");
+        world.routing.has_dormant_gateway = ports.is_none();
+        world.routing.gateway =
+            ports.map(|ports| GatewayNode { address: [127, 0, 0, 1].into(), ports: OpenPorts::parse(ports) });
+        world.patch("Ingress/web", json!({"metadata": {"creationTimestamp": world.now}}));
+        world.wait(seconds);
+        assert_eq!((&*world.ready_reason(), world.app().status.url.as_deref()), (reason, url));
     }
 }
 

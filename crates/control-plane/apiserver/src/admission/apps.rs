@@ -1,6 +1,6 @@
 //! Apps: validates Apps, prevents escalation through them, and reserves Releases for the controller.
 //!
-//! The App controller acts with its own permissions, so whoever changes an App must be allowed to use what the change
+//! The App controller acts with its own permissions, so a user who changes an App must be allowed to use what the change
 //! adds. A rollback is such a change. What the App already has needs no permission, so that a user can be limited to
 //! one App that an administrator has prepared.
 
@@ -185,7 +185,10 @@ impl Request<'_> {
         let image: Reference =
             new.image.parse().map_err(|error| reject(&format!("an image reference ({error})")))?;
         // Only repositories below a namespace are private.
-        let Some(owner) = image.owner().filter(|_| !builtin::is_builtin(&image)) else { return Ok(()) };
+        let Some(owner) = image.owner() else { return Ok(()) };
+        if builtin::is_builtin(&image) {
+            return Ok(());
+        }
         if owner != self.attributes.namespace {
             return Err(reject("an image of this namespace, because those of other namespaces are private"));
         }
