@@ -1,14 +1,17 @@
 //! A change to an application's settings, merged from flags and `coracle.toml`. This module does no I/O.
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use coracle_api::status::Status;
 use coracle_apps_api::invalid_setting;
 use coracle_apps_types::AppSpec;
 use coracle_apps_types::settings::{self, Change, Setting, Shape};
 use coracle_apps_types::validation::{InvalidSetting, validate, validate_values};
-use coracle_hint::Message;
+use coracle_hint::{Message, WithHint as _};
 
 use super::client::escape;
+
+/// The maximum size of a query string. It leaves room for the path in a URL of 64 KiB.
+const QUERY_BYTES_MAX: usize = 60 << 10;
 
 /// The settings of one request, and where the user wrote them.
 #[derive(Debug, Default)]
@@ -97,12 +100,18 @@ impl UserChange {
     }
 }
 
-/// The query string of a change, with its `?`.
-pub(in crate::commands) fn query(change: &Change, image: Option<&str>) -> String {
+/// The query string of a change, with its `?`. Fails if it is too long for a URL.
+pub(in crate::commands) fn query(change: &Change, image: Option<&str>) -> Result<String> {
     let mut parameters = change.parameters();
     parameters.extend(image.map(|image| ("image", image.to_owned())));
     let pairs: Vec<_> = parameters.iter().map(|(name, value)| format!("{name}={}", escape(value))).collect();
-    format!("?{}", pairs.join("&"))
+    let query = format!("?{}", pairs.join("&"));
+    if query.len() > QUERY_BYTES_MAX {
+        let error =
+            anyhow!("invalid settings: expected at most {} KiB in one request", QUERY_BYTES_MAX >> 10);
+        return Err(error.hint("put large values in a ConfigMap, and pass it with --config-map"));
+    }
+    Ok(query)
 }
 
 /// Whether the flags replace or remove a value from the file.
@@ -143,6 +152,12 @@ mod tests {
             }
         }
         change
+    }
+
+    #[test]
+    fn rejects_settings_that_do_not_fit_in_a_url() {
+        let error = query(&change(&format!("env=A={}", "x".repeat(120_000))), None).unwrap_err();
+        assert!(format!("{error:#}").contains("at most 60 KiB"), "{error:#}");
     }
 
     fn spec(text: &str) -> AppSpec {

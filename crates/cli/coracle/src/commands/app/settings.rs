@@ -49,7 +49,7 @@ pub(super) async fn scale(
 ) -> Result<()> {
     let requested = UserChange::from_flags(flags.change());
     requested.check_values()?;
-    let response = client.call(Method::PATCH, &change::query(&requested.change, None)).await;
+    let response = client.call(Method::PATCH, &change::query(&requested.change, None)?).await;
     let response = response.map_err(|error| match status_of(&error) {
         Some(status) if status.code == 400 => requested.reword(status).into_error(),
         _ => error,
@@ -152,7 +152,7 @@ async fn set(
     wait: WaitArgs,
     format: AppOutput,
 ) -> Result<()> {
-    let query = change::query(&setting_values(&[(field, values)]), None);
+    let query = change::query(&setting_values(&[(field, values)]), None)?;
     finish(client, client.call(Method::PATCH, &query).await, wait, format).await
 }
 
@@ -167,7 +167,7 @@ async fn unset(
     for item in items {
         removal.add_unset(&format!("{parameter}:{item}"))?;
     }
-    let query = change::query(&removal, None);
+    let query = change::query(&removal, None)?;
     finish(client, client.call(Method::PATCH, &query).await, wait, format).await
 }
 

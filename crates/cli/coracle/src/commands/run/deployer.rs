@@ -69,7 +69,7 @@ impl Deployer {
     async fn upload(&self, body: Vec<u8>) -> Result<Application> {
         let _spinner = terminal::spinner(format!("Deploying {}", self.client.id.name()));
         let method = if self.plan.replaces { Method::PUT } else { Method::PATCH };
-        let query = change::query(&self.plan.settings.change, self.plan.source.image());
+        let query = change::query(&self.plan.settings.change, self.plan.source.image())?;
         let response = self.client.send(method, &query, full(body)).await;
         decode(response.map_err(|error| self.explain(error))?).await
     }
