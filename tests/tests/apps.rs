@@ -542,6 +542,33 @@ async fn single_app_user_cannot_escalate() -> Result<()> {
         pod["spec"]["volumes"].is_null() && pod["metadata"]["labels"]["app.kubernetes.io/name"] == "web",
         "{pod}"
     );
+
+    // Removing the placement would move the pods, with their host access, to other nodes.
+    admin.expect(200, "PATCH default/apps/web?eachNode=site=a", b"").await?;
+    let message = ann.error(403, &format!("PATCH {APPS}/web"), br#"{"spec": {"eachNode": null}}"#).await?;
+    ensure!(message.contains("create daemonsets"), "{message}");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn busy_worker_scales_on_cpu() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = User::new(&cluster, &[]);
+    let settings = "type=worker&cpu=40m&targetCpu=5m&maxReplicas=3&drainTimeout=1s";
+    admin
+        .expect(
+            201,
+            &format!("PUT default/apps/busy?wait=true&image=coracle.local/samples/spin&{settings}"),
+            b"",
+        )
+        .await?;
+    eventually("three busy pods", || async {
+        let app = admin.expect(200, "GET default/apps/busy", b"").await?;
+        ensure!(app["status"]["readyReplicas"] == 3 && app["release"] == 1, "{app}");
+        Ok(())
+    })
+    .await?;
     cluster.stop().await;
     Ok(())
 }
