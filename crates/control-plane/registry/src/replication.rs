@@ -4,12 +4,12 @@
 //! it therefore reads one byte of it from every server, and waits until a majority have responded. Servers that
 //! were down, or joined later, fetch what they lack in the background.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
 use coracle_images::{ClusterRegistry, Digest};
-use coracle_store::{EventKind, WatchMessage, WatchRequest};
+use coracle_store::{EventKind, KeyValue, WatchMessage, WatchRequest};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -35,6 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// Delay before the next background pass if blobs are still missing.
 const CATCH_UP_RETRY: Duration = Duration::from_secs(10);
+/// A pass checks only the new links, unless the last check of all links is this old. That finds lost files.
+const RECHECK_AGE: Duration = Duration::from_secs(300);
 
 impl Service {
     /// Fetches the blobs that this server lacks, at startup and after every push, until `shutdown`.
@@ -48,41 +50,40 @@ impl Service {
     async fn run_inner(self, shutdown: CancellationToken) -> Result<(), Infallible> {
         let catching_up = async {
             loop {
-                let why = self.follow_links().await.err().map(|error| error.message);
-                tracing::debug!(why, "failed to fetch all image blobs");
-                sleep(CATCH_UP_RETRY).await;
+                if let Err(error) = self.follow_links().await {
+                    tracing::debug!(why = error.message, "failed to fetch all image blobs");
+                    sleep(CATCH_UP_RETRY).await;
+                }
             }
         };
         shutdown.run_until_cancelled(catching_up).await;
         Ok(())
     }
 
-    /// Fetches the blobs of all links, and then those of each new link. Returns when one fails or the watch ends.
+    /// Fetches the blobs of all links, and then those of each new link. Returns when all links must be checked again.
     async fn follow_links(&self) -> Result<(), RegistryError> {
         let changes = self.0.metadata.0.watch(WatchRequest::new(link_keys())).await;
         self.note_link_change();
         self.catch_up().await?;
+        let checked_at = Instant::now();
 
         let mut changes = changes?;
-        while let Some(first) = changes.recv().await {
+        loop {
+            let first = changes.recv().await;
             self.note_link_change();
             sleep(SETTLE_DELAY).await;
+            let Some(first) = first else { return Ok(()) };
+            if checked_at.elapsed() >= RECHECK_AGE {
+                return Ok(());
+            }
+
             let mut messages = vec![first];
             let queued = changes.len();
             changes.recv_many(&mut messages, queued).await;
             self.note_link_change();
-
-            let mut written = Vec::new();
-            for message in messages {
-                if let WatchMessage::Events { events, .. } = message? {
-                    written.extend(
-                        events.into_iter().filter(|event| event.kind == EventKind::Put).map(|event| event.kv),
-                    );
-                }
-            }
-            self.fetch_missing(Inventory::of(&written)?).await?;
+            let Some(links) = written_links(messages) else { return Ok(()) };
+            self.fetch_missing(Inventory::of(&links)?).await?;
         }
-        Ok(())
     }
 
     /// Checks every blob against its digest, and spends up to `fetch_timeout` on fetching those that are corrupt or
@@ -221,6 +222,21 @@ impl Service {
             format!("blob {digest} not found on any reachable server; retry when all servers are running");
         Err(RegistryError::new(StatusCode::SERVICE_UNAVAILABLE, "BLOB_UNKNOWN", message))
     }
+}
+
+/// The links that these changes leave behind; `None` if the watch has failed.
+fn written_links(messages: Vec<Result<WatchMessage, coracle_store::Error>>) -> Option<Vec<KeyValue>> {
+    let mut links = BTreeMap::new();
+    for message in messages {
+        let WatchMessage::Events { events, .. } = message.ok()? else { continue };
+        for event in events {
+            match event.kind {
+                EventKind::Put => links.insert(event.kv.key.clone(), event.kv),
+                EventKind::Delete => links.remove(&event.kv.key),
+            };
+        }
+    }
+    Some(links.into_values().collect())
 }
 
 /// Removes an incomplete download.
