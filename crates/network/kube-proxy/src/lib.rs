@@ -78,7 +78,9 @@ const FOLLOW_UP_INTERVALS: u32 = 20;
 const IMMEDIATE_ENDPOINTS_MAX: usize = 256;
 /// Single Services are sent within the same share of a core as full syncs, averaged over this time. Further changes are
 /// batched into full syncs.
-const IMMEDIATE_BURST: Duration = Duration::from_secs(2);
+const ORDINARY_BURST: Duration = Duration::from_secs(1);
+/// The same for Services that scale to zero. It is longer, so that other Services cannot use it up.
+const URGENT_BURST: Duration = Duration::from_secs(4);
 /// How soon a full sync follows a single Service. It corrects the rare cases in which Services affect each other, such
 /// as a cluster IP that two of them have while the informer lists again.
 const RESYNC_DELAY: Duration = Duration::from_secs(60);
@@ -506,7 +508,7 @@ impl Proxy {
             let sync_at = tokio::select! {
                 () = self.cluster.synced(), if !self.is_live && due != Some(earliest) => earliest,
                 Some(Ok(())) = OptionFuture::from(local_pods.map(watch::Receiver::changed)) => earliest,
-                change = changes.next() => match self.apply_within_budget(change?, due == Some(earliest), &mut changes.observer).await {
+                change = changes.next() => match self.apply_and_charge(change?, due == Some(earliest), &mut changes.observer).await {
                     FullSync::Eventually => Instant::now() + RESYNC_DELAY,
                     FullSync::Later => Instant::now() + interval * FOLLOW_UP_INTERVALS,
                     FullSync::Soon => earliest,
@@ -537,19 +539,18 @@ impl Proxy {
         }
     }
 
-    /// Like [`Self::apply`], unless that has used up its share of a core.
-    async fn apply_within_budget(
+    /// Like [`Self::apply`], and accounts for the time that it takes.
+    async fn apply_and_charge(
         &mut self,
         change: Change,
         is_sync_due: bool,
         observer: &mut Observer,
     ) -> FullSync {
         let started = Instant::now();
-        if self.paid_until > started + IMMEDIATE_BURST {
-            return FullSync::Soon;
-        }
         let full_sync = self.apply(change, is_sync_due, observer).await;
-        self.paid_until = self.paid_until.max(started) + started.elapsed() * SYNC_INTERVAL_FACTOR;
+        // A request that has waited for its timeout has used no CPU.
+        let cost = (started.elapsed() * SYNC_INTERVAL_FACTOR).min(SYNC_INTERVAL_MAX);
+        self.paid_until = self.paid_until.max(started) + cost;
         full_sync
     }
 
@@ -565,6 +566,9 @@ impl Proxy {
         let object = self.cluster.services.get_key(&key);
         let is_urgent = object.as_deref().and_then(Activation::of).is_some();
         if !is_urgent && (is_sync_due || self.checkpoint.is_some()) {
+            return FullSync::Soon;
+        }
+        if self.paid_until > started + if is_urgent { URGENT_BURST } else { ORDINARY_BURST } {
             return FullSync::Soon;
         }
 
