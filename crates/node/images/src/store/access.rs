@@ -4,6 +4,8 @@
 //! visible only to that namespace, and an image is visible if one of its names is. The index is therefore all that
 //! a decision needs, even offline. An image gains a name only from a source that can see it or supplies its bytes.
 
+use std::collections::HashSet;
+
 use super::{ImageInfo, Record, Store};
 use crate::index::{Images, IndexedImage};
 use crate::{CLUSTER_REGISTRY, Digest, Reference};
@@ -68,8 +70,9 @@ impl Store {
     /// Like [`Self::may_reuse_image`] for a blob. This reads the records of all images until one has it.
     pub(crate) fn may_reuse_blob(&self, name: &Reference, blob: &Digest) -> bool {
         let images = self.loaded_images();
-        let mut visible = images.iter().filter(|(known, entry)| is_visible(known, entry, name.owner()));
-        visible.any(|(_, entry)| {
+        let visible = images.iter().filter(|(known, entry)| is_visible(known, entry, name.owner()));
+        let mut seen = HashSet::new();
+        visible.filter(|(_, entry)| seen.insert((entry.digest, entry.has_record))).any(|(_, entry)| {
             if !entry.has_record {
                 return entry.digest == *blob;
             }
