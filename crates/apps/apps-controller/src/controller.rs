@@ -144,6 +144,10 @@ fn on_node(
         if is_node_away(old) != is_node_away(new) {
             enqueue_all(caches.unsettled_apps(), queue);
         }
+        if GatewayNode::of(old) != GatewayNode::of(new) {
+            // They may be waiting for a gateway that has now failed to open its ports.
+            enqueue_all(caches.conflicted_apps(), queue);
+        }
         if caches::usable_gateway(old) == caches::usable_gateway(new) {
             return;
         }

@@ -97,10 +97,14 @@ pub(super) fn gateway_deadline(context: &Context<'_>) -> Option<Timestamp> {
     (context.snapshot.routing.has_dormant_gateway && context.now < deadline).then_some(deadline)
 }
 
-/// The state of a host that is about to be routed, if there is one.
+/// The state of a host that is about to be routed, unless another one is routed already.
 pub(super) fn pending_route(context: &Context<'_>, changes: &Changes<'_>) -> Option<State> {
-    let mut states = context.hosts.all.iter().map(|host| route_state(context, changes, host));
-    states.find(|state| state.status == ConditionStatus::Unknown)
+    let states: Vec<State> =
+        context.hosts.all.iter().map(|host| route_state(context, changes, host)).collect();
+    if states.iter().any(|state| state.status == ConditionStatus::True) {
+        return None;
+    }
+    states.into_iter().find(|state| state.status == ConditionStatus::Unknown)
 }
 
 fn route_state(context: &Context<'_>, changes: &Changes<'_>, host: &Host) -> State {
