@@ -64,8 +64,10 @@ async fn server_side_apply_shares_fields_and_refuses_conflicts() -> Result<()> {
     let left = apply(PatchParams::apply("alpha"), json!({})).await?;
     let data = left.data.unwrap_or_default();
     ensure!(data.keys().eq(["own", "rope"]), "{data:?}");
-    let managers: Vec<_> =
+    let mut managers: Vec<_> =
         left.metadata.managed_fields.into_iter().flatten().filter_map(|m| m.manager).collect();
+    // Entries are ordered by the second in which they changed, and then by name.
+    managers.sort();
     // An applied empty map is owned just like a non-empty one.
     ensure!(managers == ["alpha", "beta"], "{managers:?}");
     cluster.stop().await;
