@@ -216,7 +216,7 @@ jobs:
         run: |
           sed -n '/^FROM /,/^CMD /p' docs/getting-started/installation.md | docker build -t coracle -f - target/files
           docker run -d --name coracle --read-only --cap-drop ALL --user 4711 coracle
-          timeout 60 sh -c 'until docker exec coracle coracle run coracle.local/samples/hello; do sleep 1; done'
+          timeout 60 sh -c 'until docker exec coracle coracle deploy coracle.local/samples/hello; do sleep 1; done'
 
       - uses: ./sdk/ci/start
         with:

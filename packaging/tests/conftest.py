@@ -118,7 +118,7 @@ def user(home, release, monkeypatch):
     """Sets `$RELEASE`, adds `~/.local/bin` to `PATH` and removes any other `coracle` from it."""
     if not IS_REAL:
         # The stub binary is a shell, so `coracle up` runs a script named `up` in the working directory.
-        for command in ("up", "cluster", "run", "image", "debug", "version"):
+        for command in ("up", "cluster", "deploy", "image", "debug", "version"):
             (home / command).write_text(f'exec "{CORACLE}" {command} "$@"\n')
     path = [directory for directory in os.get_exec_path() if not shutil.which("coracle", path=directory)]
     monkeypatch.setenv("PATH", os.pathsep.join([str(home / ".local/bin"), *path]))

@@ -59,7 +59,7 @@ def quick_start():
         env = {"KUBECONFIG": read_until(cluster, "kubeconfig: ")}
         assert 'type="module"' in sh(f"{CURL} {read_until(cluster, 'console: ').split()[0]}")
         assert "Hello from hello-" in sh(f"{CURL} {read_until(cluster, 'service default/hello: ')}")
-        [url] = re.findall(r"http://demo.localhost\S+", sh("coracle run hello.wasm --name demo", env=env))
+        [url] = re.findall(r"http://demo.localhost\S+", sh("coracle deploy hello.wasm --name demo", env=env))
         assert "Hello from demo-" in sh(f"{CURL} {url}")
 
 
@@ -91,7 +91,7 @@ def free_ports(count):
 
 
 def deploy_and_request(name):
-    printed = sh(f"coracle run coracle.local/samples/hello --name {name} --data-dir server")
+    printed = sh(f"coracle deploy coracle.local/samples/hello --name {name} --data-dir server")
     [url] = re.findall(rf"http://{name}\.\S+", printed)
     assert f"Hello from {name}-" in sh(f"{CURL} {url}")
 

@@ -106,7 +106,7 @@ async fn release_states(user: &User) -> Result<Vec<Value>> {
 
 /// The resource versions of all objects that belong to applications.
 async fn versions(cluster: &Cluster) -> Result<Vec<Option<String>>> {
-    let managed = ListParams::default().labels("app.kubernetes.io/managed-by=coracle-run");
+    let managed = ListParams::default().labels("app.kubernetes.io/managed-by=coracle");
     let deployments = Api::<Deployment>::all(cluster.client()).list(&managed).await?;
     let services = Api::<Service>::all(cluster.client()).list(&managed).await?;
     let ingresses = Api::<Ingress>::all(cluster.client()).list(&managed).await?;

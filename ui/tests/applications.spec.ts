@@ -160,7 +160,7 @@ test("offers no deployment in a cluster that omits the applications API", async 
 
 test("shows scale-to-zero phases and traffic charts", async ({ page, open, cluster, namespace }) => {
   const flags = `-n ${namespace} --host ${namespace}.localhost --scale-to-zero 1s`.split(" ");
-  const url = /http:\S+/.exec(await cluster.run("run", "coracle.local/samples/hello", ...flags))?.[0] ?? "";
+  const url = /http:\S+/.exec(await cluster.run("deploy", "coracle.local/samples/hello", ...flags))?.[0] ?? "";
   await open(`/applications/${namespace}/App/hello`);
   const phase = page.getByRole("region", { name: "Scale to zero" }).locator("[aria-current]");
   await expect(phase).toContainText("Idle");

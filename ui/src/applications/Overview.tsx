@@ -51,7 +51,7 @@ export function Overview() {
             {canDeploy && (
               <>
                 Drop a <code>.wasm</code> file anywhere on this page to deploy it, or try{" "}
-                <code>coracle run coracle.local/samples/hello</code>
+                <code>coracle deploy coracle.local/samples/hello</code>
               </>
             )}
           </EmptyState>

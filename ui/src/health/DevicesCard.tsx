@@ -15,7 +15,7 @@ export function DevicesCard({ devices }: { devices: readonly Device[] }) {
     return (
       <Card title="Devices">
         <EmptyState title="No devices">
-          Run <code>coracle token create --agent</code> on a server to add one.
+          Run <code>coracle join-token create --agent</code> on a server to add one.
         </EmptyState>
       </Card>
     );

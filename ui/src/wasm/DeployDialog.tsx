@@ -1,4 +1,4 @@
-/** The deploy dialog: shows a module's capabilities and offers the same options as `coracle run`. */
+/** The deploy dialog: shows a module's capabilities and offers the same options as `coracle deploy`. */
 import { type FormEvent, useState } from "react";
 import { useLocation } from "wouter";
 import { json } from "../api/client";

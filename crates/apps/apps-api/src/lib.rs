@@ -1,4 +1,4 @@
-//! The applications API: deploys a WebAssembly module with one request. `coracle run`, `coracle app` and the console
+//! The applications API: deploys a WebAssembly module with one request. `coracle deploy`, `coracle app` and the console
 //! are its clients, and `openapi.json` describes it.
 //!
 //! It is a thin layer over the `App` object, which the App controller releases. [`Service`] accepts requests, and

@@ -17,7 +17,7 @@ pub const RUNTIME_CONFIG_PATH: &str = "/runtime-config.toml";
 /// Label with the application's name, which also selects its key-value stores.
 pub const NAME_LABEL: &str = "app.kubernetes.io/name";
 /// The label and value that mark the objects of all applications.
-pub const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "coracle-run");
+pub const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "coracle");
 /// Label of pods and Jobs: the number of their release.
 pub const RELEASE_LABEL: &str = "apps.coracle.dev/release";
 /// Label with the application's name, by which its workload and its Service select pods. Other pods lack it.

@@ -1,4 +1,4 @@
-//! Builds source code into WebAssembly applications, for `coracle build` and `coracle run DIR`.
+//! Builds source code into WebAssembly applications, for `coracle build` and `coracle deploy DIR`.
 //!
 //! Start at [`project::Project`], which detects a directory's language. Each language has a module that runs its
 //! toolchain and embeds its runtime from the repository's `languages` directory.

@@ -67,7 +67,7 @@ fn module(messages: &str, manifest: &Path) -> Result<PathBuf> {
         ),
         several => bail!(
             anyhow!("cargo produced several modules: {}", several.join(", "))
-                .hint("deploy one of them with `coracle run FILE`")
+                .hint("deploy one of them with `coracle deploy FILE`")
         ),
     }
 }

@@ -109,7 +109,8 @@ fn server(dir: &Path, index: usize) -> (Server, String) {
     server.args(["server", "--port", "0", "--peer-port", "0", "--data-dir"]).arg(dir.join(index.to_string()));
     server.arg("--cluster-cidr=10.128.0.0/9");
     if index > 0 {
-        let token = up::program().args(["token", "--data-dir"]).arg(dir.join("0")).output().unwrap().stdout;
+        let token =
+            up::program().args(["join-token", "--data-dir"]).arg(dir.join("0")).output().unwrap().stdout;
         server.args(["--join", &url(0), "--token", String::from_utf8(token).unwrap().trim()]);
     }
     let mut child = server.stdout(Stdio::piped()).spawn().unwrap();

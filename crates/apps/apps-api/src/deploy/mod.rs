@@ -173,7 +173,7 @@ async fn save(
     spec: AppSpec,
     is_dry_run: bool,
 ) -> Result<App, Status> {
-    let query = if is_dry_run { "?fieldManager=coracle-run&dryRun=All" } else { "?fieldManager=coracle-run" };
+    let query = if is_dry_run { "?fieldManager=coracle&dryRun=All" } else { "?fieldManager=coracle" };
     let (request, body) = match current {
         Some(app) => {
             let patch = json!([

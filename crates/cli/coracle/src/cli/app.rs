@@ -8,8 +8,8 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::app_backup::AppBackupCommand;
 use super::app_restore::AppRestoreArgs;
+use super::deploy::WaitArgs;
 use super::nodes::parse_duration;
-use super::run::WaitArgs;
 use super::settings::ScaleArgs;
 
 /// `coracle app scale` requires one of these.

@@ -5,9 +5,12 @@ use clap::Command;
 /// The top-level commands by heading. Clap supports only one heading for subcommands.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster commands", &["up", "cluster", "server", "agent"]),
-    ("Application commands", &["new", "build", "run", "app", "ui", "image", "volume", "rollout"]),
+    ("Application commands", &["new", "build", "deploy", "app", "ui", "image", "volume", "rollout"]),
     ("Docker-compatible commands", &["images", "push", "save", "tag", "rmi"]),
-    ("Administration commands", &["kubeconfig", "token", "backup", "certs", "secrets", "store", "upgrade"]),
+    (
+        "Administration commands",
+        &["kubeconfig", "join-token", "backup", "certs", "secrets", "store", "upgrade"],
+    ),
     ("Troubleshooting commands", &["doctor", "device", "profile", "debug"]),
     ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
     (
@@ -19,7 +22,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
 
 /// The commands that `coracle -h` shows.
 const COMMON_COMMANDS: &[&str] =
-    &["up", "new", "run", "app", "ui", "image", "server", "agent", "token", "doctor"];
+    &["up", "new", "deploy", "app", "ui", "image", "server", "agent", "join-token", "doctor"];
 
 /// The flags that `-h` shows, for commands that have too many for one screen.
 const COMMON_FLAGS: &[(&str, &str)] = &[
@@ -34,7 +37,7 @@ const COMMON_FLAGS: &[(&str, &str)] = &[
 /// Each example's command, description and arguments.
 const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle", "Start a local cluster", "up"),
-    ("coracle", "In another terminal, deploy a sample application", "run coracle.local/samples/hello"),
+    ("coracle", "In another terminal, deploy a sample application", "deploy coracle.local/samples/hello"),
     ("coracle up", "Start a cluster and apply a manifest", "-f app.yaml"),
     ("coracle up", "Start a temporary three-node cluster on a free port", "--ephemeral --agents 3 --port 0"),
     ("coracle cluster", "Run tests with a temporary cluster", "run -- make test"),
@@ -55,13 +58,13 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle new", "Create a Go project in the directory hello", "hello --language go"),
     ("coracle build", "Build the project in the current directory", "--output app.wasm"),
     ("coracle build", "Build the image of a Go operator", "-t example.com/operator:v1 --package ./cmd ."),
-    ("coracle run", "Build and deploy a project, and repeat after every change", "--watch"),
-    ("coracle run", "Deploy a module and redeploy it after every build", "app.wasm --watch"),
-    ("coracle run", "Deploy an image that scales to zero", "registry.example/app:v1 --scale-to-zero 5m"),
-    ("coracle run", "Serve a single-page application", "./dist --spa"),
-    ("coracle run", "Deploy a job that runs every day", "report.wasm --type job --schedule @daily"),
+    ("coracle deploy", "Build and deploy a project, and repeat after every change", "--watch"),
+    ("coracle deploy", "Deploy a module and redeploy it after every build", "app.wasm --watch"),
+    ("coracle deploy", "Deploy an image that scales to zero", "registry.example/app:v1 --scale-to-zero 5m"),
+    ("coracle deploy", "Serve a single-page application", "./dist --spa"),
+    ("coracle deploy", "Deploy a job that runs every day", "report.wasm --type job --schedule @daily"),
     (
-        "coracle run",
+        "coracle deploy",
         "Run a worker on each labeled device",
         "sensor.wasm --type worker --each-node role=sensor",
     ),
@@ -78,7 +81,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ),
     ("coracle device", "Follow the log of a pod on this machine", "logs sensor --follow"),
     ("coracle profile", "Profile the pod named shop for 30 seconds", "shop --duration 30s -o shop.pb.gz"),
-    ("coracle token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
+    ("coracle join-token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
     ("coracle backup", "Back up the cluster to a file", "create --output backup.tar"),
     ("coracle backup", "Restore it on a new machine", "restore backup.tar"),
     ("coracle store", "List the servers", "member ls"),

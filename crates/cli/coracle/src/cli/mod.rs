@@ -11,6 +11,7 @@ mod cluster;
 mod config_file;
 mod console;
 mod controls;
+mod deploy;
 mod device;
 mod diagnosis;
 mod docker;
@@ -18,6 +19,7 @@ mod gateway;
 mod help;
 mod image;
 mod install;
+mod join_token;
 mod kubeconfig;
 mod nodes;
 mod profile;
@@ -25,13 +27,11 @@ mod project;
 #[cfg(all(test, feature = "server"))]
 mod reference;
 mod rollout;
-mod run;
 mod secrets;
 mod server;
 mod settings;
 mod standalone;
 mod store;
-mod token;
 mod up;
 mod upgrade;
 mod volume;
@@ -61,6 +61,7 @@ pub use controls::{ControlCommand, FaultCommand, MatchArgs};
 pub use coracle_cli_support::security::SecurityArgs;
 #[cfg(feature = "server")]
 pub use coracle_drop_ins::envtest::EnvtestArgs;
+pub use deploy::{DeployArgs, DryRun, Output, WaitArgs};
 pub use device::{DeviceArgs, DeviceCommand, DeviceContainer};
 pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
 pub(crate) use docker::ignored_build_flags;
@@ -68,12 +69,12 @@ pub use docker::{BuildImageArgs, BuiltCommand};
 pub use gateway::{GatewayArgs, StandaloneGateway};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use install::{AgentAction, AgentCommand, InstallArgs};
+pub use join_token::{JoinTokenArgs, JoinTokenCommand};
 pub use kubeconfig::KubeconfigFlag;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};
 pub use profile::{ProfileArgs, ProfileFormat};
 pub use project::{BuildArgs, GoArgs, Language, NewArgs};
 pub use rollout::{RolloutCommand, RolloutStatusArgs};
-pub use run::{DryRun, Output, RunArgs, WaitArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use server::{ControllerArgs, DatastoreArgs, NetworkArgs, RegistryArgs, Server};
 pub(crate) use settings::setting_values;
@@ -82,7 +83,6 @@ pub use standalone::{
     MetricsArgs, Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime, StandaloneScheduler,
 };
 pub use store::{AutoCompactionMode, MemberCommand, StoreArgs, StoreCommand, StoreRun};
-pub use token::{TokenArgs, TokenCommand};
 pub use up::{NodeIp, ReadyOutput, Up};
 pub use upgrade::UpgradeArgs;
 pub use volume::{VolumeArgs, VolumeCommand};
@@ -137,7 +137,7 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
     // The second value is whether `CORACLE_DATA_DIR` counts, as it does for commands that administer a server.
     let (flags, is_for_server) = match &mut cli.command {
-        Command::Token(TokenArgs { cluster, .. })
+        Command::JoinToken(JoinTokenArgs { cluster, .. })
         | Command::Secrets(SecretsArgs { command: SecretsCommand::RotateKeys { cluster } }) => {
             (&mut cluster.kubeconfig, true)
         }
@@ -154,7 +154,7 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
             }
             (&mut cluster.kubeconfig, false)
         }
-        Command::Run(RunArgs { cluster, .. })
+        Command::Deploy(DeployArgs { cluster, .. })
         | Command::App { arguments: AppArgs { cluster, .. }, .. }
         | Command::Ui(UiArgs { cluster, .. })
         | Command::Upgrade(UpgradeArgs { cluster, .. })
@@ -238,7 +238,7 @@ pub enum Command {
     ///
     /// Creates a release, waits until it is serving, and prints the URLs of a service. Flags override the project's
     /// coracle.toml. An existing application keeps the settings that neither specifies.
-    Run(RunArgs),
+    Deploy(DeployArgs),
     /// Inspect, configure and roll back deployed applications.
     App {
         /// The flags of all subcommands.
@@ -287,8 +287,8 @@ pub enum Command {
     Kubeconfig(KubeconfigArgs),
     /// Create, list and revoke join tokens.
     ///
-    /// Without a subcommand, creates a server token. For agents, use `coracle token create --agent`.
-    Token(TokenArgs),
+    /// Without a subcommand, creates a server token. For agents, use `coracle join-token create --agent`.
+    JoinToken(JoinTokenArgs),
     /// Check certificate expiry, or rotate node certificates or the CAs.
     Certs(CertsArgs),
     /// Upgrade or roll back servers and agents.
@@ -412,9 +412,9 @@ mod tests {
             "coracle image rm a:v1",
             "coracle image inspect a:v1",
             "coracle server --registry-port 5000 --registry-quota-bytes 1000000",
-            "coracle run app.wasm --host a.localhost --dry-run=client -o yaml -e A=b -- --verbose",
+            "coracle deploy app.wasm --host a.localhost --dry-run=client -o yaml -e A=b -- --verbose",
             "coracle kubeconfig",
-            "coracle token",
+            "coracle join-token",
             "coracle store --etcd-listen 127.0.0.1:0 --auto-compaction-mode revision --auto-compaction-retention 1000",
             "coracle backup restore s.db",
             "coracle store member ls",
@@ -423,7 +423,7 @@ mod tests {
             "coracle server --backup-interval 1h --backup-retention 24 --backup-destination /x",
             "coracle store credential --out /x",
             "coracle server --etcd-listen https://127.0.0.1:2379 --quota-backend-bytes 1000000",
-            "coracle token --data-dir /x create --ttl 1",
+            "coracle join-token --data-dir /x create --ttl 1",
             "coracle server --peer-port 0 --advertise-address 192.0.2.1 --name m1",
             "coracle upgrade --from r --nodes a,b --wave-size 5",
             "coracle upgrade --local --rollback 0.2.0 --restore-data",
@@ -439,10 +439,11 @@ mod tests {
 
     #[test]
     fn accepts_data_dir_before_or_after_subcommand() {
-        for line in
-            ["coracle token --data-dir /x create --agent", "coracle token create --agent --data-dir /x"]
-        {
-            let Command::Token(token) = Cli::try_parse_from(line.split(' ')).unwrap().command else {
+        for line in [
+            "coracle join-token --data-dir /x create --agent",
+            "coracle join-token create --agent --data-dir /x",
+        ] {
+            let Command::JoinToken(token) = Cli::try_parse_from(line.split(' ')).unwrap().command else {
                 panic!()
             };
             assert_eq!(token.cluster.dir.data_dir, PathBuf::from("/x"), "{line}");

@@ -30,7 +30,7 @@ pub struct Agent {
     /// Other servers are discovered automatically. List several so the agent can start while one is down.
     #[arg(long, value_name = "URL", help_heading = "Cluster")]
     pub server: Vec<String>,
-    /// Join token from `coracle token create --agent`.
+    /// Join token from `coracle join-token create --agent`.
     #[arg(long, env = "CORACLE_TOKEN", hide_env_values = true, help_heading = "Cluster")]
     pub token: Option<String>,
     /// Node kubeconfig from `coracle kubeconfig --node`, instead of `--server` and `--token`.

@@ -31,7 +31,7 @@ pub struct Server {
     #[arg(long, value_name = "URL", requires = "token", conflicts_with = "endpoints")]
     #[arg(help_heading = "High availability")]
     pub join: Option<String>,
-    /// Server join token from `coracle token create`.
+    /// Server join token from `coracle join-token create`.
     #[arg(long, help_heading = "High availability")]
     pub token: Option<String>,
     /// Recover from quorum loss: make this server the only member of the cluster, with the data that it has.

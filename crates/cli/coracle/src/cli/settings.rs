@@ -6,7 +6,7 @@
 use clap::Args;
 use coracle_apps_types::settings::{self, Change};
 
-/// The settings of `coracle run`.
+/// The settings of `coracle deploy`.
 #[derive(Debug, Clone, Args)]
 pub struct SettingArgs {
     /// How the application runs: `service`, `worker` or `job` [default: `worker` if the module cannot serve HTTP,
@@ -200,12 +200,12 @@ mod tests {
     fn every_setting_has_a_flag() {
         for setting in settings::ALL {
             let line = match setting.shape {
-                Shape::Arguments => "run -- true".to_owned(),
-                Shape::Boolean => format!("run --{}", setting.flag()),
-                _ => format!("run --{} true", setting.flag()),
+                Shape::Arguments => "deploy -- true".to_owned(),
+                Shape::Boolean => format!("deploy --{}", setting.flag()),
+                _ => format!("deploy --{} true", setting.flag()),
             };
             let matches =
-                SettingArgs::augment_args(Command::new("run")).try_get_matches_from(line.split(' '));
+                SettingArgs::augment_args(Command::new("deploy")).try_get_matches_from(line.split(' '));
             let flags = SettingArgs::from_arg_matches(&matches.unwrap()).unwrap();
             assert_eq!(flags.change().set, [(setting, "true".to_owned())], "{line}");
         }

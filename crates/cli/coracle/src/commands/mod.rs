@@ -14,12 +14,14 @@ mod connection;
 mod control_plane;
 mod controls;
 mod debug;
+mod deploy;
 mod device;
 mod doctor;
 #[cfg(feature = "server")]
 pub mod drop_in;
 mod image;
 mod install;
+mod join_token;
 mod metrics;
 mod new;
 mod nodes;
@@ -29,7 +31,6 @@ mod project_file;
 mod remote_command;
 mod rollout;
 mod rotate_ca;
-mod run;
 mod runtime;
 #[cfg(feature = "server")]
 mod secrets;
@@ -39,7 +40,6 @@ mod standalone;
 #[cfg(feature = "server")]
 mod store;
 mod target;
-mod token;
 mod ui;
 #[cfg(feature = "server")]
 mod up;
@@ -111,7 +111,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             block_on(build::run(arguments, &cli::ignored_build_flags(matches)))
         }
         Command::Built(command) => block_on(image::built::run(command)),
-        Command::Run(arguments) => block_on(run::run(arguments)),
+        Command::Deploy(arguments) => block_on(deploy::run(arguments)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),
         #[cfg(feature = "server")]
         Command::Server(arguments) => {
@@ -154,7 +154,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         Command::Store(arguments) => block_on(store::run(arguments)),
         #[cfg(feature = "server")]
         Command::Backup(arguments) => block_on(backup::run(arguments)),
-        Command::Token(arguments) => block_on(token::run(arguments)),
+        Command::JoinToken(arguments) => block_on(join_token::run(arguments)),
         Command::Rollout(crate::cli::RolloutCommand::Status(arguments)) => {
             block_on(rollout::status(arguments))
         }

@@ -30,7 +30,7 @@ pub(super) fn run(NewArgs { dir, language }: &NewArgs) -> Result<()> {
             .with_context(context)?;
     }
     terminal::note(format_args!("Created project {name}"));
-    terminal::hint(format_args!("build and deploy it with `coracle run {} --watch`", dir.display()));
+    terminal::hint(format_args!("build and deploy it with `coracle deploy {} --watch`", dir.display()));
     Ok(())
 }
 

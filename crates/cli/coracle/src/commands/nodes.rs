@@ -12,9 +12,9 @@ use coracle_pki::Pki;
 use coracle_upgrade::{Launch, NodeHealth, watch_node_upgrades};
 use coracle_util::datadir::DataDir;
 
+use super::join_token::TokenKind;
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
-use super::token::TokenKind;
 use crate::cli;
 
 pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
@@ -35,7 +35,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
             let Some(credentials) = saved.await? else {
                 bail!(anyhow!("this node has not joined a cluster").hint([
                     "pass --server and --token, or --kubeconfig",
-                    "run `coracle token create --agent` on a server to create an agent token"
+                    "run `coracle join-token create --agent` on a server to create an agent token"
                 ]))
             };
             credentials

@@ -10,9 +10,9 @@ use coracle_upgrade::{Launch, watch_server_upgrades};
 use coracle_util::datadir::DataDir;
 use coracle_util::host::host_name;
 
+use super::join_token::TokenKind;
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
-use super::token::TokenKind;
 use crate::{cli, terminal};
 
 pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launch) -> Result<()> {

@@ -26,7 +26,7 @@ fn agent_needs_token_only_for_first_join() {
         failure(&dir.path().join("stranger"), &[&own[..], &["--server", url, "--token", token]].concat())
     };
     // An agent is rejected with a server token or a wrong secret.
-    assert!(refused(&output(&server_dir, &["token"])).contains("failed to join the cluster"));
+    assert!(refused(&output(&server_dir, &["join-token"])).contains("failed to join the cluster"));
     let token = agent_token(&server_dir);
     let (start, _) = token.rsplit_once('.').unwrap();
     assert!(refused(&format!("{start}.0123456789abcdef")).contains("failed to join the cluster"));

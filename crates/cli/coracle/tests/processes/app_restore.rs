@@ -32,7 +32,7 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
     });
     machines.start_agent(old, &autonomous);
     fs::write(machines.home(SERVER).join("web.wasm"), GUEST_P2).unwrap();
-    machines.run(SERVER, "coracle run web.wasm --volume 10Mi");
+    machines.run(SERVER, "coracle deploy web.wasm --volume 10Mi");
     machines.run(SERVER, TENANT);
     assert_eq!(machines.run(SERVER, &via_old), "1");
     machines.run(SERVER, "coracle volume save web-data good.tgz");
@@ -78,7 +78,7 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
 #[test]
 fn repeated_restores_complete() {
     let Some(cluster) = crate::harness::Cluster::local(&[], &[]) else { return };
-    cluster.run("coracle run coracle.local/samples/hello --name web --sqlite default");
+    cluster.run("coracle deploy coracle.local/samples/hello --name web --sqlite default");
     cluster.run("coracle app sql -a web 'CREATE TABLE t (a)' && coracle app backup create -a web");
     for _ in 0..12 {
         cluster.run("coracle app restore -a web");

@@ -1,4 +1,4 @@
-//! Tests of `coracle run` and `coracle app` with jobs and workers, and of restarting, stopping and starting.
+//! Tests of `coracle deploy` and `coracle app` with jobs and workers, and of restarting, stopping and starting.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -44,7 +44,7 @@ fn assert_contains(text: &str, expected: &[&str]) {
 async fn job_runs_on_request_and_on_a_schedule() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     write_task(&cluster, "");
-    let printed = cluster.run("coracle run task.wasm --type job");
+    let printed = cluster.run("coracle deploy task.wasm --type job");
     assert_eq!(printed, "task is deployed as a job that runs on request");
     assert_eq!(cluster.run("kubectl get pods,services,ingresses -l apps.coracle.dev/app -o name"), "");
 
@@ -54,13 +54,13 @@ async fn job_runs_on_request_and_on_a_schedule() {
     assert_eq!(cluster.run("coracle app exec -a task task"), "working");
 
     write_task(&cluster, FAIL);
-    cluster.run("coracle run task.wasm");
+    cluster.run("coracle deploy task.wasm");
     let (output, error) = expect_exit(1, &mut cluster.script("coracle app run task"));
     assert_eq!(output, "working\n");
     assert_contains(&error, &["exit code 3"]);
     expect_exit(3, &mut cluster.script("coracle app exec -a task task"));
 
-    cluster.run("coracle run task.wasm --schedule '@every 2s'");
+    cluster.run("coracle deploy task.wasm --schedule '@every 2s'");
     cluster.until("coracle app status task", "@every 2s: Failed").await;
     assert_contains(&status(&cluster, "task"), &["Type: Job", "Serving release: 2", "Last run: "]);
 
@@ -74,24 +74,24 @@ async fn job_runs_on_request_and_on_a_schedule() {
 async fn worker_is_inferred_and_must_keep_running() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     write_task(&cluster, REPEAT);
-    let printed = cluster.run("coracle run task.wasm --drain-timeout 1s");
+    let printed = cluster.run("coracle deploy task.wasm --drain-timeout 1s");
     assert_eq!(printed, "task is running as a worker in 1 pod");
     assert_eq!(cluster.run("kubectl get services,ingresses -l apps.coracle.dev/app -o name"), "");
     assert_contains(&status(&cluster, "task"), &["Type: Worker", "(Running)", "Ready pods: 1/1"]);
     assert_contains(&expect_exit(1, &mut cluster.script("coracle app run task")).1, &["is not a job"]);
 
     write_task(&cluster, "");
-    let error = expect_exit(1, &mut cluster.script("coracle run task.wasm")).1;
+    let error = expect_exit(1, &mut cluster.script("coracle deploy task.wasm")).1;
     assert_contains(&error, &["] working\n", "set the type to job", "release 1 is still serving"]);
 
     write_task(&cluster, REPEAT);
     cluster.run("kubectl label nodes --all role=sensor");
-    let printed = cluster.run("coracle run task.wasm --each-node role=sensor");
+    let printed = cluster.run("coracle deploy task.wasm --each-node role=sensor");
     assert_eq!(printed, "task is running as a worker\nupdated 1 node");
     assert_contains(&status(&cluster, "task"), &["Nodes: 1 updated, 0 pending, 0 failed, 0 offline"]);
 
     write_task(&cluster, FAIL);
-    let error = expect_exit(1, &mut cluster.script("coracle run task.wasm")).1;
+    let error = expect_exit(1, &mut cluster.script("coracle deploy task.wasm")).1;
     assert_contains(&error, &["] working\n", "release 4 failed: on node ", "release 3 is still serving"]);
     cluster.until("coracle app status task", "1 failed").await;
 
@@ -112,7 +112,7 @@ async fn release_waits_for_an_offline_device() -> Result<()> {
     ensure!(agent.stop().success());
     testbed.until(NODE, |node| ready_condition(node)["status"] != "True").await?;
 
-    let run = format!("coracle run {HELLO} --type worker --each-node role=sensor");
+    let run = format!("coracle deploy {HELLO} --type worker --each-node role=sensor");
     let error = expect_exit(1, &mut shell.script(&format!("{run} --timeout 10s"))).1;
     assert_contains(
         &error,
@@ -128,7 +128,7 @@ async fn release_waits_for_an_offline_device() -> Result<()> {
 #[test]
 fn restart_stop_and_start_create_no_release() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    let url = cluster.deploy(&format!("coracle run {HELLO} --name web"));
+    let url = cluster.deploy(&format!("coracle deploy {HELLO} --name web"));
     let first = cluster.get(&url);
     assert_contains(&cluster.run("coracle app restart web"), &["web is available at"]);
     let second = cluster.get(&url);
@@ -157,8 +157,8 @@ fn restart_stop_and_start_create_no_release() {
 #[test]
 fn broken_host_is_reported_and_blocks_nothing() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    cluster.run(&format!("coracle run {HELLO} --name web"));
-    let run = format!("coracle run {HELLO} --name other --host other.localhost --host web.localhost");
+    cluster.run(&format!("coracle deploy {HELLO} --name web"));
+    let run = format!("coracle deploy {HELLO} --name other --host other.localhost --host web.localhost");
     let (output, warnings) = expect_exit(0, &mut cluster.script(&run));
     assert!(output.contains("//other.localhost:") && !output.contains("//web.localhost:"), "{output}");
     assert_contains(&warnings, &["warning: ", "web.localhost"]);
@@ -168,7 +168,7 @@ fn broken_host_is_reported_and_blocks_nothing() {
     );
 
     // No ACME server is configured.
-    let run = format!("coracle run {HELLO} --name web --host shop.example.com --issuer acme");
+    let run = format!("coracle deploy {HELLO} --name web --host shop.example.com --issuer acme");
     assert_contains(&expect_exit(0, &mut cluster.script(&run)).1, &["warning: "]);
     assert_contains(&status(&cluster, "web"), &["(Serving)", "shop.example.com (CannotIssue: "]);
 }

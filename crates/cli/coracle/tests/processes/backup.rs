@@ -71,7 +71,7 @@ async fn restores_a_cluster_that_lost_every_server() {
 async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
     let Some(mut machines) = Machines::new() else { return };
     machines.start_server("server-1", "");
-    let token = machines.run("server-1", "coracle token create");
+    let token = machines.run("server-1", "coracle join-token create");
     machines.start_server("server-2", &format!("--join https://192.0.2.1:6443 --token {token}"));
     machines.run("server-2", CREATE_SECRET);
     machines.destroy("server-1");
@@ -105,14 +105,14 @@ async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
 async fn every_server_serves_scheduled_and_manual_volume_backups() {
     let Some(mut machines) = Machines::new() else { return };
     machines.start_server("server-1", "--backup-interval 2s");
-    let token = machines.run("server-1", "coracle token create");
+    let token = machines.run("server-1", "coracle join-token create");
     machines.start_server(
         "server-2",
         &format!("--join https://192.0.2.1:6443 --token {token} --backup-interval 0s"),
     );
     let join = machines.agent_join_flags();
     machines.start_agent("agent-1", &join);
-    machines.run("server-1", &format!("coracle run {HELLO} --name web --volume 1Mi"));
+    machines.run("server-1", &format!("coracle deploy {HELLO} --name web --volume 1Mi"));
     let annotate = Steps::read("volume-backups.md", "Scheduled backups").next();
     machines.run("server-1", &annotate.replace("pvc data", "--overwrite pvc web-data"));
     machines.retry("server-1", "kubectl get pvc web-data -o yaml | grep last-backup").await;
@@ -214,11 +214,11 @@ async fn restores_a_scheduled_backup_from_s3_with_only_the_private_key() {
 
 /// Requires `server-2` to store encrypted backups in S3, and to have the private key.
 async fn restore_an_encrypted_volume(machines: &mut Machines) {
-    let token = machines.run("server-2", "coracle token create --agent");
+    let token = machines.run("server-2", "coracle join-token create --agent");
     machines.start_agent("agent-1", &format!("--server https://192.0.2.2:6443 --token {token}"));
     let sql = |sql: &str| format!("coracle app sql -a web '{sql}'");
     machines.retry("server-2", "kubectl wait --for condition=Ready node/agent-1").await;
-    machines.run("server-2", &format!("coracle run {HELLO} --name web --sqlite default"));
+    machines.run("server-2", &format!("coracle deploy {HELLO} --name web --sqlite default"));
     machines.run("server-2", &sql("CREATE TABLE t AS SELECT 42 AS a"));
     let name = machines.run("server-2", "coracle app backup create -a web");
     machines.run(

@@ -97,9 +97,9 @@ async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     assert_eq!(machines.run("server-1", restarts), "0");
 
     // New machines can join.
-    let token = machines.run("server-1", "coracle token create");
+    let token = machines.run("server-1", "coracle join-token create");
     machines.start_server("server-4", &format!("--join https://192.0.2.1:6443 --token {token}"));
-    let token = machines.run("server-4", "coracle token create --agent");
+    let token = machines.run("server-4", "coracle join-token create --agent");
     machines.start_agent("agent-3", &format!("--server https://192.0.2.4:6443 --token {token}"));
     machines.retry("server-4", &reaches("agent-3")).await;
 }
@@ -132,7 +132,7 @@ async fn new_token_lets_a_device_rejoin_a_cluster_with_an_unrelated_ca() {
     fs::write(machines.data("server-1").join("pki/ca.key"), key).unwrap();
     machines.start_server("server-1", "");
 
-    let token = machines.run("server-1", "coracle token create --agent");
+    let token = machines.run("server-1", "coracle join-token create --agent");
     machines.start_agent("agent-1", &format!("--token {token}"));
     machines.retry("server-1", &reaches("agent-1")).await;
 }

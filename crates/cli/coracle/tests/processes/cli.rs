@@ -85,9 +85,9 @@ fn invalid_token_hint_depends_on_the_command() {
     let data = tempfile::tempdir().unwrap();
     let root = data.path().to_str().unwrap();
     for (command, hint) in [
-        (&["agent", "--server"][..], "`coracle token create --agent`"),
-        (&["agent", "install", "--root", root, "--server"], "`coracle token create --agent`"),
-        (&["server", "--join"], "`coracle token create`"),
+        (&["agent", "--server"][..], "`coracle join-token create --agent`"),
+        (&["agent", "install", "--root", root, "--server"], "`coracle join-token create --agent`"),
+        (&["server", "--join"], "`coracle join-token create`"),
     ] {
         let stderr = failure(data.path(), &[command, &["https://127.0.0.1:1", "--token", "x"]].concat());
         let (notes, lines): (Vec<_>, Vec<_>) = stderr.lines().partition(|line| line.contains("debug build"));
@@ -106,7 +106,8 @@ fn invalid_token_hint_depends_on_the_command() {
 fn token_kind_is_reported_on_stderr() {
     let data = tempfile::tempdir().unwrap();
     let _server = start_server(data.path(), &[]);
-    for (command, kind) in [(&["token"][..], "server"), (&["token", "create", "--agent"], "agent")] {
+    for (command, kind) in [(&["join-token"][..], "server"), (&["join-token", "create", "--agent"], "agent")]
+    {
         let (stdout, stderr) = expect_exit(0, &mut coracle(data.path(), command));
         let ["c1", _, id, secret] = stdout.trim().split('.').collect::<Vec<_>>()[..] else {
             panic!("{stdout}")
@@ -170,12 +171,12 @@ fn commands_only_read_the_version_of_another_kind_of_cluster() {
     fs::write(home.join(".kube/config"), kubeconfig.to_string()).unwrap();
     fs::copy(MODULE, home.join("app.wasm")).unwrap();
     for line in [
-        "run app.wasm",
+        "deploy app.wasm",
         "app delete shop",
         "image push app.wasm app:v1",
         "volume restore data data.tar.gz",
         "upgrade --rollback 0.1.0",
-        "token create",
+        "join-token create",
         "secrets rotate-keys",
         "store member rm 1",
         "certs rotate-ca start",

@@ -142,7 +142,7 @@ async fn recovers_from(offset_s: i64) -> Result<()> {
     let Some(clock) = FakeClock::new(&testbed, "site", offset_s) else { return Ok(()) };
     let on_server = |arguments: &[&str]| clock.apply(coracle(&testbed.data("server"), arguments)).output();
     let server = Process::try_start(&mut clock.apply(testbed.server_command()))?;
-    let token = String::from_utf8(on_server(&["token", "create", "--agent"])?.stdout)?;
+    let token = String::from_utf8(on_server(&["join-token", "create", "--agent"])?.stdout)?;
     let join = ["--server", &testbed.url(), "--token", token.trim()];
     let _agent = Process::try_start(clock.apply(testbed.agent_command("edge", 1)).args(join))?;
     eventually("the node to become ready", || async {

@@ -17,7 +17,7 @@ const SEED: &str = "CREATE TABLE visits (note TEXT); CREATE TABLE t (id INTEGER 
 fn backups_during_writes_are_consistent_and_complete() {
     let Some(machine) = Cluster::local(&[], &[]) else { return };
     fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
-    let url = format!("{}/?sqlite,default", machine.deploy("coracle run web.wasm --volume 10Mi"));
+    let url = format!("{}/?sqlite,default", machine.deploy("coracle deploy web.wasm --volume 10Mi"));
     let sql = |sql: &str| {
         fs::write(machine.path("request.json"), json!({ "sql": sql }).to_string()).unwrap();
         let printed =

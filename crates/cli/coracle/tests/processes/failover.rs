@@ -260,7 +260,7 @@ fn survives_failure_of_each_server() {
     };
     let first = start(0, &[]);
     let url = url_of(&servers[0]);
-    let token = output(&servers[0], &["token"]);
+    let token = output(&servers[0], &["join-token"]);
     let join = ["--join", &url, "--token", &token];
     let mut processes = [first, start(1, &join), start(2, &join)];
     // Agents are configured with only one server.

@@ -38,6 +38,7 @@ mod host_commands;
 mod identity;
 mod image_rules;
 // These read the memory and CPU time of a process from /proc.
+mod deploy;
 #[cfg(target_os = "linux")]
 mod host_functions;
 #[cfg(target_os = "linux")]
@@ -61,7 +62,6 @@ mod profiling;
 mod pytest;
 mod releases;
 mod rolling_upgrade;
-mod run;
 mod runtimes;
 mod safe_mode;
 #[cfg(target_os = "linux")]

@@ -53,7 +53,7 @@ fn operates_an_application_without_kubectl() {
     step("1       teapot");
 
     cluster.run("mkdir sql; echo 'DELETE FROM items;' > sql/1.sql");
-    let printed = stderr(0, "coracle run app.wasm --migrations sql");
+    let printed = stderr(0, "coracle deploy app.wasm --migrations sql");
     assert!(printed.contains("not in coracle.toml: host:store.localhost, env:MODE"), "{printed}");
     assert_eq!(app("sql 'SELECT * FROM items'")["rows"], json!([]));
     assert!(stderr(0, "coracle app rollback shop").contains("Roll back to release "));
@@ -63,7 +63,7 @@ fn operates_an_application_without_kubectl() {
 
     let status = app("status");
     std::fs::write(cluster.path("app.wasm"), wat::parse_str(BROKEN).unwrap()).unwrap();
-    let printed = stderr(1, "coracle run --replace --type service");
+    let printed = stderr(1, "coracle deploy --replace --type service");
     let still_serving = format!("release {} is still serving", status["release"]);
     for expected in ["removing settings: host:store.localhost", "] broken\n", still_serving.as_str()] {
         assert!(printed.contains(expected) && !printed.contains("kubectl"), "{expected}: {printed}");
@@ -77,7 +77,7 @@ fn operates_an_application_without_kubectl() {
     assert!(records.any(|record| record["message"] == "broken" && record["time"].is_string()), "{logs}");
 
     std::fs::write(cluster.path("app.wasm"), EITHER).unwrap();
-    cluster.run("coracle run --replace --replicas 1");
+    cluster.run("coracle deploy --replace --replicas 1");
     step("run as a command");
     cluster.run("coracle app scale --scale-to-zero 1h; kubectl scale deployment shop --replicas 0");
     assert_eq!(cluster.run("coracle app exec either --flag"), "run as a command");

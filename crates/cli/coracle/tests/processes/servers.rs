@@ -35,7 +35,7 @@ fn stop_cleanly(leader: &mut Process, other: &Path) {
         let mut after = 0;
         while after < 3 {
             after += usize::from(stopping.is_finished());
-            output(other, &["token"]);
+            output(other, &["join-token"]);
         }
         assert!(stopping.join().unwrap().success());
     });
@@ -63,7 +63,7 @@ fn three_servers_survive_member_loss_and_replacement() {
     let dir = tempfile::tempdir().unwrap();
     let at = |n: usize| dir.path().join(format!("m{n}"));
     let (mut first, first_url) = start_server(&at(1), &["--name", "m1"]);
-    let token = eventually(&at(1), &["token"]).trim().to_owned();
+    let token = eventually(&at(1), &["join-token"]).trim().to_owned();
     let join = |n: usize, url: &str| {
         start_server(&at(n), &["--name", &format!("m{n}"), "--join", url, "--token", &token])
     };
@@ -72,20 +72,20 @@ fn three_servers_survive_member_loss_and_replacement() {
     assert_eq!((members(&at(3), "leader").len(), members(&at(3), "voter").len()), (1, 2));
 
     // A write to one server is visible on another.
-    eventually(&at(2), &["token", "create", "--ttl", "7"]);
-    assert_eq!(eventually(&at(3), &["token", "ls"]).lines().count(), 3);
+    eventually(&at(2), &["join-token", "create", "--ttl", "7"]);
+    assert_eq!(eventually(&at(3), &["join-token", "ls"]).lines().count(), 3);
 
     // Kill the leader; the others keep serving.
     let dead = members(&at(2), "leader").remove(0);
     first.stop_with(Signal::KILL);
-    eventually(&at(2), &["token"]);
-    assert_eq!(eventually(&at(3), &["token", "ls"]).lines().count(), 4);
+    eventually(&at(2), &["join-token"]);
+    assert_eq!(eventually(&at(3), &["join-token", "ls"]).lines().count(), 4);
     assert_controllers_run(&at(3));
 
     // It can rejoin, or be removed and replaced.
     drop(first);
     let (mut back, _) = start_server(&at(1), &[]);
-    assert_eq!(eventually(&at(1), &["token", "ls"]).lines().count(), 4);
+    assert_eq!(eventually(&at(1), &["join-token", "ls"]).lines().count(), 4);
     assert!(back.stop_with(Signal::TERM).success());
     eventually(&at(2), &["store", "member", "rm", &dead]);
     let (fourth, _) = join(4, &third_url);
@@ -99,7 +99,7 @@ fn three_servers_survive_member_loss_and_replacement() {
     let other = if leader_name == "m4" { 3 } else { 4 };
     let leader = servers.iter_mut().find(|(name, _)| *name == leader_name).unwrap();
     stop_cleanly(&mut leader.1, &at(other));
-    let tokens = eventually(&at(other), &["token", "ls"]).lines().count();
+    let tokens = eventually(&at(other), &["join-token", "ls"]).lines().count();
     drop(servers);
 
     // All servers restart together with their data intact.
@@ -111,7 +111,7 @@ fn three_servers_survive_member_loss_and_replacement() {
         .into_iter()
         .map(|starting| starting.join().unwrap())
         .collect();
-    assert_eq!(eventually(&at(3), &["token", "ls"]).lines().count(), tokens);
+    assert_eq!(eventually(&at(3), &["join-token", "ls"]).lines().count(), tokens);
     drop(again);
 }
 
@@ -123,8 +123,8 @@ fn rejected_join_reports_reason() {
     let new = dir.path().join("c");
     let (server, server_url) = start_server(&one, &[]);
     let stranger = start_server(&other, &[]);
-    let token = eventually(&one, &["token"]).trim().to_owned();
-    let foreign = eventually(&other, &["token"]).trim().to_owned();
+    let token = eventually(&one, &["join-token"]).trim().to_owned();
+    let foreign = eventually(&other, &["join-token"]).trim().to_owned();
     let with = |url: &str, token: &str| {
         failure(&new, &["server", "--port", "0", "--peer-port", "0", "--join", url, "--token", token])
     };
@@ -134,7 +134,7 @@ fn rejected_join_reports_reason() {
     assert!(with(&server_url, &foreign).contains("CA pinned by the join token"));
     let id = token.split('.').nth(2).unwrap().to_owned();
     assert!(with(&server_url, &token.replace(&id, "aaaaaa")).contains("Unauthorized"));
-    eventually(&one, &["token", "rm", &id]);
+    eventually(&one, &["join-token", "rm", &id]);
     assert!(with(&server_url, &token).contains("Unauthorized"));
     assert!(!new.join("store").exists(), "a failed join should leave no files");
     drop((server, stranger));
@@ -148,7 +148,7 @@ fn backup_of_a_stopped_server_is_complete() {
     let file = dir.path().join("backup.tar");
     let file = file.to_str().unwrap();
     let (mut server, _) = start_server(&old, &[]);
-    eventually(&old, &["token"]);
+    eventually(&old, &["join-token"]);
     assert!(server.stop_with(Signal::TERM).success());
     eventually(&old, &["backup", "create", "--output", file]);
     assert!(eventually(&old, &["backup", "verify", file]).contains("is intact"));
@@ -156,7 +156,7 @@ fn backup_of_a_stopped_server_is_complete() {
     eventually(&new, &["backup", "restore", file]);
     // Tokens are Secrets, encrypted with the old cluster's keys.
     let restored = start_server(&new, &[]);
-    assert_eq!(eventually(&new, &["token", "ls"]).lines().count(), 2);
+    assert_eq!(eventually(&new, &["join-token", "ls"]).lines().count(), 2);
     drop(restored);
 
     std::fs::write(file, "no archive").unwrap();

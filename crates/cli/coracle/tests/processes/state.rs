@@ -33,9 +33,9 @@ fn tutorial_keeps_links_across_replicas_and_restarts() {
 fn default_store_is_private_and_bounded() {
     let Some(machine) = Cluster::local(&["--key-value-quota-bytes", "16000000"], &[]) else { return };
     fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
-    let web = machine.deploy("coracle run web.wasm");
-    let other_app = machine.deploy("coracle run web.wasm --name other");
-    let in_team = "kubectl create namespace team; coracle run web.wasm -n team --host team.localhost";
+    let web = machine.deploy("coracle deploy web.wasm");
+    let other_app = machine.deploy("coracle deploy web.wasm --name other");
+    let in_team = "kubectl create namespace team; coracle deploy web.wasm -n team --host team.localhost";
     let other_namespace = machine.deploy(in_team);
     let call = |url: &str, query: &str| machine.get(&format!("{url}/?{query}"));
     assert_eq!(call(&web, "set,default,key,secret"), "secret");
@@ -90,7 +90,7 @@ fn configuration_selects_redis_and_volumes() {
     );
     fs::write(machine.path("runtime-config.toml"), config).unwrap();
     fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
-    let url = machine.deploy("coracle run web.wasm --env SPIN_VARIABLE_COLOR=red");
+    let url = machine.deploy("coracle deploy web.wasm --env SPIN_VARIABLE_COLOR=red");
     let call = |query: &str| machine.get(&format!("{url}/?{query}"));
     assert!(call("sqlite,default").contains("/data"));
     machine.run(&guide("guides/applications/key-value.md")[2]);

@@ -128,7 +128,7 @@ async fn workers_are_confined_start_on_demand_and_exit_with_the_node() -> Result
 async fn state_and_streams_work_after_a_worker_is_killed() -> Result<()> {
     let Some(cluster) = Cluster::local(&[], &[]) else { return Ok(()) };
     fs::write(cluster.path("web.wasm"), GUEST_P2)?;
-    let url = cluster.deploy("coracle run web.wasm --volume 10Mi");
+    let url = cluster.deploy("coracle deploy web.wasm --volume 10Mi");
     cluster.apply(PREPARED_POD);
     let count = |url: &str| {
         ["sqlite,default", "increment,default,n"].map(|call| cluster.get(&format!("{url}/?{call}")))

@@ -72,10 +72,10 @@ impl UserChange {
             Some(setting) => {
                 let flag = setting.flag();
                 Message::new(format!("invalid {flag} {problem}"))
-                    .hint(format!("remove this earlier setting with `coracle run --unset {flag}`"))
+                    .hint(format!("remove this earlier setting with `coracle deploy --unset {flag}`"))
             }
             None if cause.field == "unset" => Message::new(format!("invalid --unset {problem}"))
-                .hint("use the name of a flag under Settings in `coracle run --help`"),
+                .hint("use the name of a flag under Settings in `coracle deploy --help`"),
             None => Message::parse(&status.message),
         }
     }

@@ -1,4 +1,4 @@
-//! The client of the applications API, for `coracle app` and `coracle run`.
+//! The client of the applications API, for `coracle app` and `coracle deploy`.
 
 use anyhow::{Context as _, Result};
 use coracle_apps_api::{AppId, Application};

@@ -16,7 +16,7 @@ use clap::{ArgMatches, Args as _};
 use coracle_hint::{Message, WithHint as _};
 use coracle_util::durable;
 
-use super::token::TokenKind;
+use super::join_token::TokenKind;
 use crate::cli::{Agent, InstallArgs, is_explicit};
 use crate::terminal;
 use unit::{ACCOUNT, Sandbox, Unit};
@@ -76,7 +76,7 @@ impl Installation<'_> {
                 || fs::read_dir(self.rooted(&data_dir)).is_ok_and(|mut entries| entries.next().is_some()),
             anyhow!("this node has not joined a cluster").hint([
                 "pass --server and --token, or --kubeconfig",
-                "run `coracle token create --agent` on a server to create an agent token"
+                "run `coracle join-token create --agent` on a server to create an agent token"
             ])
         );
         if let Some(token) = &agent.token {

@@ -57,7 +57,7 @@ fn check_commands_follow_the_context(user: &User) {
         assert!(user.run(&list).contains(&format!("only-{selected}:v1")));
     }
     assert!(run("image ls --context missing", 1).contains(r#"context "missing" does not exist"#));
-    assert!(run("token create --data-dir missing", 1).contains("missing/kubeconfig"));
+    assert!(run("join-token create --data-dir missing", 1).contains("missing/kubeconfig"));
 }
 
 #[test]

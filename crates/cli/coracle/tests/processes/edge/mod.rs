@@ -125,7 +125,7 @@ fn servers(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Ku
         let data = dir.join(format!("server-{index}"));
         let mut server = coracle(&data, &["server", "--bind-address", address, "--port", "443"]);
         if index > 0 {
-            server.args(["--join", first_url, "--token", &output(&first, &["token"])]);
+            server.args(["--join", first_url, "--token", &output(&first, &["join-token"])]);
         }
         (Process::start(&mut server), Kubectl(data))
     };

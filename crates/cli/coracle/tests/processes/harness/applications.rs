@@ -3,7 +3,7 @@
 use super::Cluster;
 
 impl Cluster {
-    /// Runs a `coracle run` command, and returns the application's HTTP URL.
+    /// Runs a `coracle deploy` command, and returns the application's HTTP URL.
     pub(crate) fn deploy(&self, command: &str) -> String {
         let printed = self.run(command);
         printed.split(' ').find(|word| word.starts_with("http://")).unwrap().trim_end_matches('/').to_owned()

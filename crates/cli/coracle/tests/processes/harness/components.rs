@@ -25,7 +25,7 @@ pub(crate) fn start_runtime(dir: &Path, server_dir: &Path, ip: &str) -> (Process
 
 /// Creates an agent join token on the server whose data directory is `data`.
 pub(crate) fn agent_token(data: &Path) -> String {
-    output(data, &["token", "create", "--agent"])
+    output(data, &["join-token", "create", "--agent"])
 }
 
 /// Returns the URL of the server whose data directory is `data`.

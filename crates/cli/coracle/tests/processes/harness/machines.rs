@@ -49,7 +49,7 @@ impl Machines {
     /// Starts [`SERVERS`], the first one with `flags`.
     pub(crate) fn start_servers(&mut self, flags: &str) {
         self.start_server(SERVERS[0], flags);
-        let token = self.run(SERVERS[0], "coracle token create");
+        let token = self.run(SERVERS[0], "coracle join-token create");
         for server in &SERVERS[1..] {
             self.start_server(server, &format!("--join https://192.0.2.1:6443 --token {token}"));
         }
@@ -57,7 +57,7 @@ impl Machines {
 
     /// Creates a token, and returns the flags with which an agent joins the first server.
     pub(crate) fn agent_join_flags(&self) -> String {
-        let token = self.run(SERVERS[0], "coracle token create --agent");
+        let token = self.run(SERVERS[0], "coracle join-token create --agent");
         format!("--server https://192.0.2.1:6443 --token {token}")
     }
 

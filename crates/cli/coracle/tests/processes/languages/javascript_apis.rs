@@ -47,7 +47,7 @@ pub(super) fn check(project: &Project) {
         ("JWT_PRIVATE_KEY", private),
         ("JWT_PUBLIC_KEY", public),
     ];
-    let mut run = project.coracle(&["run", ".", "--sqlite", "default"]);
+    let mut run = project.coracle(&["deploy", ".", "--sqlite", "default"]);
     let address = url(&stdout(run.args(env.map(|(name, value)| format!("--env={name}={value}")))));
     stdout(node().args(["src/client.mjs", &address, REPOSITORY]).envs(env));
 }

@@ -1,4 +1,4 @@
-//! Tests of `coracle new`, `coracle build` and `coracle run DIR`, with the commands of
+//! Tests of `coracle new`, `coracle build` and `coracle deploy DIR`, with the commands of
 //! `docs/guides/applications/languages.md`. Rust's toolchain is simulated, since the tests need no WebAssembly target.
 
 mod go;
@@ -71,7 +71,7 @@ impl Project {
         fs::create_dir_all(self.file("static")).unwrap();
         fs::write(self.file("static/a.txt"), "asset").unwrap();
         // An interpreter has tens of megabytes to compile.
-        let mut run = self.coracle(&["run", ".", "--env", "GREETING=hi", "--timeout", "20m"]);
+        let mut run = self.coracle(&["deploy", ".", "--env", "GREETING=hi", "--timeout", "20m"]);
         url(&stdout(run.envs(env.iter().copied())))
     }
 }
@@ -115,7 +115,7 @@ fn watch_rebuilds_and_survives_failed_builds() {
     let Some(_) = tool("curl") else { return };
     let project = Project::new("rust", Path::new(FAKE_RUST));
     let _cluster = project.up();
-    let mut run = project.coracle(&["run", ".", "--watch"]);
+    let mut run = project.coracle(&["deploy", ".", "--watch"]);
     let mut watching = Process::spawn_unrecorded(run.stdout(Stdio::piped()).stderr(Stdio::piped()));
     let mut results = BufReader::new(watching.child.stdout.take().unwrap()).lines();
     let mut messages = BufReader::new(watching.child.stderr.take().unwrap()).lines();
@@ -149,7 +149,7 @@ fn watch_rebuilds_a_spin_application() {
     fs::write(project.file("spin.toml"), manifest).unwrap();
     fs::write(project.file("src/module"), HELLO).unwrap();
     let _cluster = project.up();
-    let mut run = project.coracle(&["run", ".", "--watch"]);
+    let mut run = project.coracle(&["deploy", ".", "--watch"]);
     let mut watching = Process::spawn_piped(&mut run);
     let mut results = BufReader::new(watching.child.stdout.take().unwrap()).lines();
     let mut visit_next_version = || curl(&url(&results.next().unwrap().unwrap()), &[]);
@@ -217,7 +217,7 @@ fn rejects_unsuitable_directories() {
         (&["new", ".", "-l", "go"][..], "the directory is not empty"),
         (&["new", "My App", "-l", "go"], "invalid project name"),
         (&["build", "src"], "failed to detect the language"),
-        (&["run", "./src"], "failed to detect the language"),
+        (&["deploy", "./src"], "failed to detect the language"),
     ] {
         let printed = expect_exit(1, &mut project.coracle(arguments)).1;
         assert!(printed.contains(expected), "{printed}");

@@ -162,7 +162,7 @@ impl<'a> App<'a> {
 
     /// Returns a function that requests a path like a browser, and expects success.
     fn deploy(&self, env: Environment) -> impl Fn(&str, &[&str]) -> String {
-        let printed = stdout(self.coracle("run . --timeout 20m").envs(env.iter().copied()));
+        let printed = stdout(self.coracle("deploy . --timeout 20m").envs(env.iter().copied()));
         let url = printed.split_whitespace().find(|word| word.starts_with("https://")).unwrap().to_owned();
         let jar = self.dir.join(".cookies").display().to_string();
         move |path, flags| {

@@ -21,7 +21,7 @@ pub(super) fn check(project: &Project, env: &[(&str, &str)]) {
         fs::write(dir.join(name), content).unwrap();
     }
     // The application calls itself, which needs memory for several instances.
-    let mut run = project.coracle(&["run", ".", "--name", "asgi", "--memory", "1Gi", "--timeout", "20m"]);
+    let mut run = project.coracle(&["deploy", ".", "--name", "asgi", "--memory", "1Gi", "--timeout", "20m"]);
     let printed = stdout(run.current_dir(dir).envs(env.iter().copied()));
     let url = printed.split_whitespace().last().unwrap().trim_end_matches('/');
     let get = |path: &str, flags: &[&str]| {

@@ -36,7 +36,7 @@ impl Trio {
 
     /// Adds servers 2 and 3 to server 1.
     pub(super) fn grow(&mut self) -> Result<()> {
-        self.token = self.run(1, &["token", "create"]);
+        self.token = self.run(1, &["join-token", "create"]);
         self.join(2, 1)?;
         self.join(3, 1)
     }

@@ -123,7 +123,7 @@ fn components_get_what_the_manifest_grants() {
     let details: serde_json::Value =
         serde_json::from_str(&output(&data, &["image", "inspect", &path("p3.wasm")])).unwrap();
     assert_eq!(details["unimplementedImports"], serde_json::json!(["fermyon:spin/llm@2.0.0"]));
-    let message = failure(&data, &["run", &path("spin.toml"), "--name", "unset"]);
+    let message = failure(&data, &["deploy", &path("spin.toml"), "--name", "unset"]);
     assert!(message.contains("greeting"), "{message}");
 
     // The interfaces of Spin's `static-fileserver` and `redirect` templates.
@@ -135,7 +135,7 @@ fn components_get_what_the_manifest_grants() {
     ] {
         assert_eq!(machine.run(&format!("curl -s {options} '{url}{path}'")), expected);
     }
-    let message = failure(&data, &["run", &path("redirect.wasm")]);
+    let message = failure(&data, &["deploy", &path("redirect.wasm")]);
     assert!(message.contains("deploy the module with a spin.toml"), "{message}");
 }
 

@@ -65,14 +65,14 @@ async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
     ] {
         fs::write(machine.path(name), content)?;
     }
-    let stock = machine.deploy("coracle run stock.wasm");
+    let stock = machine.deploy("coracle deploy stock.wasm");
     machine.run("coracle image push till.wasm default/till:v1");
     machine.apply(TILL);
     machine.run("kubectl expose deployment till --port 80 --target-port 8080");
     machine.run("kubectl create ingress till --rule 'till.localhost/*=till:80'");
     machine.wait_for_rollout("till");
     let till = stock.replace("stock", "till");
-    let shop = machine.deploy("coracle run spin.toml");
+    let shop = machine.deploy("coracle deploy spin.toml");
 
     // One instance handles several of these at a time, and each waits between its two calls.
     let requests =
@@ -84,7 +84,7 @@ async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
         receiver.wait_for_trace(trace, |actual| actual.replace("  shop: instantiate\n", "") == tree).await?;
     }
 
-    machine.run("coracle run spin.toml --scale-to-zero 5s");
+    machine.run("coracle deploy spin.toml --scale-to-zero 5s");
     eventually("the application to scale to zero", || async {
         let pods = machine.run("kubectl get pods -l app.kubernetes.io/name=shop -o name");
         ensure!(pods.is_empty(), "{pods}");
@@ -143,7 +143,7 @@ async fn stalled_collector_does_not_block_pods() -> Result<()> {
     ];
     let Some(machine) = Cluster::local(&[], &env) else { return Ok(()) };
     fs::write(machine.path("web.wasm"), GUEST_P2)?;
-    let url = machine.deploy("coracle run web.wasm");
+    let url = machine.deploy("coracle deploy web.wasm");
     assert_eq!(machine.run(&format!("curl -s -m 120 '{url}/?log,line-[1-20]'")), "logged".repeat(20));
     assert_eq!(machine.run("kubectl logs deployment/web").matches("guest: line-").count(), 20);
     eventually("exported spans and no dropped logs", || async {

@@ -43,14 +43,14 @@ async fn failed_message_is_retried_and_reaches_the_next_release() {
     machine.until(LOGS, "tick").await;
 
     machine.write("spin.toml", &format!("{manifest}{WEB}"));
-    let url = machine.deploy("coracle run spin.toml");
+    let url = machine.deploy("coracle deploy spin.toml");
     machine.until(&format!("{LOGS} | grep ^handled"), "handled first\nhandled second").await;
     machine.until(&format!("curl -s '{url}/web?env,ROLE'"), "web").await;
     // Mosquitto sends at most 20 unacknowledged messages.
     machine.run(&format!("seq 30 | {publish} -l"));
     machine.until(LOGS, "handled 30").await;
 
-    let error = machine.try_run("coracle run spin.toml --scale-to-zero 1m").unwrap_err();
+    let error = machine.try_run("coracle deploy spin.toml --scale-to-zero 1m").unwrap_err();
     assert!(format!("{error:#}").contains("need a running pod"), "{error:#}");
 }
 
@@ -74,7 +74,7 @@ async fn release_fails_only_if_its_handlers_fail() {
             ),
         );
         fs::write(machine.path("handler.wasm"), typed_module(handler, include_str!("handler.wit"))).unwrap();
-        let deployed = machine.try_run("coracle run spin.toml --health-timeout 5s");
+        let deployed = machine.try_run("coracle deploy spin.toml --health-timeout 5s");
         let Some(expected) = expected else {
             assert!(deployed.unwrap_err().to_string().contains("release 1 failed"));
             let reason = machine.run(&format!("kubectl get release {name}-1 -o jsonpath={{.status.reason}}"));

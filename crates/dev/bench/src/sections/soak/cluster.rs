@@ -27,7 +27,7 @@ impl Cluster {
             let mut command = Command::new(&build.path);
             output(
                 command
-                    .args(["token", "create"])
+                    .args(["join-token", "create"])
                     .args(flags)
                     .env("CORACLE_DATA_DIR", first.system.dir().join(DATA_DIR)),
             )

@@ -177,7 +177,7 @@ impl Contender {
     }
 
     async fn deploy(&self, build: &Build) -> Result<()> {
-        self.coracle(build, &["run", "./app", "--host", HOST])?;
+        self.coracle(build, &["deploy", "./app", "--host", HOST])?;
         Http::get_once(self.address, HOST).await
     }
 

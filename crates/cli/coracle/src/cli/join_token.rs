@@ -1,23 +1,23 @@
-//! `coracle token`.
+//! `coracle join-token`.
 
 use clap::{Args, Subcommand};
 
 use super::ClusterArgs;
 
-/// `coracle token`.
+/// `coracle join-token`.
 #[derive(Debug, Args)]
-pub struct TokenArgs {
+pub struct JoinTokenArgs {
     /// The target cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,
     /// The subcommand; defaults to `create`.
     #[command(subcommand)]
-    pub command: Option<TokenCommand>,
+    pub command: Option<JoinTokenCommand>,
 }
 
-/// Subcommands of `coracle token`.
+/// Subcommands of `coracle join-token`.
 #[derive(Debug, Subcommand)]
-pub enum TokenCommand {
+pub enum JoinTokenCommand {
     /// Create a join token for servers, or for agents with `--agent`.
     ///
     /// A server token grants full control of the cluster. Never copy one to an agent.
@@ -33,7 +33,7 @@ pub enum TokenCommand {
     Ls,
     /// Revoke a token.
     Rm {
-        /// Token ID from `coracle token ls`.
+        /// Token ID from `coracle join-token ls`.
         id: String,
     },
 }

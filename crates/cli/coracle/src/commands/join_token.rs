@@ -1,4 +1,4 @@
-//! `coracle token`: join tokens for servers and agents, stored as Kubernetes bootstrap token Secrets.
+//! `coracle join-token`: join tokens for servers and agents, stored as Kubernetes bootstrap token Secrets.
 
 use anyhow::{Context as _, Result, anyhow};
 use coracle_bootstrap::token::{AGENTS_GROUP, JoinToken, SECRET_TYPE, SERVERS_GROUP};
@@ -10,7 +10,7 @@ use k8s_openapi::jiff::{Timestamp, ToSpan as _};
 use kube::api::{DeleteParams, ListParams, PostParams};
 
 use super::target::Target;
-use crate::cli::{TokenArgs, TokenCommand};
+use crate::cli::{JoinTokenArgs, JoinTokenCommand};
 use crate::terminal;
 
 const NAMESPACE: &str = "kube-system";
@@ -27,26 +27,26 @@ impl TokenKind {
     /// Parses a `--token` value. The error explains how to create a token of this kind.
     pub(super) fn parse(self, text: &str) -> Result<JoinToken> {
         let hint = match self {
-            Self::Agent => "run `coracle token create --agent` on a server to create an agent token",
-            Self::Server => "run `coracle token create` on an existing server to create a server token",
+            Self::Agent => "run `coracle join-token create --agent` on a server to create an agent token",
+            Self::Server => "run `coracle join-token create` on an existing server to create a server token",
         };
         text.parse().map_err(|error| anyhow!("{error}").hint(hint))
     }
 }
 
-pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
+pub(super) async fn run(arguments: JoinTokenArgs) -> Result<()> {
     let target = Target::resolve(&arguments.cluster)?;
     let client = match arguments.command {
-        Some(TokenCommand::Ls) => target.check("token").await?,
-        _ => target.announce("token").await?,
+        Some(JoinTokenCommand::Ls) => target.check("join-token").await?,
+        _ => target.announce("join-token").await?,
     };
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
-    match arguments.command.unwrap_or(TokenCommand::Create { ttl: TTL_HOURS_DEFAULT, agent: false }) {
-        TokenCommand::Create { ttl, agent } => {
+    match arguments.command.unwrap_or(JoinTokenCommand::Create { ttl: TTL_HOURS_DEFAULT, agent: false }) {
+        JoinTokenCommand::Create { ttl, agent } => {
             create(&secrets, &target, ttl, if agent { TokenKind::Agent } else { TokenKind::Server }).await
         }
-        TokenCommand::Ls => list(&secrets).await,
-        TokenCommand::Rm { id } => {
+        JoinTokenCommand::Ls => list(&secrets).await,
+        JoinTokenCommand::Rm { id } => {
             let name = format!("bootstrap-token-{id}");
             secrets
                 .delete(&name, &DeleteParams::default())
@@ -75,7 +75,7 @@ async fn create(secrets: &Api<Secret>, target: &Target, ttl_hours: u32, kind: To
     secrets.create(&PostParams::default(), &secret).await.context("failed to create the token")?;
     terminal::note(format!("created {name} token {} (expires {expires_at:.0}): it {description}", token.id));
     if kind == TokenKind::Server {
-        terminal::hint("to join an agent, use `coracle token create --agent` instead");
+        terminal::hint("to join an agent, use `coracle join-token create --agent` instead");
     }
     println!("{token}");
     Ok(())

@@ -1,4 +1,4 @@
-//! What `coracle run` deploys, according to its flags and `coracle.toml`.
+//! What `coracle deploy` deploys, according to its flags and `coracle.toml`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use coracle_apps_api::AppId;
 use coracle_hint::WithHint as _;
 
 use super::source::{Selection, Source};
-use crate::cli::RunArgs;
+use crate::cli::DeployArgs;
 use crate::commands::app::change::UserChange;
 use crate::commands::project_file::{FILE_NAME, ProjectFile};
 use crate::terminal;
@@ -28,7 +28,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Validates the settings, so that a mistake is reported before a long build.
-    pub(super) fn read(arguments: &RunArgs) -> Result<Self> {
+    pub(super) fn read(arguments: &DeployArgs) -> Result<Self> {
         let (source, file) = locate(arguments)?;
         let flags = &arguments.settings;
         let file = file.as_ref();
@@ -96,7 +96,7 @@ impl Plan {
 }
 
 /// Returns the source, and the `coracle.toml` that applies to it.
-fn locate(arguments: &RunArgs) -> Result<(Source, Option<ProjectFile>)> {
+fn locate(arguments: &DeployArgs) -> Result<(Source, Option<ProjectFile>)> {
     let standalone = || Source::classify(&arguments.source).map(|source| (source, None));
     // Anything else is an image, or an error that `classify` reports.
     let Some(path) = Path::new(&arguments.source).canonicalize().ok().filter(|_| !arguments.no_project)

@@ -1,4 +1,4 @@
-//! Sends the requests of `coracle run`.
+//! Sends the requests of `coracle deploy`.
 
 use anyhow::{Context as _, Result};
 use coracle_apps_api::{Application, reason};

@@ -1,4 +1,4 @@
-//! `coracle run`: deploys code and settings through the applications API and reports the outcome.
+//! `coracle deploy`: deploys code and settings through the applications API and reports the outcome.
 //!
 //! `plan` combines the flags with `coracle.toml`, `source` builds the request body, and `deployer` sends it.
 
@@ -18,18 +18,18 @@ use self::plan::Plan;
 use super::connection::Connection;
 use super::shutdown_signal;
 use super::target::Target;
-use crate::cli::{DryRun, Output, RunArgs};
+use crate::cli::{DeployArgs, DryRun, Output};
 use crate::terminal;
 
-pub(super) async fn run(arguments: RunArgs) -> Result<()> {
+pub(super) async fn run(arguments: DeployArgs) -> Result<()> {
     ensure!(!arguments.watch || arguments.dry_run == DryRun::None, "--watch cannot be used with --dry-run");
     let plan = Plan::read(&arguments)?;
     if arguments.dry_run == DryRun::Client {
         return print_app(&plan, arguments.output).await;
     }
     let target = Target::resolve(&arguments.cluster)?;
-    let namespace = target.announce("run").await?.default_namespace().to_owned();
-    let connection = Connection::new(target.config().await?, "run")?;
+    let namespace = target.announce("deploy").await?.default_namespace().to_owned();
+    let connection = Connection::new(target.config().await?, "deploy")?;
     let deployer = Deployer::new(&connection, &namespace, plan).await?;
     if !arguments.watch {
         return deployer.deploy_once().await;
@@ -41,7 +41,12 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
 }
 
 /// Redeploys whenever the source changes, and starts over whenever `coracle.toml` does.
-async fn watch(arguments: &RunArgs, connection: &Connection, namespace: &str, first: Deployer) -> Result<()> {
+async fn watch(
+    arguments: &DeployArgs,
+    connection: &Connection,
+    namespace: &str,
+    first: Deployer,
+) -> Result<()> {
     let Some(path) = first.plan.project_file.clone() else { return first.watch().await };
     let mut file = Sources::read(std::slice::from_ref(&path));
     let mut current: Result<Deployer> = Ok(first);

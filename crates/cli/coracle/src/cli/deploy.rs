@@ -1,4 +1,4 @@
-//! `coracle run`, and the `--timeout` flag that `coracle app` shares with it.
+//! `coracle deploy`, and the `--timeout` flag that `coracle app` shares with it.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use clap::{Args, ValueEnum};
 use super::nodes::parse_duration;
 use super::settings::SettingArgs;
 
-/// `coracle run`.
+/// `coracle deploy`.
 #[derive(Debug, Clone, Args)]
-pub struct RunArgs {
+pub struct DeployArgs {
     /// Project directory, directory of static files, .wasm file, spin.toml, or image name.
     #[arg(value_name = "DIR|FILE|IMAGE", default_value = ".")]
     pub source: String,

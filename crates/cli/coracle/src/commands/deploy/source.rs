@@ -1,4 +1,4 @@
-//! What the argument of `coracle run` refers to, and the request body that deploys it.
+//! What the argument of `coracle deploy` refers to, and the request body that deploys it.
 //!
 //! Anything that exists on disk or could be a mistyped path is never taken for an image.
 

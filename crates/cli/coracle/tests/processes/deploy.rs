@@ -1,4 +1,4 @@
-//! Tests of `coracle run` and of the applications API with curl, as in `docs/guides/applications/rest-api.md`.
+//! Tests of `coracle deploy` and of the applications API with curl, as in `docs/guides/applications/rest-api.md`.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -24,8 +24,8 @@ fn serves_file_and_redeploys_on_change() {
     let file = dir.path().join("My_App.wasm");
     std::fs::write(&file, HELLO).unwrap();
     let path = file.to_str().unwrap();
-    assert!(failure(&data, &["run", path]).contains("hint: start a cluster"));
-    let printed = output(&data, &["run", path, "--dry-run=client", "-o", "yaml"]);
+    assert!(failure(&data, &["deploy", path]).contains("hint: start a cluster"));
+    let printed = output(&data, &["deploy", path, "--dry-run=client", "-o", "yaml"]);
     assert!(
         printed.contains("kind: App\n") && printed.contains(" coracle.local/default/my-app@sha256:"),
         "{printed}"
@@ -38,7 +38,7 @@ fn serves_file_and_redeploys_on_change() {
             .unwrap();
     };
     write_settings("hello.localhost");
-    let mut watching = Process::spawn_piped(&mut coracle(&data, &["run", path, "--watch"]));
+    let mut watching = Process::spawn_piped(&mut coracle(&data, &["deploy", path, "--watch"]));
     let mut lines = BufReader::new(watching.child.stdout.take().unwrap()).lines();
     let mut next_answer = |host: &str| {
         let line = lines.next().unwrap().unwrap();
@@ -60,7 +60,7 @@ fn serves_file_and_redeploys_on_change() {
     for (namespace, host) in
         [("default", "//twin.localhost:"), ("kube-public", "//twin.kube-public.localhost:")]
     {
-        let printed = output(&data, &["run", path, "--no-project", "--name=twin", "-n", namespace]);
+        let printed = output(&data, &["deploy", path, "--no-project", "--name=twin", "-n", namespace]);
         let url = printed.split_whitespace().find(|word| word.starts_with("http:")).unwrap();
         assert!(url.contains(host) && curl(&program, url).starts_with("Hello from twin-"), "{printed}");
     }
@@ -74,7 +74,7 @@ fn reports_module_that_cannot_serve() {
     let _cluster = Process::start(&mut local_cluster(&data, &[]));
     let path = file.to_str().unwrap();
     std::fs::write(&file, HELLO).unwrap();
-    output(&data, &["run", path]);
+    output(&data, &["deploy", path]);
     for (content, flags, expected) in [
         (&b"text"[..], &[][..], "is not a WebAssembly module"),
         (HELLO, &["--host", "Not A Host"], "invalid --host"),
@@ -88,7 +88,7 @@ fn reports_module_that_cannot_serve() {
         (HELLO, &["--unset", "hots"], r#"invalid --unset "hots""#),
     ] {
         std::fs::write(&file, content).unwrap();
-        let messages = failure(&data, &[&["run", path], flags].concat());
+        let messages = failure(&data, &[&["deploy", path], flags].concat());
         assert!(messages.contains(expected) && !messages.contains("kube_client"), "{messages}");
     }
 }
@@ -96,7 +96,8 @@ fn reports_module_that_cannot_serve() {
 #[test]
 fn changes_settings_that_kubectl_has_written() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    let run = |rest: &str| cluster.run(&format!("coracle run coracle.local/samples/hello --name web {rest}"));
+    let run =
+        |rest: &str| cluster.run(&format!("coracle deploy coracle.local/samples/hello --name web {rest}"));
     run(
         "-e OLD=1 --memory 64Mi --issuer cluster --schedule '0 3 1 1 * /' --dry-run=client | kubectl apply -f -",
     );
