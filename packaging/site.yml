@@ -90,6 +90,7 @@ nav:
       - Configuration file: operations/configuration-file.md
       - Node configuration: operations/node-configuration.md
       - Workload isolation: operations/workload-isolation.md
+      - Run in production: operations/production.md
       - High availability: operations/high-availability.md
       - Replace a server: operations/replace-a-server.md
       - Quorum loss: operations/quorum-loss.md
@@ -120,6 +121,7 @@ nav:
       - Threat model: concepts/threat-model.md
   - Reference:
       - CLI: reference/cli.md
+      - REST API: reference/rest-api.md
       - coracle.toml: reference/coracle-toml.md
       - App and Release: reference/apps.md
       - Cluster selection: reference/cluster-selection.md

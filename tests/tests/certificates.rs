@@ -165,6 +165,7 @@ impl Fixture {
                 email: Some("ann@example.com".into()),
                 ca_pem: std::fs::read_to_string(ca_file)?,
                 dns_webhook: Some(webhook),
+                domain: None,
             })
             .await?;
         // This Ingress keeps the gateway's ports open, since Pebble needs their numbers.

@@ -312,7 +312,7 @@ impl Apps {
             routing.gateway.is_none() && (caches.has_dormant_gateway() || caches.gateway().is_some());
         let hosts = plan::candidate_hosts(app, &routing);
         routing.ingresses = caches.overlapping_ingresses(&hosts);
-        if app.spec.issuer.is_some() {
+        if plan::issuer(app, &routing).is_some() {
             let secrets = hosts.iter().map(|host| plan::certificate_secret(app, host));
             routing.certificates =
                 secrets.filter_map(|name| caches.certificates.get(key.namespace(), &name)).collect();

@@ -2,10 +2,11 @@
 //!
 //! [`terminal`] prints errors, hints and progress, and [`logs`] sets up logging. [`lifecycle`] runs components until a
 //! signal arrives, and [`listener`] serves HTTP. [`security`] defines the API server's flags, and [`yaml`] parses
-//! users' files.
+//! users' files. [`kubeconfig`] edits the user's kubeconfig.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod kubeconfig;
 pub mod lifecycle;
 pub mod listener;
 pub mod logs;

@@ -16,11 +16,13 @@ use coracle_bootstrap::renewal::CertRenewer;
 use coracle_client::{ApiServers, ClientMetrics, ClientOptions, ObjectKey, await_condition, user_agent};
 use coracle_containers::host_container::HostCommandRunner;
 use coracle_cri_server::Isolation;
+use coracle_gateway::LocalApiServer;
 use coracle_hint::{Message, WithHint as _};
 use coracle_host_commands::HostCommands;
 use coracle_images::local::{open_ephemeral_images, open_node_images, puller};
 use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, ImagePulls, NodeInformers, Settings};
 use coracle_metrics::{Component, Registry};
+use coracle_objects::pod::health::PodHealth;
 use coracle_objects::well_known::CERTIFICATE_ISSUER;
 use coracle_pki::{TrustBundle, tls};
 use coracle_pod_network::NodePortStates;
@@ -29,7 +31,6 @@ use coracle_server::test_controls::{ClusterFiles, NodePower, NodePowerStates, Sn
 use coracle_server::{Progress, RegistryConfig, Server, ServerConfig};
 use coracle_util::clock::Clock;
 use coracle_util::datadir::{DataDir, create_private_dir};
-use coracle_util::host::host_name;
 use coracle_util::proxy_url::ProxyUrl;
 use coracle_util::supervised::Supervised;
 use coracle_util::tasks::{Tasks, stop_deadline};
@@ -45,7 +46,7 @@ use crate::host_proxy;
 use crate::kwok::KwokNodes;
 use crate::nodes::{RealNode, run_fake, run_real};
 use crate::simulated_services::SimulatedServiceTracker;
-use crate::{simulated_ingress, standard_class};
+use crate::{node_name, simulated_ingress, standard_class};
 
 /// Maximum number of fake nodes starting concurrently. More would only queue in the API server and use
 /// memory.
@@ -61,6 +62,9 @@ pub struct Cluster {
     servers: Vec<Server>,
     nodes: Tasks,
     nodes_stop: CancellationToken,
+    node_names: Vec<String>,
+    /// Empty in an ephemeral cluster, whose nodes can be restarted.
+    kubelets: Vec<coracle_kubelet::Handle>,
     power_states: NodePowerStates,
     clock: Clock,
     /// Node port states of the first node, from its initial start.
@@ -88,7 +92,7 @@ impl Cluster {
         Box::pin(Self::start_inner(config, progress))
     }
 
-    async fn start_inner(config: ClusterConfig, progress: Progress) -> Result<Self> {
+    async fn start_inner(mut config: ClusterConfig, progress: Progress) -> Result<Self> {
         config.check_host_commands()?;
         // Warm up the engine while the servers start. Any failure surfaces when the first node starts.
         let _engine = (config.agents > 0 && !config.safe_mode && config.isolation == Isolation::InProcess)
@@ -129,8 +133,13 @@ impl Cluster {
         // Boxed, since callers would otherwise exceed the compiler's limit on the nesting of futures.
         let servers = Box::pin(start_servers(&config, &dir, controls, progress)).await?;
         let settings = node_settings(&config, dir.path(), images.store());
+        let api_server = servers.first().and_then(|server| {
+            Some(LocalApiServer { host: server.api_host()?.to_owned(), address: server.local_address() })
+        });
         let mut cluster = Self {
             servers,
+            node_names: Vec::new(),
+            kubelets: Vec::new(),
             nodes: Tasks::default(),
             nodes_stop: CancellationToken::new(),
             power_states,
@@ -143,14 +152,14 @@ impl Cluster {
             node_ip: config.node_ip,
             settings,
             isolation: config.isolation.clone(),
-            gateway: config.gateway.clone(),
+            gateway: coracle_gateway::Settings { api_server, ..config.gateway.clone() },
             telemetry: config.telemetry.clone(),
             dir,
         };
         if config.safe_mode {
             return Ok(cluster);
         }
-        match Box::pin(cluster.bring_up(&config, progress)).await {
+        match Box::pin(cluster.bring_up(&mut config, progress)).await {
             Ok(()) => Ok(cluster),
             Err(error) => {
                 cluster.stop().await;
@@ -195,6 +204,24 @@ impl Cluster {
     #[must_use]
     pub fn data_dir(&self) -> &Path {
         self.dir.path()
+    }
+
+    /// The names of the real nodes.
+    #[must_use]
+    pub fn node_names(&self) -> &[String] {
+        &self.node_names
+    }
+
+    /// Returns a function that lists the pods of a persistent cluster's nodes, or `None` until all are known.
+    pub fn pod_lister(&self) -> impl Fn() -> Option<Vec<PodHealth>> + Send + Sync + use<> {
+        let kubelets = self.kubelets.clone();
+        move || {
+            let mut pods = Vec::new();
+            for kubelet in &kubelets {
+                pods.extend(kubelet.pods()?);
+            }
+            Some(pods)
+        }
     }
 
     /// Address of the `index`-th node, counted from 0.
@@ -251,7 +278,10 @@ impl Cluster {
         drop(self.dir);
     }
 
-    async fn bring_up(&mut self, config: &ClusterConfig, progress: Progress) -> Result<()> {
+    async fn bring_up(&mut self, config: &mut ClusterConfig, progress: Progress) -> Result<()> {
+        if !config.ephemeral && config.agents > 0 {
+            config.first_node_name = node_name::load_or_save(config, self.dir.path(), self.server()).await?;
+        }
         config.check_pod_range(self.server().address_ranges())?;
         let rules = &self.settings.image_rules;
         let table = &config.overrides.simulated_services;
@@ -393,6 +423,7 @@ impl Cluster {
         renewals: &mut CertRenewer,
     ) -> Result<NodePower> {
         let node_name = cluster.node_name(index);
+        self.node_names.push(node_name.clone());
         let node_ip = IpAddr::V4(self.node_ip(index));
         let mut settings = self.settings.clone();
         if let Some(spec) = cluster.nodes.get(index as usize) {
@@ -454,6 +485,9 @@ impl Cluster {
             shutdown_grace: self.settings.shutdown_grace,
         };
         let started = (node.start)().await?;
+        if !cluster.ephemeral {
+            self.kubelets.push(started.kubelet());
+        }
         self.node_ports = self.node_ports.take().or_else(|| started.node_port_states());
         let lifecycle = (self.clock.clone(), self.nodes_stop.clone());
         self.nodes.spawn("node", run_real(started, node, power.clone(), lifecycle));
@@ -532,18 +566,21 @@ async fn start_servers(
     controls: Option<TestControls>,
     progress: Progress,
 ) -> Result<Vec<Server>> {
-    let peers = PeerAddress { listen: SocketAddr::new(config.bind, 0), advertise: config.bind };
+    let peers = PeerAddress {
+        listen: SocketAddr::new(config.bind, 0),
+        advertise: config.advertise.unwrap_or(config.bind),
+    };
     let server = |index: u16, peering: Peering| ServerConfig {
         dir: server_dir(dir.path(), index),
         images_dir: dir.path().join("images"),
         ephemeral: config.ephemeral,
         listen: SocketAddr::new(config.bind, if index == 0 { config.port } else { 0 }),
-        advertise: None,
+        advertise: config.advertise,
         controllers: !config.safe_mode,
         datastore: config.datastore.clone(),
-        name: if index == 0 { host_name() } else { format!("{}-{}", host_name(), index + 1) },
+        name: if index == 0 { config.name.clone() } else { format!("{}-{}", config.name, index + 1) },
         peering,
-        recovery: Recovery::JoinTargetOnly,
+        recovery: if config.servers <= 1 { config.recovery } else { Recovery::JoinTargetOnly },
         etcd_listen: None,
         quota_bytes: 0,
         security: config.security.clone(),
@@ -565,7 +602,7 @@ async fn start_servers(
         registry: RegistryConfig { port: config.registry.port.filter(|_| index == 0), ..config.registry },
     };
     if config.servers <= 1 {
-        return Ok(vec![Server::start(server(0, Peering::Standalone), progress).await?]);
+        return Ok(vec![Server::start(server(0, config.peering.clone()), progress).await?]);
     }
     let mut existing = Vec::new();
     for index in 0..config.servers {

@@ -11,7 +11,9 @@ use coracle_kubelet::plan::eviction;
 use coracle_kubelet::{FakeSpec, Settings};
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::SecurityConfig;
+use coracle_server::membership::{Peering, Recovery};
 use coracle_server::{ConsoleConfig, Datastore, Overrides, RegistryConfig};
+use coracle_util::host::host_name;
 use ipnet::Ipv4Net;
 
 use crate::node_spec::NodeSpec;
@@ -27,6 +29,16 @@ pub struct ClusterConfig {
     pub safe_mode: bool,
     /// Address of the API server.
     pub bind: IpAddr,
+    /// Where other machines reach the API server; `None` is `bind`.
+    pub advertise: Option<IpAddr>,
+    /// The name of the first server.
+    pub name: String,
+    /// How a single server peers with those of other processes.
+    pub peering: Peering,
+    /// How a single server recovers from the loss of its store or of other servers.
+    pub recovery: Recovery,
+    /// The name of the first agent, in place of `node-1`. The cluster sets it when it joins another server.
+    pub first_node_name: Option<String>,
     /// The API server port; 0 chooses one.
     pub port: u16,
     /// Number of servers, each with its API server and its copy of the state.
@@ -95,6 +107,11 @@ impl Default for ClusterConfig {
             ephemeral: false,
             safe_mode: false,
             bind: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            advertise: None,
+            name: host_name(),
+            peering: Peering::Standalone,
+            recovery: Recovery::Rejoin,
+            first_node_name: None,
             port: 6443,
             servers: 1,
             agents: 1,
@@ -168,7 +185,12 @@ impl ClusterConfig {
     /// The name of the `index`-th agent, counted from 0.
     #[must_use]
     pub fn node_name(&self, index: u32) -> String {
-        self.nodes.get(index as usize).map_or_else(|| format!("node-{}", index + 1), |node| node.name.clone())
+        match (self.nodes.get(index as usize), &self.first_node_name) {
+            (Some(node), _) => node.name.clone(),
+            (None, Some(first)) if index == 0 => first.clone(),
+            (None, Some(first)) => format!("{first}-{}", index + 1),
+            (None, None) => format!("node-{}", index + 1),
+        }
     }
 
     /// Defaults for an ephemeral cluster. Image GC and disk eviction are off: CI disks are often nearly full,

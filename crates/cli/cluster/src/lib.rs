@@ -11,6 +11,7 @@ mod config;
 mod host_proxy;
 mod kwok;
 mod loopback;
+mod node_name;
 mod node_spec;
 mod nodes;
 mod port_mapping;

@@ -8,7 +8,7 @@ use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, ServerConfig,
     SignatureScheme,
@@ -184,6 +184,31 @@ pub(crate) fn server_with_verifier(
     let mut config = builder.with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
+}
+
+/// The ALPN protocol of ACME's TLS-ALPN-01 challenge (RFC 8737).
+const ACME_ALPN: &[u8] = b"acme-tls/1";
+
+/// Whether a handshake is an ACME server's validation of a TLS-ALPN-01 challenge.
+#[must_use]
+pub fn is_acme_validation(hello: &ClientHello<'_>) -> bool {
+    hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME_ALPN))
+}
+
+/// A server configuration that responds to a TLS-ALPN-01 challenge; `None` if the certificate or key is invalid.
+#[must_use]
+pub fn acme_challenge_server(cert_pem: &[u8], key_pem: &[u8]) -> Option<ServerConfig> {
+    let certificate = CertificateDer::from_pem_slice(cert_pem).ok()?;
+    let key = PrivateKeyDer::from_pem_slice(key_pem).ok()?;
+    let key = provider().key_provider.load_private_key(key).ok()?;
+    // The key is not checked against the certificate, whose critical ACME extension rustls cannot parse.
+    let certified = SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key));
+
+    let builder =
+        ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().ok()?;
+    let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(certified));
+    config.alpn_protocols = vec![ACME_ALPN.to_vec()];
+    Some(config)
 }
 
 /// A server configuration for peers, which requires a client certificate issued by `client_ca_pem`. No ALPN.

@@ -73,6 +73,7 @@ pub use crate::certificates::Signer;
 pub use crate::certificates::plan::SigningParams;
 use crate::cronjob::metrics::CronJobMetrics;
 pub use crate::issuer::AcmeConfig;
+pub use crate::issuer::domain::{API_NAMESPACE, API_SECRET, Domain, InvalidDomain};
 pub use crate::issuer::plan::account_secret_name;
 use crate::job::metrics::JobMetrics;
 use crate::manager::Manager;

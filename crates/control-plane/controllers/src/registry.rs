@@ -41,7 +41,10 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     (garbagecollector::NAME, start_garbage_collector),
     (gatewayapi::NAME, start_gateway_controllers),
     (horizontalpodautoscaler::NAME, |m| m.start(horizontalpodautoscaler::driver(&m.client, &m.informers))),
-    (ingress::CLASS_CONTROLLER_NAME, |m| m.start(ingress::class_driver(&m.client, &m.informers))),
+    (ingress::CLASS_CONTROLLER_NAME, |m| {
+        let domain = m.config.acme.as_ref().and_then(|acme| acme.domain.clone());
+        m.start(ingress::class_driver(&m.client, &m.informers, domain))
+    }),
     (job::NAME, start_jobs),
     (clustertrustbundle::NAME, |m| {
         m.start(clustertrustbundle::driver(&m.client, &m.informers, &m.config.root_ca_pem))

@@ -716,7 +716,7 @@ async fn ingress_classes() {
         (Put("ingressclasses", named("any")), &["coracle"]),
         (Delete("ingressclasses", named("any")), &["coracle"]),
     ];
-    assert_enqueues(ingress::class_driver, &[], steps).await;
+    assert_enqueues(|client, informers| ingress::class_driver(client, informers, None), &[], steps).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use coracle_apiserver::config::{
     Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, ServiceRanges, TOKEN_ISSUER,
 };
 use coracle_backup_service::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
-use coracle_controllers::TokenSigner;
+use coracle_controllers::{AcmeConfig, TokenSigner};
 use coracle_key_rotation::ca_rotation::{CaRotationApi, Servers};
 use coracle_key_rotation::encryption;
 use coracle_key_rotation::encryption::{KeyManager, RetiredKeyGuard};
@@ -21,6 +21,7 @@ use coracle_remote_compile::Compiler;
 use coracle_uplink::Hub;
 
 use crate::address_ranges::{self, AddressRangesApi};
+use crate::api_host::ApiHost;
 use crate::apps::AppsMount;
 use crate::backup;
 use crate::config::ServerConfig;
@@ -28,6 +29,7 @@ use crate::console::Console;
 use crate::controllers::legacy_token_signer;
 use crate::membership::{FABRIC_CLAIMS_PREFIX, MemberIdentity, MembershipApi, claim_fabric_ip};
 use crate::policies::Policies;
+use crate::server_discovery::ServerDiscoveryApi;
 use crate::status::ServerStatus;
 use crate::store::Store;
 
@@ -37,6 +39,7 @@ pub(crate) struct ApiServerParts {
     pub(crate) ranges: AddressRanges,
     pub(crate) token_signer: TokenSigner,
     pub(crate) console: Option<Arc<Console>>,
+    pub(crate) api_host: Option<Arc<ApiHost>>,
     pub(crate) membership_api: Option<Arc<MembershipApi>>,
     pub(crate) expired_certs: Arc<ExpiredCertApi>,
     pub(crate) key_values: Arc<KeyValueApi>,
@@ -78,6 +81,10 @@ pub(crate) async fn build_api_server(
         api_config(config, fabric_ip, service_ranges, store, membership_api.clone(), membership)?;
     api.extensions.push(Arc::new(AddressRangesApi(ranges)));
     api.extensions.push(expired_certs.clone());
+    let api_host = config.acme.as_ref().and_then(AcmeConfig::api_host);
+    api.extensions.push(Arc::new(ServerDiscoveryApi { kv: store.kv(), api_host: api_host.clone() }));
+    let api_host = api_host.map(|name| ApiHost::new(name, config.security.tls()));
+    api.tls_selector = api_host.clone().map(ApiHost::selector);
     if !config.ephemeral {
         let signer = &api.token_signer;
         let verifier = &api.token_verifier;
@@ -124,6 +131,7 @@ pub(crate) async fn build_api_server(
         ranges,
         token_signer,
         console,
+        api_host,
         membership_api,
         expired_certs,
         key_values,
@@ -166,6 +174,7 @@ fn api_config(
     let mut api = coracle_apiserver::Config {
         listen: config.listen,
         tls: Arc::new(tls),
+        tls_selector: None,
         ca_pem: pki.ca_pem().to_owned(),
         token_signer: pki.token_signer(TOKEN_ISSUER)?,
         token_verifier: pki.token_verifier(TOKEN_ISSUER)?,

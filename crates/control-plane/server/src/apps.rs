@@ -1,6 +1,6 @@
 //! The applications API, mounted in the API server: the same port, the same credentials, the same roles.
 
-use std::net::IpAddr;
+use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -25,7 +25,7 @@ impl Mount for AppsMount {
     }
 
     fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
-        async move { self.0.handle(&Api(access), request).await }.boxed()
+        self.0.handle(Arc::new(Api(access.share())), request)
     }
 
     fn unauthorized(&self) -> Response<Body> {
@@ -33,9 +33,9 @@ impl Mount for AppsMount {
     }
 }
 
-struct Api<'a>(&'a dyn Access);
+struct Api(Arc<dyn Access>);
 
-impl ApiServer for Api<'_> {
+impl ApiServer for Api {
     fn user(&self) -> &UserInfo {
         self.0.user()
     }
@@ -61,6 +61,10 @@ impl ApiServer for Api<'_> {
         self.0.handler()
     }
 
+    fn authorized_handler(&self) -> Handler {
+        self.0.authorized_handler()
+    }
+
     fn validate(&self, module: Bytes) -> BoxFuture<'_, Result<(), Status>> {
         let to_status = |error| match error {
             ValidationError::Invalid(problem) => {
@@ -73,10 +77,6 @@ impl ApiServer for Api<'_> {
 
     fn describe(&self, module: &coracle_images::ModuleInfo) -> serde_json::Value {
         coracle_wasi::describe(module)
-    }
-
-    fn client_address(&self) -> Option<IpAddr> {
-        self.0.client_address()
     }
 
     fn stopping(&self) -> CancellationToken {

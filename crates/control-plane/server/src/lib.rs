@@ -8,6 +8,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address_ranges;
+mod api_host;
 mod apiserver;
 mod apps;
 pub mod backup;
@@ -28,6 +29,7 @@ mod progress;
 mod registry;
 mod security;
 mod server;
+mod server_discovery;
 mod status;
 mod store;
 pub mod test_controls;

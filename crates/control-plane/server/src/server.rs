@@ -27,6 +27,7 @@ use futures::future::{BoxFuture, LocalBoxFuture};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::api_host::ApiHost;
 use crate::apiserver::{ApiServerParts, build_api_server};
 use crate::backup;
 use crate::client_metrics::ServerClientMetrics;
@@ -50,6 +51,7 @@ const NO_GROUPS: [&str; 0] = [];
 pub struct Server {
     membership_api: Option<Arc<MembershipApi>>,
     console: Option<Arc<Console>>,
+    api_host: Option<Arc<ApiHost>>,
     etcd_url: Option<String>,
     api: coracle_apiserver::Handle,
     pki: Arc<Pki>,
@@ -105,6 +107,7 @@ impl Server {
             ranges,
             token_signer,
             console,
+            api_host,
             membership_api,
             expired_certs,
             key_values,
@@ -169,9 +172,13 @@ impl Server {
         expired_certs.set_client(&watcher);
         let informers = Informers::new((*watcher).clone(), stop.clone());
         tasks.spawn("key-value stores", key_values.run((*watcher).clone(), informers.clone(), stop.clone()));
+        if let Some(host) = api_host.clone() {
+            tasks.spawn("API host certificate", host.run(informers.clone(), stop.clone()));
+        }
         let mut server = Self {
             membership_api,
             console,
+            api_host,
             etcd_url,
             api,
             pki,
@@ -258,10 +265,36 @@ impl Server {
         self.client(admin(), &user_agent("up"))
     }
 
-    /// The console's URL for a local browser, if the console is enabled.
+    /// The console's URL, if it is enabled: at the API host, or else for a local browser.
     #[must_use]
     pub fn console_url(&self) -> Option<String> {
-        self.console.as_ref().map(|_| crate::console::url(reachable(self.api.local_addr())))
+        self.console.as_ref()?;
+        Some(match self.api_host() {
+            Some(host) => format!("https://{host}/ui/"),
+            None => crate::console::url(self.local_address()),
+        })
+    }
+
+    /// The public host of the API and the console, if the cluster has a domain.
+    #[must_use]
+    pub fn api_host(&self) -> Option<&str> {
+        self.api_host.as_ref().map(|host| host.name.as_str())
+    }
+
+    /// Waits until this server has a certificate for the API host. Returns immediately without a domain.
+    pub fn api_host_certified(&self) -> BoxFuture<'static, ()> {
+        let host = self.api_host.clone();
+        Box::pin(async move {
+            if let Some(host) = host {
+                host.certified().await;
+            }
+        })
+    }
+
+    /// The address at which clients on this machine reach the API server.
+    #[must_use]
+    pub fn local_address(&self) -> SocketAddr {
+        reachable(self.api.local_addr())
     }
 
     /// The console line printed at startup. It includes a one-time sign-in code only if stdout is a terminal,

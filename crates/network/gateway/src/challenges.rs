@@ -6,18 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_objects::object;
+use coracle_pki::tls;
 use coracle_routing::gateway::challenges;
-use coracle_routing::gateway::challenges::ALPN;
 use coracle_routing::gateway::copies::{CERTIFICATE, PRIVATE_KEY};
 use k8s_openapi::api::core::v1::Secret;
 use parking_lot::RwLock;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ClientHello;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-
-use crate::certificates::provider;
 
 /// Pending challenges, keyed by Secret name.
 #[derive(Debug, Default)]
@@ -52,21 +47,12 @@ impl Challenges {
         hello: &ClientHello<'_>,
         server_name: &str,
     ) -> Option<ServerConfig> {
-        hello.alpn()?.find(|protocol| *protocol == ALPN)?;
+        if !tls::is_acme_validation(hello) {
+            return None;
+        }
         let secret = self.get(server_name)?;
         let pem = |key| Some(&secret.data.as_ref()?.get(key)?.0);
-        let certificate = CertificateDer::from_pem_slice(pem(CERTIFICATE)?).ok()?;
-        let key = provider()
-            .key_provider
-            .load_private_key(PrivateKeyDer::from_pem_slice(pem(PRIVATE_KEY)?).ok()?)
-            .ok()?;
-        // The key is not checked against the certificate, whose critical ACME extension rustls cannot parse.
-        let certified = SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key));
-        let builder =
-            ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().ok()?;
-        let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(certified));
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        Some(config)
+        tls::acme_challenge_server(pem(CERTIFICATE)?, pem(PRIVATE_KEY)?)
     }
 
     fn get(&self, host: &str) -> Option<Arc<Secret>> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 pub(crate) use coracle_util::io::BoxIo;
+use coracle_util::io::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Vectored writes up to this total are copied into one buffer, which is cheaper than `writev`.
@@ -52,10 +53,10 @@ pub(crate) fn rewind(io: BoxIo, unread: Bytes) -> BoxIo {
 
 /// Copies data both ways until both sides finish, one fails, or nothing is transferred for one to two `idle`
 /// periods.
-pub(crate) async fn splice(client: BoxIo, mut endpoint: BoxIo, idle: Duration) {
+pub(crate) async fn splice(client: BoxIo, endpoint: &mut dyn Io, idle: Duration) {
     let has_progress = AtomicBool::new(false);
     let mut client = Observed { io: client, unread: Bytes::new(), observer: &has_progress };
-    let mut copy = std::pin::pin!(tokio::io::copy_bidirectional(&mut client, &mut endpoint));
+    let mut copy = std::pin::pin!(tokio::io::copy_bidirectional(&mut client, endpoint));
     while tokio::time::timeout(idle, &mut copy).await.is_err() && has_progress.swap(false, Ordering::Relaxed)
     {
     }

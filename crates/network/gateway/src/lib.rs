@@ -15,11 +15,12 @@
 //! | rule matching and filters | `routing` |
 //! | rate limits and password checks | `access` |
 //! | endpoints and connections to them | `upstream` |
-//! | metrics, access log, spans | `telemetry` |
-//! | shared by all layers | `body`, `certificates`, `challenges`, `io`, `network`, `refusal`, `settings` |
+//! | metrics, traffic history, access log, spans | `telemetry` |
+//! | shared by all layers | `api_host`, `body`, `certificates`, `challenges`, `io`, `network`, `refusal`, `settings` |
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod access;
+mod api_host;
 mod body;
 mod certificates;
 mod challenges;
@@ -42,6 +43,7 @@ use coracle_metrics::MetricSet as _;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
+pub use crate::api_host::LocalApiServer;
 pub use crate::network::Network;
 pub use crate::refusal::SERVER;
 pub use crate::server::FALLBACK_PORTS;
@@ -99,6 +101,12 @@ impl Service {
         });
         let telemetry = Arc::new(Telemetry::new(&config, access_log.transpose()?));
         Ok(Self { config, clients, telemetry })
+    }
+
+    /// The last hour of requests, for the node API. `None` if the gateway is disabled.
+    #[must_use]
+    pub fn traffic(&self) -> Option<Arc<coracle_traffic::History>> {
+        (!self.config.settings.is_disabled).then(|| Arc::clone(&self.telemetry.traffic.history))
     }
 
     /// Serves until `shutdown`, then drains in-flight requests for up to three seconds.

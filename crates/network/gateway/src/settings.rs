@@ -7,6 +7,7 @@ use coracle_routing::local::LocalPods;
 use ipnet::IpNet;
 use tokio::sync::watch;
 
+use crate::api_host::LocalApiServer;
 use crate::network::Network;
 
 /// The configuration of a gateway.
@@ -47,6 +48,8 @@ pub struct Settings {
     pub expects_proxy_protocol: bool,
     /// Where a line of JSON is appended for each request; `-` is the standard output.
     pub access_log: Option<PathBuf>,
+    /// The server that gets the connections for the API host. With one, ports 80 and 443 are always open.
+    pub api_server: Option<LocalApiServer>,
 }
 
 impl Settings {
@@ -55,6 +58,11 @@ impl Settings {
         let ports = self.http_port.into_iter().chain(self.https_port);
         let ports = ports.filter(|port| *port != 0 && !self.is_disabled);
         ports.map(|port| SocketAddr::new(self.bind_address.unwrap_or(node_ip), port)).collect()
+    }
+
+    /// The server in this process, if `host` is its API host.
+    pub(crate) fn api_server_for(&self, host: &str) -> Option<&LocalApiServer> {
+        self.api_server.as_ref().filter(|server| server.host == host)
     }
 
     pub(crate) fn trusts(&self, peer: IpAddr) -> bool {

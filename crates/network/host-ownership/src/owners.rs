@@ -19,7 +19,7 @@ use std::sync::Arc;
 use coracle_objects::object::annotation;
 use k8s_openapi::api::networking::v1::IngressClass;
 
-use crate::served::is_our_class;
+use crate::served::{api_hosts, is_our_class};
 
 /// On an IngressClass of ours: the namespaces that may use each domain, such as `example.com=a,b; *=c`. The most
 /// specific domain counts, and `*` matches everything else.
@@ -64,6 +64,9 @@ pub enum Denial {
     /// See [`DOMAIN_NAMESPACES`].
     #[error("it is restricted to other namespaces by the IngressClass annotation {DOMAIN_NAMESPACES}")]
     Restricted,
+    /// The name is the API host, or a wildcard certificate would be valid for it.
+    #[error("it is reserved for the cluster's API and console")]
+    Reserved,
     /// Another namespace was first.
     #[error(
         "another namespace uses it; an administrator can allow that with the IngressClass annotation {SHARED_DOMAINS}"
@@ -74,6 +77,8 @@ pub enum Denial {
 /// The owners of all names. The default permits everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostOwners {
+    /// The hosts that belong to the servers.
+    reserved: BTreeSet<String>,
     restricted: BTreeMap<String, BTreeSet<String>>,
     shared: BTreeSet<String>,
     /// The namespace and the Gateway's namespace of each name's first valid claim.
@@ -87,7 +92,7 @@ pub struct HostOwners {
 impl HostOwners {
     /// Grants claims in the order in which they were made.
     pub(crate) fn new(classes: &[Arc<IngressClass>], mut claims: Vec<Claim<'_>>) -> Self {
-        let mut all = Self::default();
+        let mut all = Self { reserved: api_hosts(classes), ..Self::default() };
         for class in classes.iter().filter(|class| is_our_class(class)) {
             let value = |key| annotation(&class.metadata, key).unwrap_or_default();
             all.shared.extend(words(value(SHARED_DOMAINS)));
@@ -116,11 +121,19 @@ impl HostOwners {
         all
     }
 
+    /// Reserves the API host even if no IngressClass names it.
+    pub fn reserve(&mut self, api_host: String) {
+        self.reserved.insert(api_host);
+    }
+
     /// Checks that a name may be served. The empty name stands for all hosts, and is never owned.
     ///
     /// # Errors
     /// [`Denial`].
     pub fn check(&self, name: &str, claimant: Claimant<'_>) -> Result<(), Denial> {
+        if self.reserved.contains(name) {
+            return Err(Denial::Reserved);
+        }
         if !self.is_allowed(name, claimant.namespace) {
             return Err(Denial::Restricted);
         }
@@ -142,6 +155,10 @@ impl HostOwners {
         let claimant = Claimant::namespace(namespace);
         self.check(host, claimant)?;
         let Some(domain) = host.strip_prefix("*.") else { return Ok(()) };
+        let is_covered = |name: &String| name.split_once('.').is_some_and(|(_, parent)| parent == domain);
+        if self.reserved.iter().any(is_covered) {
+            return Err(Denial::Reserved);
+        }
         if self.has_other_certificate(host, namespace) {
             return Err(Denial::Taken);
         }
@@ -198,15 +215,15 @@ fn words(list: &str) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
-    use coracle_objects::gateway::CONTROLLER;
+    use coracle_objects::gateway::{API_HOST, CONTROLLER};
     use serde_json::json;
 
-    use super::Denial::{Restricted, Taken};
+    use super::Denial::{Reserved, Restricted, Taken};
     use super::*;
 
     /// Claims are `namespace:name` or `namespace+gateway:name`, the oldest first.
     fn owners(claims: &str, restricted: &str, shared: &str) -> HostOwners {
-        let metadata = json!({"annotations": {DOMAIN_NAMESPACES: restricted, SHARED_DOMAINS: shared}});
+        let metadata = json!({"annotations": {DOMAIN_NAMESPACES: restricted, SHARED_DOMAINS: shared, API_HOST: "api.r.test"}});
         let class = serde_json::from_value(json!({"metadata": metadata, "spec": {"controller": CONTROLLER}}));
         let claims = (0..).zip(claims.split(' ')).map(|(since, text)| {
             let (claimant, name) = parse(text);
@@ -247,6 +264,15 @@ mod tests {
             let (claimant, name) = parse(claims.rsplit(' ').next().unwrap());
             assert_eq!(owners(claims, restricted, shared).check(name, claimant), expected, "{claims}");
         }
+    }
+
+    #[test]
+    fn no_namespace_gets_the_api_host_or_a_certificate_for_it() {
+        let owners = owners("a:api.r.test a:*.r.test", "api.r.test=a", "*");
+        assert_eq!(owners.check("api.r.test", Claimant::namespace("a")), Err(Reserved));
+        assert_eq!(owners.check_certificate("api.r.test", "a"), Err(Reserved));
+        assert_eq!(owners.check_certificate("*.r.test", "a"), Err(Reserved));
+        assert_eq!(owners.check_certificate("*.w.r.test", "a"), Ok(()));
     }
 
     #[test]

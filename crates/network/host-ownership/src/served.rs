@@ -1,8 +1,9 @@
 //! Which Ingresses, hosts and paths the gateways serve. Only those make claims.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coracle_objects::gateway::{CONTROLLER, SIMULATED, WATCH_WITHOUT_CLASS};
+use coracle_objects::gateway::{API_HOST, CONTROLLER, SIMULATED, WATCH_WITHOUT_CLASS};
 use coracle_objects::object;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressClass};
 
@@ -44,6 +45,14 @@ pub fn all_paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressP
         let paths = rule.http.iter().flat_map(|http| &http.paths);
         paths.map(|path| (rule.host.as_deref().unwrap_or_default(), path))
     })
+}
+
+/// The hosts that belong to the servers, in lower case. Not even a wildcard route serves them.
+pub fn api_hosts(classes: &[Arc<IngressClass>]) -> BTreeSet<String> {
+    let ours = classes.iter().filter(|class| is_our_class(class));
+    ours.filter_map(|class| object::annotation(&class.metadata, API_HOST))
+        .map(str::to_ascii_lowercase)
+        .collect()
 }
 
 /// Whether gateways serve the Ingresses of a class.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
-use coracle_util::fair::{PodSource, Socket};
+use coracle_util::fair::{OriginGuard, Socket};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -53,7 +53,7 @@ pub(crate) enum Io {
     Host(TcpStream),
     /// A pod's connection to an API server on this machine.
     Api {
-        _source: Box<PodSource>,
+        _source: Box<OriginGuard>,
         socket: TcpStream,
     },
     /// A connection from the host network.

@@ -164,12 +164,14 @@ impl Agent {
         let (pod_updates, local_pods) = watch::channel(LocalPods::new());
         let gateway = gateway(&config, &clients, network, telemetry.handle(), local_pods.clone())?;
         telemetry_tasks.spawn("telemetry", telemetry.run(dialer, telemetry_stop.clone()));
+        let traffic = gateway.traffic();
         tasks.spawn("gateway", gateway.run(stop.clone()));
         // A node that shares a server's informers stops with that server.
         let outlives_servers = clients.kubelet_informers.is_none();
         let mut kubelet = coracle_kubelet::Config {
             outlives_servers,
             local_pods: Some(pod_updates),
+            traffic,
             runtime,
             informers: clients.kubelet_informers.or(clients.device_informers),
             clock,
@@ -221,7 +223,9 @@ impl Agent {
         self.kubelet.clone().ready()
     }
 
-    pub(crate) fn kubelet(&self) -> coracle_kubelet::Handle {
+    /// A handle to the node's kubelet.
+    #[must_use]
+    pub fn kubelet(&self) -> coracle_kubelet::Handle {
         self.kubelet.clone()
     }
 

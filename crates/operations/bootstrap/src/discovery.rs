@@ -1,4 +1,4 @@
-//! Discovers the cluster CA from a server and verifies it against the fingerprint in a join token.
+//! Discovers the cluster CA from a server and verifies it against a fingerprint, such as that in a join token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,8 @@ use crate::token::JoinToken;
 
 /// Timeout for fetching the CA from one server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The source of a fingerprint, in errors.
+const TOKEN_PIN: &str = "the join token";
 
 /// Returns the URL and CA of the first server that responds.
 pub(crate) async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String, String)> {
@@ -37,10 +39,26 @@ async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
     let server: Uri = url.parse()?;
     let host = server.host().unwrap_or_default();
     let port = server.port_u16().with_context(|| format!("invalid server URL {url}: missing port"))?;
-    let stream = connect(host, port, token).await?;
-    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    tls::find_pinned_ca(chain, token.ca_fingerprint)
-        .context("the server's certificate chain does not contain the CA pinned by the join token")
+    pinned_ca(host, port, token.ca_fingerprint, TOKEN_PIN).await
+}
+
+/// Returns the CA that a server presents, if it has this fingerprint. Errors name the fingerprint's `source`.
+///
+/// # Errors
+/// If the server is unreachable or belongs to another cluster.
+pub fn pinned_ca<'a>(
+    host: &'a str,
+    port: u16,
+    fingerprint: [u8; 32],
+    source: &'a str,
+) -> BoxFuture<'a, Result<String>> {
+    Box::pin(async move {
+        let stream = connect_pinned(host, port, fingerprint, source).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        tls::find_pinned_ca(chain, fingerprint).with_context(|| {
+            format!("the server's certificate chain does not contain the CA pinned by {source}")
+        })
+    })
 }
 
 /// Opens a TLS connection to a server, verified against the CA that the token pins.
@@ -52,17 +70,22 @@ pub fn connect<'a>(
     port: u16,
     token: &'a JoinToken,
 ) -> BoxFuture<'a, Result<TlsStream<TcpStream>>> {
-    Box::pin(connect_inner(host, port, token))
+    Box::pin(connect_pinned(host, port, token.ca_fingerprint, TOKEN_PIN))
 }
 
-async fn connect_inner(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
+async fn connect_pinned(
+    host: &str,
+    port: u16,
+    fingerprint: [u8; 32],
+    source: &str,
+) -> Result<TlsStream<TcpStream>> {
     let url = format!("https://{host}:{port}").parse().context("invalid server address")?;
     let stream = coracle_dialer::connect(url, coracle_dialer::DEAD_PEER_TIMEOUT)
         .await
         .context("failed to connect to the server")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_fingerprint)?));
+    let connector = TlsConnector::from(Arc::new(tls::pinned_client(fingerprint)?));
     let name = ServerName::try_from(host.to_owned()).context("invalid server host name")?;
     let connected = connector.connect(name, stream).await;
-    connected.context("failed to verify the server against the CA pinned by the join token")
+    connected.with_context(|| format!("failed to verify the server against the CA pinned by {source}"))
 }

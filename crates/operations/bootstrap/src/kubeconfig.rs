@@ -79,14 +79,20 @@ impl CurrentContext {
         self.user.token.as_ref().map_or("", |token| token.expose_secret())
     }
 
-    /// Builds a TLS configuration with the cluster CA and the user's client certificate. Fails if there is no
-    /// CA, or the user has neither a certificate nor a token.
+    /// Builds a TLS configuration with the user's client certificate. It trusts the cluster CA, or else the system's CAs.
+    /// Fails if the user has neither a certificate nor a token.
     pub fn tls(&self) -> Result<rustls::ClientConfig, Error> {
         let identity = self.credential()?;
         if identity.is_none() && self.token().is_empty() {
             return Err(Error::NoCredentials);
         }
-        Ok(tls::client(identity.as_ref(), &self.ca_pem()?)?)
+        match self.ca_pem() {
+            Err(Error::NoCa) => {
+                let identity = identity.as_ref().map(tls::Identity::new).transpose()?;
+                Ok(tls::public_client(identity.as_ref())?)
+            }
+            ca_pem => Ok(tls::client(identity.as_ref(), &ca_pem?)?),
+        }
     }
 
     /// Returns the user's client certificate and key, if both are set.

@@ -8,7 +8,7 @@ use crate::kubeconfig::CurrentContext;
 /// Points `puller` at the registry of the context's cluster and returns the user's credentials.
 ///
 /// # Errors
-/// If the context lacks a CA or credentials.
+/// If the context lacks credentials.
 pub fn use_cluster_registry(puller: &Puller, context: &CurrentContext) -> Result<Credentials> {
     let (ClusterRegistry { url, tls }, credentials) =
         registry_of(context).context("failed to load cluster registry credentials from the kubeconfig")?;
@@ -19,7 +19,7 @@ pub fn use_cluster_registry(puller: &Puller, context: &CurrentContext) -> Result
 /// Returns the cluster registry's endpoint and the user's credentials.
 ///
 /// # Errors
-/// If the context lacks a CA or credentials.
+/// If the context lacks credentials.
 pub fn registry_of(
     context: &CurrentContext,
 ) -> Result<(ClusterRegistry, Credentials), crate::kubeconfig::Error> {

@@ -1,6 +1,7 @@
 //! An agent's list of API servers, persisted in its directory and updated from the `default/kubernetes`
-//! EndpointSlice.
+//! EndpointSlice. Users, who may not read that, get the servers from [`PATH`].
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -10,12 +11,25 @@ use coracle_util::datadir::create_private_dir;
 use coracle_util::durable;
 use futures::future::BoxFuture;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+/// The path at which any authenticated user can get the [`ServerDiscovery`].
+pub const PATH: &str = "/coracle/v1/discovery";
 /// One URL per line, most recently used first.
 pub(crate) const FILE: &str = "servers";
 /// Selects the EndpointSlices of the `kubernetes` Service.
 const SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
+
+/// How clients can reach a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServerDiscovery {
+    /// The API addresses of the live servers.
+    pub servers: Vec<SocketAddr>,
+    /// The public host of the API, if the cluster has a domain.
+    pub api_host: Option<String>,
+}
 
 /// Returns the API servers at `urls` plus those saved in `dir`.
 ///

@@ -32,7 +32,7 @@ mod transfer;
 mod wire;
 
 pub use launcher::{Launch, launch};
-pub use reconciler::{NodeHealth, QuorumCheck, watch_node_upgrades, watch_server_upgrades};
+pub use reconciler::{NodeHealth, PodLister, QuorumCheck, watch_node_upgrades, watch_server_upgrades};
 pub use release::BuildVariant;
 pub use staging::Target;
 pub use state::Program;

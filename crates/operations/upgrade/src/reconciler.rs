@@ -35,19 +35,22 @@ const WITHDRAWN: &str = "the release was withdrawn";
 pub struct NodeHealth {
     /// Completes once the node has reported Ready.
     pub ready: BoxFuture<'static, ()>,
-    /// Lists the node's active pods, and whether each is ready. Returns `None` until all are known.
+    /// The node's pods.
     pub pods: PodLister,
 }
 
-type PodLister = Box<dyn Fn() -> Option<Vec<PodHealth>> + Send + Sync>;
+/// Lists the active pods of a process, and whether each is ready. Returns `None` until all are known.
+pub type PodLister = Box<dyn Fn() -> Option<Vec<PodHealth>> + Send + Sync>;
 
 /// Fails if the store would lose its quorum without this server.
 pub type QuorumCheck = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
-/// The checks that differ between agents and servers.
-enum Role {
-    Agent(PodLister),
-    Server(QuorumCheck),
+/// The checks that depend on what the process runs.
+struct Checks {
+    /// `None` for a server without nodes.
+    pods: Option<PodLister>,
+    /// `None` for an agent.
+    quorum: Option<QuorumCheck>,
 }
 
 /// Writes a report, which is JSON, and returns the object's current metadata.
@@ -80,24 +83,27 @@ async fn watch_node_upgrades_inner(
             api.patch_metadata(&name, &PatchParams::default(), &patch).await.map(|object| object.metadata)
         })
     });
-    watch_upgrades(launch, client, informer, write, Role::Agent(health.pods), health.ready).await
+    let checks = Checks { pods: Some(health.pods), quorum: None };
+    watch_upgrades(launch, client, informer, write, checks, health.ready).await
 }
 
-/// Runs the upgrade loop on the ConfigMap of the server `name`, creating it if needed.
+/// Runs the upgrade loop on the ConfigMap of the server `name`, creating it if needed. `pods` are those of the
+/// nodes in the same process, which are upgraded with it.
 pub fn watch_server_upgrades<'a>(
     launch: &'a Launch,
     client: kube::Client,
     name: &'a str,
     quorum: QuorumCheck,
+    pods: Option<PodLister>,
 ) -> BoxFuture<'a, Result<()>> {
-    Box::pin(watch_server_upgrades_inner(launch, client, name, quorum))
+    Box::pin(watch_server_upgrades_inner(launch, client, name, Checks { pods, quorum: Some(quorum) }))
 }
 
 async fn watch_server_upgrades_inner(
     launch: &Launch,
     client: kube::Client,
     name: &str,
-    quorum: QuorumCheck,
+    checks: Checks,
 ) -> Result<()> {
     let (_, name) = wire::server_config_map(name);
     let stop = CancellationToken::new();
@@ -116,7 +122,7 @@ async fn watch_server_upgrades_inner(
                 .map(|object| object.metadata)
         })
     });
-    watch_upgrades(launch, client, informer, write, Role::Server(quorum), std::future::ready(())).await
+    watch_upgrades(launch, client, informer, write, checks, std::future::ready(())).await
 }
 
 async fn watch_upgrades<K: Object>(
@@ -124,14 +130,14 @@ async fn watch_upgrades<K: Object>(
     client: kube::Client,
     informer: Informer<K>,
     write: ReportWriter,
-    role: Role,
+    checks: Checks,
     ready: impl Future<Output = ()>,
 ) -> Result<()> {
     let upgrader = Upgrader {
         launch,
         client,
         write,
-        role,
+        checks,
         started_at: Instant::now(),
         observed: watch::Sender::default(),
         report: watch::Sender::default(),
@@ -165,7 +171,7 @@ struct Upgrader<'a> {
     launch: &'a Launch,
     client: kube::Client,
     write: ReportWriter,
-    role: Role,
+    checks: Checks,
     started_at: Instant,
     observed: watch::Sender<Annotations>,
     /// The desired report.
@@ -265,9 +271,9 @@ impl Upgrader<'_> {
     }
 
     fn pods(&self) -> Option<Vec<PodHealth>> {
-        match &self.role {
-            Role::Agent(list) => list(),
-            Role::Server(_) => Some(Vec::new()),
+        match &self.checks.pods {
+            Some(list) => list(),
+            None => Some(Vec::new()),
         }
     }
 
@@ -362,9 +368,9 @@ impl Upgrader<'_> {
             }
         };
         ensure!(stored.order.is_some_and(|stored| stored.action == order.action), WITHDRAWN);
-        match &self.role {
-            Role::Agent(_) => Ok(()),
-            Role::Server(check_quorum) => check_quorum().await,
+        match &self.checks.quorum {
+            Some(check_quorum) => check_quorum().await,
+            None => Ok(()),
         }
     }
 

@@ -1,10 +1,9 @@
 //! Clusters that run as separate `coracle up` processes, for `coracle cluster` and the `kind` drop-in.
 //!
-//! [`launch`] starts such a process, [`named`] tracks it under a name, and [`kubeconfig`] adds it to the user's
+//! [`launch`] starts such a process, and [`named`] tracks it under a name and adds it to the user's
 //! kubeconfig. The current executable must be the `coracle` binary.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod kubeconfig;
 pub mod launch;
 pub mod named;

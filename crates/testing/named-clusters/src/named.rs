@@ -19,6 +19,7 @@ use std::process::Child;
 use std::sync::mpsc;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use coracle_cli_support::kubeconfig::{self, Entries};
 use coracle_cli_support::terminal;
 use coracle_hint::WithHint as _;
 use coracle_util::durable::{self, Ephemeral};
@@ -26,7 +27,6 @@ use coracle_util::fs::remove_tree;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use super::kubeconfig::{self, Entries};
 use super::launch::{self, Ready, STOP_TIMEOUT};
 
 /// Longer names are rejected, since they become part of the names of nodes.

@@ -3,8 +3,8 @@
 //! Kubernetes accepts a conflicting Ingress, and the gateway prefers the older one. A host that another Ingress serves is
 //! therefore left out, so that an older App cannot take it.
 //!
-//! `*.localhost` needs no DNS, but works only on a gateway's machine. Other clients get a default host under the
-//! administrator's domain, or else one that contains a gateway's address.
+//! `*.localhost` needs no DNS, but works only on a gateway's machine. For other machines, there is a default host
+//! under the administrator's domain, or else one that contains a gateway's address.
 
 use coracle_apps_types::{App, Issuer, names};
 use coracle_host_ownership::nginx::is_canary;
@@ -12,15 +12,13 @@ use coracle_host_ownership::owners::{Claimant, HostOwners};
 use coracle_host_ownership::{claims, served};
 use coracle_images::Digest;
 use coracle_objects::gateway::nodes::GatewayNode;
-use coracle_objects::gateway::{CLASS, INGRESS_PORTS};
+use coracle_objects::gateway::{APPS_DOMAIN, APPS_HTTPS, CLASS, INGRESS_PORTS};
 use coracle_objects::object;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::snapshot::Routing;
 
-/// On the IngressClass: the domain of default hosts.
-const DOMAIN: &str = "apps.coracle.dev/domain";
 const LOCALHOST: &str = "localhost";
 /// A public DNS service that resolves `NAME.192-0-2-1.sslip.io` to 192.0.2.1.
 const ADDRESS_DOMAIN: &str = "sslip.io";
@@ -31,7 +29,10 @@ pub(super) struct Hosts {
     pub(super) all: Vec<Host>,
     /// Those that the cluster has chosen. They are retained while the spec has hosts.
     pub(super) defaults: Vec<String>,
-    has_issuer: bool,
+    /// The issuer in the spec, or else the cluster's default.
+    pub(super) issuer: Option<Issuer>,
+    /// Whether the cluster redirects HTTP requests for hosts with a certificate.
+    pub(super) requires_https: bool,
 }
 
 #[derive(Debug)]
@@ -56,15 +57,16 @@ impl Hosts {
             defaults = default_candidates(app, routing).into_iter().map(choose).collect();
         }
 
+        let issuer = issuer(app, routing);
         let host = |name: &String| Host {
             name: name.clone(),
             conflict: conflict(name),
-            secret: needs_certificate(app, name).then(|| certificate_secret(app, name)),
+            secret: needs_certificate(issuer, name).then(|| certificate_secret(app, name)),
             urls: urls(name, routing.gateway.as_ref()),
         };
         let all =
             if app.spec.hosts.is_empty() { &defaults } else { &app.spec.hosts }.iter().map(host).collect();
-        Self { all, defaults, has_issuer: app.spec.issuer.is_some() }
+        Self { all, defaults, issuer, requires_https: requires_https(routing) }
     }
 
     /// The hosts that the Ingress has.
@@ -77,10 +79,10 @@ impl Hosts {
         self.routed().next().map(|host| host.name.replace('*', "any"))
     }
 
-    /// The URL of the first host: HTTPS if an issuer is set, and otherwise HTTP.
+    /// The URL of the first host: HTTPS if there is an issuer, and otherwise HTTP.
     pub(super) fn url(&self) -> Option<String> {
         let [https, http] = &self.routed().next()?.urls;
-        Some(if self.has_issuer { https } else { http }.clone())
+        Some(if self.issuer.is_some() { https } else { http }.clone())
     }
 }
 
@@ -92,30 +94,53 @@ pub(crate) fn candidate_hosts(app: &App, routing: &Routing) -> Vec<String> {
     }
 }
 
+/// The issuer of an App's certificates.
+pub(crate) fn issuer(app: &App, routing: &Routing) -> Option<Issuer> {
+    app.spec.issuer.or(requires_https(routing).then_some(Issuer::Acme))
+}
+
 /// The name of the Secret for a host's certificate. The digest separates, for example, `a-b.test` from `a.b.test`.
 pub(crate) fn certificate_secret(app: &App, host: &str) -> String {
     format!("{}-tls-{:.10}", object::name(&app.metadata), Digest::of(host.as_bytes()).to_hex())
 }
 
-/// For each default domain, `NAME.DOMAIN` and its fallback `NAME.NAMESPACE.DOMAIN`. The last domain is `localhost`.
+/// For each default domain, `NAME.DOMAIN` and its fallback `NAME.NAMESPACE.DOMAIN`.
 fn default_candidates(app: &App, routing: &Routing) -> Vec<[String; 2]> {
-    let class = routing.classes.iter().find(|class| object::name(&class.metadata) == CLASS);
-    let configured = class.and_then(|class| object::annotation(&class.metadata, DOMAIN));
-    // The cluster's CA does not sign public names.
-    let is_remote = object::annotation(&app.metadata, names::REMOTE_CLIENT) == Some("true")
-        && app.spec.issuer != Some(Issuer::Cluster);
-    let public = match (configured, &routing.gateway) {
-        (Some(domain), _) => Some(domain.to_owned()),
-        (None, Some(gateway)) if is_remote => {
-            Some(format!("{}.{ADDRESS_DOMAIN}", gateway.address.to_string().replace(['.', ':'], "-")))
-        }
-        (None, _) => None,
-    };
-
     let name = object::name(&app.metadata);
     let namespace = namespace(&app.metadata);
-    let domains = public.into_iter().filter(|domain| domain != LOCALHOST).chain([LOCALHOST.to_owned()]);
+    let domains = default_domains(app, routing).into_iter();
     domains.map(|domain| [format!("{name}.{domain}"), format!("{name}.{namespace}.{domain}")]).collect()
+}
+
+/// The domain for other machines, if there is one, and then `localhost`.
+fn default_domains(app: &App, routing: &Routing) -> Vec<String> {
+    let configured = class_annotation(routing, APPS_DOMAIN).map(str::to_owned);
+    // The cluster's CA does not sign public names.
+    let has_public_names = app.spec.issuer != Some(Issuer::Cluster);
+    let public = match &routing.gateway {
+        Some(GatewayNode { address, .. })
+            if configured.is_none() && has_public_names && !address.is_loopback() =>
+        {
+            Some(format!("{}.{ADDRESS_DOMAIN}", address.to_string().replace(['.', ':'], "-")))
+        }
+        _ => configured,
+    };
+
+    match public {
+        None => vec![LOCALHOST.to_owned()],
+        // ACME cannot secure a host below `localhost`.
+        Some(domain) if domain == LOCALHOST || (requires_https(routing) && has_public_names) => vec![domain],
+        Some(domain) => vec![domain, LOCALHOST.to_owned()],
+    }
+}
+
+fn requires_https(routing: &Routing) -> bool {
+    class_annotation(routing, APPS_HTTPS) == Some("true")
+}
+
+fn class_annotation<'a>(routing: &'a Routing, key: &str) -> Option<&'a str> {
+    let class = routing.classes.iter().find(|class| object::name(&class.metadata) == CLASS)?;
+    object::annotation(&class.metadata, key)
 }
 
 fn conflict(app: &App, routing: &Routing, owners: &HostOwners, host: &str) -> Option<String> {
@@ -148,8 +173,8 @@ fn conflict(app: &App, routing: &Routing, owners: &HostOwners, host: &str) -> Op
 }
 
 /// No ACME server can validate a name below `localhost`.
-fn needs_certificate(app: &App, host: &str) -> bool {
-    app.spec.issuer.is_some_and(|issuer| issuer == Issuer::Cluster || !is_local(host))
+fn needs_certificate(issuer: Option<Issuer>, host: &str) -> bool {
+    issuer.is_some_and(|issuer| issuer == Issuer::Cluster || !is_local(host))
 }
 
 /// A wildcard becomes `www`.
@@ -182,9 +207,33 @@ fn namespace(metadata: &ObjectMeta) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use coracle_objects::gateway::nodes::OpenPorts;
+    use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn default_hosts_work_from_other_machines_if_the_gateway_does() {
+        let domain = json!({APPS_DOMAIN: "a.test"});
+        let production = json!({APPS_DOMAIN: "a.test", APPS_HTTPS: "true"});
+        for (address, annotations, expected, expected_issuer) in [
+            ("127.1.2.1", json!({}), "localhost", None),
+            ("192.0.2.1", json!({}), "192-0-2-1.sslip.io localhost", None),
+            ("192.0.2.1", domain, "a.test localhost", None),
+            ("192.0.2.1", production, "a.test", Some(Issuer::Acme)),
+        ] {
+            let class = json!({"metadata": {"name": CLASS, "annotations": annotations}});
+            let routing = Routing {
+                gateway: Some(GatewayNode { address: address.parse().unwrap(), ports: OpenPorts::default() }),
+                classes: vec![Arc::new(serde_json::from_value(class).unwrap())],
+                ..Routing::default()
+            };
+            assert_eq!(default_domains(&App::default(), &routing).join(" "), expected);
+            assert_eq!(issuer(&App::default(), &routing), expected_issuer);
+        }
+    }
 
     #[test]
     fn urls_use_the_ports_at_the_address_that_the_host_resolves_to() {

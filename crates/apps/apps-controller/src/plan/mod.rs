@@ -1,7 +1,8 @@
 //! Decides what to write for one App.
 //!
 //! - `releases` creates a Release for the spec, and deletes old ones.
-//! - `progress` moves the latest Release from one phase to the next. It uses `trial`, `rollout` and `capacity`.
+//! - `progress` moves the latest Release from one phase to the next. It uses `release_command`, `trial`, `rollout` and
+//!   `capacity`.
 //! - `storage`, `restore`, `routes`, `workloads`, `trial` and `jobs` derive the other objects from the spec and from the
 //!   phases that are already stored. `pods` builds their pod templates.
 //! - `status` reports the result.
@@ -21,6 +22,7 @@ mod hosts;
 mod jobs;
 mod pods;
 mod progress;
+mod release_command;
 mod releases;
 mod restore;
 mod rollout;
@@ -40,7 +42,7 @@ use jiff::Timestamp;
 
 use self::changes::Changes;
 use self::context::Context;
-pub(crate) use self::hosts::{candidate_hosts, certificate_secret};
+pub(crate) use self::hosts::{candidate_hosts, certificate_secret, issuer};
 use self::progress::Progress;
 pub(crate) use self::releases::{needs_release, reusable_release};
 pub(crate) use self::snapshot::{
@@ -76,6 +78,7 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     routes::sync(&context, &mut changes);
     workloads::sync(&context, &mut changes);
     jobs::sync(&context, &mut changes);
+    release_command::sync(&context, &mut changes);
     let prefetch = trial::sync(&context, &mut changes);
     let mut plan = Plan::default();
     releases::retire_and_prune(&context, &mut changes, &mut plan);

@@ -1,5 +1,6 @@
 //! The Service and the Ingress of a service, and the state of each host.
 
+use coracle_apps_types::pod::PORT_NAME;
 use coracle_apps_types::{ConditionStatus, HostStatus, Issuer, condition, names, reason};
 use coracle_host_ownership::claim_times::CLAIMED_AT;
 use coracle_images::Digest;
@@ -17,13 +18,14 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::changes::{Changes, set_annotation};
 use super::context::Context;
 use super::hosts::Host;
-use super::pods::PORT_NAME;
 use super::snapshot::Problem;
 use super::status::{self, State};
 use super::workloads;
 
 /// On an issued certificate's Secret: its issuer. A certificate that a user has provided lacks it.
 const ISSUER_NAME: &str = "cert-manager.io/issuer-name";
+/// On an Ingress: whether HTTP requests for hosts with a certificate are redirected.
+const SSL_REDIRECT: &str = "nginx.ingress.kubernetes.io/ssl-redirect";
 /// The reasons of the events that explain a missing certificate.
 const ISSUANCE_FAILURES: [&str; 4] = ["CannotIssue", "IssuingFailed", "OrderDelayed", "HostConflict"];
 /// How long after the creation of its Ingress an App waits for a gateway to open its ports, in seconds.
@@ -38,8 +40,10 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
         changes.ensure(snapshot.service.as_deref(), |live| service(context, live));
     }
     // Annotations can restrict access, and must still be there when the App is a service again.
-    let is_annotated =
-        snapshot.ingress.as_deref().is_some_and(|live| context.owns(live) && has_user_annotations(live));
+    let is_annotated = snapshot
+        .ingress
+        .as_deref()
+        .is_some_and(|live| context.owns(live) && has_user_annotations(context, live));
     if context.hosts.all.is_empty() && !is_annotated {
         changes.remove(snapshot.ingress.as_deref());
     } else {
@@ -57,9 +61,11 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     }
 }
 
-fn has_user_annotations(ingress: &Ingress) -> bool {
+fn has_user_annotations(context: &Context<'_>, ingress: &Ingress) -> bool {
     let mut keys = ingress.metadata.annotations.iter().flat_map(|all| all.keys());
-    keys.any(|key| key != ISSUER && key != CLAIMED_AT)
+    keys.any(|key| {
+        key != ISSUER && key != CLAIMED_AT && !(key == SSL_REDIRECT && context.hosts.requires_https)
+    })
 }
 
 /// Whether a Secret still has the certificate that the issuer stored, rather than a user's.
@@ -134,7 +140,7 @@ fn route_state(context: &Context<'_>, changes: &Changes<'_>, host: &Host) -> Sta
 
 fn certificate_state(context: &Context<'_>, secret: &str) -> State {
     let routing = &context.snapshot.routing;
-    let issuer = context.app.spec.issuer.map(Issuer::annotation);
+    let issuer = context.hosts.issuer.map(Issuer::annotation);
     let is_issued = routing.certificates.iter().any(|certificate| {
         let issued_by = object::annotation(&certificate.metadata, ISSUER_NAME);
         object::name(&certificate.metadata) == secret && (issued_by.is_none() || issued_by == issuer)
@@ -209,10 +215,10 @@ fn ingress(context: &Context<'_>, live: Option<&Ingress>) -> Ingress {
         tls: (!tls.is_empty()).then_some(tls),
         default_backend: None,
     });
-    set_annotation(
-        &mut ingress,
-        ISSUER,
-        context.app.spec.issuer.map(|issuer| issuer.annotation().to_owned()),
-    );
+    set_annotation(&mut ingress, ISSUER, context.hosts.issuer.map(|issuer| issuer.annotation().to_owned()));
+    // A user can set it to `false`.
+    if context.hosts.requires_https && object::annotation(&ingress.metadata, SSL_REDIRECT).is_none() {
+        set_annotation(&mut ingress, SSL_REDIRECT, Some("true".to_owned()));
+    }
     ingress
 }

@@ -69,6 +69,7 @@ impl GatewayArgs {
             trusted_proxies: self.gateway_trusted_proxies.clone(),
             expects_proxy_protocol: self.gateway_proxy_protocol,
             access_log: self.gateway_access_log.clone(),
+            api_server: None,
         }
     }
 }

@@ -4,12 +4,12 @@ use clap::Command;
 
 /// The top-level commands by heading. Clap supports only one heading for subcommands.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
-    ("Cluster commands", &["up", "cluster", "server", "agent"]),
-    ("Application commands", &["new", "build", "deploy", "app", "ui", "image", "volume", "rollout"]),
+    ("Cluster commands", &["up", "cluster", "server", "agent", "login"]),
+    ("Application commands", &["new", "build", "deploy", "run", "app", "ui", "image", "volume", "rollout"]),
     ("Docker-compatible commands", &["images", "push", "save", "tag", "rmi"]),
     (
         "Administration commands",
-        &["kubeconfig", "join-token", "backup", "certs", "secrets", "store", "upgrade"],
+        &["kubeconfig", "token", "join-token", "backup", "certs", "secrets", "store", "upgrade"],
     ),
     ("Troubleshooting commands", &["doctor", "device", "profile", "debug"]),
     ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
@@ -22,11 +22,12 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
 
 /// The commands that `coracle -h` shows.
 const COMMON_COMMANDS: &[&str] =
-    &["up", "new", "deploy", "app", "ui", "image", "server", "agent", "join-token", "doctor"];
+    &["up", "login", "new", "deploy", "run", "app", "ui", "image", "server", "agent", "join-token", "doctor"];
 
 /// The flags that `-h` shows, for commands that have too many for one screen.
 const COMMON_FLAGS: &[(&str, &str)] = &[
-    ("coracle up", "config data-dir filename servers agents ephemeral port bind-address"),
+    ("coracle up", "config data-dir filename servers agents ephemeral port bind-address domain"),
+    ("coracle up install", "config user system domain acme-email bind-address join token"),
     ("coracle server", "config data-dir port bind-address advertise-address tls-san join token"),
     ("coracle apiserver", "config data-dir port bind-address datastore-endpoints"),
     ("coracle agent", "config data-dir server token node-name node-ip autonomous"),
@@ -40,6 +41,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle", "In another terminal, deploy a sample application", "deploy coracle.local/samples/hello"),
     ("coracle up", "Start a cluster and apply a manifest", "-f app.yaml"),
     ("coracle up", "Start a temporary three-node cluster on a free port", "--ephemeral --agents 3 --port 0"),
+    ("coracle up install", "Serve a domain, and start at boot", "--domain example.com"),
+    ("coracle login", "Log in to a cluster that has a domain", "https://coracle.example.com"),
     ("coracle cluster", "Run tests with a temporary cluster", "run -- make test"),
     ("coracle cluster", "Start a three-node cluster in the background", "create dev --agents 3"),
     ("coracle server", "Start the first server", "--bind-address 192.0.2.1"),
@@ -61,6 +64,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle deploy", "Build and deploy a project, and repeat after every change", "--watch"),
     ("coracle deploy", "Deploy a module and redeploy it after every build", "app.wasm --watch"),
     ("coracle deploy", "Deploy an image that scales to zero", "registry.example/app:v1 --scale-to-zero 5m"),
+    ("coracle deploy", "Deploy a project as a temporary copy of its application", "--preview pr-42"),
     ("coracle deploy", "Serve a single-page application", "./dist --spa"),
     ("coracle deploy", "Deploy a job that runs every day", "report.wasm --type job --schedule @daily"),
     (
@@ -71,7 +75,10 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle app", "Show the application named shop", "status shop"),
     ("coracle app", "Set a variable of the application in coracle.toml", "env set MODE=live"),
     ("coracle app", "Return to the previous release", "rollback shop"),
-    ("coracle app", "Run the job named report once", "run report"),
+    ("coracle app", "Set the secrets in a .env file", "secret import .env"),
+    ("coracle run", "Run a module with an argument", "filter.wasm -- --verbose"),
+    ("coracle run", "Run the job named report", "--app report"),
+    ("coracle token", "Allow a CI job to deploy one application", "create ci --role deploy --app shop"),
     ("coracle image", "Publish a module as coracle.local/team/app:v1", "push app.wasm team/app:v1"),
     ("coracle volume", "Back up the claim named data", "save data backup.tar.gz"),
     (

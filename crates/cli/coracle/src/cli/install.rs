@@ -1,10 +1,10 @@
-//! `coracle agent`, and `coracle agent install`, which accepts the same flags.
+//! `coracle agent install` and `coracle up install`, which accept the flags of the command that they install.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::Agent;
+use super::{Agent, Up};
 
 /// `coracle agent`.
 #[derive(Debug, Args)]
@@ -24,12 +24,34 @@ pub enum AgentAction {
     /// Install and start the agent as a systemd service.
     ///
     /// Agent flags and `--config` settings are copied into the unit. To change them, install again.
-    Install(Box<InstallArgs>),
+    Install(Box<AgentInstallArgs>),
 }
 
 /// `coracle agent install`.
 #[derive(Debug, Args)]
-pub struct InstallArgs {
+pub struct AgentInstallArgs {
+    /// Service flags.
+    #[command(flatten)]
+    pub service: ServiceArgs,
+    /// Agent flags.
+    #[command(flatten)]
+    pub agent: Agent,
+}
+
+/// `coracle up install`.
+#[derive(Debug, Args)]
+pub struct UpInstallArgs {
+    /// Service flags.
+    #[command(flatten)]
+    pub service: ServiceArgs,
+    /// Cluster flags.
+    #[command(flatten)]
+    pub up: Up,
+}
+
+/// How a systemd service is installed.
+#[derive(Debug, Args)]
+pub struct ServiceArgs {
     /// Install a user service (default for non-root users).
     #[arg(long)]
     pub user: bool,
@@ -44,12 +66,9 @@ pub struct InstallArgs {
     /// For a system service, this binary is copied to `/usr/local/bin` unless it is in `/usr` or `/opt`.
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-    /// Directory that hostPath volumes can write to (repeatable).
+    /// Directory that the service can write to, such as for hostPath volumes or logs (repeatable).
     ///
     /// Other host directories are read-only for a system service.
-    #[arg(long, value_name = "DIR", requires = "allow_host_path")]
+    #[arg(long, value_name = "DIR")]
     pub writable: Vec<PathBuf>,
-    /// Agent flags.
-    #[command(flatten)]
-    pub agent: Agent,
 }

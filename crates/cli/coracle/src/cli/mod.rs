@@ -21,17 +21,20 @@ mod image;
 mod install;
 mod join_token;
 mod kubeconfig;
+mod login;
 mod nodes;
 mod profile;
 mod project;
 #[cfg(all(test, feature = "server"))]
 mod reference;
 mod rollout;
+mod run;
 mod secrets;
 mod server;
 mod settings;
 mod standalone;
 mod store;
+mod token;
 mod up;
 mod upgrade;
 mod volume;
@@ -68,22 +71,25 @@ pub(crate) use docker::ignored_build_flags;
 pub use docker::{BuildImageArgs, BuiltCommand};
 pub use gateway::{GatewayArgs, StandaloneGateway};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
-pub use install::{AgentAction, AgentCommand, InstallArgs};
+pub use install::{AgentAction, AgentCommand, AgentInstallArgs, ServiceArgs, UpInstallArgs};
 pub use join_token::{JoinTokenArgs, JoinTokenCommand};
 pub use kubeconfig::KubeconfigFlag;
+pub use login::ClusterLoginArgs;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};
 pub use profile::{ProfileArgs, ProfileFormat};
 pub use project::{BuildArgs, GoArgs, Language, NewArgs};
 pub use rollout::{RolloutCommand, RolloutStatusArgs};
+pub use run::{RunArgs, RunLimits, RunsCommand};
 pub use secrets::{SecretsArgs, SecretsCommand};
-pub use server::{ControllerArgs, DatastoreArgs, NetworkArgs, RegistryArgs, Server};
+pub use server::{ControllerArgs, DatastoreArgs, MembershipArgs, NetworkArgs, RegistryArgs, Server};
 pub(crate) use settings::setting_values;
 pub use settings::{ScaleArgs, SettingArgs};
 pub use standalone::{
     MetricsArgs, Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime, StandaloneScheduler,
 };
 pub use store::{AutoCompactionMode, MemberCommand, StoreArgs, StoreCommand, StoreRun};
-pub use up::{NodeIp, ReadyOutput, Up};
+pub use token::{TokenArgs, TokenCommand, TokenRole};
+pub use up::{NodeIp, ReadyOutput, Up, UpAction, UpCommand};
 pub use upgrade::UpgradeArgs;
 pub use volume::{VolumeArgs, VolumeCommand};
 
@@ -155,6 +161,8 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
             (&mut cluster.kubeconfig, false)
         }
         Command::Deploy(DeployArgs { cluster, .. })
+        | Command::Run(RunArgs { cluster, .. })
+        | Command::Token(TokenArgs { cluster, .. })
         | Command::App { arguments: AppArgs { cluster, .. }, .. }
         | Command::Ui(UiArgs { cluster, .. })
         | Command::Upgrade(UpgradeArgs { cluster, .. })
@@ -219,10 +227,14 @@ pub struct Cli {
 #[expect(clippy::large_enum_variant, reason = "only one value exists per process")]
 pub enum Command {
     /// Run a complete cluster in the foreground.
-    Up(Up),
+    Up(UpCommand),
     /// Run clusters in the background, or for the duration of a command.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Log in to a cluster with an access token.
+    ///
+    /// Verifies the token, saves a kubeconfig context, and makes it the current one.
+    Login(ClusterLoginArgs),
     /// Create a web service project from a template.
     New(NewArgs),
     /// Compile a Rust, Go, JavaScript or Python project to WebAssembly.
@@ -239,6 +251,11 @@ pub enum Command {
     /// Creates a release, waits until it is serving, and prints the URLs of a service. Flags override the project's
     /// coracle.toml. An existing application keeps the settings that neither specifies.
     Deploy(DeployArgs),
+    /// Run a module or a job to completion.
+    ///
+    /// Connects the run to stdin, stdout and stderr, and exits with its exit code. The run stops if this command does. A
+    /// module gets no credentials, and no network without `--network`.
+    Run(RunArgs),
     /// Inspect, configure and roll back deployed applications.
     App {
         /// The flags of all subcommands.
@@ -271,6 +288,7 @@ pub enum Command {
     #[command(mut_args(hide_controller_flag))]
     Apiserver(Server),
     /// Run only the controllers, against any Kubernetes API server.
+    #[command(mut_arg("domain", |arg| arg.hide(true)))]
     ControllerManager(StandaloneControllerManager),
     /// Run only the scheduler, against any Kubernetes API server.
     Scheduler(StandaloneScheduler),
@@ -285,7 +303,9 @@ pub enum Command {
     Runtime(StandaloneRuntime),
     /// Print the admin kubeconfig or generate a node kubeconfig.
     Kubeconfig(KubeconfigArgs),
-    /// Create, list and revoke join tokens.
+    /// Create, list and revoke access tokens for people and CI jobs.
+    Token(TokenArgs),
+    /// Create, list and revoke join tokens for servers and agents.
     ///
     /// Without a subcommand, creates a server token. For agents, use `coracle join-token create --agent`.
     JoinToken(JoinTokenArgs),
@@ -351,7 +371,11 @@ pub enum Command {
 /// Hides the flags that `coracle apiserver` parses only to refer the user to `coracle controller-manager`.
 fn hide_controller_flag(arg: clap::Arg) -> clap::Arg {
     let name = arg.get_long().unwrap_or_default();
-    if name.starts_with("acme-") || name == "load-balancer-range" { arg.hide(true) } else { arg }
+    if name.starts_with("acme-") || matches!(name, "domain" | "load-balancer-range") {
+        arg.hide(true)
+    } else {
+        arg
+    }
 }
 
 /// Hides the flag that `coracle kubelet` parses only to refer the user to `coracle runtime`.

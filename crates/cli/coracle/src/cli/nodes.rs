@@ -370,12 +370,14 @@ mod tests {
     use coracle_cluster::ClusterConfig;
 
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::cli::{Cli, Command, UpCommand};
 
     #[test]
     fn explicit_thresholds_override_ephemeral_defaults() {
         let of = |flags: &[&str]| {
-            let Command::Up(up) = Cli::parse_from([&["coracle", "up"], flags].concat()).command else {
+            let Command::Up(UpCommand { up, .. }) =
+                Cli::parse_from([&["coracle", "up"], flags].concat()).command
+            else {
                 panic!()
             };
             let settings = up.node.settings(&ClusterConfig::ephemeral().node);
@@ -402,7 +404,9 @@ mod tests {
             ("coracle up --ephemeral --require-confinement", workers(true)),
             ("coracle up --workload-isolation=none --require-confinement", None),
         ] {
-            let Command::Up(up) = Cli::parse_from(line.split(' ')).command else { panic!() };
+            let Command::Up(UpCommand { up, .. }) = Cli::parse_from(line.split(' ')).command else {
+                panic!()
+            };
             assert_eq!(up.runtime.isolation(up.ephemeral).ok(), expected, "{line}");
         }
         let external = "coracle agent --container-runtime-endpoint=unix:///a --require-confinement";

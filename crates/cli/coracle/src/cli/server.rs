@@ -1,4 +1,4 @@
-//! `coracle server` and `coracle apiserver`, and the datastore and registry flags shared with `coracle up`.
+//! `coracle server` and `coracle apiserver`, and the flags that they share with `coracle up`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -27,19 +27,9 @@ pub struct Server {
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
     #[arg(help_heading = "API server")]
     pub bind_address: IpAddr,
-    /// URL of an existing server whose cluster to join.
-    #[arg(long, value_name = "URL", requires = "token", conflicts_with = "endpoints")]
-    #[arg(help_heading = "High availability")]
-    pub join: Option<String>,
-    /// Server join token from `coracle join-token create`.
-    #[arg(long, help_heading = "High availability")]
-    pub token: Option<String>,
-    /// Recover from quorum loss: make this server the only member of the cluster, with the data that it has.
-    ///
-    /// The other servers are fenced off and must rejoin with an empty data directory. Use this flag for one start
-    /// only.
-    #[arg(long, conflicts_with = "endpoints", help_heading = "High availability")]
-    pub cluster_reset: bool,
+    /// Flags for running with other servers.
+    #[command(flatten)]
+    pub membership: MembershipArgs,
     /// Start only the store and the API, so that you can delete a workload that crashes the cluster.
     ///
     /// Controllers, the scheduler and scheduled backups do not run on this server.
@@ -51,15 +41,6 @@ pub struct Server {
     /// External etcd flags.
     #[command(flatten)]
     pub datastore: DatastoreArgs,
-    /// Port for traffic between servers; 0 picks a free port and reuses it after restarts.
-    #[arg(long, default_value_t = 2380, value_name = "PORT", help_heading = "High availability")]
-    pub peer_port: u16,
-    /// IP address advertised to clients and servers [default: the bind address].
-    #[arg(long, value_name = "ADDRESS", help_heading = "API server")]
-    pub advertise_address: Option<IpAddr>,
-    /// Server name [default: the host name].
-    #[arg(long, help_heading = "High availability")]
-    pub name: Option<String>,
     /// Serve the etcd v3 API of the embedded datastore at this address.
     #[arg(long, value_name = "ADDRESS", conflicts_with = "endpoints", help_heading = "Datastore")]
     pub etcd_listen: Option<EtcdListen>,
@@ -91,6 +72,35 @@ pub struct Server {
     /// ACME flags.
     #[command(flatten)]
     pub acme: AcmeArgs,
+}
+
+/// How a server is named and reached, and how it joins others.
+#[derive(Debug, Args)]
+pub struct MembershipArgs {
+    /// URL of an existing server whose cluster to join.
+    #[arg(long, value_name = "URL", requires = "token", conflicts_with = "endpoints")]
+    #[arg(help_heading = "High availability")]
+    pub join: Option<String>,
+    /// Server join token from `coracle join-token create`.
+    #[arg(long, env = "CORACLE_TOKEN", hide_env_values = true, help_heading = "High availability")]
+    pub token: Option<String>,
+    /// Recover from quorum loss: make this server the only member of the cluster, with the data that it has.
+    ///
+    /// The other servers are fenced off and must rejoin with an empty data directory. Use this flag for one start
+    /// only.
+    #[arg(long, conflicts_with = "endpoints", help_heading = "High availability")]
+    pub cluster_reset: bool,
+    /// Port for traffic between servers; 0 picks a free port and reuses it after restarts [default: 2380].
+    #[arg(long, value_name = "PORT", help_heading = "High availability")]
+    pub peer_port: Option<u16>,
+    /// IP address advertised to clients and servers [default: the bind address].
+    ///
+    /// If the bind address is `0.0.0.0` or `::`, the default is the address of the interface with the default route.
+    #[arg(long, value_name = "ADDRESS", help_heading = "API server")]
+    pub advertise_address: Option<IpAddr>,
+    /// Server name [default: the host name].
+    #[arg(long, help_heading = "High availability")]
+    pub name: Option<String>,
 }
 
 /// The flag that selects the Kubernetes version.

@@ -4,13 +4,34 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::builder::ArgPredicate;
-use clap::{Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::{
     AcmeArgs, ConfigFileArg, ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs,
 };
 
 /// `coracle up`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct UpCommand {
+    /// The subcommand. Without one, the cluster runs in the foreground.
+    #[command(subcommand)]
+    pub action: Option<UpAction>,
+    /// Cluster flags.
+    #[command(flatten)]
+    pub up: Up,
+}
+
+/// Subcommands of `coracle up`.
+#[derive(Debug, Subcommand)]
+pub enum UpAction {
+    /// Install and start the server and its node as a systemd service.
+    ///
+    /// Flags and `--config` settings are copied into the unit. To change them, install again.
+    Install(Box<super::UpInstallArgs>),
+}
+
+/// The flags of `coracle up`.
 #[derive(Debug, Args)]
 pub struct Up {
     /// The config file.
@@ -74,6 +95,7 @@ pub struct Up {
     /// Enables the test controls.
     #[arg(long, conflicts_with = "endpoints", help_heading = "Cluster")]
     #[arg(conflicts_with_all = ["backup_interval", "backup_retention", "backup_destination", "backup_recipient"])]
+    #[arg(conflicts_with_all = ["domain", "join", "peer_port", "cluster_reset"])]
     pub ephemeral: bool,
     /// Start only the store and the API, so that you can delete a workload that crashes the cluster.
     ///
@@ -86,16 +108,24 @@ pub struct Up {
     /// External etcd flags.
     #[command(flatten)]
     pub datastore: DatastoreArgs,
-    /// IP address that the API server listens on.
+    /// Flags for running with the servers of other machines.
+    #[command(flatten)]
+    pub membership: super::MembershipArgs,
+    /// IP address that the API server and the gateway listen on.
+    ///
+    /// With `--domain`, the default is 0.0.0.0.
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
+    #[arg(default_value_if("domain", ArgPredicate::IsPresent, "0.0.0.0"))]
     #[arg(help_heading = "API server")]
     pub bind_address: IpAddr,
     /// IP address of the first node; additional nodes use consecutive addresses.
     ///
+    /// The default is the server's address if that is not on loopback and there is one agent, and otherwise 127.0.0.1.
+    ///
     /// `auto` picks loopback addresses that no other cluster on this machine uses.
-    #[arg(long, default_value = "127.0.0.1", value_parser = node_ip, value_name = "ADDRESS")]
+    #[arg(long, value_parser = node_ip, value_name = "ADDRESS")]
     #[arg(help_heading = "Cluster")]
-    pub node_ip: NodeIp,
+    pub node_ip: Option<NodeIp>,
     /// Exit when stdin is closed, so that the cluster stops with its parent process.
     #[arg(long, help_heading = "Testing")]
     pub exit_with_stdin: bool,

@@ -70,13 +70,20 @@ pub(super) fn backup_destination(
     })
 }
 
+/// The default ACME server for `--domain`.
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
 impl AcmeArgs {
-    /// Builds the ACME configuration; `None` without `--acme-directory`.
+    /// Builds the ACME configuration; `None` without `--acme-directory` or `--domain`.
     ///
     /// # Errors
     /// If the CA file cannot be read.
     pub(crate) fn config(&self) -> Result<Option<AcmeConfig>> {
-        let Some(directory) = self.acme_directory.clone() else { return Ok(None) };
+        let directory = match (&self.acme_directory, &self.domain) {
+            (Some(directory), _) => directory.clone(),
+            (None, Some(_)) => LETS_ENCRYPT.to_owned(),
+            (None, None) => return Ok(None),
+        };
         let read = |path: &PathBuf| {
             std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
         };
@@ -86,6 +93,7 @@ impl AcmeArgs {
             email: self.acme_email.clone(),
             ca_pem,
             dns_webhook: self.acme_dns_webhook.clone(),
+            domain: self.domain.clone(),
         }))
     }
 }

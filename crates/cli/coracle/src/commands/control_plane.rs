@@ -1,6 +1,6 @@
 //! `coracle controller-manager` and `coracle scheduler`: standalone control-plane components.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use coracle_bootstrap::address_ranges;
 use coracle_bootstrap::kubeconfig::CurrentContext;
 use coracle_client::Informers;
@@ -27,6 +27,7 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
         controllers,
         acme,
     } = arguments;
+    ensure!(acme.domain.is_none(), "--domain requires `coracle up` or `coracle server`");
     let mut config =
         controllers_config(&CurrentContext::read(&remote.kubeconfig)?.ca_pem()?, AddressRanges::default());
     config.load_balancer_range = controllers.load_balancer_range;

@@ -18,19 +18,28 @@ mod deploy;
 mod device;
 mod doctor;
 #[cfg(feature = "server")]
+mod domain;
+#[cfg(feature = "server")]
 pub mod drop_in;
+mod failover;
 mod image;
 mod install;
 mod join_token;
+mod login;
+#[cfg(feature = "server")]
+mod membership;
 mod metrics;
 mod new;
 mod nodes;
 mod output;
 mod profile;
 mod project_file;
+#[cfg(feature = "server")]
+mod remote_access;
 mod remote_command;
 mod rollout;
 mod rotate_ca;
+mod run;
 mod runtime;
 #[cfg(feature = "server")]
 mod secrets;
@@ -40,6 +49,7 @@ mod standalone;
 #[cfg(feature = "server")]
 mod store;
 mod target;
+mod token;
 mod ui;
 #[cfg(feature = "server")]
 mod up;
@@ -96,11 +106,19 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             "install the full coracle binary"
         )),
         #[cfg(feature = "server")]
-        Command::Up(arguments) => {
-            note_debug_build();
-            arguments.runtime.apply(arguments.ephemeral);
-            block_on(up::run(arguments))
+        Command::Up(cli::UpCommand { action: Some(cli::UpAction::Install(arguments)), .. }) => {
+            block_on(install::server::run(&arguments, matches))
         }
+        #[cfg(feature = "server")]
+        Command::Up(cli::UpCommand { up: arguments, .. }) => {
+            arguments.runtime.apply(arguments.ephemeral);
+            if arguments.ephemeral {
+                note_debug_build();
+                return block_on(up::run(arguments, None));
+            }
+            run_upgradable(&arguments.dir.data_dir.clone(), |launch| up::run(arguments, Some(launch)))
+        }
+        Command::Login(arguments) => block_on(login::run(arguments)),
         #[cfg(feature = "server")]
         Command::Cluster(command) => cluster::run(command),
         Command::App { arguments, command } => block_on(app::run(arguments, command)),
@@ -112,6 +130,8 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         }
         Command::Built(command) => block_on(image::built::run(command)),
         Command::Deploy(arguments) => block_on(deploy::run(arguments)),
+        Command::Run(arguments) => block_on(run::run(arguments)),
+        Command::Token(arguments) => block_on(token::run(arguments)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),
         #[cfg(feature = "server")]
         Command::Server(arguments) => {
@@ -122,7 +142,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, false, launch))
         }
         Command::Agent(AgentCommand { action: Some(AgentAction::Install(arguments)), .. }) => {
-            install::run(&arguments, matches)
+            install::agent::run(&arguments, matches)
         }
         Command::Agent(AgentCommand { agent: arguments, .. }) => {
             arguments.runtime.apply(false);

@@ -2,17 +2,15 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use coracle_hint::WithHint as _;
-use coracle_server::membership::{JoinTarget, PeerAddress, Peering, Recovery, StoreCorrupted};
+use coracle_server::membership::{Peering, Recovery, StoreCorrupted};
 use coracle_server::{Progress, Server, ServerConfig};
 use coracle_upgrade::{Launch, watch_server_upgrades};
 use coracle_util::datadir::DataDir;
-use coracle_util::host::host_name;
 
-use super::join_token::TokenKind;
 use super::lifecycle::Foreground;
-use super::shutdown_signal;
+use super::{domain, shutdown_signal};
 use crate::{cli, terminal};
 
 pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launch) -> Result<()> {
@@ -21,13 +19,23 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         anyhow!("`coracle apiserver` does not support --load-balancer-range")
             .hint("pass the flag to `coracle controller-manager`")
     );
-    // The other ACME flags require this one.
+    anyhow::ensure!(
+        controllers || arguments.acme.domain.is_none(),
+        "--domain requires `coracle up` or `coracle server`"
+    );
+    // The other ACME flags require one of these two.
     anyhow::ensure!(
         controllers || arguments.acme.acme_directory.is_none(),
         anyhow!("`coracle apiserver` does not support --acme-directory")
             .hint("pass the flag to `coracle controller-manager`")
     );
-    let peering = peering_mode(&arguments)?;
+    let membership = &arguments.membership;
+    let advertise = membership.advertise(arguments.bind_address)?;
+    // Servers that share an external etcd have no peers.
+    let peering = match arguments.datastore.endpoints.is_empty() {
+        true => membership.peering(arguments.bind_address, advertise)?,
+        false => Peering::Standalone,
+    };
     let mut backups = arguments.backups.config(&arguments.dir.data_dir)?;
     if arguments.safe_mode {
         // New backups would displace those from before the incident.
@@ -43,12 +51,12 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         images_dir: dir.path().join("images"),
         ephemeral: false,
         listen: SocketAddr::new(arguments.bind_address, arguments.port),
-        advertise: arguments.advertise_address,
+        advertise: Some(advertise),
         controllers: controllers && !arguments.safe_mode,
         datastore: arguments.datastore.config(),
-        name: arguments.name.unwrap_or_else(host_name),
+        name: membership.name(),
         peering,
-        recovery: if arguments.cluster_reset { Recovery::ClusterReset } else { Recovery::Rejoin },
+        recovery: membership.recovery(),
         etcd_listen: arguments.etcd_listen,
         quota_bytes: arguments.quota_backend_bytes,
         security: arguments.security.into(),
@@ -74,7 +82,10 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         if let Some(line) = server.console_banner().filter(|_| has_console) {
             println!("{line}");
         }
-        Ok(watch_server_upgrades(&launch, server.admin_client(), &name, server.quorum_check(&name)))
+        if server.api_host().is_none() {
+            tokio::spawn(domain::check_none(server.admin_client()));
+        }
+        Ok(watch_server_upgrades(&launch, server.admin_client(), &name, server.quorum_check(&name), None))
     };
     loop {
         match Foreground::until(shutdown_signal())
@@ -100,23 +111,4 @@ pub(super) fn check_console(arguments: &cli::ConsoleArgs) -> bool {
         terminal::warning(coracle_console::not_built_message());
     }
     has_files
-}
-
-/// Determines the peering mode. A server listens for peers unless it uses an external etcd.
-fn peering_mode(arguments: &cli::Server) -> Result<Peering> {
-    if !arguments.datastore.endpoints.is_empty() {
-        return Ok(Peering::Standalone);
-    }
-    let bind = arguments.bind_address;
-    let advertise = arguments.advertise_address.unwrap_or(bind);
-    if advertise.is_unspecified() {
-        bail!(
-            anyhow!("cannot advertise {advertise} to other servers")
-                .hint("set --advertise-address to a reachable IP address of this machine")
-        );
-    }
-    let peers = PeerAddress { listen: SocketAddr::new(bind, arguments.peer_port), advertise };
-    let Some(url) = &arguments.join else { return Ok(Peering::Peers(peers)) };
-    let token = arguments.token.as_deref().context("--join requires --token")?;
-    Ok(Peering::Join(peers, JoinTarget::Url(url.clone(), TokenKind::Server.parse(token)?)))
 }

@@ -2,18 +2,22 @@
 //!
 //! The kubeconfig is read once, so all connections of a command go to the same cluster. A command calls
 //! [`Target::check`] or [`Target::announce`] before its first request, so that it never changes another kind of cluster.
+//! That also selects the server for all later requests.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_bootstrap::kubeconfig::CurrentContext;
+use coracle_cli_support::kubeconfig::Entries;
 use coracle_client::{api_message, connect, read_kubeconfig, user_agent};
 use coracle_hint::WithHint as _;
 use coracle_pki::tls;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
+use super::failover::KnownServers;
 use crate::cli::{ClusterArgs, KubeconfigFlag};
 use crate::terminal;
 
@@ -79,6 +83,8 @@ pub(super) struct Target {
     kubeconfig: Kubeconfig,
     source: Source,
     data_dir: PathBuf,
+    /// The settings for the server that [`Self::identify`] has selected.
+    selected: OnceLock<kube::Config>,
 }
 
 impl Target {
@@ -104,7 +110,21 @@ impl Target {
         );
         kubeconfig.current_context = Some(name.clone());
         let context = CurrentContext::of(kubeconfig.clone(), source.path())?;
-        Ok(Self { name, context, kubeconfig, source, data_dir: cluster.dir.data_dir.clone() })
+        let data_dir = cluster.dir.data_dir.clone();
+        Ok(Self { name, context, kubeconfig, source, data_dir, selected: OnceLock::new() })
+    }
+
+    /// The context `name` of `entries`, which are about to be saved in the kubeconfig at `path`.
+    pub(super) fn unsaved(entries: &Entries, name: &str, path: &Path) -> Result<Self> {
+        let kubeconfig = Kubeconfig::from_yaml(&entries.to_yaml()?)?;
+        Ok(Self {
+            name: name.to_owned(),
+            context: CurrentContext::of(kubeconfig.clone(), path)?,
+            kubeconfig,
+            source: Source::Explicit(path.to_owned()),
+            data_dir: path.to_owned(),
+            selected: OnceLock::new(),
+        })
     }
 
     /// Fails unless the cluster is a Coracle cluster. Returns a client with the user agent of `component`.
@@ -130,13 +150,45 @@ impl Target {
 
     /// Returns a client, and the server's version unless it is a Coracle server. Every user may read the version.
     pub(super) async fn identify(&self, component: &str) -> Result<(kube::Client, Option<String>)> {
+        let known = self.select_server().await?;
         let client = self.unchecked_client(component).await?;
         let request = client.request::<Value>(http::Request::get("/version").body(Vec::new())?);
         let response = tokio::time::timeout(VERSION_TIMEOUT, request).await.context("request timed out")?;
         let info = response.map_err(|error| anyhow!(api_message(&error)))?;
         let version =
             info["gitVersion"].as_str().context("the server did not report a Kubernetes version")?;
-        Ok((client, (!version.ends_with(VERSION_SUFFIX)).then(|| version.escape_debug().to_string())))
+        if !version.ends_with(VERSION_SUFFIX) {
+            return Ok((client, Some(version.escape_debug().to_string())));
+        }
+
+        if let Some(known) = known {
+            known.refresh(&client).await;
+        }
+        Ok((client, None))
+    }
+
+    /// Fails over to another server if necessary. A server's own kubeconfig always refers to that server.
+    async fn select_server(&self) -> Result<Option<KnownServers>> {
+        if self.selected.get().is_some() || self.enclosing_data_dir().is_some() {
+            return Ok(None);
+        }
+        let config = self.config().await?;
+        let known = KnownServers::load(&config);
+        let selected = match &known {
+            Some(known) => known.select(config).await,
+            None => config,
+        };
+        self.selected.get_or_init(|| selected);
+        Ok(known)
+    }
+
+    /// Points [`Self::context`] at the selected server, for clients that cannot use [`Self::config`].
+    pub(super) fn into_selected_context(mut self) -> CurrentContext {
+        // Such clients check the certificate against the URL's host.
+        if let Some(config) = self.selected.get().filter(|config| config.tls_server_name.is_none()) {
+            self.context.server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+        }
+        self.context
     }
 
     /// Returns a client without contacting the cluster. For diagnostics, which only read.
@@ -146,6 +198,9 @@ impl Target {
 
     /// Returns the connection settings, for commands that need another kind of client.
     pub(super) async fn config(&self) -> Result<kube::Config> {
+        if let Some(config) = self.selected.get() {
+            return Ok(config.clone());
+        }
         Ok(connect::load_config(self.kubeconfig.clone(), &KubeConfigOptions::default()).await?)
     }
 

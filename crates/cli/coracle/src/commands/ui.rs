@@ -3,7 +3,7 @@
 //! Browsers do not trust the cluster CA, and users should not learn to click past certificate warnings. So
 //! the browser uses plain HTTP on loopback: directly to a local server, or else through this command, which
 //! verifies the server's certificate and relays the bytes. The relay adds no credentials, so other local
-//! users gain nothing from the port.
+//! users gain nothing from the port. A server with a publicly trusted certificate needs no relay.
 
 use std::convert::Infallible;
 use std::io::{self, Write as _};
@@ -56,10 +56,12 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     let code = code.context("the server's response has no valid sign-in code")?;
     check_console_files(&client).await?;
 
-    let server = Upstream::new(target.config().await?)?;
+    let config = target.config().await?;
+    let has_public_certificate = config.root_cert.is_none() && !config.accept_invalid_certs;
+    let server = Upstream::new(config)?;
     let show = |console: String| show(&format!("{console}#code={code}"), !arguments.no_open);
-    if arguments.direct {
-        return show(format!("{}/ui/", server.url.trim_end_matches('/')));
+    if arguments.direct || (has_public_certificate && arguments.port.is_none()) {
+        return show(format!("{}/ui/", target.context.server.trim_end_matches('/')));
     }
     if let Some(address) = server.plain_address().await.filter(|_| arguments.port.is_none()) {
         return show(format!("http://{address}/ui/"));

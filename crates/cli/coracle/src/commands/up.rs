@@ -5,13 +5,16 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use coracle_client::manifest::{self, Document};
 use coracle_client::{Api, Informers};
 use coracle_cluster::{Cluster, ClusterConfig, KindCompat, LoopbackBlock};
+use coracle_controllers::Domain;
 use coracle_pod_network::NodePortStates;
+use coracle_server::membership::Peering;
 use coracle_server::{Progress, Server};
-use futures::future::try_join_all;
+use coracle_upgrade::{Launch, watch_server_upgrades};
+use futures::future::{BoxFuture, OptionFuture, try_join_all};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::DynamicObject;
@@ -19,13 +22,15 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::lifecycle::Foreground;
-use super::shutdown_signal;
+use super::{domain, remote_access, shutdown_signal};
 use crate::cli::{NodeIp, ReadyOutput, Up};
 
 /// How long an ephemeral cluster may keep starting after a shutdown signal before it is dropped.
 const START_GRACE: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(arguments: Up) -> Result<()> {
+/// With `launch`, also returns when an upgrade is staged.
+pub(super) async fn run(arguments: Up, launch: Option<Launch>) -> Result<()> {
+    remote_access::validate(&arguments)?;
     if arguments.servers > 1 && !arguments.datastore.endpoints.is_empty() {
         bail!("--servers cannot be greater than 1 with --datastore-endpoints");
     }
@@ -39,8 +44,9 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     let has_console = super::server::check_console(&arguments.console);
     let progress = Progress::on_terminal();
     let (node_ip, block) = match arguments.node_ip {
-        NodeIp::Fixed(address) => (address, None),
-        NodeIp::Auto => LoopbackBlock::reserve().map(|block| (block.first(), Some(block)))?,
+        None => (Ipv4Addr::LOCALHOST, None),
+        Some(NodeIp::Fixed(address)) => (address, None),
+        Some(NodeIp::Auto) => LoopbackBlock::reserve().map(|block| (block.first(), Some(block)))?,
     };
     let mut defaults =
         if arguments.ephemeral { ClusterConfig::ephemeral() } else { ClusterConfig::default() };
@@ -52,6 +58,11 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         ephemeral: arguments.ephemeral,
         safe_mode: arguments.safe_mode,
         bind: arguments.bind_address,
+        advertise: None,
+        name: arguments.membership.name(),
+        peering: Peering::Standalone,
+        recovery: arguments.membership.recovery(),
+        first_node_name: None,
         port: arguments.port,
         servers: arguments.servers,
         agents: arguments.agents,
@@ -91,6 +102,8 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     if let Some(file) = &arguments.kind_config {
         let warnings = coracle_drop_ins::KindConfig::read(file)?.apply(&mut config)?;
         warnings.into_iter().for_each(crate::terminal::warning);
+    } else {
+        remote_access::configure(&mut config, &arguments.membership, arguments.node_ip.is_some())?;
     }
     // Where loopback has a single address, as on macOS, clusters would compete for the gateway's default ports.
     let shares_address = block.is_some() && node_ip == std::net::Ipv4Addr::LOCALHOST;
@@ -105,7 +118,9 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         config.gateway.http_port.get_or_insert(65_080);
         config.gateway.https_port.get_or_insert(65_443);
     }
-    let nodes: Vec<_> = (0..config.agents).map(|index| config.node_name(index.into())).collect();
+    let name = config.name.clone();
+    let advertise = config.advertise;
+    let domain = remote_access::domain_of(&config).cloned();
     let shutdown = async {
         tokio::select! {
             result = shutdown_signal() => result,
@@ -117,13 +132,51 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     let on_ready = |cluster: &Cluster| {
         let client = cluster.admin_client();
         let node_ports = cluster.node_ports();
-        let ready = match arguments.output {
+        let server = cluster.servers().first().context("the cluster has no server")?;
+        let mut ready = match arguments.output {
             ReadyOutput::Text => ready_text(cluster, progress, has_console),
-            ReadyOutput::Json => ready_json(cluster, &nodes, has_console),
+            ReadyOutput::Json => ready_json(cluster, has_console),
         };
-        Ok(async move { apply_and_report(&client, &documents, node_ports, arguments.output, &ready).await })
+        if arguments.output == ReadyOutput::Text
+            && let Some(instructions) = remote_access::login_instructions(cluster, advertise)?
+        {
+            ready = format!("{ready}\n{instructions}");
+        }
+
+        if domain.is_none() && !arguments.ephemeral {
+            tokio::spawn(domain::check_none(client.clone()));
+        }
+        let certified = server.api_host_certified();
+        let upgrades = launch.as_ref().map(|launch| {
+            let pods = Box::new(cluster.pod_lister());
+            watch_server_upgrades(launch, client.clone(), &name, server.quorum_check(&name), Some(pods))
+        });
+        Ok(async move {
+            tokio::select! {
+                biased;
+                result = apply_and_report(&client, &documents, node_ports, arguments.output, &ready) => result,
+                result = report_domain(domain, certified, arguments.output) => result,
+                Some(result) = OptionFuture::from(upgrades) => result,
+            }
+        })
     };
     Foreground { shutdown, start_grace }.run(Cluster::start(config, progress), on_ready).await
+}
+
+/// Checks the domain's DNS records, and prints when the API host works. Returns only on error.
+async fn report_domain(
+    domain: Option<Domain>,
+    certified: BoxFuture<'static, ()>,
+    output: ReadyOutput,
+) -> Result<()> {
+    if let Some(domain) = domain {
+        domain::check_dns(&domain).await;
+        domain::wait_for_certificate(&domain, certified).await;
+        if output == ReadyOutput::Text {
+            print_line(&format!("serving https://{} and applications below {domain}", domain.api_host()))?;
+        }
+    }
+    std::future::pending().await
 }
 
 fn read_manifests(files: &[PathBuf]) -> Result<Vec<Document>> {
@@ -139,7 +192,8 @@ async fn end_of_stdin() -> Result<()> {
     Ok(())
 }
 
-fn ready_json(cluster: &Cluster, nodes: &[String], has_console: bool) -> String {
+fn ready_json(cluster: &Cluster, has_console: bool) -> String {
+    let nodes = cluster.node_names();
     let ready = serde_json::json!({
         "kubeconfig": cluster.kubeconfig_path().to_string_lossy(),
         "server": cluster.servers().first().map(Server::url),

@@ -1,4 +1,4 @@
-//! Tests of `coracle agent install --root`: systemd checks the units, and nothing is installed.
+//! Tests of the `install` commands, with `--root`: systemd checks the units, and nothing is installed.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -6,7 +6,9 @@ use std::process::Command;
 
 use coracle_test_support::{isolated, tool};
 
-use crate::harness::{agent_token, coracle, coracle_binary, failure, spawn_until_line, start_server, stdout};
+use crate::harness::{
+    Shell, Steps, agent_token, coracle, coracle_binary, failure, spawn_until_line, start_server, stdout,
+};
 
 /// Installs below `root` and returns the unit's path.
 fn install(root: &Path, flags: &[&str]) -> String {
@@ -60,6 +62,35 @@ fn system_service_is_hardened_and_protects_token() {
     }
     assert!(text.contains("--heartbeat-interval=1m"), "{text}");
     assert!(!text.contains(&token) && !text.contains("secret") && !text.contains("PrivateDevices"), "{text}");
+}
+
+#[test]
+fn server_service_is_hardened_and_protects_backup_credentials() {
+    let Some(_) = tool("age-keygen") else { return };
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let shell = Shell::new(root, Path::new(""));
+    let mut steps = Steps::read("production.md", "Store backups off-site");
+    let key = shell.run(&steps.next());
+    // Without a domain, the command sends no DNS queries.
+    let install =
+        steps.next().replace("sudo ", "").replace("--domain example.com --acme-email you@example.com", "");
+    let flags = format!("--system --root . --program {}", coracle_binary());
+    shell.run(&format!("KEY_ID=id SECRET_KEY=hunter2 PUBLIC_KEY={key}; {install} {flags}"));
+
+    let unit = root.join("etc/systemd/system/coracle-server.service");
+    analyze(root, &["verify"], unit.to_str().unwrap());
+    analyze(root, &["security", "--offline=true", "--threshold=25"], unit.to_str().unwrap());
+    let text = std::fs::read_to_string(&unit).unwrap();
+    assert!(text.contains(" up --data-dir=/var/lib/coracle ") && text.contains(&key), "{text}");
+    assert!(!text.contains("hunter2"), "{text}");
+    let secrets = root.join("etc/coracle/server.env");
+    assert!(std::fs::read_to_string(&secrets).unwrap().contains("hunter2"));
+    assert_eq!(secrets.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+
+    shell.run(&format!("coracle up install {flags} --backup-destination /mnt/backups"));
+    assert!(std::fs::read_to_string(unit).unwrap().contains("BindPaths=-/mnt/backups\n"));
+    assert!(shell.try_run(&format!("coracle up install {flags} --ephemeral")).is_err());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests with servers and agents as separate processes, as on several machines.
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
+mod access;
 mod addons;
 mod agents;
 mod app_fleet;
@@ -58,10 +59,14 @@ mod noisy_neighbor;
 mod offline;
 mod operate;
 mod power_cuts;
+#[cfg(target_os = "linux")]
+mod production;
 mod profiling;
 mod pytest;
 mod releases;
+mod rest_api;
 mod rolling_upgrade;
+mod runs;
 mod runtimes;
 mod safe_mode;
 #[cfg(target_os = "linux")]

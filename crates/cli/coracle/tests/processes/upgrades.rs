@@ -12,7 +12,7 @@ use coracle_testkit::eventually;
 use coracle_util::datadir::FORMAT;
 use serde_json::Value;
 
-use crate::harness::{Testbed, coracle_binary, failure, get_ok, output};
+use crate::harness::{Process, Testbed, coracle, coracle_binary, failure, get_ok, output, retry};
 
 const POD: &str = "/api/v1/namespaces/default/pods/web";
 
@@ -92,6 +92,35 @@ async fn reports(testbed: &Testbed, path: &str, text: &str) -> Result<()> {
             .is_some_and(|report| report.contains(text))
     };
     testbed.until(path, has).await.map(drop)
+}
+
+#[test]
+fn up_is_upgraded_with_its_node() -> Result<()> {
+    let Some(_) = tool("minisign") else { return Ok(()) };
+    let testbed = Testbed::new();
+    let signer = Signer::new(testbed.data("signer"))?;
+    let data = testbed.data("up");
+    signer.install_public_key(&data)?;
+    let address = testbed.ip(0);
+    let _up = Process::start(&mut coracle(
+        &data,
+        &["up", "--name=m", "--bind-address", &address, "--node-ip", &address],
+    ));
+    output(&data, &["deploy", "coracle.local/samples/hello"]);
+    retry("the server's report", || {
+        ensure!(output(&data, &["upgrade"]).contains("server/m"));
+        Ok(())
+    });
+    let new = version(1);
+
+    // Under this release, the server works but the pod is never ready.
+    let broken = signer.release(&new, FORMAT, &format!("ulimit -v 3000000; {}", exec_coracle()))?;
+    let printed = failure(&data, &upgrade(&["--from", &broken, "--timeout=15s"]));
+    ensure!(printed.contains("was rolled back") && printed.contains("is no longer ready"), "{printed}");
+
+    let good = signer.release(&new, FORMAT, &exec_coracle())?;
+    ensure!(output(&data, &upgrade(&["--from", &good])) == format!("server/m runs {new}"));
+    Ok(())
 }
 
 #[tokio::test]

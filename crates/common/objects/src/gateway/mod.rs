@@ -20,6 +20,12 @@ pub const SKIP_DEFAULTS: &str = "gateway.coracle.dev/skip-defaults";
 pub const SIMULATED: &str = "gateway.coracle.dev/simulated-controller";
 /// The value of [`SIMULATED`] if that controller would also serve Ingresses without a class.
 pub const WATCH_WITHOUT_CLASS: &str = "watch-ingress-without-class";
+/// On an IngressClass of ours: the host at which servers serve the API and the console. No route may have it.
+pub const API_HOST: &str = "gateway.coracle.dev/api-host";
+/// On the IngressClass [`CLASS`]: the domain of applications' default hosts.
+pub const APPS_DOMAIN: &str = "apps.coracle.dev/domain";
+/// On the IngressClass [`CLASS`]: if `true`, applications use ACME by default, and redirect HTTP to HTTPS.
+pub const APPS_HTTPS: &str = "apps.coracle.dev/https";
 /// On an Ingress or a Gateway: `acme` or `cluster`.
 pub const ISSUER: &str = "gateway.coracle.dev/issuer";
 /// On a Secret: the SHA-256 digest of the certificate that Coracle put there. If the certificate is replaced, Coracle

@@ -11,14 +11,14 @@
 mod client;
 mod gate;
 mod ledger;
-mod pods;
+mod origins;
 mod quota;
 mod socket;
 mod turns;
 
 pub use client::Client;
 pub use gate::{Gate, Limits, accept, listening_socket};
-pub use pods::{PodOrigin, PodSource};
+pub use origins::{Origin, OriginGuard};
 pub use quota::{Quota, Share};
 pub use socket::{Socket, Ticket};
 pub use turns::{Turn, Turns};

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use coracle_api::user::UserInfo;
 use coracle_authorization::node_access::node_of;
 use coracle_http_server::{Account, MemoryPool};
-use coracle_util::fair::{Client, Gate, PodOrigin, Socket, Ticket};
+use coracle_util::fair::{Client, Gate, Origin, Socket, Ticket};
 use tokio::net::TcpStream;
 
 /// How much is known about a client. It only increases.
@@ -25,16 +25,19 @@ pub(crate) struct ClientConnection {
 }
 
 impl ClientConnection {
-    /// Admits a connection. Also returns the client's address, which for a pod in this process is the pod's.
+    /// Admits a connection. Also returns the client's address, which is that of the [`Origin`] if it has one.
     pub(crate) fn admit(
         gate: &Gate,
         memory: &MemoryPool,
         stream: TcpStream,
         peer: SocketAddr,
     ) -> Option<(Socket, SocketAddr, Self)> {
-        let (client, address, stage) = match PodOrigin::of(peer) {
+        let (client, address, stage) = match Origin::of(peer) {
             // Pods count against their namespace whatever credentials they present.
-            Some(pod) => (Client::new(namespace_tenant(&pod.namespace), pod.ip), pod.ip, IDENTIFIED),
+            Some(Origin { namespace: Some(namespace), ip }) => {
+                (Client::new(namespace_tenant(&namespace), ip), ip, IDENTIFIED)
+            }
+            Some(Origin { namespace: None, ip }) => (Client::unidentified(ip), ip, UNIDENTIFIED),
             None => (Client::unidentified(peer.ip()), peer.ip(), UNIDENTIFIED),
         };
         let socket = gate.admit(stream, client.clone())?;

@@ -80,6 +80,10 @@ pub trait Frontend: Send + Sync {
     fn handle(&self, backend: Arc<dyn Backend>, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 }
 
+/// Chooses the TLS settings of a connection in place of [`Config::tls`], or returns `None` to use those.
+pub type TlsSelector =
+    Arc<dyn Fn(&rustls::server::ClientHello<'_>) -> Option<Arc<rustls::ServerConfig>> + Send + Sync>;
+
 /// Settings of one API server.
 #[derive(Clone)]
 pub struct Config {
@@ -89,6 +93,8 @@ pub struct Config {
     /// TLS settings: server certificate, and verification of optional client certificates against the cluster
     /// CA (`coracle_pki::tls::server`).
     pub tls: Arc<rustls::ServerConfig>,
+    /// Serves further host names with separate certificates.
+    pub tls_selector: Option<TlsSelector>,
     /// The client CA certificate, as PEM. Published to pods and extension servers.
     pub ca_pem: String,
     /// Signs the tokens of `serviceaccounts/token`; its issuer is also the default audience.

@@ -1,7 +1,6 @@
 //! The server operations available to the embedding application's handlers. Implemented by the router.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -23,15 +22,12 @@ pub trait Access: Send + Sync {
     /// The user.
     fn user(&self) -> &UserInfo;
 
-    /// The address that the request came from; `None` for a request from this process.
-    fn client_address(&self) -> Option<IpAddr>;
-
     /// Whether the user is a node with a bound pod whose image `is_match` accepts. With a `namespace`, only its
     /// pods count.
     fn runs_image(&self, namespace: Option<&str>, is_match: &dyn Fn(&str) -> bool) -> bool;
 
     /// Authorizes `verb` on a resource, which need not exist in the API. No namespace means cluster scope,
-    /// and no name means any object.
+    /// and no name means any object. The plural can include a subresource, as in `pods/log`.
     ///
     /// # Errors
     /// 403, worded as for every resource.
@@ -46,6 +42,13 @@ pub trait Access: Send + Sync {
     /// Returns a handler that serves the API. A request with a [`UserInfo`] extension is treated as
     /// authenticated as that user. The handler keeps the server alive, so a mount must not store it.
     fn handler(&self) -> Handler;
+
+    /// Like [`Access::handler`], for requests that the mount has authorized by its own rules. Admission and auditing
+    /// still apply.
+    fn authorized_handler(&self) -> Handler;
+
+    /// Returns a copy that can outlive the call to the mount.
+    fn share(&self) -> Arc<dyn Access>;
 
     /// Canceled when the server stops.
     fn shutdown_token(&self) -> CancellationToken;

@@ -23,14 +23,14 @@ use coracle_util::io::{BoxIo, ReadAhead};
 use http::Request;
 use jiff::Timestamp;
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
 
 use crate::authentication::certificate_user;
 use crate::request::{ClientConnection, Peer};
-use crate::server::config::Config;
+use crate::server::config::{Config, TlsSelector};
 use crate::server::router::Router;
 use crate::server::uplinks::Uplinks;
 
@@ -60,7 +60,8 @@ pub(crate) async fn serve(
     });
     let http = Limits { streams: limits.streams_per_connection, ..Limits::API_SERVER };
     let shared = Arc::new(Shared {
-        tls: TlsAcceptor::from(tls),
+        tls,
+        tls_selector: config.tls_selector.clone(),
         memory: MemoryPool::new(MemoryLimits::API_SERVER),
         http,
         http_in_uplinks: Limits { ping_interval: None, ..http },
@@ -97,7 +98,8 @@ pub(crate) async fn serve(
 
 /// What every connection needs.
 struct Shared {
-    tls: TlsAcceptor,
+    tls: Arc<rustls::ServerConfig>,
+    tls_selector: Option<TlsSelector>,
     memory: MemoryPool,
     http: Limits,
     /// Without pings: an uplink has its own heartbeat, and its link may be metered.
@@ -278,7 +280,10 @@ async fn handshake(shared: &Shared, stream: Socket, address: SocketAddr) -> io::
 }
 
 async fn accept_tls(shared: &Shared, stream: BoxIo, address: SocketAddr) -> io::Result<Accepted> {
-    let stream = shared.tls.accept(stream).await?;
+    let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+    let selected = shared.tls_selector.as_ref().and_then(|select| select(&start.client_hello()));
+    let stream = start.into_stream(selected.unwrap_or_else(|| shared.tls.clone())).await?;
+
     let tls = stream.get_ref().1;
     let protocol = match tls.alpn_protocol() {
         Some(b"h2") => Protocol::Http2,

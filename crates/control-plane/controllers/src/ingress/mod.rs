@@ -24,6 +24,7 @@ use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
 use self::plan::Snapshot;
+use crate::issuer::domain::Domain;
 
 pub(crate) const CLASS_CONTROLLER_NAME: &str = "ingress-class-controller";
 
@@ -44,6 +45,7 @@ pub(crate) struct Ingresses {
 pub(crate) struct DefaultClass {
     classes: Informer<IngressClass>,
     nodes: Informer<Node>,
+    domain: Option<Domain>,
 }
 
 /// The informer of Ingresses, with the indexes above.
@@ -111,10 +113,14 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Ing
         })
 }
 
-pub(crate) fn class_driver(client: &kube::Client, informers: &Informers) -> Driver<DefaultClass> {
+pub(crate) fn class_driver(
+    client: &kube::Client,
+    informers: &Informers,
+    domain: Option<Domain>,
+) -> Driver<DefaultClass> {
     let classes = informers.get::<IngressClass>();
     let nodes = informers.get::<Node>();
-    Driver::new(client.clone(), DefaultClass { classes: classes.clone(), nodes: nodes.clone() })
+    Driver::new(client.clone(), DefaultClass { classes: classes.clone(), nodes: nodes.clone(), domain })
         .workers(1)
         .watch(&classes, |_, queue| queue.add(CLASS))
         .watch(&nodes, |change, queue| {
@@ -206,6 +212,6 @@ impl Controller for DefaultClass {
     fn plan(&self, (classes, gateways): &Self::Snapshot, _: Timestamp) -> Plan {
         let wants_default =
             gateways.iter().any(|node| object::annotation(&node.metadata, SKIP_DEFAULTS).is_none());
-        plan::plan_class(classes, !gateways.is_empty(), wants_default)
+        plan::plan_class(classes, !gateways.is_empty(), wants_default, self.domain.as_ref())
     }
 }

@@ -10,7 +10,7 @@ use coracle_host_ownership::served;
 use coracle_host_ownership::served::IS_DEFAULT_CLASS;
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::gateway::nodes::GatewayNode;
-use coracle_objects::gateway::{CLASS, CONTROLLER, INGRESS_PORTS};
+use coracle_objects::gateway::{API_HOST, APPS_DOMAIN, APPS_HTTPS, CLASS, CONTROLLER, INGRESS_PORTS};
 use coracle_objects::object;
 use coracle_routing::gateway::htpasswd::Passwords;
 use coracle_routing::gateway::ingress;
@@ -21,6 +21,8 @@ use k8s_openapi::api::networking::v1::{
     IngressLoadBalancerStatus, IngressPortStatus, IngressStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::issuer::domain::Domain;
 
 /// Maximum nodes listed in a status. A larger cluster has a load balancer or DNS in front.
 const ADDRESSES_MAX: usize = 16;
@@ -78,22 +80,44 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
 }
 
 /// Creates the IngressClass if a gateway runs and the name is free. With `wants_default`, it is the default unless
-/// another is.
+/// another is. It publishes the cluster's `domain` to gateways and the App controller.
 #[must_use]
-pub fn plan_class(classes: &[Arc<IngressClass>], has_gateway: bool, wants_default: bool) -> Plan {
+pub fn plan_class(
+    classes: &[Arc<IngressClass>],
+    has_gateway: bool,
+    wants_default: bool,
+    domain: Option<&Domain>,
+) -> Plan {
     let mut plan = Plan::default();
-    if has_gateway && !classes.iter().any(|class| object::name(&class.metadata) == CLASS) {
+    if let Some(existing) = classes.iter().find(|class| object::name(&class.metadata) == CLASS) {
+        let class = with_domain(IngressClass::clone(existing), domain);
+        if class != **existing {
+            plan.write(Write::update(&class));
+        }
+    } else if has_gateway {
         let is_default = wants_default
             && !classes
                 .iter()
                 .any(|class| object::annotation(&class.metadata, IS_DEFAULT_CLASS) == Some("true"));
         let annotations = Some([(IS_DEFAULT_CLASS.to_owned(), is_default.to_string())].into());
-        plan.write(Write::create(&IngressClass {
+        let class = IngressClass {
             metadata: ObjectMeta { name: Some(CLASS.to_owned()), annotations, ..ObjectMeta::default() },
             spec: Some(IngressClassSpec { controller: Some(CONTROLLER.to_owned()), parameters: None }),
-        }));
+        };
+        plan.write(Write::create(&with_domain(class, domain)));
     }
     plan
+}
+
+/// Without a domain, the annotations stay, so that one server without the flag cannot release the API host.
+fn with_domain(mut class: IngressClass, domain: Option<&Domain>) -> IngressClass {
+    if let Some(domain) = domain {
+        let annotations = class.metadata.annotations.get_or_insert_default();
+        annotations.insert(API_HOST.to_owned(), domain.api_host());
+        annotations.insert(APPS_DOMAIN.to_owned(), domain.to_string());
+        annotations.insert(APPS_HTTPS.to_owned(), true.to_string());
+    }
+    class
 }
 
 /// The nodes that have opened the ports of Ingresses, or tried to. Each has the port for HTTP, then that for HTTPS.
@@ -246,7 +270,9 @@ mod tests {
         };
         Snapshot {
             ingress: Arc::new(ingress),
-            classes: vec![Arc::new(serde_json::from_value(created(&plan_class(&[], true, true))).unwrap())],
+            classes: vec![Arc::new(
+                serde_json::from_value(created(&plan_class(&[], true, true, None))).unwrap(),
+            )],
             nodes: vec![node("192.0.2.1", "80=8080,443="), node("192.0.2.2", "")],
             ..Snapshot::default()
         }
@@ -287,9 +313,10 @@ mod tests {
 
     #[test]
     fn creates_class_with_gateway_and_preserves_existing_default() {
-        assert_eq!(created(&plan_class(&[], false, true)), Value::Null);
+        assert_eq!(created(&plan_class(&[], false, true, None)), Value::Null);
         let other = json!({"metadata": {"name": "other", "annotations": {IS_DEFAULT_CLASS: "true"}}});
-        let combined = created(&plan_class(&[Arc::new(serde_json::from_value(other).unwrap())], true, true));
+        let combined =
+            created(&plan_class(&[Arc::new(serde_json::from_value(other).unwrap())], true, true, None));
         assert_eq!(combined["metadata"]["annotations"][IS_DEFAULT_CLASS], "false");
     }
 

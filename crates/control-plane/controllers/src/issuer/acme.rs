@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Secret};
 use kube::api::{DeleteParams, ListParams, PostParams};
 
 use super::Delay;
+use super::domain::{API_NAMESPACE, Domain};
 use crate::issuer::plan::{Issued, Ledger, Request, account_secret_name};
 
 /// Namespace of the account's Secret: not [`NAMESPACE`], which every node may read.
@@ -30,6 +31,8 @@ const LEDGER: &str = "orders.json";
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Poll interval during that wait.
 const PROPAGATION_POLL: Duration = Duration::from_millis(100);
+/// How long servers get to see the API host's challenge, which cannot be checked without its public address.
+const SERVER_PROPAGATION: Duration = Duration::from_secs(1);
 
 /// The ACME server that certificates are ordered from.
 #[derive(Debug, Clone)]
@@ -42,6 +45,16 @@ pub struct AcmeConfig {
     pub ca_pem: String,
     /// URL of the webhook that sets TXT records, which wildcards need.
     pub dns_webhook: Option<String>,
+    /// The cluster's domain, below which the API host and applications get certificates automatically.
+    pub domain: Option<Domain>,
+}
+
+impl AcmeConfig {
+    /// The host of the API and the console, if the cluster has a domain.
+    #[must_use]
+    pub fn api_host(&self) -> Option<String> {
+        self.domain.as_ref().map(Domain::api_host)
+    }
 }
 
 pub(super) struct AcmeIssuer {
@@ -56,7 +69,7 @@ pub(super) struct AcmeIssuer {
 enum OrderError {
     #[error(transparent)]
     Acme(#[from] coracle_acme::Error),
-    #[error("failed to publish the ACME challenge to the gateways: {0}")]
+    #[error("failed to publish the ACME challenge: {0}")]
     Publish(String),
     #[error("failed to call the DNS webhook")]
     Webhook(#[source] coracle_acme::Error),
@@ -65,6 +78,9 @@ enum OrderError {
 impl AcmeIssuer {
     /// Places one order, if the ledger allows it.
     pub(super) async fn issue(&self, request: &Request, is_renewal: bool) -> Result<Issued, Delay> {
+        if request.is_for_api_host() {
+            self.check_api_host(request).await.map_err(Delay::failed)?;
+        }
         let mut account = self.load_account().await.map_err(Delay::failed)?;
         let field =
             |key| account.data.as_ref().and_then(|data| data.get(key)).map(|value| value.0.as_slice());
@@ -93,6 +109,24 @@ impl AcmeIssuer {
         }
         // The ledger imposes the real back-off on the next attempt.
         outcome.map_err(|error| Delay::failed(error_chain(&error)))
+    }
+
+    /// Fails if an order would, so that the backoff does not grow while the administrator is setting up DNS.
+    async fn check_api_host(&self, request: &Request) -> Result<(), String> {
+        for host in &request.hosts {
+            let resolved = tokio::net::lookup_host((host.as_str(), 0)).await;
+            resolved.map(drop).map_err(|_| format!("{host} has no DNS record yet"))?;
+        }
+
+        let nodes = self.informers.get::<Node>();
+        let is_open = |node: GatewayNode| node.ports.node.get(&443).is_some_and(Option::is_some);
+        let opened = async {
+            while !nodes.list().iter().filter_map(|node| GatewayNode::of(node)).any(is_open) {
+                tokio::time::sleep(PROPAGATION_POLL).await;
+            }
+        };
+        let opened = tokio::time::timeout(PROPAGATION_TIMEOUT, opened).await;
+        opened.map_err(|_| "no gateway has opened its HTTPS port yet".to_owned())
     }
 
     /// Loads the account's Secret, creating it for the first order.
@@ -130,9 +164,12 @@ impl AcmeIssuer {
         let mut order = account.order(&hosts).await?;
         let mut preferred = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
         preferred.rotate_left(failures as usize % 2);
-        let challenges = order.challenges(&preferred).await?;
+        let is_for_servers = request.is_for_api_host();
+        // Gateways terminate plain HTTP, but pass TLS for the API host to the servers.
+        let types = if is_for_servers { &[ChallengeType::TlsAlpn01] } else { &preferred[..] };
+        let challenges = order.challenges(types).await?;
         let validated = async {
-            self.present(&transport, &challenges).await?;
+            self.present(&transport, &challenges, is_for_servers).await?;
             Ok::<_, OrderError>(order.validate(&challenges).await?)
         };
         let validated = validated.await;
@@ -142,7 +179,12 @@ impl AcmeIssuer {
         Ok(Issued { chain_pem, key_pem: signing_request.key_pem })
     }
 
-    async fn present(&self, transport: &Transport, challenges: &[Challenge]) -> Result<(), OrderError> {
+    async fn present(
+        &self,
+        transport: &Transport,
+        challenges: &[Challenge],
+        is_for_servers: bool,
+    ) -> Result<(), OrderError> {
         self.delete_challenges().await.map_err(|error| OrderError::Publish(api_message(&error)))?;
         let mut plan = Plan::default();
         copies::prepare_namespace(
@@ -159,6 +201,7 @@ impl AcmeIssuer {
             } else {
                 let alpn = challenge.alpn_certificate()?;
                 plan.write(challenges::publish(
+                    if is_for_servers { API_NAMESPACE } else { NAMESPACE },
                     &challenge.host,
                     challenge.key_authorization.as_str(),
                     &alpn.cert_pem,
@@ -170,6 +213,10 @@ impl AcmeIssuer {
         let Some(last) = last else { return Ok(()) };
         if let Some(failure) = self.executor.apply(plan.actions).await.failure {
             return Err(OrderError::Publish(failure.message()));
+        }
+        if is_for_servers {
+            tokio::time::sleep(SERVER_PROPAGATION).await;
+            return Ok(());
         }
         // A gateway that has the last has them all, since it watches them in order.
         if tokio::time::timeout(PROPAGATION_TIMEOUT, self.wait_for_propagation(transport, last))
@@ -220,7 +267,10 @@ impl AcmeIssuer {
     /// Deletes all challenges, including those of an order interrupted by a restart.
     async fn delete_challenges(&self) -> Result<(), kube::Error> {
         let selected = ListParams::default().fields(&format!("type={}", challenges::SECRET_TYPE));
-        let secrets = Api::<Secret>::namespaced(self.client.clone(), NAMESPACE);
-        secrets.delete_collection(&DeleteParams::default(), &selected).await
+        for namespace in [NAMESPACE, API_NAMESPACE] {
+            let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
+            secrets.delete_collection(&DeleteParams::default(), &selected).await?;
+        }
+        Ok(())
     }
 }

@@ -1,9 +1,10 @@
-//! Issues certificates for Ingresses and Gateways that request them. Each issuer has its own loop and issues
-//! one at a time: an order takes seconds, and must account for all earlier ones to stay within rate limits.
+//! Issues certificates for the API host, and for Ingresses and Gateways that request them. Each issuer has its own loop
+//! and issues one at a time: an order takes seconds, and must account for all earlier ones to stay within rate limits.
 
 mod acme;
 mod cluster;
 mod conflicts;
+pub(crate) mod domain;
 pub(crate) mod plan;
 
 use std::collections::HashMap;
@@ -119,10 +120,15 @@ impl IssuerLoop {
             let mut next = None;
             let requests = self.requests();
             // Read after the requests, so that it includes their claims.
-            let owners = match requests.is_empty() {
+            let mut owners = match requests.is_empty() {
                 true => HostOwners::default(),
                 false => host_owners(&client, &self.informers).await,
             };
+            // The CA remembers that the account controls this host, and would not challenge another order for it. That
+            // must be prevented even while the IngressClass is missing.
+            if let Some(host) = self.backend.api_host() {
+                owners.reserve(host);
+            }
             for request in requests {
                 let secrets = secrets.get_or_insert_with(|| {
                     let secrets = self.informers.get::<Secret>();
@@ -157,6 +163,7 @@ impl IssuerLoop {
         requests.retain(|request| {
             (request.issuer == Ok(Issuer::Acme)) == matches!(self.backend, Backend::Acme(_))
         });
+        requests.splice(..0, self.backend.api_host().map(Request::for_api_host));
         self.warned.retain(|key, _| {
             requests.iter().any(|request| request.secret == key.name && request.namespace == key.namespace)
         });
@@ -203,6 +210,10 @@ impl IssuerLoop {
             };
         if self.warned.get(&key) != Some(&message) {
             self.recorder.event(&request.regarding, Type::Warning, reason, &message);
+            // Without this certificate, remote users cannot read the event.
+            if request.is_for_api_host() {
+                tracing::warn!("{message}");
+            }
             self.warned.insert(key, message);
         }
         until
@@ -232,6 +243,11 @@ impl IssuerLoop {
 }
 
 impl Backend {
+    fn api_host(&self) -> Option<String> {
+        let Self::Acme(Some(acme)) = self else { return None };
+        acme.config.api_host()
+    }
+
     fn authority(&self) -> Option<Authority<'_>> {
         match self {
             Self::Cluster(cluster) => cluster.as_ref().map(|cluster| Authority {

@@ -1,6 +1,6 @@
 //! A server's identity, established before its store opens: keys, member record and peer configuration.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -149,9 +149,14 @@ fn bind(address: PeerAddress, saved: Option<&MemberRecord>) -> Result<PeerListen
     PeerListener::bind(listen, address.advertise)
 }
 
-/// Binds the recorded peer address.
+/// Binds the recorded peer address. A server that no other one needs to reach returns to loopback, because the machine
+/// may no longer have that address.
 fn rebind(record: &MemberRecord) -> Result<PeerListener> {
-    let address: SocketAddr = record.peer_address.parse().context("invalid peer address in server.json")?;
+    let mut address: SocketAddr =
+        record.peer_address.parse().context("invalid peer address in server.json")?;
+    if record.other_servers.is_empty() && !record.joined && !address.ip().is_loopback() {
+        address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    }
     PeerListener::bind(address, address.ip())
 }
 

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::access::{PasswordChecker, RateLimiter};
+use crate::api_host::ApiHosts;
 use crate::certificates::Certificates;
 use crate::challenges::Challenges;
 use crate::io::Observer;
@@ -33,6 +34,7 @@ pub(crate) struct GatewayState {
     pub(crate) network: Network,
     pub(crate) certificates: Certificates,
     pub(crate) challenges: Challenges,
+    pub(crate) api_hosts: ApiHosts,
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) passwords: PasswordChecker,
     pub(crate) telemetry: Arc<Telemetry>,

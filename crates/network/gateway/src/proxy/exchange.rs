@@ -18,12 +18,13 @@ use tokio::time::{Instant, Sleep};
 
 use super::connection::{Connection, InFlight};
 use super::forward::{IDLE_TIMEOUT, Lease};
+use super::is_last_hop;
 use crate::access::RequestSlot;
 use crate::body::{BodyError, IncomingBody, RequestBody, Upload};
 use crate::io::splice;
 use crate::refusal::Refusal;
 use crate::routing::{Backend, Rule};
-use crate::telemetry::{RequestOutcome, RequestSummary};
+use crate::telemetry::{RequestLine, RequestOutcome, RequestSummary};
 
 /// The default idle timeout of a WebSocket or TLS stream.
 pub(crate) const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -41,6 +42,8 @@ pub(super) struct Exchange {
     pub(super) admission: Option<Box<Admission>>,
     started_at: Instant,
     summary: Option<Box<RequestSummary>>,
+    /// Set if the request counts as traffic of its route.
+    line: Option<RequestLine>,
     rule: Option<Arc<Rule>>,
     /// Index into the rule's backends.
     backend: Option<usize>,
@@ -110,6 +113,7 @@ impl Exchange {
             admission: None,
             started_at: Instant::now(),
             summary,
+            line: None,
             rule: None,
             backend: None,
             origin: None,
@@ -127,6 +131,11 @@ impl Exchange {
         self.connection.activity.extend_idle_timeout(rule.timeouts.idle.unwrap_or(IDLE_TIMEOUT));
         self.origin = head.headers.get(ORIGIN).cloned();
         self.rule = Some(Arc::clone(rule));
+
+        // Servers send such requests during a deployment, and they never reach the application.
+        if !is_last_hop(head) {
+            self.line = Some(RequestLine::of(head));
+        }
     }
 
     pub(super) fn set_backend<'a>(&mut self, rule: &'a Rule, backend: usize) -> &'a Backend {
@@ -201,7 +210,7 @@ impl Exchange {
     async fn tunnel(self: Box<Self>, (client, endpoint): (OnUpgrade, OnUpgrade)) {
         if let Ok((client, endpoint)) = tokio::try_join!(client, endpoint) {
             let idle = self.idle_timeout().unwrap_or(TUNNEL_IDLE_TIMEOUT);
-            splice(Box::new(TokioIo::new(client)), Box::new(TokioIo::new(endpoint)), idle).await;
+            splice(Box::new(TokioIo::new(client)), &mut TokioIo::new(endpoint), idle).await;
         }
     }
 
@@ -255,6 +264,9 @@ impl Drop for Exchange {
             self.backend().map_or(&rule.metrics, |backend| &backend.metrics)
         });
         telemetry.metrics.observe(route, &outcome);
+        if let Some(line) = &self.line {
+            telemetry.traffic.record(line, &outcome, self.failure.is_some());
+        }
         if let Some(summary) = summary {
             telemetry.record(*summary, &outcome);
         }

@@ -25,6 +25,7 @@ pub(crate) use self::forward::connect_stream;
 use self::forward::{Forwarder, UpstreamResponse, upstream_request};
 use self::guard::Guard;
 use self::target::RequestHost;
+use crate::api_host;
 use crate::body::IncomingBody;
 use crate::refusal::{Refusal, SERVER};
 use crate::routing::{Filter, Listener, Origin, Route, Router, Verdict};
@@ -72,6 +73,12 @@ async fn serve(
     headers::check_framing(&head, &connection)?;
     let target = RequestHost::from_request(&mut head)?;
 
+    let GatewayState { settings, api_hosts, .. } = &*connection.gateway;
+    if settings.api_server_for(target.host()).is_some() || api_hosts.contains(target.host()) {
+        let reply = api_host::respond(target.host(), &head.uri, connection.client_has_tls(&head.headers))?;
+        return Ok(reply.map(Content::Local));
+    }
+
     // ACME challenges precede routing, so that no redirect or access control can block them.
     if let Some(reply) = connection.gateway.challenges.http01_response(target.host(), head.uri.path()) {
         return Ok(Response::new(Content::Local(reply)));
@@ -96,7 +103,10 @@ async fn serve(
     // The client's headers are sanitized first, so that headers set by filters are not removed.
     let upgrade = headers::prepare_request(&mut head, &connection, &target);
     let original_uri = head.uri.clone();
-    let mut filters = Filters { route, connection: &connection, target: &target, mirrors: Vec::new() };
+    // Decided before the filters, which can change headers.
+    let is_last_hop = is_last_hop(&head);
+    let mut filters =
+        Filters { route, connection: &connection, target: &target, is_last_hop, mirrors: Vec::new() };
     if let Some(reply) = filters.apply(&rule.filters, &mut head)? {
         return Ok(reply);
     }
@@ -124,8 +134,7 @@ async fn serve(
 
     // A long exchange must not keep a replaced routing table alive.
     drop(router);
-    if head.method == http::Method::OPTIONS && head.headers.get(MAX_FORWARDS).is_some_and(|hops| hops == "0")
-    {
+    if is_last_hop {
         upstream.load_endpoints(&connection.gateway.network).await;
         return respond_as_last_hop(upstream);
     }
@@ -174,8 +183,12 @@ async fn serve(
     Ok(response.map(|body| Content::Endpoint(IncomingBody::new(body.into(), version))))
 }
 
-/// Responds to an `OPTIONS` request that must not be forwarded (RFC 9110, section 7.6.2). The status shows whether
-/// other requests would reach an endpoint.
+/// Whether this is an `OPTIONS` request that must not be forwarded (RFC 9110, section 7.6.2).
+fn is_last_hop(head: &Parts) -> bool {
+    head.method == http::Method::OPTIONS && head.headers.get(MAX_FORWARDS).is_some_and(|hops| hops == "0")
+}
+
+/// The status shows whether other requests would reach an endpoint.
 fn respond_as_last_hop(upstream: &Upstream) -> Result<Response<Content>, Refusal> {
     let endpoints = upstream.endpoints();
     if endpoints.usable.is_empty() && endpoints.activation.is_none() {
@@ -218,14 +231,19 @@ struct Filters<'a> {
     route: &'a Route,
     connection: &'a Connection,
     target: &'a RequestHost,
+    is_last_hop: bool,
     mirrors: Vec<Arc<Upstream>>,
 }
 
 impl Filters<'_> {
     /// Applies the filters in order, and stops at the first that produces a response.
     fn apply(&mut self, filters: &[Filter], head: &mut Parts) -> Result<Option<Response<Content>>, Refusal> {
-        let Self { route, connection, target, mirrors } = self;
+        let Self { route, connection, target, is_last_hop, mirrors } = self;
         for filter in filters {
+            // Such a request never reaches the application, and a redirect would hide whether the route is ready.
+            if *is_last_hop && matches!(filter, Filter::RequireTls) {
+                continue;
+            }
             let origin = Origin {
                 has_tls: connection.client_has_tls(&head.headers),
                 host: target.host(),

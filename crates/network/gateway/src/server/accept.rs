@@ -15,6 +15,7 @@ use tracing::{debug, warn};
 use super::tls::{Handshake, Terminator};
 use super::workers::Worker;
 use super::{http, proxy_protocol};
+use crate::api_host::LocalApiServer;
 use crate::io::{BoxIo, rewind, splice};
 use crate::proxy::{Connection, GatewayState, Port, TUNNEL_IDLE_TIMEOUT, connect_stream};
 use crate::routing::Rule;
@@ -80,6 +81,10 @@ impl Acceptor {
                 http::serve(io, connection, memory, self.stop.child_token()).await
             }
             Ok((connection, Handshake::Stream(io, rule))) => Box::pin(relay(io, &connection, &rule)).await,
+            Ok((connection, Handshake::Api(io, server))) => {
+                // Watches never finish, and would use up the time that the server has to stop.
+                Box::pin(self.stop.run_until_cancelled(relay_to_api(io, connection.client, &server))).await;
+            }
             Ok((_, Handshake::Challenge)) => {}
             Err(error) => debug!(%peer, %error, "gateway handshake failed"),
         }
@@ -113,7 +118,18 @@ impl Acceptor {
 async fn relay(client: BoxIo, connection: &Connection, rule: &Rule) {
     let connect = async { connect_stream(connection, rule.backends[rule.pick_backend()?].upstream()?).await };
     match connect.await {
-        Ok((endpoint, _load)) => splice(client, endpoint, TUNNEL_IDLE_TIMEOUT).await,
+        Ok((mut endpoint, _load)) => splice(client, &mut *endpoint, TUNNEL_IDLE_TIMEOUT).await,
         Err(refusal) => debug!(route = rule.source.name, why = %refusal.message, "failed to forward stream"),
+    }
+}
+
+/// Passes a TLS connection to the API server in this process.
+async fn relay_to_api(client: BoxIo, address: IpAddr, server: &LocalApiServer) {
+    match server.connect(address).await {
+        Ok((mut stream, origin)) => {
+            splice(client, &mut stream, TUNNEL_IDLE_TIMEOUT).await;
+            drop(origin);
+        }
+        Err(error) => debug!(%error, "failed to forward connection to the API server"),
     }
 }

@@ -15,6 +15,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureSc
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::server::StartHandshake;
 
+use crate::api_host::LocalApiServer;
 use crate::certificates::{Certificates, provider};
 use crate::io::{BoxIo, rewind};
 use crate::proxy::{Connection, TlsSession};
@@ -29,6 +30,8 @@ const SELF_SIGNED_NAME: &str = "gateway.coracle.invalid";
 pub(super) enum Handshake {
     Http(BoxIo),
     Stream(BoxIo, Arc<Rule>),
+    /// TLS for the API host, which this server terminates.
+    Api(BoxIo, LocalApiServer),
     /// Nothing: the handshake answered a TLS-ALPN-01 challenge.
     Challenge,
 }
@@ -46,6 +49,12 @@ impl Terminator {
     pub(super) async fn accept(&self, mut io: BoxIo, connection: &mut Connection) -> io::Result<Handshake> {
         let (hello, raw) = read_hello(&mut io).await?;
         let server_name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
+        if let Some(server) = connection.gateway.settings.api_server_for(&server_name) {
+            return Ok(Handshake::Api(rewind(io, raw.freeze()), server.clone()));
+        }
+        if connection.gateway.api_hosts.contains(&server_name) {
+            return Err(io::Error::other("only the cluster's servers serve this host"));
+        }
         if let Some(config) =
             connection.gateway.challenges.tls_alpn01_config(&hello.client_hello(), &server_name)
         {

@@ -24,7 +24,7 @@ use arc_swap::ArcSwap;
 use coracle_client::events::{Recorder, Type};
 use coracle_client::{Delta, Informer, Informers, Object, ObjectKey, Subscription};
 use coracle_gateway_informers::{self as gateway_informers, GatewayApi};
-use coracle_host_ownership::{claims, index};
+use coracle_host_ownership::{claims, index, served};
 use coracle_load_reports::Reporter;
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::gateway::INGRESS_PORTS;
@@ -51,6 +51,7 @@ use self::services::{Applied, Services};
 use self::stale::Stale;
 use crate::Clients;
 use crate::access::{PasswordChecker, RateLimiter};
+use crate::api_host::ApiHosts;
 use crate::certificates::Certificates;
 use crate::challenges::Challenges;
 use crate::proxy::GatewayState;
@@ -88,6 +89,7 @@ pub(crate) async fn run(
         network: config.network.clone(),
         certificates: Certificates::default(),
         challenges: Challenges::default(),
+        api_hosts: ApiHosts::default(),
         rate_limiter: RateLimiter::default(),
         passwords: PasswordChecker::default(),
         telemetry,
@@ -99,7 +101,7 @@ pub(crate) async fn run(
     let saved = checkpoint.as_ref().and_then(|file| file.load(SavedRoutes::decode));
     let follow = async {
         let saved = saved.filter(SavedRoutes::has_routes);
-        if saved.is_none() {
+        if saved.is_none() && config.settings.api_server.is_none() {
             wait_for_first_route(&clients).await?;
         }
         let mut sync = Sync::new(&config, &clients, Arc::clone(&gateway), ports, checkpoint.clone());
@@ -113,6 +115,7 @@ pub(crate) async fn run(
         biased;
         () = shutdown.cancelled() => {}
         () = announce => {}
+        () = gateway.telemetry.traffic.expire() => {}
         Some(()) = OptionFuture::from(checkpoint.as_deref().map(Checkpoint::save_loop)) => {}
         _ = follow => {}
     }
@@ -367,9 +370,14 @@ impl Sync {
                 (self.build_all(&all), all)
             }
         };
-        if !self.gateway.challenges.is_empty() {
+        let serves_api = self.gateway.settings.api_server.is_some();
+        if serves_api || !self.gateway.challenges.is_empty() {
             for (port, has_tls) in INGRESS_PORTS.into_iter().zip([false, true]) {
-                routers.entry((None, port)).or_insert_with(|| Router::empty(has_tls));
+                let router = routers.entry((None, port)).or_insert_with(|| Router::empty(has_tls));
+                // A Gateway's listener with the other protocol must not make the API unreachable.
+                if serves_api && router.has_tls != has_tls {
+                    *router = Router::empty(has_tls);
+                }
             }
         }
         server.set_routers(routers);
@@ -396,6 +404,7 @@ impl Sync {
         let autonomous = node.is_some_and(|node| is_autonomous(&node));
         self.services.use_informers(autonomous);
         let classes = self.classes.list();
+        self.gateway.api_hosts.set(served::api_hosts(&classes));
         let (listeners, owners) = match &self.gateway_api {
             Some(api) => {
                 let objects = api.objects();

@@ -6,8 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use coracle_dialer::Relay;
-use coracle_util::fair::PodOrigin;
-use tokio::net::TcpSocket;
+use coracle_util::fair::Origin;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{CONNECT_TIMEOUT, Fabric, Originator};
@@ -33,10 +32,10 @@ impl Fabric {
             return self.connect_through_uplink(uplink.clone(), originator.namespace(), from, to).await;
         }
         let Originator::Pod(pod) = originator else { return self.connect_host(host, to).await };
-        match bind_next_to(host) {
-            Ok((socket, address)) => {
-                let origin = PodOrigin { namespace: pod.spec.namespace.as_str().into(), ip: pod.ip };
-                let source = Box::new(origin.register(address));
+        let origin = Origin { namespace: Some(pod.spec.namespace.as_str().into()), ip: pod.ip };
+        match origin.bind(host) {
+            Ok((socket, guard)) => {
+                let source = Box::new(guard);
                 Ok(Io::Api { _source: source, socket: self.dial_host(socket.connect(host), to).await? })
             }
             // The server is on another machine.
@@ -72,14 +71,4 @@ impl Fabric {
         });
         Ok(Io::Pipe(near))
     }
-}
-
-/// Binds a socket to a free port at the server's own IP address, so that its source is known before it connects.
-fn bind_next_to(server: SocketAddr) -> io::Result<(TcpSocket, SocketAddr)> {
-    let socket = if server.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // Close with a reset. In `TIME_WAIT`, the port would be unavailable to the whole machine for a minute.
-    socket.set_zero_linger()?;
-    socket.bind(SocketAddr::new(server.ip(), 0))?;
-    let address = socket.local_addr()?;
-    Ok((socket, address))
 }

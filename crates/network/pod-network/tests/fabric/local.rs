@@ -190,7 +190,7 @@ async fn pod_resolves_own_hostname() {
 #[tokio::test]
 async fn pods_are_identified_to_an_api_server_in_the_same_process() {
     use coracle_cri::network::v1::{HostRoute, SyncRequest};
-    use coracle_util::fair::PodOrigin;
+    use coracle_util::fair::Origin;
 
     let fabric = fabric();
     let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -200,11 +200,11 @@ async fn pods_are_identified_to_an_api_server_in_the_same_process() {
     let pod = attach(&fabric, "client");
     let mut stream = pod.connect("10.127.255.1:443".parse().unwrap()).await.unwrap();
     let (mut accepted, peer) = server.accept().await.unwrap();
-    let origin = PodOrigin::of(peer).unwrap();
-    assert_eq!((&*origin.namespace, origin.ip), ("default", pod.ip()));
+    let origin = Origin::of(peer).unwrap();
+    assert_eq!((origin.namespace.as_deref(), origin.ip), (Some("default"), pod.ip()));
     stream.shutdown().await.unwrap();
     drop(stream);
-    assert!(PodOrigin::of(peer).is_none());
+    assert!(Origin::of(peer).is_none());
     // A graceful close would leave the port in `TIME_WAIT`.
     assert_eq!(accepted.read_u8().await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }

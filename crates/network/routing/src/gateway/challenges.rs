@@ -1,9 +1,10 @@
 //! Distributes ACME challenges from the ordering controller to all gateways, since the CA may contact any of
-//! them. Each is a Secret in [`NAMESPACE`], named after its host, with the responses for HTTP-01 and
+//! them. Each is a Secret in the gateways' namespace, named after its host, with the responses for HTTP-01 and
 //! TLS-ALPN-01. Gateways keep ports 80 and 443 open while one exists.
+//!
+//! The challenge for the API host is in another namespace, which only servers read.
 
 use coracle_objects::action::{ResourceType, Write};
-use coracle_objects::gateway::NAMESPACE;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -16,8 +17,6 @@ pub const SECRET_TYPE: &str = "gateway.coracle.dev/acme-challenge";
 const PATH: &str = "/.well-known/acme-challenge/";
 /// Secret key of the HTTP-01 response body: the token, a dot and the account's thumbprint.
 const KEY_AUTHORIZATION: &str = "key-authorization";
-/// The ALPN protocol of TLS-ALPN-01.
-pub const ALPN: &[u8] = b"acme-tls/1";
 
 /// The name of the Secret for a host, which is given in lower case.
 #[must_use]
@@ -26,15 +25,21 @@ pub fn secret_name(host: &str) -> String {
     format!("acme.{}", hex::encode(&Sha256::digest(host)[..16]))
 }
 
-/// Whether a Secret of [`NAMESPACE`] is a challenge.
+/// Whether a Secret is a challenge.
 #[must_use]
 pub fn is_challenge(secret: &Secret) -> bool {
     secret.type_.as_deref() == Some(SECRET_TYPE)
 }
 
-/// Creates the Secret that gives gateways the challenge responses for a host.
+/// Creates the Secret that holds the challenge responses for a host.
 #[must_use]
-pub fn publish(host: &str, key_authorization: &str, certificate_pem: &str, key_pem: &str) -> Write {
+pub fn publish(
+    namespace: &str,
+    host: &str,
+    key_authorization: &str,
+    certificate_pem: &str,
+    key_pem: &str,
+) -> Write {
     let object = json!({
         "apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE,
         "metadata": { "name": secret_name(host), "annotations": { "gateway.coracle.dev/host": host } },
@@ -42,7 +47,7 @@ pub fn publish(host: &str, key_authorization: &str, certificate_pem: &str, key_p
     });
     Write::Create {
         resource: ResourceType::of::<Secret>(),
-        namespace: Some(NAMESPACE.to_owned()),
+        namespace: Some(namespace.to_owned()),
         object,
         outcome_events: None,
     }

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Parser as _;
+use coracle_cli_support::kubeconfig;
 use coracle_cli_support::{logs, terminal};
 use coracle_hint::WithHint as _;
-use coracle_named_clusters::kubeconfig;
 use coracle_named_clusters::named::{Named, NewCluster, Record, Status};
 
 use self::config::Config;

@@ -13,7 +13,7 @@ use crate::terminal;
 const INPUT_BYTES_MAX: u64 = 64 << 20;
 
 /// Reads `what` from `file`, or else from stdin.
-pub(super) fn bytes(what: &str, file: Option<&Path>) -> Result<Vec<u8>> {
+pub(in crate::commands) fn bytes(what: &str, file: Option<&Path>) -> Result<Vec<u8>> {
     let Some(file) = file else {
         if std::io::stdin().is_terminal() {
             terminal::note(format_args!("Enter {what}, then press Ctrl+D on a new line:"));
@@ -30,7 +30,7 @@ pub(super) fn text(what: &str, file: Option<&Path>) -> Result<String> {
 }
 
 /// Reads text from stdin, which a terminal does not display.
-pub(super) fn secret(what: &str) -> Result<String> {
+pub(in crate::commands) fn secret(what: &str) -> Result<String> {
     without_echo(std::io::stdin().as_fd(), || text(what, None))
 }
 

@@ -280,7 +280,7 @@ async fn registry_credentials(
             true => target.announce("image").await?,
             false => target.check("image").await?,
         };
-        return use_cluster_registry(puller, &target.context);
+        return use_cluster_registry(puller, &target.into_selected_context());
     }
     Ok(stored_credentials(image))
 }

@@ -1,9 +1,12 @@
-//! `coracle agent install`: writes a systemd unit for an agent with the given flags, and starts it.
+//! Writes a systemd unit for an [`agent`] or a server with the given flags, and starts it.
 //!
-//! The agent joins on its first start, so installing needs no network. The token and proxy variables, which
-//! may contain passwords, go in an owner-only file instead of the unit. Settings from `--config` are copied into
-//! the unit, because its sandbox depends on them and the service account may be unable to read the file.
+//! The token and the inherited variables, which may contain passwords, go in an owner-only file instead of the unit.
+//! Settings from `--config` are copied into the unit, because its sandbox depends on them and the service account may
+//! be unable to read the file.
 
+pub(super) mod agent;
+#[cfg(feature = "server")]
+pub(super) mod server;
 mod unit;
 
 use std::fs;
@@ -12,137 +15,182 @@ use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use clap::{ArgMatches, Args as _};
+use clap::ArgMatches;
 use coracle_hint::{Message, WithHint as _};
 use coracle_util::durable;
 
-use super::join_token::TokenKind;
-use crate::cli::{Agent, InstallArgs, is_explicit};
+use crate::cli::{NodeArgs, ServiceArgs, is_explicit};
 use crate::terminal;
 use unit::{ACCOUNT, Sandbox, Unit};
 
-const UNIT: &str = "coracle-agent.service";
 pub(super) const SYSTEM_DATA_DIR: &str = "/var/lib/coracle";
 const SYSTEM_PROGRAM: &str = "/usr/local/bin/coracle";
-/// Environment variables copied into the service's environment, in addition to `OTEL_*`.
-const INHERITED: [&str; 6] =
-    ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy"];
-/// Seconds an agent has to stop, on top of its pods' shutdown grace period.
+/// Environment variables that are copied into the environment of every service.
+const INHERITED: [&str; 7] =
+    ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy", "SSL_CERT_FILE"];
+/// The flags that do not go on the service's command line.
+const PASSED_SEPARATELY: [&str; 3] = ["config", "data_dir", "token"];
+/// The flags that name a file which the service creates.
+const OUTPUT_FLAGS: [&str; 2] = ["audit_log_path", "gateway_access_log"];
+/// Seconds a service has to stop, on top of its pods' shutdown grace period.
 const STOP_MARGIN_S: u64 = 30;
 
-pub(super) fn run(arguments: &InstallArgs, matches: &ArgMatches) -> Result<()> {
-    // The service inherits the variables and flags, and would fail to start with invalid ones.
-    coracle_telemetry::Config::from_env()?;
-    arguments.agent.runtime.isolation(false)?;
-    coracle_agent::check_heartbeat(arguments.agent.heartbeat_interval, arguments.agent.node.autonomous)?;
-    let is_root = rustix::process::geteuid().is_root();
-    let is_system = arguments.system || (is_root && !arguments.user);
-    if arguments.root.is_none() {
-        ensure!(
-            is_root || !is_system,
-            anyhow!("installing a system service requires root")
-                .hint("use sudo, or install a user service with --user")
-        );
-        ensure!(
-            Path::new("/run/systemd/system").is_dir(),
-            anyhow!("systemd is not running on this machine")
-                .hint("use --root DIR to write the files without starting the service")
-        );
-    }
-    let unit = Installation { arguments, matches, is_system }.write()?;
-    println!("wrote {}", unit.display());
-    if let Some(file) = &arguments.agent.config.config {
-        terminal::note(format!("copied the settings from {} into the unit", file.display()));
-        terminal::hint("run `coracle agent install` again after changing that file");
-    }
-    if arguments.root.is_some() { Ok(()) } else { start(is_system) }
+/// The command that a service runs.
+struct Service<'a> {
+    /// `agent` or `server`, which names the unit and the environment file.
+    role: &'static str,
+    /// The subcommand and its flags.
+    command: clap::Command,
+    config: Option<&'a Path>,
+    data_dir: &'a Path,
+    token: Option<&'a str>,
+    kubeconfig: Option<&'a Path>,
+    /// A directory for backups, which the service must own.
+    backup_dir: Option<&'a Path>,
+    /// Further variables to copy, by the beginning of their names.
+    inherited_prefixes: &'static [&'static str],
+    node: &'a NodeArgs,
 }
 
 struct Installation<'a> {
-    arguments: &'a InstallArgs,
+    service: Service<'a>,
+    arguments: &'a ServiceArgs,
     matches: &'a ArgMatches,
     is_system: bool,
+    data_dir: PathBuf,
 }
 
-impl Installation<'_> {
+impl<'a> Installation<'a> {
+    /// Checks that the service can be installed, without changing anything.
+    fn new(service: Service<'a>, arguments: &'a ServiceArgs, matches: &'a ArgMatches) -> Result<Self> {
+        // The service inherits the variables, and would fail to start with invalid ones.
+        coracle_telemetry::Config::from_env()?;
+        let is_root = rustix::process::geteuid().is_root();
+        let is_system = arguments.system || (is_root && !arguments.user);
+        if arguments.root.is_none() {
+            ensure!(
+                is_root || !is_system,
+                anyhow!("installing a system service requires root")
+                    .hint("use sudo, or install a user service with --user")
+            );
+            ensure!(
+                Path::new("/run/systemd/system").is_dir(),
+                anyhow!("systemd is not running on this machine")
+                    .hint("use --root DIR to write the files without starting the service")
+            );
+        }
+
+        let has_own_dir = !is_system || is_explicit(matches, "data_dir");
+        let data_dir = if has_own_dir { absolute(service.data_dir)? } else { SYSTEM_DATA_DIR.into() };
+        Ok(Self { service, arguments, matches, is_system, data_dir })
+    }
+
+    /// Writes the files and, without `--root`, starts the service.
+    fn run(&self) -> Result<()> {
+        println!("wrote {}", self.write()?.display());
+        if let Some(file) = self.service.config {
+            terminal::note(format!("copied the settings from {} into the unit", file.display()));
+            let command = self.service.command.get_name();
+            terminal::hint(format!("run `coracle {command} install` again after changing that file"));
+        }
+        if self.arguments.root.is_some() { Ok(()) } else { start(&self.unit_name(), self.is_system) }
+    }
+
+    fn unit_name(&self) -> String {
+        format!("coracle-{}.service", self.service.role)
+    }
+
     /// Writes all files and returns the unit's path.
     fn write(&self) -> Result<PathBuf> {
-        let agent = &self.arguments.agent;
-        let has_own_dir = !self.is_system || is_explicit(self.matches, "data_dir");
-        let data_dir = if has_own_dir { absolute(&agent.dir.data_dir)? } else { SYSTEM_DATA_DIR.into() };
-        let can_join = agent.kubeconfig.is_some() || (agent.token.is_some() && !agent.server.is_empty());
-        ensure!(
-            can_join
-                || fs::read_dir(self.rooted(&data_dir)).is_ok_and(|mut entries| entries.next().is_some()),
-            anyhow!("this node has not joined a cluster").hint([
-                "pass --server and --token, or --kubeconfig",
-                "run `coracle join-token create --agent` on a server to create an agent token"
-            ])
-        );
-        if let Some(token) = &agent.token {
-            TokenKind::Agent.parse(token)?;
-        }
+        let service = &self.service;
         let config = if self.is_system { "/etc".into() } else { user_config()? };
         let units = config.join(if self.is_system { "systemd/system" } else { "systemd/user" });
-        let environment = config.join("coracle/agent.env");
+        let environment = config.join(format!("coracle/{}.env", service.role));
 
-        let kubeconfig = agent.kubeconfig.as_ref().map(absolute).transpose()?;
-        let manifests = agent.node.pod_manifest_path.as_ref().map(absolute).transpose()?;
+        let kubeconfig = service.kubeconfig.map(absolute).transpose()?;
+        let readable = self.readable_paths()?;
         let writable = self.arguments.writable.iter().map(absolute).collect::<Result<Vec<_>, _>>()?;
-        let devices = &agent.node.devices;
+        let devices = &service.node.devices;
         let system = self.is_system.then(|| Sandbox {
-            data_dir: has_own_dir.then_some(&data_dir),
+            data_dir: is_explicit(self.matches, "data_dir").then_some(&self.data_dir),
+            backup_dir: service.backup_dir,
             kubeconfig: kubeconfig.as_deref(),
-            readable: manifests.as_deref().into_iter().collect(),
+            readable: readable.iter().map(PathBuf::as_path).collect(),
             writable: writable.iter().map(PathBuf::as_path).collect(),
             devices: devices.iter().map(|device| (device.path.as_path(), device.is_read_only)).collect(),
             groups: devices.iter().filter_map(|device| device_group(&device.path)).collect(),
         });
         let start = [
             self.program()?.display().to_string(),
-            "agent".into(),
-            format!("--data-dir={}", data_dir.display()),
+            service.command.get_name().to_owned(),
+            format!("--data-dir={}", self.data_dir.display()),
         ];
         let unit = Unit {
+            role: service.role,
+            subcommand: service.command.get_name(),
             command: start.into_iter().chain(self.flags()?).collect(),
             environment: &environment,
-            stop_timeout_s: agent.node.shutdown_grace_period.as_secs() + STOP_MARGIN_S,
+            stop_timeout_s: service.node.shutdown_grace_period.as_secs() + STOP_MARGIN_S,
             system,
         };
         let text = unit.text()?;
 
-        durable::write(&self.prepare(&environment)?, environment_file(agent.token.as_deref()))?;
+        durable::write(&self.prepare(&environment)?, environment_file(service))?;
         if self.is_system {
-            let account = format!("u {ACCOUNT} - \"Coracle agent\" {SYSTEM_DATA_DIR}\n");
+            let account = format!("u {ACCOUNT} - \"Coracle\" {SYSTEM_DATA_DIR}\n");
             write_public(&self.prepare(Path::new("/etc/sysusers.d/coracle.conf"))?, &account)?;
         }
-        let path = self.prepare(&units.join(UNIT))?;
+        let name = self.unit_name();
+        let path = self.prepare(&units.join(&name))?;
         write_public(&path, &text)?;
         // Create the symlink directly, since `systemctl enable` cannot always run.
-        let link = self.prepare(&units.join(format!("{}.wants/{UNIT}", unit.target())))?;
+        let link = self.prepare(&units.join(format!("{}.wants/{name}", unit.target())))?;
         if !link.is_symlink() {
-            std::os::unix::fs::symlink(units.join(UNIT), link)?;
+            std::os::unix::fs::symlink(units.join(name), link)?;
         }
         Ok(path)
     }
 
-    /// Returns the explicitly set agent flags with absolute paths, except those passed by other means.
+    /// The explicitly set flags, except those that are passed by other means.
+    fn explicit_flags(&self) -> impl Iterator<Item = &clap::Arg> {
+        self.service.command.get_arguments().filter(|flag| {
+            let id = flag.get_id().as_str();
+            let is_passed_separately =
+                PASSED_SEPARATELY.contains(&id) || (id == "kubeconfig" && self.is_system);
+            !is_passed_separately && is_explicit(self.matches, id)
+        })
+    }
+
+    /// The files and directories that flags name for reading. The sandbox would hide those in home directories.
+    fn readable_paths(&self) -> Result<Vec<PathBuf>> {
+        let mut paths = Vec::new();
+        for id in self.explicit_flags().map(|flag| flag.get_id().as_str()) {
+            let Ok(Some(values)) = self.matches.try_get_many::<PathBuf>(id) else { continue };
+            if !OUTPUT_FLAGS.contains(&id) {
+                paths.extend(values.map(absolute).collect::<Result<Vec<_>, _>>()?);
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Formats the explicitly set flags, with absolute paths.
     fn flags(&self) -> Result<Vec<String>> {
         let mut flags = Vec::new();
-        for flag in Agent::augment_args(clap::Command::new("agent")).get_arguments() {
-            let (id, Some(name)) = (flag.get_id().as_str(), flag.get_long()) else { continue };
-            let is_passed_separately =
-                matches!(id, "config" | "data_dir" | "token") || (id == "kubeconfig" && self.is_system);
-            if is_passed_separately || !is_explicit(self.matches, id) {
-                continue;
-            }
+        for flag in self.explicit_flags() {
+            let id = flag.get_id().as_str();
+            let Some(name) = flag.get_long() else { continue };
             if !flag.get_action().takes_values() {
                 flags.push(format!("--{name}"));
                 continue;
             }
             let is_path = self.matches.try_get_many::<PathBuf>(id).is_ok();
             for value in self.matches.get_raw(id).into_iter().flatten() {
-                let value = if is_path { absolute(value)?.into_os_string() } else { value.to_owned() };
+                // `-` stands for stdout.
+                let value = if is_path && value != "-" {
+                    absolute(value)?.into_os_string()
+                } else {
+                    value.to_owned()
+                };
                 flags.push(format!(
                     "--{name}={}",
                     value.to_str().with_context(|| format!("--{name} is not UTF-8"))?
@@ -199,12 +247,14 @@ fn write_public(path: &Path, text: &str) -> Result<()> {
 }
 
 /// The text of the `EnvironmentFile`.
-fn environment_file(token: Option<&str>) -> String {
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let telemetry: Vec<_> = names.filter(|name| name.starts_with("OTEL_")).collect();
-    let names = INHERITED.into_iter().chain(telemetry.iter().map(String::as_str));
-    let inherited = names.filter_map(|name| Some((name, std::env::var(name).ok()?)));
-    let all = token.map(|token| ("CORACLE_TOKEN", token.to_owned())).into_iter().chain(inherited);
+fn environment_file(service: &Service<'_>) -> String {
+    let is_inherited = |name: &str| {
+        INHERITED.contains(&name) || service.inherited_prefixes.iter().any(|prefix| name.starts_with(prefix))
+    };
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let token = service.token.map(|token| ("CORACLE_TOKEN".to_owned(), token.to_owned()));
+    let all = token.into_iter().chain(variables.filter(|(name, _)| is_inherited(name)));
     all.map(|(name, value)| format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\"")))
         .collect()
 }
@@ -222,7 +272,7 @@ fn device_group(device: &Path) -> Option<String> {
     group
 }
 
-fn start(is_system: bool) -> Result<()> {
+fn start(unit: &str, is_system: bool) -> Result<()> {
     let run = |words: &[&str]| {
         let status = Command::new(words[0])
             .args(&words[1..])
@@ -236,12 +286,12 @@ fn start(is_system: bool) -> Result<()> {
         run(&["systemd-sysusers", "coracle.conf"])?;
     } else if run(&["loginctl", "enable-linger"]).is_err() {
         terminal::warning(
-            Message::new("the agent will stop when you log out")
+            Message::new("the service will stop when you log out")
                 .hint("run `sudo loginctl enable-linger $USER` to keep it running"),
         );
     }
     run(&["systemctl", scope, "daemon-reload"])?;
-    run(&["systemctl", scope, "restart", UNIT])?;
-    println!("started {UNIT}; follow its logs with `journalctl {scope} -fu {UNIT}`");
+    run(&["systemctl", scope, "restart", unit])?;
+    println!("started {unit}; follow its logs with `journalctl {scope} -fu {unit}`");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The text of the agent's systemd unit.
+//! The text of a systemd unit.
 
 use std::path::Path;
 
@@ -7,15 +7,10 @@ use anyhow::{Result, ensure};
 /// The account that the system service runs as.
 pub(super) const ACCOUNT: &str = "coracle";
 
-/// The unit does not wait for the network to be online, since pods start without it, and has no restart
-/// limit.
-const HEAD: &str = "\
-# Written by `coracle agent install`, which replaces this file. Make changes with `systemctl edit`.
-[Unit]
-Description=Coracle agent
-After=network.target
-StartLimitIntervalSec=0
-";
+/// An agent does not wait for the network to be online, since pods start without it.
+const AGENT_ORDER: &str = "After=network.target";
+/// A server determines its address when it starts.
+const SERVER_ORDER: &str = "Wants=network-online.target\nAfter=network-online.target";
 
 /// Settings that need neither privileges nor namespaces, and so also apply to a user service.
 const COMMON_SETTINGS: &str = "\
@@ -59,6 +54,10 @@ ProtectKernelTunables=yes
 
 /// A systemd service unit.
 pub(super) struct Unit<'a> {
+    /// `agent` or `server`.
+    pub(super) role: &'a str,
+    /// The command whose `install` subcommand writes the unit.
+    pub(super) subcommand: &'a str,
     /// The program and its arguments.
     pub(super) command: Vec<String>,
     /// The file with the token.
@@ -73,6 +72,7 @@ pub(super) struct Unit<'a> {
 pub(super) struct Sandbox<'a> {
     /// `None` is `/var/lib/coracle`.
     pub(super) data_dir: Option<&'a Path>,
+    pub(super) backup_dir: Option<&'a Path>,
     /// Passed with `LoadCredential`, since the service account cannot read it.
     pub(super) kubeconfig: Option<&'a Path>,
     pub(super) readable: Vec<&'a Path>,
@@ -100,13 +100,24 @@ impl Unit<'_> {
         if let Some(system) = &self.system {
             lines.extend(system.lines()?);
             hardening += SYSTEM_SETTINGS;
-            if let Some(dir) = system.data_dir {
-                mounts = format!("RequiresMountsFor={}\n", quote_path(dir)?);
+            for dir in system.owned_dirs() {
+                mounts += &format!("RequiresMountsFor={}\n", quote_path(dir)?);
             }
         }
         let lines = lines.join("\n");
         let target = self.target();
-        Ok(format!("{HEAD}{mounts}\n[Service]\n{lines}\n{hardening}\n[Install]\nWantedBy={target}\n"))
+        let head = self.head();
+        Ok(format!("{head}{mounts}\n[Service]\n{lines}\n{hardening}\n[Install]\nWantedBy={target}\n"))
+    }
+
+    /// The beginning of the `[Unit]` section. There is no restart limit.
+    fn head(&self) -> String {
+        let Self { role, subcommand, .. } = self;
+        let order = if *role == "agent" { AGENT_ORDER } else { SERVER_ORDER };
+        format!(
+            "# Written by `coracle {subcommand} install`, which replaces this file. Make changes with `systemctl edit`.\n\
+             [Unit]\nDescription=Coracle {role}\n{order}\nStartLimitIntervalSec=0\n"
+        )
     }
 
     /// The `WantedBy` target.
@@ -116,20 +127,21 @@ impl Unit<'_> {
 }
 
 impl Sandbox<'_> {
+    /// The directories that are created for the service account.
+    fn owned_dirs(&self) -> impl Iterator<Item = &Path> {
+        self.data_dir.into_iter().chain(self.backup_dir)
+    }
+
     fn lines(&self) -> Result<Vec<String>> {
         let mut lines = vec![format!("User={ACCOUNT}")];
-        match self.data_dir {
-            None => lines.extend([format!("StateDirectory={ACCOUNT}"), "StateDirectoryMode=0700".to_owned()]),
-            Some(dir) => {
-                let dir = quote_path(dir)?;
-                // `+` runs this outside the sandbox. The next command gets a fresh sandbox, which sees the
-                // directory.
-                lines.push(format!(
-                    "ExecStartPre=+install -d -m 0700 -o {ACCOUNT} {}",
-                    dir.replace('$', "$$")
-                ));
-                lines.push(format!("BindPaths=-{dir}"));
-            }
+        if self.data_dir.is_none() {
+            lines.extend([format!("StateDirectory={ACCOUNT}"), "StateDirectoryMode=0700".to_owned()]);
+        }
+        for dir in self.owned_dirs() {
+            let dir = quote_path(dir)?;
+            // `+` runs this outside the sandbox. The next command gets a fresh sandbox, which sees the directory.
+            lines.push(format!("ExecStartPre=+install -d -m 0700 -o {ACCOUNT} {}", dir.replace('$', "$$")));
+            lines.push(format!("BindPaths=-{dir}"));
         }
         if let Some(file) = self.kubeconfig {
             lines.push(format!("LoadCredential=kubeconfig:{}", unquoted_path(file)?));

@@ -58,9 +58,8 @@ pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
 
 fn print_event(event: Event<'_>) {
     match event {
-        Event::Skipped(unreported) => terminal::warning(format!(
-            "skipping {unreported} nodes that are not run by `coracle agent` and report no \
-             version"
+        Event::Skipped(unreported) => terminal::note(format!(
+            "{unreported} nodes are not run by `coracle agent`; those of `coracle up` are upgraded with their server"
         )),
         Event::Upgraded(machine, version) => println!("{machine} runs {version}"),
         Event::Incompatible(machine, error) => {

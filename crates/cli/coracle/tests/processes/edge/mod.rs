@@ -269,7 +269,8 @@ fn device_reconnects_after_an_hour_offline() {
     let home = Home::new(1);
     let cluster = Cluster::start(&|dir| {
         let mut up = coracle(dir, &["up", "--ephemeral", WITH_WORKERS, "--bind-address", "192.0.2.1"]);
-        up.env("TMPDIR", dir);
+        // The node is then reachable only through the server.
+        up.arg("--node-ip=127.0.0.1").env("TMPDIR", dir);
         up
     });
     let kubeconfig = cluster.data.join("kubeconfig").display().to_string();

@@ -78,6 +78,11 @@ fn bindings() -> Vec<(&'static str, &'static str, Vec<Value>)> {
         ("system:discovery", "system:discovery", vec![group("system:authenticated")]),
         ("system:basic-user", "system:basic-user", vec![group("system:authenticated")]),
         (
+            "system:coracle:server-discovery",
+            "system:coracle:server-discovery",
+            vec![group("system:authenticated")],
+        ),
+        (
             "system:public-info-viewer",
             "system:public-info-viewer",
             vec![group("system:authenticated"), group("system:unauthenticated")],

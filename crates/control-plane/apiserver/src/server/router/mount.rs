@@ -1,7 +1,6 @@
 //! Paths handled by another component of this binary, with its own protocol. Authentication and RBAC are the
 //! same as for API requests.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -17,24 +16,25 @@ use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use tokio_util::sync::CancellationToken;
 
+use super::unread::Unread;
 use super::{HandlerChain, Router, Routes, audit_received};
-use crate::request::{Peer, Query, RequestInfo, Verb};
+use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Mount;
 use crate::server::embedding::{Access, Handler};
 
-struct ChainAccess<'a> {
-    chain: &'a Arc<HandlerChain>,
+/// Marks an in-process request whose authorization a mount has taken over.
+#[derive(Clone)]
+pub(super) struct Authorized;
+
+#[derive(Clone)]
+struct ChainAccess {
+    chain: Arc<HandlerChain>,
     user: UserInfo,
-    client_address: Option<IpAddr>,
 }
 
-impl Access for ChainAccess<'_> {
+impl Access for ChainAccess {
     fn user(&self) -> &UserInfo {
         &self.user
-    }
-
-    fn client_address(&self) -> Option<IpAddr> {
-        self.client_address
     }
 
     fn runs_image(&self, namespace: Option<&str>, is_match: &dyn Fn(&str) -> bool) -> bool {
@@ -51,6 +51,10 @@ impl Access for ChainAccess<'_> {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
+            let (plural, subresource) = match plural.split_once('/') {
+                Some((plural, subresource)) => (plural, Some(subresource.to_owned())),
+                None => (plural, None),
+            };
             let info = RequestInfo {
                 method: Method::GET,
                 path: String::new(),
@@ -61,7 +65,7 @@ impl Access for ChainAccess<'_> {
                 version: "v1".to_owned(),
                 namespace: namespace.map(str::to_owned),
                 plural: plural.to_owned(),
-                subresource: None,
+                subresource,
                 name: name.map(str::to_owned),
                 rest: Vec::new(),
             };
@@ -70,7 +74,19 @@ impl Access for ChainAccess<'_> {
     }
 
     fn handler(&self) -> Handler {
-        Router(Arc::clone(self.chain), Routes::All).into_fn()
+        Router(Arc::clone(&self.chain), Routes::All).into_fn()
+    }
+
+    fn authorized_handler(&self) -> Handler {
+        let handler = self.handler();
+        Arc::new(move |mut request| {
+            request.extensions_mut().insert(Authorized);
+            handler(request)
+        })
+    }
+
+    fn share(&self) -> Arc<dyn Access> {
+        Arc::new(self.clone())
     }
 
     fn shutdown_token(&self) -> CancellationToken {
@@ -89,6 +105,21 @@ pub(super) async fn serve(
     info: &RequestInfo,
     body: Body,
 ) -> Result<Response<Body>, Status> {
+    let (body, unread) = Unread::track(parts, body);
+    let response = respond(chain, mount, parts, info, body).await;
+    if !response.as_ref().is_ok_and(|response| response.status().as_u16() < 400) {
+        unread.discard().await;
+    }
+    response
+}
+
+async fn respond(
+    chain: &Arc<HandlerChain>,
+    mount: &dyn Mount,
+    parts: &Parts,
+    info: &RequestInfo,
+    body: Body,
+) -> Result<Response<Body>, Status> {
     let Ok(user) = chain.identify(&basic_to_bearer(parts)).await else {
         return Ok(mount.unauthorized());
     };
@@ -98,8 +129,8 @@ pub(super) async fn serve(
     let share = chain.reserve_mount_request(parts, &user)?;
     let running = chain.track_long_running(parts, info);
     let request = Request::from_parts(parts.clone(), body);
-    let client_address = parts.extensions.get::<Peer>().map(|peer| peer.address.ip());
-    let response = mount.handle(&ChainAccess { chain, user, client_address }, request).await;
+    let access = ChainAccess { chain: Arc::clone(chain), user };
+    let response = mount.handle(&access, request).await;
     // Errors are small, and anonymous clients, who all have the same share, can provoke them.
     let response = match share.filter(|_| response.status().is_success()) {
         // The response may be a blob that the client is slow to read.

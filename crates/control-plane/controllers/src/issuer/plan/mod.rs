@@ -25,6 +25,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use sha2::{Digest as _, Sha256};
 
 pub use self::ledger::Ledger;
+use crate::issuer::domain::{API_NAMESPACE, API_SECRET};
 
 /// On a Secret: who issued its certificate, as [`Authority::id`].
 const ISSUED_BY: &str = "gateway.coracle.dev/issued-by";
@@ -136,7 +137,8 @@ pub fn requests(
             older.hosts.extend(request.hosts);
         }
     }
-    merged.into_values().collect()
+    // Gateways would get a copy of the key.
+    merged.into_values().filter(|request| !request.is_for_api_host()).collect()
 }
 
 fn requests_of<K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta>>(
@@ -175,6 +177,32 @@ fn requests_of<K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta>
 }
 
 impl Request {
+    /// The servers' request. Its events are recorded for the Secret.
+    #[must_use]
+    pub fn for_api_host(host: String) -> Self {
+        let regarding = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Secret".to_owned()),
+            namespace: Some(API_NAMESPACE.to_owned()),
+            name: Some(API_SECRET.to_owned()),
+            ..ObjectReference::default()
+        };
+        Self {
+            namespace: API_NAMESPACE.to_owned(),
+            secret: API_SECRET.to_owned(),
+            hosts: [host].into(),
+            issuer: Ok(Issuer::Acme),
+            regarding,
+            app: None,
+        }
+    }
+
+    /// Whether this is the servers' request, whose challenges gateways must not get.
+    #[must_use]
+    pub fn is_for_api_host(&self) -> bool {
+        self.namespace == API_NAMESPACE && self.secret == API_SECRET
+    }
+
     /// Decides whether to issue, given the current Secret. `authority` is `None` if the requested issuer is
     /// unavailable. A certificate is renewed after two thirds of its lifetime, as Let's Encrypt recommends.
     #[must_use]
@@ -220,6 +248,9 @@ impl Request {
     /// Why the namespace may not have this certificate, as an event message; `None` if it may.
     #[must_use]
     pub fn ownership_error(&self, owners: &HostOwners) -> Option<String> {
+        if self.is_for_api_host() {
+            return None;
+        }
         self.hosts.iter().find_map(|host| {
             let denial = owners.check_certificate(&host.to_ascii_lowercase(), &self.namespace).err()?;
             Some(format!("Failed to issue a certificate for {host} in Secret {}: {denial}", self.secret))

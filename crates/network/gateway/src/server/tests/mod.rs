@@ -125,6 +125,7 @@ impl Gateway {
             network: config.network,
             certificates: Certificates::default(),
             challenges: crate::challenges::Challenges::default(),
+            api_hosts: crate::api_host::ApiHosts::default(),
             rate_limiter: crate::access::RateLimiter::default(),
             passwords: crate::access::PasswordChecker::default(),
             open_ports: ArcSwap::default(),

@@ -19,6 +19,7 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
     ("system:discovery", None, DISCOVERY),
     ("system:public-info-viewer", None, "get | /healthz /livez /readyz /version /version/"),
     ("system:basic-user", None, BASIC_USER),
+    ("system:coracle:server-discovery", None, "get | /coracle/v1/discovery"),
     ("system:monitoring", None, MONITORING),
     ("system:auth-delegator", None, REVIEWS),
     (
@@ -265,11 +266,19 @@ const CONTROLLER_MANAGER: &str = "\
 
 /// The roles that add `apps.coracle.dev` to the roles for users.
 pub(super) const APP_ROLES: &[Role] = &[
+    ("system:coracle:aggregate-apps-to-admin", Some("admin"), APPS_TO_ADMIN),
     ("system:coracle:aggregate-apps-to-edit", Some("edit"), APPS_TO_EDIT),
     ("system:coracle:aggregate-apps-to-view", Some("view"), APPS_TO_VIEW),
 ];
-const APPS_TO_EDIT: &str = "create delete deletecollection patch update | apps.coracle.dev | apps apps/scale";
-const APPS_TO_VIEW: &str = "get list watch | apps.coracle.dev | apps apps/scale apps/status releases";
+const APPS_TO_ADMIN: &str = "\
+    create delete get list | apps.coracle.dev | tokens
+    delete get update | registry.coracle.dev | repositories";
+const APPS_TO_EDIT: &str = "\
+    create delete deletecollection patch update | apps.coracle.dev | apps apps/scale
+    create delete | apps.coracle.dev | apps/run";
+const APPS_TO_VIEW: &str = "\
+    get list watch | apps.coracle.dev | apps apps/scale apps/status releases
+    get | apps.coracle.dev | apps/log apps/run";
 
 /// Coracle's controllers run as one user. Garbage collection and namespace deletion need nearly every verb
 /// except `create`.

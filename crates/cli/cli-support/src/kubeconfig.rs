@@ -31,17 +31,18 @@ pub struct Entries(Value);
 
 impl Entries {
     /// Reads a cluster's own kubeconfig, and renames its entries.
-    pub(super) fn read(path: &Path, name: &str) -> Result<Self> {
+    pub fn read(path: &Path, name: &str) -> Result<Self> {
         let own = read(path).with_context(|| format!("failed to read {}", path.display()))?;
-        Ok(Self::new(name, &own["clusters"][0]["cluster"], &own["users"][0]["user"]))
+        Ok(Self::new(name, &own["clusters"][0]["cluster"], &own["users"][0]["user"], "default"))
     }
 
-    fn new(name: &str, cluster: &Value, user: &Value) -> Self {
+    /// Creates the entries from the `cluster` and `user` fields of a kubeconfig, and the context's namespace.
+    pub fn new(name: &str, cluster: &Value, user: &Value, namespace: &str) -> Self {
         Self(json!({
             "apiVersion": "v1",
             "kind": "Config",
             "clusters": [{"name": name, "cluster": cluster}],
-            "contexts": [{"name": name, "context": {"cluster": name, "user": name, "namespace": "default"}}],
+            "contexts": [{"name": name, "context": {"cluster": name, "user": name, "namespace": namespace}}],
             "users": [{"name": name, "user": user}],
             "current-context": name,
         }))
@@ -53,7 +54,7 @@ impl Entries {
     }
 
     /// Adds or replaces the entries, and makes the context the current one.
-    pub(super) fn add_to(&self, path: &Path) -> Result<()> {
+    pub fn add_to(&self, path: &Path) -> Result<()> {
         if path == Path::new("/dev/null") {
             return Ok(());
         }
@@ -62,7 +63,7 @@ impl Entries {
     }
 
     /// Removes the entries, unless their name now belongs to another cluster.
-    pub(super) fn remove_from(&self, path: &Path) -> Result<()> {
+    pub fn remove_from(&self, path: &Path) -> Result<()> {
         // Other files are not even locked, since their directories may be read-only.
         let remove = || match path.is_file() && self.is_in(&read(path)?) {
             true => update(path, |config| self.remove(config)),
@@ -113,7 +114,7 @@ impl Entries {
 }
 
 /// The kubeconfig files that kubectl reads.
-pub(super) fn paths(explicit: Option<&Path>) -> Vec<PathBuf> {
+pub fn paths(explicit: Option<&Path>) -> Vec<PathBuf> {
     let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
     if let Some(path) = explicit.map(Path::to_owned).filter(is_set) {
         return vec![path];
@@ -157,7 +158,7 @@ fn update(path: &Path, edit: impl FnOnce(&mut Value)) -> Result<()> {
 }
 
 fn read(path: &Path) -> Result<Value> {
-    let parsed = coracle_cli_support::yaml::parse(&fs::read_to_string(path)?)?;
+    let parsed = crate::yaml::parse(&fs::read_to_string(path)?)?;
     let config = if parsed.is_null() { json!({}) } else { parsed };
     ensure!(config.is_object(), "invalid kubeconfig: expected a mapping");
     match LISTS.into_iter().find(|list| !config[list].is_null() && !config[list].is_array()) {
@@ -228,7 +229,7 @@ mod tests {
     use super::*;
 
     fn entries(name: &str, ca: &str) -> Entries {
-        Entries::new(name, &json!({"certificate-authority-data": ca}), &json!({"token": "t"}))
+        Entries::new(name, &json!({"certificate-authority-data": ca}), &json!({"token": "t"}), "default")
     }
 
     #[test]
