@@ -21,9 +21,9 @@ const INSTANCE: &str = "app.kubernetes.io/instance";
 /// A message, if [`STORE`] has an unknown value.
 pub fn is_node_local(pod: &ObjectMeta) -> Result<bool, String> {
     match pod.annotations.as_ref().and_then(|all| all.get(STORE)).map(String::as_str) {
-        None | Some("cluster") => Ok(false),
+        None | Some("cluster" | "none") => Ok(false),
         Some("node") => Ok(true),
-        Some(other) => Err(format!("invalid annotation {STORE}={other:.64}: expected cluster or node")),
+        Some(other) => Err(format!("invalid annotation {STORE}={other:.64}: expected cluster, node or none")),
     }
 }
 

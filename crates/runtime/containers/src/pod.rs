@@ -35,6 +35,8 @@ use crate::running::Running;
 /// How long CreateContainer waits for compilation before telling the caller to retry. Small programs finish
 /// within it, and kubelets limit concurrent creations.
 const COMPILE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Pod annotation. With the value `none`, the pod cannot use the cluster's key-value stores.
+const STORE_ANNOTATION: &str = "keyvalue.coracle.dev/store";
 
 /// What a pod needs from its node, besides files and the network.
 pub struct NodeServices {
@@ -199,6 +201,9 @@ impl LocalPod {
     }
 
     fn cluster_client(&self) -> Option<cluster::Client> {
+        if self.config.annotations.get(STORE_ANNOTATION).is_some_and(|store| store == "none") {
+            return None;
+        }
         let transport = self.node.cluster.clone()?;
         let pod = self.config.metadata.as_ref()?;
         Some(cluster::Client::new(transport, &pod.namespace, &pod.name, &pod.uid))
@@ -223,6 +228,8 @@ impl LocalContainer {
 
         let log = ContainerLog::open_with(pod.node.logs, launch.log_path.as_deref())
             .map_err(ContainerError::Log)?;
+        let console = Console::new(log, launch.config.stdin, launch.config.tty);
+        let console = if spec.is_session() { console.into_session() } else { console };
         let workload = Arc::new(Workload::new(InstanceTemplate {
             host: Arc::clone(&pod.host),
             code: Arc::clone(&pod.node.code),
@@ -234,7 +241,7 @@ impl LocalContainer {
             net,
             account,
             signals,
-            console: Console::new(log, launch.config.stdin, launch.config.tty),
+            console,
             telemetry,
         }));
 

@@ -1,6 +1,7 @@
 //! A container's exit status: code, reason and message, as Kubernetes reports them.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use wasmtime::{Trap, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
@@ -18,6 +19,8 @@ pub const KILLED: i32 = 137;
 pub(crate) const TERMINATED: i32 = 143;
 /// Interrupted by Ctrl-C (128 + SIGINT).
 pub(crate) const INTERRUPTED: i32 = 130;
+/// The client of a session has disconnected (128 + SIGHUP).
+const HUNG_UP: i32 = 129;
 /// A trap (128 + SIGSEGV).
 const TRAPPED: i32 = 139;
 /// The container failed to start.
@@ -78,6 +81,14 @@ impl Exit {
         Self::new(KILLED, "OOMKilled", "the node is out of memory")
     }
 
+    pub(crate) fn timed_out(limit: Duration) -> Self {
+        Self::new(KILLED, "DeadlineExceeded", format!("time limit of {}s exceeded", limit.as_secs()))
+    }
+
+    pub(crate) fn hung_up() -> Self {
+        Self::new(HUNG_UP, "Error", "the client disconnected")
+    }
+
     /// The runtime restarted while the container was running.
     pub fn lost() -> Self {
         Self::new(UNKNOWN, "Unknown", "the container runtime was restarted while the container was running")
@@ -90,7 +101,8 @@ impl Exit {
 
     /// Checks what a worker has reported. Returns `None` for a reason that no guest has.
     pub fn validated(self) -> Option<Self> {
-        let is_known = ["Completed", "Error", "OOMKilled", "StartError"].contains(&self.reason.as_str());
+        let reasons = ["Completed", "Error", "OOMKilled", "DeadlineExceeded", "StartError"];
+        let is_known = reasons.contains(&self.reason.as_str());
         is_known.then(|| Self::new(self.code, &self.reason, self.message))
     }
 

@@ -8,9 +8,10 @@ use coracle_containers::error::ContainerError;
 use coracle_containers::mounts::{MountResolver, ResolvedMount, ResolvedSource};
 use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_images::{Image, ImageInfo, ReadError, Root};
+use coracle_pod_network::PodNet;
 use coracle_wasi::files;
 use coracle_wasi::image::GuestImage;
-use coracle_wasi::spec::{SpecError, refuse_host_access};
+use coracle_wasi::spec::{SpecError, has_network, refuse_host_access};
 
 use super::containers::log_path;
 use super::{Container, NodeError, NodeRuntime, Sandbox};
@@ -77,7 +78,8 @@ impl NodeRuntime {
             config: config.clone(),
         };
 
-        let net = sandbox.net()?.with_traffic_counter(Arc::clone(&sandbox.account.traffic)).for_container();
+        let net = if has_network(&sandbox.config)? { sandbox.net()? } else { PodNet::isolated()? };
+        let net = net.with_traffic_counter(Arc::clone(&sandbox.account.traffic)).for_container();
         let created = sandbox.pod(|| self.new_pod(sandbox))?.create(launch, net).await?;
         Ok((PreparedContainer { created, paths }, config))
     }

@@ -33,7 +33,7 @@ pub(crate) struct ContainerAccess {
     pub(crate) console: Option<Arc<Console>>,
     /// Set if the node exports logs.
     pub(crate) logger: Option<Logger>,
-    /// `None` if the node belongs to no cluster.
+    /// `None` if the node belongs to no cluster, or the pod may not use its stores.
     pub(crate) cluster: Option<cluster::Client>,
 }
 
@@ -131,7 +131,7 @@ impl Container for ContainerAccess {
 
     fn open_cluster_store(&self, name: &str) -> Result<Arc<dyn keyvalue::Store>, keyvalue::Error> {
         let standalone = || {
-            let text = "failed to open the key-value store: the runtime is not connected to a cluster";
+            let text = "failed to open the key-value store: the pod has no access to a cluster's stores";
             let hint = "configure a volume or Redis for it in /runtime-config.toml";
             keyvalue::Error::other(Message::new(text).hint(hint))
         };

@@ -1,6 +1,7 @@
 //! Derives a guest's arguments, environment and ports from a CRI container configuration. Nothing is
 //! inherited from the host.
 
+mod command;
 mod http;
 mod triggers;
 
@@ -8,6 +9,8 @@ use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
 use serde::Deserialize;
 use std::collections::HashMap;
 
+pub use command::has_network;
+pub(crate) use command::{CommandSettings, Input};
 pub(crate) use http::HttpSettings;
 use triggers::TriggerSettings;
 
@@ -99,6 +102,7 @@ pub struct GuestSpec {
     pub(crate) ports: Vec<u16>,
     /// The requested entry point, for a component that has both.
     pub(crate) entry: Option<EntryPoint>,
+    pub(crate) command: CommandSettings,
     pub(crate) http: HttpSettings,
     pub(crate) triggers: TriggerSettings,
     pub(crate) migrations: Option<Box<Migrations>>,
@@ -137,6 +141,7 @@ impl GuestSpec {
             port: ports.first().copied().unwrap_or(PORT_DEFAULT),
             ports,
             entry: entry(sandbox)?.or(implied_entry),
+            command: CommandSettings::new(sandbox)?,
             http: HttpSettings::new(&sandbox.annotations)?,
             triggers: TriggerSettings::new(config, sandbox)?,
             migrations: migrations(sandbox)?,
@@ -147,6 +152,12 @@ impl GuestSpec {
             return Err(SpecError::TooLarge);
         }
         Ok(spec)
+    }
+
+    /// Whether the command's streams belong to one attached client, and not to the log.
+    #[must_use]
+    pub fn is_session(&self) -> bool {
+        self.command.input == Input::Session
     }
 }
 

@@ -2,13 +2,15 @@
 //! and their input becomes its stdin.
 //!
 //! A slow client applies backpressure so that it misses no output, but only for [`STALL_MAX`], so that it
-//! cannot block the process indefinitely.
+//! cannot block the process indefinitely. In a session, the process exists only for its one client, which may therefore
+//! be as slow as it likes.
 
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Pipe;
 use super::pipe::PIPE_BYTES;
@@ -27,6 +29,14 @@ pub struct Console {
     tty: bool,
     /// `None` once the process has exited.
     clients: Mutex<Option<Vec<Client>>>,
+    session: Option<Session>,
+}
+
+/// The events of a console that belongs to one client.
+#[derive(Debug, Default)]
+pub(crate) struct Session {
+    pub(crate) attached: CancellationToken,
+    pub(crate) detached: CancellationToken,
 }
 
 /// The output streams of one attached client. Dropping this detaches it.
@@ -36,6 +46,7 @@ pub struct Attachment {
     pub stdout: Pipe,
     /// Standard error since the client attached.
     pub stderr: Pipe,
+    _session: Option<DropGuard>,
 }
 
 impl Drop for Attachment {
@@ -76,7 +87,17 @@ impl Console {
     /// If `stdin` is set, the console has an input that stays open until explicitly ended.
     pub fn new(log: ContainerLog, stdin: bool, tty: bool) -> Self {
         let clients = Mutex::new(Some(Vec::new()));
-        Self { log, stdin: stdin.then(Pipe::default), tty, clients }
+        Self { log, stdin: stdin.then(Pipe::default), tty, clients, session: None }
+    }
+
+    /// Makes the console accept only one client. Its output is not logged, since it may contain that client's secrets.
+    #[must_use]
+    pub fn into_session(self) -> Self {
+        Self { session: Some(Session::default()), ..self }
+    }
+
+    pub(crate) fn session(&self) -> Option<&Session> {
+        self.session.as_ref()
     }
 
     /// The log file that receives all output.
@@ -107,15 +128,28 @@ impl Console {
         if clients.len() >= ATTACHED_MAX {
             return Err("too many clients are attached to the container");
         }
+        if let Some(session) = &self.session {
+            if session.attached.is_cancelled() {
+                return Err("another client has attached to the container");
+            }
+            session.attached.cancel();
+        }
+
         let pipes = Pipes::default();
-        let attached = Attachment { stdout: pipes.stdout.clone(), stderr: pipes.stderr.clone() };
+        let attached = Attachment {
+            stdout: pipes.stdout.clone(),
+            stderr: pipes.stderr.clone(),
+            _session: self.session.as_ref().map(|session| session.detached.clone().drop_guard()),
+        };
         clients.push(Client { pipes, full_since: None });
         Ok(attached)
     }
 
     /// Writes to the log and to all attached clients. A guest that ignores backpressure detaches those that lag.
     pub(crate) fn write(&self, source: LogStream, bytes: &Bytes) {
-        self.log.write(source, bytes);
+        if self.session.is_none() {
+            self.log.write(source, bytes);
+        }
         for Client { pipes, .. } in self.clients.lock().iter().flatten() {
             if pipes.pipe(source).would_overflow(bytes.len()) {
                 pipes.close();
@@ -145,7 +179,7 @@ impl Console {
                 continue;
             }
             let since = *client.full_since.get_or_insert_with(Instant::now);
-            if since.elapsed() >= STALL_MAX {
+            if self.session.is_none() && since.elapsed() >= STALL_MAX {
                 client.pipes.close();
             } else {
                 waiting = true;

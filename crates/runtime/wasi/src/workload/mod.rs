@@ -1,6 +1,7 @@
 //! A running container: the state shared by its instances, and the task that runs them until there is an
-//! [`Exit`]. HTTP components and Spin applications are run by `server`.
+//! [`Exit`]. HTTP components and Spin applications are run by `server`, and commands by `command`.
 
+mod command;
 mod server;
 
 use std::fmt;
@@ -352,6 +353,9 @@ impl Workload {
 
     /// Whether the container's entry point is an HTTP handler.
     fn serves_http(&self) -> bool {
+        if self.spec.command.time_limit.is_some() {
+            return false;
+        }
         let program = match &self.main {
             Main::Program(program) => program,
             Main::Spin(app) => return app.listens,
@@ -396,6 +400,7 @@ impl Workload {
 
         let exit = self.account().oom_killed().run_until_cancelled(self.run_main(sockets)).await;
         self.console.finish();
+        self.deliver_output().await;
         if let Some(exit) = exit {
             return exit;
         }
@@ -415,6 +420,9 @@ impl Workload {
 
         match (&self.main, sockets) {
             (_, Sockets::Http(listener)) => self.serve(Some(listener)).await,
+            (Main::Spin(_), _) if self.spec.command.time_limit.is_some() => {
+                Exit::not_started("a Spin application cannot run as a command".to_owned())
+            }
             (Main::Spin(_), _) => self.serve(None).await,
             (Main::Program(program), Sockets::Module(sockets)) => {
                 self.run_main_command(program, sockets).await
@@ -433,17 +441,6 @@ impl Workload {
             Some(ServerExit::Detached) => Exit::detached(),
             Some(ServerExit::InvalidTrigger(message)) => Exit::not_started(message),
             None => Exit::signalled(KILLED),
-        }
-    }
-
-    async fn run_main_command(self: &Arc<Self>, program: &Program, sockets: Vec<BoundSocket>) -> Exit {
-        let stdio = self.stdio();
-        let main = self.main_invocation(program, &stdio);
-        // Signals are polled first, so that a killed guest does not get another time slice.
-        tokio::select! {
-            biased;
-            exit = self.wait_for_fatal_signal() => exit,
-            exit = Box::pin(self.run_command(&main, sockets)) => exit,
         }
     }
 
