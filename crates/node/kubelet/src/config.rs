@@ -76,6 +76,8 @@ pub struct Config {
     pub settings: Settings,
     /// The node's registry, which gets the kubelet's metrics and is served at `/metrics`. Fake nodes ignore it.
     pub metrics: Registry,
+    /// The history of the gateway in this process, which is served at `/traffic`.
+    pub traffic: Option<Arc<coracle_traffic::History>>,
     /// Clock for statuses, deadlines and back-offs. Logs, tokens and statistics use the system clock.
     pub clock: Clock,
     /// Set by [`FakeNodes`](crate::FakeNodes): the node has no machine, so no file is read or written for it.
@@ -214,6 +216,7 @@ impl Default for Config {
             image_pulls: ImagePulls::default(),
             settings: Settings::default(),
             metrics: Registry::default(),
+            traffic: None,
             clock: Clock::default(),
             fake: None,
         }

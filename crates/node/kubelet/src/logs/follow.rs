@@ -11,6 +11,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncSeekExt
 use tokio::sync::mpsc;
 
 use super::line::LogLine;
+use super::rotation;
 use super::tail::tail_offset;
 use super::{LINE_BYTES_MAX, LogOptions, LogSource};
 
@@ -90,6 +91,9 @@ async fn follow<F: Fn() -> bool>(
             // Pick up what was written between the last read and the rotation.
             drain(&mut reader, &mut out, sink).await?;
             out.entry.clear();
+            if out.options.stream.is_some() {
+                check_nothing_skipped(source, &reader).await?;
+            }
             reader = BufReader::new(next);
             continue;
         }
@@ -156,6 +160,15 @@ async fn open_if_rotated<F>(source: &LogSource<F>, reader: &BufReader<File>) -> 
     File::open(&source.path).await.ok()
 }
 
+/// Fails if the log has been rotated again while the reader was still busy with an earlier file.
+async fn check_nothing_skipped<F>(source: &LogSource<F>, reader: &BufReader<File>) -> io::Result<()> {
+    let ours = reader.get_ref().metadata().await?;
+    match rotation::last_rotated(&source.path).await? {
+        Some(last) if last.ino() == ours.ino() => Ok(()),
+        _ => Err(io::Error::other("the log was rotated faster than the client read it")),
+    }
+}
+
 /// Filters, formats and buffers entries for the reader.
 struct LogWriter<'a> {
     options: &'a LogOptions,
@@ -207,6 +220,9 @@ impl<'a> LogWriter<'a> {
     }
 
     fn write_line(&mut self, line: &LogLine<'_>) {
+        if self.options.stream.is_some_and(|stream| stream != line.stream) {
+            return;
+        }
         let continued = std::mem::replace(&mut self.continued, line.partial);
         if let (Some(since), Some(at)) = (self.options.since, line.written_at())
             && at < since

@@ -2,11 +2,14 @@
 
 use jiff::Timestamp;
 
+use super::Stream;
+
 /// An entry of a log file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LogLine<'a> {
     /// The timestamp, exactly as the runtime wrote it.
     pub(super) time: &'a str,
+    pub(super) stream: Stream,
     /// Whether the next entry continues it.
     pub(super) partial: bool,
     /// The container's output, without the entry's trailing newline.
@@ -18,10 +21,11 @@ impl<'a> LogLine<'a> {
     pub(super) fn parse(entry: &'a [u8]) -> Option<Self> {
         let mut parts = entry.splitn(4, |byte| *byte == b' ');
         let time = std::str::from_utf8(parts.next()?).ok()?;
-        let stream = parts.next()?;
-        if stream != b"stdout" && stream != b"stderr" {
-            return None;
-        }
+        let stream = match parts.next()? {
+            b"stdout" => Stream::Stdout,
+            b"stderr" => Stream::Stderr,
+            _ => return None,
+        };
         // Tags are separated by colons; the first indicates whether the line is complete.
         let tag = parts.next()?.split(|byte| *byte == b':').next()?;
         let partial = match tag {
@@ -29,7 +33,7 @@ impl<'a> LogLine<'a> {
             b"F" => false,
             _ => return None,
         };
-        Some(Self { time, partial, content: parts.next().unwrap_or_default() })
+        Some(Self { time, stream, partial, content: parts.next().unwrap_or_default() })
     }
 
     /// When it was written.

@@ -33,6 +33,15 @@ pub(crate) struct LogOptions {
     pub(crate) since: Option<Timestamp>,
     /// Prefix each line with its timestamp.
     pub(crate) timestamps: bool,
+    /// Return exactly what the container wrote to this stream. The copy fails if rotation has removed a part of it.
+    pub(crate) stream: Option<Stream>,
+}
+
+/// One of a container's output streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stream {
+    Stdout,
+    Stderr,
 }
 
 /// A log to read.

@@ -49,6 +49,24 @@ pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &PodManager) {
     }
 }
 
+/// The file that the log at `path` was last rotated to, which is never compressed; `None` if there was no rotation.
+pub(crate) async fn last_rotated(path: &Path) -> io::Result<Option<fs::Metadata>> {
+    let path = path.to_owned();
+    let find = move || {
+        let prefix = format!("{}.", path.file_name().unwrap_or_default().display());
+        let mut rotated = Vec::new();
+        for entry in fs::read_dir(path.parent().unwrap_or(&path))? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with(&prefix) && !name.ends_with(COMPRESSED) && !name.ends_with(UNFINISHED) {
+                rotated.push(entry.metadata()?);
+            }
+        }
+        Ok(rotated.into_iter().max_by_key(|metadata| metadata.modified().ok()))
+    };
+    tokio::task::spawn_blocking(find).await.map_err(io::Error::other)?
+}
+
 async fn rotate_if_needed(runtime: &Runtime, policy: Policy, container: &str, path: &Path) -> io::Result<()> {
     let reopen = async || runtime.reopen_log(container).await.map_err(io::Error::other);
     let size = match tokio::fs::metadata(path).await {

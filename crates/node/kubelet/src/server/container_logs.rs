@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::Host;
 use crate::convert::log_path;
-use crate::logs::{LogOptions, LogSource, copy, retained};
+use crate::logs::{LogOptions, LogSource, Stream, copy, retained, rotation};
 use crate::plan::backoff::add_seconds;
 use crate::plan::{ContainerPhase, ContainerRecord, containers};
 use crate::pods::{ObservedPod, PodEntry};
@@ -52,6 +52,13 @@ pub(super) async fn serve(
         Err((code, text)) => return (code, text).into_response(),
     };
     let path = entry.id.log_dir(&host.config.log_dir).join(log_path(&record.name, record.attempt));
+    if options.stream.is_some() {
+        match rotation::last_rotated(&path).await {
+            Ok(None) => {}
+            Ok(Some(_)) => return (StatusCode::GONE, "the start of the log was rotated\n").into_response(),
+            Err(error) => return (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+        }
+    }
     let (sink, chunks) = mpsc::channel(CHUNKS_MAX);
     let running = is_running(entry, record.id.clone());
     tokio::spawn(copy(LogSource { path, running }, options, sink));
@@ -191,7 +198,14 @@ fn options(query: &HashMap<String, String>, now: Timestamp) -> Result<LogOptions
     };
     let since_seconds =
         number("sinceSeconds")?.map(|seconds| add_seconds(now, -i64::try_from(seconds).unwrap_or(i64::MAX)));
+    let stream = match query.get("stream").map(String::as_str) {
+        None | Some("All") => None,
+        Some("Stdout") => Some(Stream::Stdout),
+        Some("Stderr") => Some(Stream::Stderr),
+        Some(other) => return Err(InvalidParameter { name: "stream", value: other.to_owned() }),
+    };
     Ok(LogOptions {
+        stream,
         follow: is_true(query.get("follow")),
         tail_lines: number("tailLines")?,
         limit_bytes: number("limitBytes")?,

@@ -192,6 +192,7 @@ fn router(host: Arc<Host>) -> Router {
         .route("/metrics/resource", get(monitoring::resource_metrics))
         .route("/metrics/probes", get(monitoring::probe_metrics))
         .route("/stats/summary", get(monitoring::summary))
+        .route("/traffic", get(monitoring::traffic))
         .route("/modules/{namespace}/{pod}", get(modules::serve))
         .route("/volumes/{name}", get(volumes::save).put(volumes::restore))
         .route("/volumes/{name}/sql", post(volumes::sql))

@@ -1,4 +1,4 @@
-//! Usage and configuration endpoints: `/stats/summary`, `/metrics` and the paths below it, and `/configz`.
+//! Usage and configuration endpoints: `/stats/summary`, `/metrics` and the paths below it, `/traffic` and `/configz`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use axum::extract::{Query, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use coracle_metrics::{CONTENT_TYPE, Exposition};
+use coracle_traffic::Selection;
 use serde_json::{Value, json};
 
 use super::Host;
@@ -41,6 +42,13 @@ pub(super) async fn resource_metrics(State(host): State<Arc<Host>>) -> Response 
 
 pub(super) async fn probe_metrics(State(host): State<Arc<Host>>) -> Response {
     metrics_response(Exposition::of(&host.prober.metrics()).encode())
+}
+
+pub(super) async fn traffic(State(host): State<Arc<Host>>, Query(selection): Query<Selection>) -> Response {
+    match &host.config.traffic {
+        Some(history) => Json(history.report(&selection, jiff::Timestamp::now().as_second())).into_response(),
+        None => (StatusCode::NOT_FOUND, "no gateway runs in the kubelet's process\n").into_response(),
+    }
 }
 
 pub(super) async fn configz(State(host): State<Arc<Host>>) -> Json<Value> {
