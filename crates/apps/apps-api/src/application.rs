@@ -7,13 +7,14 @@ use coracle_apps_types::{
 };
 use coracle_objects::object;
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::caller::{Client, named_path};
 use crate::id::AppId;
 
 /// An application, as the API returns it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Application {
     /// Its name.
@@ -43,13 +44,15 @@ pub struct Application {
     pub serving_release: Option<u32>,
     /// The status of the App.
     pub status: AppStatus,
+    /// The value of the `ETag` header, for `If-Match`. It changes with the settings, but not with the status.
+    pub etag: String,
     /// What could not be verified, and side effects of the request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
 /// A summary of an application's conditions.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum State {
     /// A release is in progress, or its pods are not ready yet.
     #[default]
@@ -67,7 +70,7 @@ pub enum State {
 }
 
 /// A release, as the API returns it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ReleaseSummary {
     /// Its number. The first release is 1.
@@ -96,7 +99,7 @@ pub struct ReleaseSummary {
 }
 
 /// The state of a release.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ReleaseState {
     /// It is being deployed.
     #[default]
@@ -203,6 +206,7 @@ impl Application {
             release: status.release.or(status.serving_release).unwrap_or(0),
             serving_release: status.serving_release,
             status: status.clone(),
+            etag: app.entity_tag(),
             warnings: Vec::new(),
         }
     }

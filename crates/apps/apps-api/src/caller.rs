@@ -8,7 +8,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_apps_types::App;
+use coracle_apps_types::{App, GROUP, names};
 use coracle_json::{FromJson, ToJson};
 use futures::future::BoxFuture;
 use http::header::{CONTENT_TYPE, USER_AGENT};
@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::id::AppId;
+use crate::service::Shared;
 
 /// Maximum size of a response from the API server, in bytes. A larger one fails the request.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -36,7 +37,8 @@ pub trait ApiServer: Send + Sync {
     /// The user who sent the request.
     fn user(&self) -> &UserInfo;
 
-    /// Checks that the user may use `verb` on a resource, given as group and plural; 403 if not.
+    /// Checks that the user may use `verb` on a resource, given as group and plural; 403 if not. The plural can
+    /// include a subresource, as in `apps/run`.
     fn authorize<'a>(
         &'a self,
         verb: &'static str,
@@ -48,22 +50,24 @@ pub trait ApiServer: Send + Sync {
     /// Serves requests with normal authorization, admission and auditing.
     fn handler(&self) -> Handler;
 
+    /// Serves requests with admission and auditing, but without authorization.
+    fn authorized_handler(&self) -> Handler;
+
     /// Checks that the runtime can run a module: 422 with the problem if not. Memory and time are bounded.
     fn validate<'a>(&'a self, module: Bytes) -> BoxFuture<'a, Result<(), Status>>;
 
     /// Describes what a module can do in the runtime, as the fields that `inspect` adds to its metadata.
     fn describe(&self, module: &coracle_images::ModuleInfo) -> Value;
 
-    /// The address that the request came from; `None` within the server's process.
-    fn client_address(&self) -> Option<std::net::IpAddr>;
-
     /// Canceled when the server stops.
     fn stopping(&self) -> CancellationToken;
 }
 
 /// The user of a request. Dereferences to a [`Client`] for that user.
-pub(crate) struct Caller<'a> {
-    pub(crate) server: &'a dyn ApiServer,
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) server: Arc<dyn ApiServer>,
+    pub(crate) shared: Arc<Shared>,
     client: Client,
 }
 
@@ -74,9 +78,15 @@ pub(crate) struct Client {
     user: UserInfo,
 }
 
-impl<'a> Caller<'a> {
-    pub(crate) fn new(server: &'a dyn ApiServer) -> Self {
-        Self { server, client: Client { handler: server.handler(), user: server.user().clone() } }
+impl Caller {
+    pub(crate) fn new(server: Arc<dyn ApiServer>, shared: Arc<Shared>) -> Self {
+        let client = Client { handler: server.handler(), user: server.user().clone() };
+        Self { server, shared, client }
+    }
+
+    /// A client whose requests are admitted and audited as the user's, but not authorized. Authorize them first.
+    pub(crate) fn authorized(&self) -> Client {
+        Client { handler: self.server.authorized_handler(), user: self.client.user.clone() }
     }
 
     /// Checks a permission in advance; 403 if it is missing.
@@ -89,13 +99,34 @@ impl<'a> Caller<'a> {
         self.server.authorize(verb, (K::GROUP, K::URL_PATH_SEGMENT), namespace, name).await
     }
 
+    /// Checks a permission on an application. `resource` is `apps` or one of its subresources.
+    ///
+    /// A permission on an application also applies to its previews, and one to change it allows creating and deleting
+    /// them.
+    pub(crate) async fn may_use(&self, verb: &'static str, resource: &str, id: &AppId) -> Result<(), Status> {
+        let resource_name = (GROUP, resource);
+        let denial = match self.server.authorize(verb, resource_name, &id.namespace, Some(&id.name)).await {
+            Ok(()) => return Ok(()),
+            Err(denial) => denial,
+        };
+        let Some(original) = names::original_of(&id.name) else { return Err(denial) };
+        let verb = if resource == "apps" && verb != "get" { "patch" } else { verb };
+        self.server.authorize(verb, resource_name, &id.namespace, Some(original)).await
+    }
+
     /// Checks that the user may change the application, which includes access to its data.
     pub(crate) async fn may_change(&self, id: &AppId) -> Result<(), Status> {
-        self.may::<App>("patch", &id.namespace, Some(&id.name)).await
+        self.may_use("patch", "apps", id).await
+    }
+
+    /// Reads an App, if the user may; 404 if there is none.
+    pub(crate) async fn app(&self, id: &AppId) -> Result<App, Status> {
+        self.may_use("get", "apps", id).await?;
+        crate::application::get(&self.privileged(), id).await
     }
 }
 
-impl Deref for Caller<'_> {
+impl Deref for Caller {
     type Target = Client;
 
     fn deref(&self) -> &Client {
@@ -145,17 +176,21 @@ impl Client {
         Ok(list.items.into_iter().map(Arc::new).collect())
     }
 
-    /// Lists the objects of all namespaces page by page, and returns what `select` takes from them.
+    /// Like [`Client::list`], but reads page by page, and keeps only what `select` takes from the objects.
     pub(crate) async fn find<K: Resource + FromJson + Clone, T>(
         &self,
-        select: impl Fn(&K) -> Option<T>,
+        namespace: Option<&str>,
+        labels: &str,
+        select: impl Fn(K) -> Option<T>,
     ) -> Result<Vec<T>, Status> {
+        let labels: String = form_urlencoded::byte_serialize(labels.as_bytes()).collect();
+        let collection = collection_path::<K>(namespace);
         let mut found = Vec::new();
         let mut token = String::new();
         loop {
-            let path = format!("{}?limit={PAGE_OBJECTS}&continue={token}", collection_path::<K>(None));
+            let path = format!("{collection}?labelSelector={labels}&limit={PAGE_OBJECTS}&continue={token}");
             let page: ObjectList<K> = decode(&self.send(Request::get(path), Body::empty()).await?)?;
-            found.extend(page.items.iter().filter_map(&select));
+            found.extend(page.items.into_iter().filter_map(&select));
             match page.metadata.continue_.filter(|next| !next.is_empty()) {
                 Some(next) => token = form_urlencoded::byte_serialize(next.as_bytes()).collect(),
                 None => return Ok(found),
@@ -163,15 +198,21 @@ impl Client {
         }
     }
 
-    /// Creates an object in the application's namespace, and returns the result.
+    /// Creates an object in a namespace, and returns the result.
     pub(crate) async fn create<K: Resource + FromJson + ToJson>(
         &self,
-        id: &AppId,
+        namespace: &str,
         object: &K,
     ) -> Result<K, Status> {
         let request =
-            Request::post(collection_path::<K>(Some(&id.namespace))).header(CONTENT_TYPE, "application/json");
+            Request::post(collection_path::<K>(Some(namespace))).header(CONTENT_TYPE, "application/json");
         decode(&self.send(request, object.to_json().map_err(Status::internal)?.into()).await?)
+    }
+
+    /// Applies a JSON merge patch to the object at a path.
+    pub(crate) async fn patch(&self, path: &str, patch: &Value) -> Result<(), Status> {
+        let request = Request::patch(path).header(CONTENT_TYPE, "application/merge-patch+json");
+        self.send(request, patch.to_string().into()).await.map(drop)
     }
 
     /// Deletes the object at a path, if it has this UID. Returns whether it existed.
@@ -191,12 +232,21 @@ impl Client {
 
     /// Sends a request and returns the response's body as a stream. An error response becomes a [`Status`].
     pub(crate) async fn open(&self, request: request::Builder, body: Body) -> Result<Body, Status> {
+        Ok(self.exchange(request, body).await?.into_body())
+    }
+
+    /// Like [`Client::open`], but returns the whole response, which can also be an upgrade.
+    pub(crate) async fn exchange(
+        &self,
+        request: request::Builder,
+        body: Body,
+    ) -> Result<Response<Body>, Status> {
         let request = request.header(USER_AGENT, AGENT).extension(self.user.clone());
         let Ok(response) = (self.handler)(request.body(body).map_err(Status::internal)?).await;
-        let (parts, body) = response.into_parts();
-        if parts.status.is_success() {
-            return Ok(body);
+        if response.status().is_success() || response.status().is_informational() {
+            return Ok(response);
         }
+        let (parts, body) = response.into_parts();
         let body = collect(body).await?;
         Err(serde_json::from_slice(&body).unwrap_or_else(|_| {
             // The registry uses the error format of the OCI distribution API.

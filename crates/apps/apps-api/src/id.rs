@@ -3,10 +3,10 @@
 use coracle_api::names::dns1123_label;
 use coracle_api::status::Status;
 use coracle_apps_types::App;
-use coracle_apps_types::names::APP_LABEL;
+use coracle_apps_types::names::{self, APP_LABEL};
 use coracle_images::{CLUSTER_REGISTRY, Digest};
 
-use crate::query::invalid;
+use crate::invalid::invalid;
 
 /// An application's namespace and name, which are valid in paths and selectors without escaping.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -46,7 +46,17 @@ impl AppId {
     /// The reference of an uploaded image, given the digest of its manifest.
     #[must_use]
     pub fn image(&self, manifest: &Digest) -> String {
-        format!("{CLUSTER_REGISTRY}/{}/{}@{manifest}", self.namespace, self.name)
+        format!("{CLUSTER_REGISTRY}/{}/{}@{manifest}", self.namespace, self.repository())
+    }
+
+    /// The name of the repository with its uploads. A preview shares that of its original.
+    pub(crate) fn repository(&self) -> &str {
+        names::original_of(&self.name).unwrap_or(&self.name)
+    }
+
+    /// Stands for the modules that a namespace runs outside any application. No App can have this name.
+    pub(crate) fn modules(namespace: &str) -> Self {
+        Self { namespace: namespace.to_owned(), name: "run.modules".to_owned() }
     }
 
     /// The identity of a stored App, whose name admission has checked.

@@ -1,4 +1,4 @@
-//! Reads the small request bodies: secret variables, SQL and key-value data.
+//! Reads the small request bodies: settings, secret variables, standard input, SQL and key-value data.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use coracle_api::status::Status;
 use http_body_util::BodyExt as _;
 
 /// Maximum size of a request body, in bytes. Secrets and stored values have the same limit.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
+pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// How long a client may take to send the body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 

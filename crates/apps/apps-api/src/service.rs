@@ -1,29 +1,28 @@
 //! The applications API of one server.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
+use axum::response::IntoResponse as _;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_hint::Message;
+use coracle_util::fair::Turns;
 use futures::future::BoxFuture;
-use http::header::EXPECT;
-use http::request::Parts;
-use http::{Request, Response};
-use http_body_util::{BodyExt as _, Limited};
+use http::{HeaderMap, Request, Response};
 
+use crate::api::{self, Failure};
 use crate::caller::{ApiServer, Caller};
 use crate::data::backups::VolumeBackups;
 use crate::data::keyvalue::KeyValues;
-use crate::response::failure;
-use crate::routes::{PREFIX, Routes};
+use crate::data::sql::Sql;
+use crate::deploy::upload::Uploads;
 
-const OPENAPI_PATH: &str = "/coracle/v1/openapi.json";
-/// How much of a rejected body is discarded, and for how long. A client that is still sending when the
-/// connection closes would miss the response.
-const DISCARDED_BYTES_MAX: usize = 1 << 30;
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Requests that hold lists of objects in memory at a time, in total and for one namespace. Others wait.
+const LISTS_MAX: usize = 8;
+const LISTS_PER_NAMESPACE_MAX: usize = 2;
+/// Runs that are being created at a time. Those of one namespace take turns, so that they can be counted.
+const RUN_STARTS_MAX: usize = 16;
 
 /// What the applications API needs from its server.
 pub struct Config {
@@ -38,55 +37,64 @@ pub struct Config {
 /// The applications API of one server.
 pub struct Service {
     /// `None` in a cluster without Apps.
-    routes: Option<Routes>,
+    shared: Option<Arc<Shared>>,
+}
+
+/// The state that requests share.
+pub(crate) struct Shared {
+    pub(crate) key_values: Arc<dyn KeyValues>,
+    pub(crate) backups: Arc<dyn VolumeBackups>,
+    pub(crate) uploads: Uploads,
+    pub(crate) lists: Turns,
+    pub(crate) run_starts: Turns,
+    pub(crate) sql: Sql,
 }
 
 impl Service {
     /// Creates the service.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        Self { routes: config.has_apps.then(|| Routes::new(config.key_values, config.backups)) }
+        let shared = Shared {
+            key_values: config.key_values,
+            backups: config.backups,
+            uploads: Uploads::new(),
+            lists: Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX),
+            run_starts: Turns::new(RUN_STARTS_MAX, 1),
+            sql: Sql::default(),
+        };
+        Self { shared: config.has_apps.then(|| Arc::new(shared)) }
     }
 
     /// Whether `path` belongs to the applications API.
     #[must_use]
     pub fn serves(path: &str) -> bool {
-        path == OPENAPI_PATH
-            || path
-                .strip_prefix(PREFIX)
-                .is_some_and(|rest| matches!(rest.split('/').nth(1), Some("apps" | "modules")))
+        let collection = path.strip_prefix("/coracle/v1/namespaces/").and_then(|rest| rest.split('/').nth(1));
+        path == api::OPENAPI_PATH || matches!(collection, Some("apps" | "modules" | "runs" | "tokens"))
     }
 
     /// The response to a request without valid credentials.
     #[must_use]
     pub fn unauthorized() -> Response<Body> {
-        failure(&Status::unauthorized())
+        Failure(Status::unauthorized()).into_response()
     }
 
     /// Handles a request whose path [`Service::serves`].
-    pub fn handle<'a>(
-        &'a self,
-        server: &'a dyn ApiServer,
+    pub fn handle(
+        &self,
+        server: Arc<dyn ApiServer>,
         request: Request<Body>,
-    ) -> BoxFuture<'a, Response<Body>> {
-        Box::pin(self.handle_inner(server, request))
+    ) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async move {
+            match self.accept(server, request.headers()) {
+                Ok(caller) => api::route(caller, request).await,
+                Err(status) => Failure(status).into_response(),
+            }
+        })
     }
 
-    async fn handle_inner(&self, server: &dyn ApiServer, request: Request<Body>) -> Response<Body> {
-        if server.user().in_group(UserInfo::UNAUTHENTICATED) {
-            return Self::unauthorized();
-        }
-        let (parts, mut body) = request.into_parts();
-        let result = match (check_client(server.user(), &parts), &self.routes) {
-            (Ok(()), Some(routes)) => routes.route(&Caller::new(server), &parts, &mut body).await,
-            (Ok(()), None) => Err(not_served()),
-            (Err(status), _) => Err(status),
-        };
-        // A client that sent `Expect` may not have started sending.
-        if !body.is_end_stream() && !parts.headers.contains_key(EXPECT) {
-            let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard(body)).await;
-        }
-        result.unwrap_or_else(|status| failure(&status))
+    fn accept(&self, server: Arc<dyn ApiServer>, headers: &HeaderMap) -> Result<Caller, Status> {
+        check_client(server.user(), headers)?;
+        Ok(Caller::new(server, self.shared.clone().ok_or_else(not_served)?))
     }
 }
 
@@ -95,19 +103,17 @@ fn not_served() -> Status {
     Status::failure(404, "NotServed", message.hint("start a cluster with `coracle up`").to_string())
 }
 
-fn check_client(user: &UserInfo, parts: &Parts) -> Result<(), Status> {
+fn check_client(user: &UserInfo, headers: &HeaderMap) -> Result<(), Status> {
+    if user.in_group(UserInfo::UNAUTHENTICATED) {
+        return Err(Status::unauthorized());
+    }
     // Requests on a node's behalf would be free of the restrictions that are tied to its certificate.
     if user.in_group("system:nodes") {
         return Err(Status::failure(403, "Forbidden", "nodes may not use the applications API"));
     }
     // Browsers attach client certificates regardless of the requesting site.
-    if parts.headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site" || site == "same-site") {
+    if headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site" || site == "same-site") {
         return Err(Status::failure(403, "Forbidden", "cross-origin requests are not allowed"));
     }
     Ok(())
-}
-
-async fn discard(body: Body) {
-    let mut body = Limited::new(body, DISCARDED_BYTES_MAX);
-    while let Some(Ok(_)) = body.frame().await {}
 }

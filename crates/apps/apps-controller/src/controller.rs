@@ -350,17 +350,26 @@ impl Apps {
     }
 }
 
-/// Whether a trial pod was rejected or cannot be scheduled, and the release has not tried to make room yet.
+/// Whether the pod of a trial or a release command was rejected or cannot be scheduled, and the release has not tried to
+/// make room yet.
 fn lacks_room(snapshot: &Snapshot) -> bool {
-    let is_tried = |release: &&Release| {
-        release.status.phase == Phase::Trial && release.status.strategy == Strategy::Surge
-    };
-    let Some(release) = snapshot.history.latest().filter(is_tried) else { return false };
-    let name = names::trial_pod(&release.spec.app, release.spec.number);
-    match snapshot.pods.iter().find(|pod| object::name(&pod.metadata) == name) {
-        Some(pod) => {
-            object::pod_condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False")
-        }
-        None => snapshot.rejections.iter().any(|rejection| rejection.name == name),
+    let Some(release) = snapshot.history.latest() else { return false };
+    let is_starting = matches!(release.status.phase, Phase::ReleaseCommand | Phase::Trial);
+    if !is_starting || release.status.strategy != Strategy::Surge {
+        return false;
     }
+
+    let mut pods =
+        snapshot.pods.iter().filter(|pod| names::release_of(&pod.metadata) == Some(release.spec.number));
+    let is_unschedulable = pods.any(|pod| {
+        object::pod_condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False")
+    });
+    let is_rejected = match release.status.phase {
+        Phase::ReleaseCommand => !snapshot.pod_rejections.is_empty(),
+        _ => {
+            let name = names::trial_pod(&release.spec.app, release.spec.number);
+            snapshot.rejections.iter().any(|rejection| rejection.name == name)
+        }
+    };
+    is_unschedulable || is_rejected
 }

@@ -2,6 +2,7 @@
 //!
 //! - `controller` declares the watches and builds snapshots. `inputs` reads what a new release is made of.
 //! - `plan` decides what to write.
+//! - `expiry` deletes previews.
 //! - `collector` deletes images. It and `inputs` reach the cluster's registry through `registry`.
 //!
 //! The controller acts with its own permissions. Admission of the App has checked what its author may use.
@@ -11,6 +12,7 @@
 mod caches;
 mod collector;
 mod controller;
+mod expiry;
 mod inputs;
 mod plan;
 mod registry;
@@ -18,10 +20,12 @@ mod registry;
 use std::time::Duration;
 
 use coracle_apps_types::App;
+use coracle_apps_types::run::RunKind;
 use coracle_client::{Api, Informers};
 use coracle_metrics::Registry;
 use coracle_util::backoff::Backoff;
 use coracle_util::clock::Clock;
+use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
 use tokio_util::sync::CancellationToken;
 
@@ -44,16 +48,17 @@ pub struct Config {
     pub clock: Clock,
 }
 
-/// Runs the controller until `stop` is canceled. It watches only Apps until one exists, and nothing if the API server
-/// does not serve them.
+/// Runs the controller until `stop` is canceled. It watches only Apps and runs until one exists, and nothing if the API
+/// server does not serve Apps.
 pub async fn run(config: Config, stop: CancellationToken) {
     if stop.run_until_cancelled(wait_until_used(&config)).await.is_none() {
         return;
     }
     let Config { client, informers, metrics, clock } = config;
-    let driver = controller::driver(&client, &informers, clock).metrics(&metrics);
+    let driver = controller::driver(&client, &informers, clock.clone()).metrics(&metrics);
+    let expiry = stop.run_until_cancelled(expiry::run(client.clone(), informers.get(), clock));
     let collector = stop.run_until_cancelled(collector::run(client, informers));
-    tokio::join!(driver.run(stop.clone()), collector);
+    tokio::join!(driver.run(stop.clone()), expiry, collector);
 }
 
 async fn wait_until_used(config: &Config) {
@@ -66,7 +71,18 @@ async fn wait_until_used(config: &Config) {
         tracing::debug!(%error, "failed to list Apps, retrying");
         backoff.sleep().await;
     }
-    if config.informers.get::<App>().subscribe().next().await.is_none() {
-        std::future::pending().await
+    let mut apps = config.informers.get::<App>().subscribe();
+    // The image of a run has to be collected, even if there is no App.
+    let mut jobs = config.informers.get::<Job>().subscribe();
+    loop {
+        tokio::select! {
+            Some(_) = apps.next() => return,
+            Some(change) = jobs.next() => {
+                if RunKind::of(&change.object().metadata).is_some() {
+                    return;
+                }
+            }
+            else => std::future::pending::<()>().await,
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use coracle_api::time::parse_duration;
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use schemars::{JsonSchema, SchemaGenerator, json_schema};
@@ -29,7 +30,8 @@ pub struct App {
     #[schemars(skip)]
     pub metadata: ObjectMeta,
     /// The code and the settings. Changing hosts, issuer, replicas, scaleToZero, maxReplicas, targetCpu, schedules,
-    /// suspend or restartedAt starts no release, and a rollback keeps them. Changing any other field starts a release.
+    /// runOverrides, expiresAt, suspend or restartedAt starts no release, and a rollback keeps them. Changing any other
+    /// field starts a release.
     pub spec: AppSpec,
     /// The most recently observed state.
     pub status: AppStatus,
@@ -67,6 +69,13 @@ pub struct AppSpec {
     /// When to run a job, or to send a request to a service.
     #[serde(skip_serializing_if = "is_default")]
     pub schedules: Vec<Schedule>,
+    /// Allows users who may only run a job to also set its arguments, variables, time limit and retries.
+    #[serde(skip_serializing_if = "is_default")]
+    pub run_overrides: bool,
+    /// When a preview and its data are deleted. Required for a preview, whose name is that of its original followed by
+    /// two dashes and a suffix. Other applications cannot expire.
+    #[serde(skip_serializing_if = "is_default")]
+    pub expires_at: Option<Timestamp>,
     /// Stops the pods and the schedules. A new release waits until this is false.
     #[serde(skip_serializing_if = "is_default")]
     pub suspend: bool,
@@ -111,6 +120,9 @@ pub struct Template {
     /// Command-line arguments.
     #[serde(skip_serializing_if = "is_default")]
     pub args: Vec<String>,
+    /// A command and its arguments, which run once before each release starts. The release fails if the command does.
+    #[serde(skip_serializing_if = "is_default")]
+    pub release_command: Vec<String>,
     /// The CPU limit of each pod, such as 500m.
     #[serde(deserialize_with = "quantity")]
     #[schemars(schema_with = "quantity_schema")]
@@ -220,6 +232,15 @@ pub struct Schedule {
     /// The path to request with GET. Required for a service, and not allowed for a job.
     #[serde(skip_serializing_if = "is_default")]
     pub path: Option<String>,
+}
+
+impl App {
+    /// The value of the `ETag` header in the REST API, with quotes. It changes with the spec, but not with the status.
+    #[must_use]
+    pub fn entity_tag(&self) -> String {
+        let uid = self.metadata.uid.as_deref().unwrap_or_default();
+        format!("\"{uid:.8}-{}\"", self.metadata.generation.unwrap_or(0))
+    }
 }
 
 impl AppSpec {

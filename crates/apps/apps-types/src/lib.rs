@@ -12,8 +12,9 @@ mod app;
 mod definitions;
 mod history;
 pub mod names;
+pub mod pod;
 mod release;
-mod run;
+pub mod run;
 pub mod settings;
 mod status;
 pub mod validation;
@@ -22,7 +23,7 @@ pub use app::{App, AppSpec, AppType, Issuer, Schedule, StoreLocation, Template};
 pub use definitions::definitions;
 pub use history::History;
 pub use release::{ImageTraits, Phase, Release, ReleaseSpec, ReleaseStatus, Strategy};
-pub use run::{Run, RunResult};
+pub use run::{RunResult, RunSummary};
 pub use status::{
     AppStatus, Condition, ConditionStatus, Crash, HostStatus, NodeCounts, RestorePhase, RestoreStatus,
     ScheduleStatus, condition, reason,

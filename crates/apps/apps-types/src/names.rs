@@ -24,10 +24,11 @@ pub const RELEASE_LABEL: &str = "apps.coracle.dev/release";
 pub const REPLICA_LABEL: &str = "apps.coracle.dev/replica-of";
 /// Label of a Secret with secret variables, with the value `true`. Only such a Secret can be `secretVariables`.
 pub const VARIABLES_LABEL: &str = "apps.coracle.dev/secret-variables";
+/// Label of a preview that the REST API has created: the name of its original.
+pub const PREVIEW_OF: &str = "apps.coracle.dev/preview-of";
+const PREVIEW_SEPARATOR: &str = "--";
 /// Annotation of an App, set by admission: the user who last changed a field that starts a release.
 pub const AUTHOR: &str = "apps.coracle.dev/author";
-/// Annotation of an App, with the value `true`: its default host must work on machines other than the gateway's.
-pub const REMOTE_CLIENT: &str = "apps.coracle.dev/remote-client";
 /// Annotation of an image manifest, with the value `true`: its module cannot serve HTTP.
 pub const CANNOT_SERVE: &str = "dev.coracle.cannot-serve";
 /// The pod annotation that turns off MQTT and cron triggers, with the value `disabled`.
@@ -104,10 +105,16 @@ pub fn claim(app: &str) -> String {
     format!("{app}-data")
 }
 
-/// The name of the suspended CronJob from which a job's runs on request are created. It has up to 52 characters.
+/// The name of a preview of an application.
 #[must_use]
-pub fn run_template(app: &App) -> String {
-    format!("{:.39}-run-{:.8}", object::name(&app.metadata), object::uid(&app.metadata))
+pub fn preview(original: &str, suffix: &str) -> String {
+    format!("{original}{PREVIEW_SEPARATOR}{suffix}")
+}
+
+/// The application that a name is a preview of, if any. Permissions on that application extend to the preview.
+#[must_use]
+pub fn original_of(name: &str) -> Option<&str> {
+    name.split_once(PREVIEW_SEPARATOR).map(|(original, _)| original)
 }
 
 /// Resolves a path that may be relative to the root of the image.

@@ -77,7 +77,7 @@ pub struct ImageTraits {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ReleaseStatus {
-    /// Pending, Stopping (the previous pods), Trial, RollingOut, Serving, Retired, Failed or Superseded.
+    /// Pending, Stopping (the previous pods), ReleaseCommand, Trial, RollingOut, Serving, Retired, Failed or Superseded.
     pub phase: Phase,
     /// How its pods replace the previous ones: Surge, ReplaceOne or Recreate.
     #[serde(skip_serializing_if = "is_default")]
@@ -110,6 +110,8 @@ pub enum Phase {
     Pending,
     /// Pods of the previous release are stopping, to free their volume or their resources.
     Stopping,
+    /// Its release command is running.
+    ReleaseCommand,
     /// It runs in one pod that receives no traffic.
     Trial,
     /// Its pods are replacing those of the previous release.
@@ -140,7 +142,7 @@ impl Phase {
     /// Whether the release has no outcome yet.
     #[must_use]
     pub fn is_in_progress(self) -> bool {
-        matches!(self, Self::Pending | Self::Stopping | Self::Trial | Self::RollingOut)
+        matches!(self, Self::Pending | Self::Stopping | Self::ReleaseCommand | Self::Trial | Self::RollingOut)
     }
 }
 

@@ -55,6 +55,8 @@ pub const ALL: &[Setting] = &[
     repeated("configMaps", "configMap", Shape::List),
     single("runtimeConfig", Shape::Text),
     repeated("args", "arg", Shape::Arguments),
+    single("releaseCommand", Shape::Arguments),
+    single("runOverrides", Shape::Boolean),
     single("cpu", Shape::Text),
     single("memory", Shape::Text),
     single("replicas", COUNT),
@@ -128,6 +130,18 @@ impl Setting {
     #[must_use]
     pub fn key(&self) -> String {
         kebab_case(self.field)
+    }
+
+    /// Whether a preview has this setting of its original. It has none that would give it the original's traffic, data,
+    /// schedules, size or devices, and those with credentials only on request.
+    #[must_use]
+    pub fn is_in_preview(&self, copies_secrets: bool) -> bool {
+        match self.field {
+            "hosts" | "schedules" | "volumeClaim" | "hostPath" | "eachNode" | "devices" => false,
+            "replicas" | "maxReplicas" | "targetCpu" => false,
+            "secrets" | "runtimeConfig" | "serviceAccount" => copies_secrets,
+            _ => true,
+        }
     }
 
     /// Whether single items can be added and removed.
@@ -231,6 +245,44 @@ impl Change {
         Ok(())
     }
 
+    /// Adds the effect of one member of a JSON merge patch (RFC 7396) of the spec.
+    ///
+    /// # Errors
+    /// If the field is not a setting, or the value does not have its type.
+    pub fn add_patch(&mut self, field: &str, patch: &Value) -> Result<(), InvalidSetting> {
+        let setting = ALL.iter().find(|setting| setting.field == field);
+        let setting =
+            setting.ok_or_else(|| InvalidSetting::new("options", field, "the name of a setting"))?;
+
+        let mut value = patch.clone();
+        match &mut value {
+            Value::Null => {
+                self.unset.push((setting, None));
+                return Ok(());
+            }
+            Value::Object(pairs) => {
+                if let Some(name) = pairs.keys().find(|name| name.contains('=')) {
+                    return Err(InvalidSetting::new(setting.field, name, "a name without ="));
+                }
+                let removed = pairs.iter().filter(|(_, value)| value.is_null());
+                self.unset.extend(removed.map(|(name, _)| (setting, Some(name.clone()))));
+                pairs.retain(|_, value| !value.is_null());
+            }
+            Value::Array(_) => self.unset.push((setting, None)),
+            _ => {}
+        }
+
+        if let Err(error) = serde_json::from_value::<AppSpec>(json!({field: value})) {
+            return Err(InvalidSetting::new(
+                setting.field,
+                &value.to_string(),
+                format!("its type ({error})"),
+            ));
+        }
+        self.set.extend(setting.texts(&value).into_iter().map(|text| (setting, text)));
+        Ok(())
+    }
+
     /// Whether the change sets a value of this setting.
     #[must_use]
     pub fn sets(&self, setting: &Setting) -> bool {
@@ -246,8 +298,16 @@ impl Change {
     /// Whether the change names only fields that start no release, and at least one.
     #[must_use]
     pub fn starts_no_release(&self) -> bool {
-        const FIELDS: [&str; 7] =
-            ["hosts", "issuer", "replicas", "scaleToZero", "maxReplicas", "targetCpu", "schedules"];
+        const FIELDS: [&str; 8] = [
+            "hosts",
+            "issuer",
+            "replicas",
+            "scaleToZero",
+            "maxReplicas",
+            "targetCpu",
+            "schedules",
+            "runOverrides",
+        ];
         let mut named =
             self.set.iter().map(|entry| entry.0).chain(self.unset.iter().map(|entry| entry.0)).peekable();
         named.peek().is_some() && named.all(|setting| FIELDS.contains(&setting.field))
@@ -309,9 +369,9 @@ impl Change {
         if is_replaced || (self.sets(setting) && !setting.has_items()) {
             current.clear();
         }
-        for (_, item) in self.unset.iter().filter(|(one, _)| *one == setting) {
-            current.retain(|text| item.as_deref().is_some_and(|item| setting.item_name(text) != item));
-        }
+        let removals = self.unset.iter().filter(|(one, _)| *one == setting);
+        let removed: BTreeSet<Option<&str>> = removals.map(|(_, item)| item.as_deref()).collect();
+        current.retain(|text| !removed.contains(&None) && !removed.contains(&Some(setting.item_name(text))));
 
         let existing: BTreeSet<String> = current.iter().cloned().collect();
         let mut added = BTreeSet::new();

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::app::{AppType, Schedule};
 use crate::is_default;
-use crate::run::Run;
+use crate::run::RunSummary;
 
 /// The types of conditions.
 pub mod condition {
@@ -55,6 +55,8 @@ pub mod reason {
     pub const UNSCHEDULABLE: &str = "Unschedulable";
     /// The application's nodes are offline.
     pub const NODE_OFFLINE: &str = "NodeOffline";
+    /// The release command is running, or has failed.
+    pub const RELEASE_COMMAND: &str = "ReleaseCommand";
     /// A service does not accept connections.
     pub const NOT_LISTENING: &str = "NotListening";
     /// A pod does not pass its health check.
@@ -124,7 +126,7 @@ pub struct AppStatus {
     pub schedules: Vec<ScheduleStatus>,
     /// The most recent run of a job, scheduled or requested.
     #[serde(skip_serializing_if = "is_default")]
-    pub last_run: Option<Run>,
+    pub last_run: Option<RunSummary>,
     /// The names of the variables from `coracle app secret set`.
     #[serde(skip_serializing_if = "is_default")]
     pub secret_names: Vec<String>,
@@ -233,7 +235,7 @@ pub struct ScheduleStatus {
     pub schedule: Schedule,
     /// Its most recent run.
     #[serde(skip_serializing_if = "is_default")]
-    pub last_run: Option<Run>,
+    pub last_run: Option<RunSummary>,
 }
 
 /// The progress of a restore.

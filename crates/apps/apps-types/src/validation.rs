@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::app::{AppSpec, AppType, Schedule, Template};
 use crate::release::ImageTraits;
-use crate::settings;
+use crate::{names, settings};
 
 const HOSTS_MAX: usize = 100;
 /// Maximum Secrets, ConfigMaps, schedules and devices. Each takes further requests to release.
@@ -87,6 +87,9 @@ pub fn validate(spec: &AppSpec) -> Result {
 pub fn validate_for_image(spec: &AppSpec, traits: ImageTraits) -> Result {
     let template = &spec.template;
     validate_combination(spec, traits.app_type(template))?;
+    if traits.spin {
+        forbid(spec, &["releaseCommand"], "no value, because a Spin application has no commands")?;
+    }
     if traits.triggers {
         if template.type_ == Some(AppType::Job) {
             return Err(InvalidSetting::new("type", "Job", "a worker, because the image has triggers"));
@@ -132,6 +135,10 @@ fn validate_program(template: &Template) -> Result {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'=')
     })?;
     check("env", template.env.values(), "a value without NUL characters", |value| !value.contains('\0'))?;
+    let is_text = |text: &str| !text.contains('\0');
+    check("args", &template.args, "an argument without NUL characters", is_text)?;
+    check("releaseCommand", &template.release_command, "an argument without NUL characters", is_text)?;
+    check("releaseCommand", template.release_command.first(), "a program", |word| !word.is_empty())?;
     check("secrets", &template.secrets, "the name of a Secret", is_name)?;
     check_list("secrets", &template.secrets, ITEMS_MAX)?;
     check("configMaps", &template.config_maps, "the name of a ConfigMap", is_name)?;
@@ -220,6 +227,9 @@ fn validate_combination(spec: &AppSpec, app_type: AppType) -> Result {
         }
     }
 
+    if app_type != AppType::Job {
+        forbid(spec, &["runOverrides"], "no value, because only a job has runs that users can start")?;
+    }
     if template.is_per_node() {
         forbid(spec, &REPLICA_FIELDS, "no value, because eachNode determines the number of pods")?;
         forbid(spec, &["volume", "volumeClaim"], "hostPath instead, because a volume is on only one node")?;
@@ -257,6 +267,23 @@ fn validate_combination(spec: &AppSpec, app_type: AppType) -> Result {
 pub fn validate_name(name: &str) -> Result {
     let expected = "up to 63 lowercase letters, digits and dashes";
     check("name", &Some(name.to_owned()), expected, |name| dns1123_label(name).is_empty())
+}
+
+/// Checks that an App has an expiry exactly if it has the name of a preview.
+///
+/// # Errors
+/// If it does not, or [`validate_name`] fails.
+pub fn validate_identity(name: &str, spec: &AppSpec) -> Result {
+    validate_name(name)?;
+    match (names::original_of(name), spec.expires_at) {
+        (Some(_), None) => {
+            Err(InvalidSetting::new("name", name, "no consecutive dashes, which are reserved for previews"))
+        }
+        (None, Some(time)) => {
+            Err(InvalidSetting::new("expiresAt", &time.to_string(), "no value, because only previews expire"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks the name of a secret variable, which is a key of a Secret.

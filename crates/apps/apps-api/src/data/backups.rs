@@ -6,6 +6,7 @@ use coracle_apps_types::{App, names};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::volume::{self, conflict};
@@ -13,7 +14,7 @@ use crate::caller::Caller;
 use crate::id::AppId;
 
 /// A backup of a volume: the kubelet's `.tar.gz` archive, which may be encrypted with age.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
     /// Identifies the backup among those of its claim, and is suitable as a file name.
@@ -43,13 +44,6 @@ impl Backup {
     }
 }
 
-/// The response to `GET backups`.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct BackupList {
-    /// The backups, newest first.
-    pub items: Vec<Backup>,
-}
-
 /// The volume backups of the whole cluster. Callers must have authorized the request.
 ///
 /// Backups belong to a claim's name, so they can be listed and opened after the claim is deleted or recreated.
@@ -71,7 +65,7 @@ pub trait VolumeBackups: Send + Sync {
 
 /// Authorizes access to an application's backups, and returns the name of their claim. Backups remain accessible
 /// after the application or its volume has been removed.
-pub(crate) async fn authorized_claim(caller: &Caller<'_>, id: &AppId) -> Result<String, Status> {
+pub(crate) async fn authorized_claim(caller: &Caller, id: &AppId) -> Result<String, Status> {
     caller.may_change(id).await?;
     let privileged = caller.privileged();
     let mut app = privileged.get::<App>(id).await?.unwrap_or_default();

@@ -1,18 +1,13 @@
 //! Reads and edits the key-value data that the cluster stores for an application.
 
-use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_apps_types::StoreLocation;
 use futures::future::BoxFuture;
-use http::Method;
-use serde::Serialize;
-use serde_json::json;
 
-use crate::caller::Client;
+use crate::application;
+use crate::caller::Caller;
 use crate::id::AppId;
-use crate::query::{Query, invalid};
-use crate::{application, request};
 
 /// The cluster's key-value stores. Callers must have authorized the request.
 pub trait KeyValues: Send + Sync {
@@ -65,47 +60,16 @@ pub enum KeyValueResponse {
     Written,
 }
 
-#[derive(Serialize)]
-struct Page {
-    items: Vec<String>,
-    #[serde(rename = "continue", skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-}
-
-impl KeyValueRequest {
-    /// `path` has the segments after `keyvalue`.
-    pub(crate) async fn parse(
-        method: &Method,
-        path: &[&str],
-        mut query: Query,
-        body: &mut Body,
-    ) -> Result<Self, Status> {
-        let mut store = decode("store", path.first().copied().unwrap_or_default())?;
-        let mut key = decode("key", &path.get(1..).unwrap_or_default().join("/"))?;
-        if path.len() < 2 {
-            let first = if path.is_empty() { &mut store } else { &mut key };
-            *first = query.text("continue")?.unwrap_or_default();
-        }
-        query.finish()?;
-        let operation = match (method.as_str(), path.len()) {
-            ("GET", 0) => KeyValueOperation::ListStores,
-            ("GET", 1) => KeyValueOperation::ListKeys,
-            ("GET", _) => KeyValueOperation::Get,
-            ("PUT", 2..) => KeyValueOperation::Set(request::read_body(body).await?),
-            ("DELETE", 2..) => KeyValueOperation::Delete,
-            _ => return Err(Status::method_unknown()),
-        };
-        Ok(Self { store, key, operation, runtime_config: Vec::new(), is_node_local: false })
-    }
-}
-
-/// Executes an authorized request. Returns the content type and the body of the response.
+/// Executes a request, if the caller may change the application.
 pub(crate) async fn execute(
-    stores: &dyn KeyValues,
-    privileged: &Client,
+    caller: &Caller,
     id: &AppId,
-    mut request: KeyValueRequest,
-) -> Result<(&'static str, Body), Status> {
+    store: String,
+    key: String,
+    operation: KeyValueOperation,
+) -> Result<KeyValueResponse, Status> {
+    caller.may_change(id).await?;
+    let privileged = &caller.privileged();
     let release = application::current_release(privileged, &application::get(privileged, id).await?).await?;
     // The stores with this name belong to the workload that has it.
     if !release.has_served()
@@ -113,17 +77,12 @@ pub(crate) async fn execute(
     {
         return Err(conflict);
     }
-    request.runtime_config = super::runtime_config(privileged, id, &release).await?.unwrap_or_default();
-    request.is_node_local = release.spec.template.key_value_store == Some(StoreLocation::Node);
-    let value = match stores.execute(id, request).await? {
-        KeyValueResponse::Value(value) => return Ok(("application/octet-stream", value.into())),
-        KeyValueResponse::Page(items, next) => json!(Page { items, next }),
-        KeyValueResponse::Written => json!(Status::success(None)),
+    let request = KeyValueRequest {
+        store,
+        key,
+        operation,
+        runtime_config: super::runtime_config(privileged, id, &release).await?.unwrap_or_default(),
+        is_node_local: release.spec.template.key_value_store == Some(StoreLocation::Node),
     };
-    Ok(("application/json", format!("{value:#}\n").into()))
-}
-
-fn decode(what: &str, text: &str) -> Result<String, Status> {
-    let decoded = percent_encoding::percent_decode_str(text).decode_utf8();
-    decoded.map(String::from).map_err(|_| invalid(what, text, "percent-encoded UTF-8"))
+    caller.shared.key_values.execute(id, request).await
 }

@@ -3,19 +3,18 @@
 //! The worker resolves the database's name. It gets the mounts and the runtime configuration of the release.
 
 use axum::body::Body;
-use coracle_api::status::Status;
+use coracle_api::status::{Details, Status};
 use coracle_apps_types::{App, ConditionStatus, names};
 use coracle_util::fair::Turns;
 use http::Request;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
-use super::backups::VolumeBackups;
 use super::volume::{self, AppVolume, conflict};
 use crate::caller::{Caller, Client};
 use crate::id::AppId;
-use crate::query::Query;
 use crate::{application, request};
 
 const DEFAULT_DATABASE: &str = "default";
@@ -26,13 +25,32 @@ const REQUESTS_PER_NAMESPACE_MAX: usize = 2;
 /// The SQL endpoints of one server.
 pub(crate) struct Sql(Turns);
 
-#[derive(Deserialize)]
+/// SQL statements, which run in one transaction.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct SqlRequest<'a> {
+pub(crate) struct SqlRequest<'a> {
+    /// The label of the database. The default is the application's sqlite setting, or else default.
+    #[schemars(skip_serializing_if = "Option::is_none")]
     database: Option<String>,
+    /// The statements, separated by semicolons.
     sql: String,
+    /// The values of the placeholders of all statements, in order. A blob is an object with the field base64.
     #[serde(borrow)]
+    #[schemars(with = "Option<Vec<Value>>", skip_serializing_if = "Option::is_none")]
     parameters: Option<Vec<&'a RawValue>>,
+}
+
+/// The result of SQL statements.
+#[derive(JsonSchema)]
+#[schemars(rename_all = "camelCase")]
+#[expect(dead_code, reason = "the node's response is passed on without being decoded")]
+pub(crate) struct SqlResult {
+    /// The column names of the last query.
+    columns: Vec<String>,
+    /// The rows of the last query. A blob is an object with the field base64.
+    rows: Vec<Vec<Value>>,
+    /// The number of rows that all statements have inserted, updated or deleted.
+    rows_affected: u64,
 }
 
 /// What the runtime's `databases` module expects.
@@ -60,14 +78,7 @@ impl Default for Sql {
 
 impl Sql {
     /// Runs the statements in a request's body, and returns the result as JSON.
-    pub(crate) async fn execute(
-        &self,
-        caller: &Caller<'_>,
-        id: &AppId,
-        query: Query,
-        body: &mut Body,
-    ) -> Result<Body, Status> {
-        query.finish()?;
+    pub(crate) async fn execute(&self, caller: &Caller, id: &AppId, body: &mut Body) -> Result<Body, Status> {
         caller.may_change(id).await?;
         let _turn = self.0.wait(&id.namespace).await;
         let body = request::read_body(body).await?;
@@ -81,21 +92,17 @@ impl Sql {
     /// Backs up the volume, restores the copy taken before the last migration, and returns a success Status.
     pub(crate) async fn revert(
         &self,
-        caller: &Caller<'_>,
-        backups: &dyn VolumeBackups,
+        caller: &Caller,
         id: &AppId,
-        mut query: Query,
-    ) -> Result<Value, Status> {
-        let database = query.text("database")?;
-        let backs_up = query.one("backup", "true or false", |text| text.parse::<bool>().ok())?;
-        query.finish()?;
+        database: Option<String>,
+        backs_up: bool,
+    ) -> Result<Status, Status> {
         caller.may_change(id).await?;
         let privileged = caller.privileged();
 
         let mut message = "restored the copy taken before the last migration".to_owned();
-        let mut status =
-            json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Success", "code": 200});
-        if backs_up.unwrap_or(true) {
+        let mut details = None;
+        if backs_up {
             let app = settled_app(&privileged, id).await?;
             // A needless backup would rotate away an earlier one.
             let turn = self.0.wait(&id.namespace).await;
@@ -103,17 +110,17 @@ impl Sql {
             drop(turn);
             let claim = volume::claim(&privileged, &app).await?;
             let claim = claim.metadata.name.unwrap_or_default();
-            let backup = backups.create(&id.namespace, &claim).await.map_err(|status| Status {
-                message: format!("failed to back up the volume first: {}", status.message),
-                ..status
-            })?;
+            let backup =
+                caller.shared.backups.create(&id.namespace, &claim).await.map_err(|status| Status {
+                    message: format!("failed to back up the volume first: {}", status.message),
+                    ..status
+                })?;
             message = format!("{message}; the previous data is in backup {}", backup.name);
-            status["details"] = json!({"kind": "backups", "name": backup.name});
+            details = Some(Details { kind: "backups".to_owned(), name: backup.name, ..Details::default() });
         }
         let _turn = self.0.wait(&id.namespace).await;
         drop(send(&privileged, &settled_app(&privileged, id).await?, database, Action::Revert).await?);
-        status["message"] = message.into();
-        Ok(status)
+        Ok(Status { message, code: 200, ..Status::success(details) })
     }
 }
 

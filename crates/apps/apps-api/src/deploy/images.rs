@@ -13,10 +13,10 @@ use crate::caller::{Client, Handler};
 /// # Errors
 /// If the releases cannot be read.
 pub async fn release_images(handler: Handler) -> Result<HashSet<Reference>, Status> {
-    let in_registry = |release: &Release| {
+    let in_registry = |release: Release| {
         release.image().parse::<Reference>().ok().filter(|image| image.domain() == CLUSTER_REGISTRY)
     };
-    match Client::system(handler).find(in_registry).await {
+    match Client::system(handler).find(None, "", in_registry).await {
         // The cluster does not serve the group.
         Err(status) if status.code == 404 => Ok(HashSet::new()),
         found => Ok(found?.into_iter().collect()),

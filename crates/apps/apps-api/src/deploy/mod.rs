@@ -2,10 +2,12 @@
 //!
 //! - `upload` receives and packages code, and `images` keeps the images of releases in the registry.
 //! - `update` derives a new spec from a request, and `secrets` the Secret for secret variables.
+//! - `preview` copies an application, and `precondition` evaluates `If-Match`.
 //! - `wait` watches the App's status, and `probe` confirms that a gateway routes to it.
 
-mod client_location;
 pub(crate) mod images;
+pub(crate) mod precondition;
+pub(crate) mod preview;
 mod probe;
 pub(crate) mod secrets;
 pub(crate) mod update;
@@ -28,12 +30,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::PartialObjectMeta;
 use serde_json::json;
 
+use self::precondition::Precondition;
 use self::secrets::SecretChanges;
 use self::update::Update;
 use crate::application::{self, not_found};
 use crate::caller::{Caller, Client, collection_path, decode, object_path};
 use crate::id::AppId;
-use crate::query::invalid_setting;
+use crate::invalid::invalid_setting;
 use crate::reason::NAME_CONFLICT;
 
 /// Attempts to write an App that others are changing too, as the controller does its status; 409 after that.
@@ -66,21 +69,50 @@ pub(crate) struct Written {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Applies an edit to the current App, and repeats that if the App changes in between.
+/// How to apply an edit.
+#[derive(Default)]
+pub(crate) struct WriteOptions {
+    pub(crate) precondition: Precondition,
+    pub(crate) is_dry_run: bool,
+}
+
+/// Applies an edit to the current App, and repeats that if the App changes in between. The caller must be allowed to
+/// change the App.
 pub(crate) async fn write(
-    caller: &Caller<'_>,
+    caller: &Caller,
     id: &AppId,
     mut edit: Edit,
-    is_dry_run: bool,
+    options: &WriteOptions,
 ) -> Result<Written, Status> {
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     let mut attempts = 1;
     loop {
-        match attempt(caller, id, &mut edit, is_dry_run).await {
+        match attempt(caller, id, &mut edit, options).await {
             Err(status) if is_race(&status) && attempts < ATTEMPTS_MAX => attempts += 1,
             result => return result,
         }
         backoff.sleep().await;
+    }
+}
+
+/// Deletes an App, and returns whether it existed. The garbage collector deletes the objects that it owns.
+pub(crate) async fn delete(caller: &Caller, id: &AppId, precondition: &Precondition) -> Result<bool, Status> {
+    caller.may_use("delete", "apps", id).await?;
+    let mut attempts = 1;
+    loop {
+        let current = caller.privileged().get::<App>(id).await?;
+        precondition.check(id, current.as_ref())?;
+        let Some(app) = current else { return Ok(false) };
+
+        let version = if precondition.is_set() { app.metadata.resource_version } else { None };
+        let options =
+            json!({"preconditions": {"resourceVersion": version}, "propagationPolicy": "Background"});
+        let request = Request::delete(object_path::<App>(id)).header(CONTENT_TYPE, "application/json");
+        match caller.authorized().send(request, options.to_string().into()).await {
+            Err(status) if status.code == 409 && attempts < ATTEMPTS_MAX => attempts += 1,
+            Err(status) if status.code == 404 => return Ok(false),
+            result => return result.map(|_| true),
+        }
     }
 }
 
@@ -91,12 +123,14 @@ fn is_race(status: &Status) -> bool {
 }
 
 async fn attempt(
-    caller: &Caller<'_>,
+    caller: &Caller,
     id: &AppId,
     edit: &mut Edit,
-    is_dry_run: bool,
+    options: &WriteOptions,
 ) -> Result<Written, Status> {
+    let is_dry_run = options.is_dry_run;
     let mut current = caller.privileged().get::<App>(id).await?;
+    options.precondition.check(id, current.as_ref())?;
     if current.as_ref().is_some_and(|app| object::is_deleting(&app.metadata)) {
         return Err(Status::failure(409, "Conflict", format!("application {} is being deleted", id.name)));
     }
@@ -135,7 +169,7 @@ async fn attempt(
     Ok(Written { app, is_new, starts_no_release, warnings })
 }
 
-async fn roll_back(caller: &Caller<'_>, app: &App, number: Option<u32>) -> Result<AppSpec, Status> {
+async fn roll_back(caller: &Caller, app: &App, number: Option<u32>) -> Result<AppSpec, Status> {
     let history = application::history(caller, app).await?;
     let target = match number {
         Some(number) => history.get(number),
@@ -151,7 +185,7 @@ async fn roll_back(caller: &Caller<'_>, app: &App, number: Option<u32>) -> Resul
         )
     })?;
     if !target.has_served() {
-        return Err(crate::query::invalid(
+        return Err(crate::invalid::invalid(
             "release",
             &target.spec.number.to_string(),
             "a release that has served",
@@ -165,9 +199,9 @@ async fn roll_back(caller: &Caller<'_>, app: &App, number: Option<u32>) -> Resul
     Ok(spec)
 }
 
-/// Creates the App, or replaces the spec of exactly this version of it.
-async fn save(
-    caller: &Caller<'_>,
+/// Creates the App, or replaces the spec of exactly this version of it. A dry run checks admission for any version.
+pub(crate) async fn save(
+    caller: &Caller,
     id: &AppId,
     current: Option<&App>,
     spec: AppSpec,
@@ -176,12 +210,13 @@ async fn save(
     let query = if is_dry_run { "?fieldManager=coracle&dryRun=All" } else { "?fieldManager=coracle" };
     let (request, body) = match current {
         Some(app) => {
-            let patch = json!([
-                {"op": "replace", "path": "/metadata/resourceVersion", "value": app.metadata.resource_version},
-                {"op": "add", "path": "/spec", "value": spec},
-            ]);
+            let mut patch = vec![json!({"op": "add", "path": "/spec", "value": spec})];
+            if !is_dry_run {
+                let version = &app.metadata.resource_version;
+                patch.push(json!({"op": "replace", "path": "/metadata/resourceVersion", "value": version}));
+            }
             let request = Request::patch(object_path::<App>(id) + query);
-            (request.header(CONTENT_TYPE, "application/json-patch+json"), patch.to_string())
+            (request.header(CONTENT_TYPE, "application/json-patch+json"), json!(patch).to_string())
         }
         None => {
             let app = new_app(caller, id, spec).await?;
@@ -189,11 +224,11 @@ async fn save(
             (request.header(CONTENT_TYPE, "application/json"), app.to_json().map_err(Status::internal)?)
         }
     };
-    decode(&caller.send(request, body.into()).await?)
+    decode(&caller.authorized().send(request, body.into()).await?)
 }
 
-async fn new_app(caller: &Caller<'_>, id: &AppId, spec: AppSpec) -> Result<App, Status> {
-    caller.may::<App>("create", &id.namespace, None).await?;
+async fn new_app(caller: &Caller, id: &AppId, spec: AppSpec) -> Result<App, Status> {
+    caller.may_use("create", "apps", id).await?;
     // The controller would report a conflict too, but only after the App exists.
     if let Some(conflict) = name_conflict(&caller.privileged(), id).await? {
         return Err(conflict);
@@ -202,8 +237,8 @@ async fn new_app(caller: &Caller<'_>, id: &AppId, spec: AppSpec) -> Result<App, 
     let mut app = App { spec, ..App::default() };
     app.metadata =
         ObjectMeta { name: Some(id.name.clone()), namespace: Some(id.namespace.clone()), ..app.metadata };
-    if client_location::is_remote(caller).await? {
-        app.metadata.annotations = Some([(names::REMOTE_CLIENT.to_owned(), "true".to_owned())].into());
+    if let Some(original) = names::original_of(&id.name) {
+        app.metadata.labels = Some([(names::PREVIEW_OF.to_owned(), original.to_owned())].into());
     }
     Ok(app)
 }

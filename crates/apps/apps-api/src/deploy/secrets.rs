@@ -5,22 +5,24 @@
 
 use std::collections::BTreeMap;
 
-use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_apps_types::validation::is_variable_name;
 use coracle_apps_types::{App, AppSpec, Template, names};
+use coracle_hint::Message;
 use coracle_objects::object;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 
 use super::update;
+use crate::application;
 use crate::caller::{Client, named_path};
 use crate::id::AppId;
-use crate::query::invalid;
-use crate::{application, request};
+use crate::invalid::invalid;
 
 /// The Secrets of one App, including those that the controller has yet to delete. Further changes get 429.
 const SECRETS_MAX: usize = 64;
+/// The longest run of whitespace in a `.env` file. A longer one gets 400.
+const BLANK_BYTES_MAX: usize = 256;
 
 /// New values of secret variables.
 pub(crate) struct SecretChanges {
@@ -30,17 +32,71 @@ pub(crate) struct SecretChanges {
     created: Option<Box<Secret>>,
 }
 
-/// Reads the body of a request that changes secret variables.
-pub(crate) async fn read_changes(body: &mut Body) -> Result<SecretChanges, Status> {
-    let body = request::read_body(body).await?;
-    // The parser's message could contain a value.
-    let values: BTreeMap<String, Option<String>> = serde_json::from_slice(&body).map_err(|_| {
-        Status::bad_request("invalid secrets: expected a JSON object with strings or null as values")
-    })?;
-    match values.keys().find(|name| !is_variable_name(name)) {
-        Some(name) => Err(invalid("variable name", name, "letters, digits, underscores, dashes and dots")),
-        None => Ok(SecretChanges { values, created: None }),
+impl SecretChanges {
+    /// Parses a JSON object. Errors never contain a value.
+    pub(crate) fn from_json(body: &[u8]) -> Result<Self, Status> {
+        let values = serde_json::from_slice(body).map_err(|_| {
+            let message =
+                Message::new("invalid secrets: expected a JSON object with strings or null as values");
+            Status::bad_request(message.hint("send a .env file with the content type text/plain").to_string())
+        })?;
+        Self::new(values)
     }
+
+    /// Parses a `.env` file. References to other variables are not expanded, and errors never contain a value.
+    pub(crate) fn from_env_file(body: &[u8]) -> Result<Self, Status> {
+        let text = std::str::from_utf8(body).ok().filter(|text| !text.contains('\0'));
+        let text = text.ok_or_else(|| Status::bad_request("invalid .env file: expected UTF-8 text"))?;
+        // The parser skips an entry's indentation again for each of its lines.
+        if text.split(|character: char| !character.is_whitespace()).any(|blank| blank.len() > BLANK_BYTES_MAX)
+        {
+            let message =
+                format!("invalid .env file: expected at most {BLANK_BYTES_MAX} consecutive blank characters");
+            return Err(Status::bad_request(message));
+        }
+        // The parser would replace `$NAME` with a variable of the server.
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('$', "\0");
+
+        let mut values = BTreeMap::new();
+        let mut position = "the first entry".to_owned();
+        for entry in dotenvy::from_read_iter(text.as_bytes()) {
+            let (name, value) = entry.map_err(|_| {
+                let message = Message::new(format!("invalid .env file: expected NAME=VALUE in {position}"));
+                let hint = "put values with spaces, quotes or backslashes in single quotes";
+                Status::bad_request(message.hint(hint).to_string())
+            })?;
+            position = format!("the entry after {name}");
+            values.insert(name, Some(value.replace('\0', "$")));
+        }
+        Self::new(values)
+    }
+
+    /// The secret variables that `app` has with this template; `None` if there are none.
+    pub(super) async fn copy_of(
+        privileged: &Client,
+        app: &App,
+        template: &Template,
+    ) -> Result<Option<Self>, Status> {
+        let Some(data) = read(privileged, app, template).await?.and_then(|secret| secret.data) else {
+            return Ok(None);
+        };
+        let text = |value: ByteString| Some(String::from_utf8_lossy(&value.0).into_owned());
+        Self::new(data.into_iter().map(|(name, value)| (name, text(value))).collect()).map(Some)
+    }
+
+    fn new(values: BTreeMap<String, Option<String>>) -> Result<Self, Status> {
+        if let Some(name) = values.keys().find(|name| !is_variable_name(name)) {
+            return Err(invalid("variable name", name, "letters, digits, underscores, dashes and dots"));
+        }
+        Ok(Self { values, created: None })
+    }
+}
+
+/// Reads the Secret with an App's variables; `None` if it has none, or that Secret was deleted.
+async fn read(privileged: &Client, app: &App, template: &Template) -> Result<Option<Secret>, Status> {
+    let Some(name) = &template.secret_variables else { return Ok(None) };
+    let secret = privileged.read::<Secret>(&named_path::<Secret>(&AppId::of(app), name)).await?;
+    Ok(secret.filter(|secret| object::is_controlled_by(&secret.metadata, object::uid(&app.metadata))))
 }
 
 /// Returns the spec with the changed variables, whose Secret now exists.
@@ -53,12 +109,7 @@ pub(super) async fn prepare(
     let id = AppId::of(app);
     let privileged = caller.privileged();
     let mut spec = application::base_spec(caller, app).await?;
-    let current = match &spec.template.secret_variables {
-        Some(name) => privileged.read::<Secret>(&named_path::<Secret>(&id, name)).await?,
-        None => None,
-    };
-    let current =
-        current.filter(|secret| object::is_controlled_by(&secret.metadata, object::uid(&app.metadata)));
+    let current = read(&privileged, app, &spec.template).await?;
     if let (Some(name), None) = (&spec.template.secret_variables, &current) {
         warnings
             .push(format!("Secret {name} was deleted, so the earlier secret variables must be set again"));
@@ -87,7 +138,7 @@ pub(super) async fn prepare(
                 .get_or_insert_default()
                 .insert(names::VARIABLES_LABEL.to_owned(), "true".to_owned());
             let secret = Secret { metadata, immutable: Some(true), data: Some(data), ..Secret::default() };
-            changes.created = Some(Box::new(privileged.create(&id, &secret).await?));
+            changes.created = Some(Box::new(privileged.create(&id.namespace, &secret).await?));
             Some(name)
         }
         same => same,
@@ -108,7 +159,7 @@ async fn check_count(privileged: &Client, id: &AppId) -> Result<(), Status> {
 }
 
 /// 400 if a variable would hide a secret, which would happen without any sign.
-pub(super) fn check_names<'a>(
+pub(crate) fn check_names<'a>(
     template: &Template,
     mut secrets: impl Iterator<Item = &'a String>,
 ) -> Result<(), Status> {
@@ -117,5 +168,23 @@ pub(super) fn check_names<'a>(
             Err(Status::bad_request(format!("{name} cannot be both a variable and a secret: unset it first")))
         }
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_env_files_without_expanding_variables() {
+        let file =
+            "\u{feff}# Comment\r\nexport A=pa$PATH # note\r\nB=\"two\nlines ${PATH}\"\n\nC='a \\ b'\nD=\n";
+        let changes = SecretChanges::from_env_file(file.as_bytes()).unwrap();
+        let values: Vec<_> = changes.values.values().flatten().collect();
+        assert_eq!(values, ["pa$PATH", "two\nlines ${PATH}", "a \\ b", ""]);
+
+        let error = SecretChanges::from_env_file(b"A=1\nB=top secret").err().unwrap();
+        assert!(error.message.contains("the entry after A") && !error.message.contains("top"), "{error}");
+        assert!(SecretChanges::from_env_file(format!("{}A=1", " ".repeat(1000)).as_bytes()).is_err());
     }
 }

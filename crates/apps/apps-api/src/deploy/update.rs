@@ -17,7 +17,7 @@ use super::upload::Package;
 use crate::application::{self, has_failed, not_found};
 use crate::caller::{Caller, Client, named_path};
 use crate::id::AppId;
-use crate::query::invalid_setting;
+use crate::invalid::invalid_setting;
 
 /// The length of the digest at the start of a revision.
 const DIGEST_CHARS: usize = 16;
@@ -32,17 +32,19 @@ pub(crate) struct Update {
     pub(crate) change: Change,
     /// Whether omitted settings return to their defaults.
     pub(crate) replaces_settings: bool,
+    /// The spec to start from instead of the App's own. The App keeps its secret variables.
+    pub(crate) origin: Option<AppSpec>,
 }
 
 impl Update {
     pub(super) fn starts_no_release(&self) -> bool {
-        self.new_image().is_none() && self.change.starts_no_release()
+        self.new_image().is_none() && self.origin.is_none() && self.change.starts_no_release()
     }
 
     /// Returns the next spec. If admission accepts it, the upload is stored, unless this is a dry run.
     pub(super) async fn prepare(
         &self,
-        caller: &Caller<'_>,
+        caller: &Caller,
         id: &AppId,
         current: Option<&App>,
         is_dry_run: bool,
@@ -52,7 +54,7 @@ impl Update {
             // Scaling must work even if the latest release has failed, or a Secret has since been deleted.
             Some(app) if self.starts_no_release() => app.spec.clone(),
             Some(app) => application::base_spec(caller, app).await?,
-            None if self.new_image().is_some() => AppSpec::default(),
+            None if self.new_image().is_some() || self.origin.is_some() => AppSpec::default(),
             None => return Err(not_found(id)),
         };
         let mut spec = self.apply(&base).map_err(|error| invalid_setting(&error))?;
@@ -78,9 +80,19 @@ impl Update {
     }
 
     fn apply(&self, base: &AppSpec) -> Result<AppSpec, InvalidSetting> {
+        let mut base = base.clone();
+        if let Some(origin) = &self.origin {
+            let Template { secret_variables, revision, .. } = base.template;
+            base = AppSpec {
+                template: Template { secret_variables, revision, ..origin.template.clone() },
+                ..origin.clone()
+            };
+        }
+
         let mut spec = if self.replaces_settings {
             let mut spec = self.change.apply(&AppSpec::default())?;
             spec.suspend = base.suspend;
+            spec.expires_at = base.expires_at;
             spec.restarted_at.clone_from(&base.restarted_at);
             spec.template.secret_variables.clone_from(&base.template.secret_variables);
             spec.template.revision.clone_from(&base.template.revision);
@@ -88,7 +100,7 @@ impl Update {
             let scaled = AppSpec { replicas: spec.replicas.or(base.replicas), ..spec.clone() };
             if validate(&scaled).is_ok() { scaled } else { spec }
         } else {
-            self.change.apply(base)?
+            self.change.apply(&base)?
         };
         spec.template.image = self.new_image().unwrap_or(&base.template.image).clone();
         Ok(spec)

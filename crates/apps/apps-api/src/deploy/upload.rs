@@ -69,11 +69,11 @@ impl Uploads {
     /// Reads a module or archive, if the caller may push it to the application's repository.
     pub(crate) async fn receive(
         &self,
-        caller: &Caller<'_>,
+        caller: &Caller,
         id: &AppId,
         body: &mut Body,
     ) -> Result<Bytes, Status> {
-        caller.server.authorize("update", REPOSITORIES, &id.namespace, Some(&id.name)).await?;
+        caller.server.authorize("update", REPOSITORIES, &id.namespace, Some(id.repository())).await?;
         let buffer = tokio::time::timeout(UPLOAD_TIMEOUT, self.read(&id.namespace, body)).await;
         let buffer =
             buffer.map_err(|_| Status::failure(408, "Timeout", "timed out receiving the upload"))??;
@@ -115,7 +115,7 @@ impl Uploads {
     /// Describes a module. The field `problem` is set if a deployment would reject it.
     pub(crate) async fn inspect(
         &self,
-        caller: &Caller<'_>,
+        caller: &Caller,
         namespace: &str,
         module: Bytes,
     ) -> Result<Value, Status> {
@@ -136,12 +136,7 @@ impl Uploads {
     }
 
     /// Validates a module or archive and packages it as an image.
-    pub(crate) async fn package(
-        &self,
-        caller: &Caller<'_>,
-        id: &AppId,
-        body: Bytes,
-    ) -> Result<Package, Status> {
+    pub(crate) async fn package(&self, caller: &Caller, id: &AppId, body: Bytes) -> Result<Package, Status> {
         let is_archive = coracle_images::Bundle::is_archive(&body);
         // The task holds the turn, because it continues if the client disconnects.
         let turn = self.checks.wait(&id.namespace).await;
@@ -177,7 +172,7 @@ impl Uploads {
     }
 
     /// Checks that the runtime can run a module, and returns whether it can serve HTTP.
-    async fn validate(&self, caller: &Caller<'_>, digest: &Digest, module: Bytes) -> Result<bool, Status> {
+    async fn validate(&self, caller: &Caller, digest: &Digest, module: Bytes) -> Result<bool, Status> {
         if let Some(can_serve) = self.valid.lock().get(digest) {
             return Ok(*can_serve);
         }
@@ -224,21 +219,26 @@ impl Package {
         self.app.has_directory(path)
     }
 
+    /// Whether it is a module with its files, as opposed to a static site or a Spin application.
+    pub(crate) fn is_module(&self) -> bool {
+        matches!(self.app.kind, AppKind::Module(..))
+    }
+
     /// Pushes the image as the caller.
     pub(crate) async fn push(&self, client: &Client, id: &AppId) -> Result<(), Status> {
-        let repository = format!("/v2/{}/{}", id.namespace, id.name);
+        let repository = format!("{}/{}", id.namespace, id.repository());
         for blobs in self.app.blobs.chunks(PUSHES_MAX) {
             let mut uploads = Vec::new();
             for (digest, blob) in blobs {
                 // If the repository has the blob, the registry does not read the body.
-                let query = format!("digest={digest}&mount={digest}&from={}/{}", id.namespace, id.name);
-                let request = Request::post(format!("{repository}/blobs/uploads/?{query}"));
+                let query = format!("digest={digest}&mount={digest}&from={repository}");
+                let request = Request::post(format!("/v2/{repository}/blobs/uploads/?{query}"));
                 uploads.push(client.send(request, blob.clone().into()));
             }
             try_join_all(uploads).await?;
         }
         let tag = names::upload_tag(&self.app.digest().to_hex());
-        let request = Request::put(format!("{repository}/manifests/{tag}"));
+        let request = Request::put(format!("/v2/{repository}/manifests/{tag}"));
         client
             .send(request.header(CONTENT_TYPE, media::MANIFEST), self.app.manifest.clone().into())
             .await

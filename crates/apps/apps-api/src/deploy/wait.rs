@@ -43,7 +43,7 @@ pub(crate) struct Watch {
 /// # Errors
 /// 422 if the release fails, 409 if it is superseded or deleted, and 504 after the time limit.
 pub(crate) async fn after_edit(
-    caller: &Caller<'_>,
+    caller: &Caller,
     written: Written,
     limit: Option<Duration>,
 ) -> Result<Application, Status> {
@@ -72,7 +72,7 @@ pub(crate) async fn after_edit(
 /// # Errors
 /// Those of [`after_edit`], and 404 if there is no such release yet.
 pub(crate) async fn for_release(
-    caller: &Caller<'_>,
+    caller: &Caller,
     app: App,
     release: Option<u32>,
     limit: Option<Duration>,
@@ -104,7 +104,7 @@ pub(crate) async fn for_release(
 
 /// Runs a wait; `None` after the time limit, and 503 if the server stops.
 pub(crate) async fn within<T>(
-    caller: &Caller<'_>,
+    caller: &Caller,
     limit: Duration,
     wait: impl Future<Output = Result<T, Status>>,
 ) -> Result<Option<T>, Status> {

@@ -27,13 +27,15 @@ use futures::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::runtime::watcher::{Config, Event};
+use schemars::JsonSchema;
+use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use self::lines::{Cursors, Line, Log, Tail};
 use self::sources::{Range, Sources};
 use crate::caller::{Caller, PAGE_OBJECTS};
 use crate::id::AppId;
-use crate::query::Query;
+use crate::invalid::invalid;
 
 /// Maximum pods whose logs are read at a time. Older pods are omitted, with a note.
 const PODS_MAX: usize = 10;
@@ -43,6 +45,25 @@ const WAITING_MAX: usize = 1024;
 const BUFFERED_LINES: usize = 16;
 
 /// The parameters of a log request.
+#[derive(Clone, Default, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct LogOptions {
+    /// Streams new lines, including those of later pods.
+    follow: bool,
+    /// Returns the logs of the previous container in each pod.
+    previous: bool,
+    /// Adds a timestamp to each line.
+    timestamps: bool,
+    /// Returns only the lines of this pod.
+    pod: Option<String>,
+    /// Returns only lines that are newer than this many seconds.
+    #[schemars(range(min = 1))]
+    since_seconds: Option<i64>,
+    /// Returns only this many lines from the end of the merged log.
+    tail_lines: Option<usize>,
+}
+
+/// A valid log request.
 #[derive(Clone)]
 pub(crate) struct LogRequest {
     follows: bool,
@@ -53,36 +74,33 @@ pub(crate) struct LogRequest {
 }
 
 impl LogRequest {
-    pub(crate) fn parse(mut query: Query) -> Result<Self, Status> {
-        let mut number =
-            |name: &str, min: i64| match query.one(name, "a number", |text| text.parse::<i64>().ok())? {
-                Some(value) if value < min => Err(Status::failure(
-                    422,
-                    "Invalid",
-                    format!("invalid {name} {value}: expected at least {min}"),
-                )),
-                value => Ok(value),
-            };
+    pub(crate) fn new(options: LogOptions) -> Result<Self, Status> {
+        let LogOptions { follow, previous, timestamps, pod, since_seconds, tail_lines } = options;
+        if let Some(pod) = pod.as_deref().filter(|pod| !lines::is_name(pod)) {
+            return Err(invalid("pod", pod, "the name of a pod"));
+        }
         let ago = |seconds| Timestamp::now().checked_sub(SignedDuration::from_secs(seconds)).ok();
-        let range = Range {
-            since: number("sinceSeconds", 1)?.and_then(ago).filter(|time| *time > Timestamp::UNIX_EPOCH),
-            tail_lines: number("tailLines", 0)?.and_then(|count| usize::try_from(count).ok()),
-        };
-        let pod =
-            query.one("pod", "the name of a pod", |text| lines::is_name(text).then(|| text.to_owned()))?;
-        let previous = query.flag("previous")?;
-        let timestamps = query.flag("timestamps")?;
-        let follows = query.flag("follow")? && !previous;
-        query.finish().map(|()| Self { follows, previous, timestamps, pod, range })
+        let since = since_seconds.and_then(ago).filter(|time| *time > Timestamp::UNIX_EPOCH);
+        Ok(Self {
+            follows: follow && !previous,
+            previous,
+            timestamps,
+            pod,
+            range: Range { since, tail_lines },
+        })
     }
 }
 
-/// Opens the application's logs. 403 unless the caller may change the App, or read the logs of the namespace's pods.
-pub(crate) async fn open(caller: &Caller<'_>, app: App, request: &LogRequest) -> Result<Body, Status> {
+/// Opens the application's logs. 403 unless the caller may read them.
+pub(crate) async fn open(caller: &Caller, app: App, request: &LogRequest) -> Result<Body, Status> {
     let id = AppId::of(&app);
     let sources = Arc::new(Sources::new(caller, &id, object::uid(&app.metadata)));
     sources.authorize(request.pod.as_deref()).await?;
-    let pods = sources.privileged.list::<Pod>(Some(&id.namespace), &id.selector()).await?;
+    let mut pods = sources.privileged.list::<Pod>(Some(&id.namespace), &id.selector()).await?;
+    // An attached run has no log, and must not displace a pod that has one.
+    pods.retain(|pod| {
+        !pod.spec.iter().flat_map(|spec| &spec.containers).any(|one| one.stdin_once == Some(true))
+    });
     let nodes = app.status.log_nodes;
 
     let (output, mut lines) = mpsc::channel(BUFFERED_LINES);

@@ -6,16 +6,13 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
-use coracle_apps_types::GROUP;
-use coracle_json::FromJson as _;
 use coracle_objects::well_known::FAKE_NODE;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _};
 use http::Request;
-use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::timeout;
 
 use super::lines::{Line, Log, Parser};
@@ -42,7 +39,7 @@ impl Range {
 
 /// Opens the logs of one application for one caller. No request is sent until a log is polled.
 pub(super) struct Sources {
-    caller: Client,
+    caller: Caller,
     pub(super) privileged: Client,
     pub(super) id: AppId,
     /// The name under which kubelets retain the logs.
@@ -50,39 +47,24 @@ pub(super) struct Sources {
 }
 
 impl Sources {
-    pub(super) fn new(caller: &Caller<'_>, id: &AppId, group: &str) -> Self {
+    pub(super) fn new(caller: &Caller, id: &AppId, group: &str) -> Self {
         Self {
-            caller: Client::clone(caller),
+            caller: caller.clone(),
             privileged: caller.privileged(),
             id: id.clone(),
             group: group.to_owned(),
         }
     }
 
-    /// 403 unless the caller may change the App, or read the log of this pod or of all pods in the namespace.
+    /// 403 unless the caller may get `apps/log`, change the App, or read the log of this pod or of all pods in the
+    /// namespace.
     pub(super) async fn authorize(&self, pod: Option<&str>) -> Result<(), Status> {
-        let AppId { namespace, name } = &self.id;
-        let pod = pod.unwrap_or_default();
-        for attributes in [
-            json!({"verb": "get", "resource": "pods", "subresource": "log", "namespace": namespace, "name": pod}),
-            json!({"verb": "patch", "group": GROUP, "resource": "apps", "namespace": namespace, "name": name}),
-        ] {
-            let review = json!({
-                "apiVersion": "authorization.k8s.io/v1",
-                "kind": "SelfSubjectAccessReview",
-                "spec": {"resourceAttributes": attributes},
-            });
-            let request = Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
-                .header(CONTENT_TYPE, "application/json");
-            let response = self.caller.send(request, review.to_string().into()).await?;
-            if Value::from_slice(&response).map_err(Status::internal)?["status"]["allowed"] == true {
-                return Ok(());
-            }
+        let Err(denial) = self.caller.may_use("get", "apps/log", &self.id).await else { return Ok(()) };
+        let pod_logs = self.caller.server.authorize("get", ("", "pods/log"), &self.id.namespace, pod);
+        if pod_logs.await.is_ok() || self.caller.may_change(&self.id).await.is_ok() {
+            return Ok(());
         }
-        let message = format!(
-            "the user can neither get resource \"pods/log\" in the namespace {namespace:?}, nor patch the App"
-        );
-        Err(Status::forbidden("", "pods", pod, message))
+        Err(denial)
     }
 
     /// A pod's log. `flag` is `follow` or `previous`.

@@ -1,28 +1,28 @@
 //! The CronJobs of an App, and the results of their Jobs.
 //!
 //! Each schedule of a service is a CronJob that sends a request to its Service. Each schedule of a job is a CronJob
-//! that runs its pod. A job also has a suspended CronJob, from which the REST API creates runs on request.
+//! that runs its pod. Runs on request are Jobs that the REST API creates, and that expire automatically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coracle_apps_types::{AppType, Release, Run, RunResult, Schedule, ScheduleStatus, names, reason};
+use coracle_apps_types::run::{self, RunKind};
+use coracle_apps_types::{
+    AppType, Phase, Release, RunResult, RunSummary, Schedule, ScheduleStatus, Strategy, names, pod, reason,
+};
 use coracle_images::{Digest, builtin};
 use coracle_json::ToJson as _;
 use coracle_objects::action::Write;
 use coracle_objects::object;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, Job, JobSpec, JobTemplateSpec};
-use k8s_openapi::api::core::v1::{
-    Capabilities, Container, PodSecurityContext, PodSpec, PodTemplateSpec, ResourceRequirements,
-    SeccompProfile, SecurityContext,
-};
+use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::changes::{Changes, set_annotation};
 use super::context::Context;
+use super::progress;
 use super::snapshot::Problem;
-use super::{pods, progress};
 
 /// Annotation of a CronJob: the digest of the spec that the controller last wrote, before defaults were added.
 const SPEC_DIGEST: &str = "apps.coracle.dev/spec-digest";
@@ -30,19 +30,16 @@ const SPEC_DIGEST: &str = "apps.coracle.dev/spec-digest";
 const SCHEDULE_OF: &str = "apps.coracle.dev/schedule-of";
 /// A run that is this many seconds late is skipped. A scheduled request also fails after this long.
 const DEADLINE_S: i64 = 900;
-/// The finished runs on request that are retained.
-const FINISHED_RUNS_MAX: usize = 5;
-/// The user of scheduled requests.
-const NOBODY: i64 = 65534;
 
-/// Brings the CronJobs up to date, and deletes old runs.
+/// Brings the CronJobs up to date, and deletes the runs that are in the way.
 pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     let desired = context.deployed.map(|release| cron_jobs(context, release)).unwrap_or_default();
     let existing = || context.snapshot.cron_jobs.iter().map(Arc::as_ref);
     for cron_job in existing().filter(|one| !desired.contains_key(object::name(&one.metadata))) {
         // Deleting it would kill its run.
         let uid = object::uid(&cron_job.metadata);
-        let is_running = |job: &&Job| object::is_controlled_by(&job.metadata, uid) && !Run::is_finished(job);
+        let is_running =
+            |job: &&Job| object::is_controlled_by(&job.metadata, uid) && !RunSummary::is_finished(job);
         if runs(context).iter().any(is_running) {
             let spec = CronJobSpec { suspend: Some(true), ..cron_job.spec.clone() };
             changes.ensure(Some(cron_job), |_| CronJob { spec, ..cron_job.clone() });
@@ -55,19 +52,46 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
         changes.ensure(live, |live| cron_job(context, name, spec, live));
     }
 
-    let finished = runs(context).into_iter().filter(|job| context.owns(*job) && Run::is_finished(job));
-    for job in finished.skip(FINISHED_RUNS_MAX) {
-        changes.remove(Some(job));
-    }
-    // A run that cannot start would block its schedule, and the release that fixes it.
-    let latest = context.snapshot.history.latest().map(|release| release.spec.number);
-    for job in runs(context) {
-        let is_outdated = names::release_of(&job.metadata).is_some_and(|number| Some(number) != latest);
-        let is_stuck = run(context, job).result == RunResult::Failed || obstacle(context, job).is_some();
-        if is_outdated && !Run::is_finished(job) && is_stuck {
+    for job in runs(context).into_iter().filter(|job| !RunSummary::is_finished(job)) {
+        if is_abandoned(context, job) {
             changes.write(Write::delete(job));
+        } else if blocks_release(context, job) {
+            interrupt(context, job, changes);
         }
     }
+}
+
+/// Stops a run. If deleting its pod is enough for that, the Job remains to tell its client what has happened.
+fn interrupt(context: &Context<'_>, job: &Job, changes: &mut Changes<'_>) {
+    let has_retries = job.spec.as_ref().is_some_and(|spec| spec.backoff_limit != Some(0));
+    match context.pods().find(|pod| object::is_controlled_by(&pod.metadata, object::uid(&job.metadata))) {
+        Some(pod) if object::is_active(pod) && !has_retries => changes.write(Write::delete(pod)),
+        Some(_) if !has_retries => {}
+        _ => changes.write(Write::delete(job)),
+    }
+}
+
+/// Whether a run cannot start, and belongs to an outdated release. It would block its schedule, and the release that fixes
+/// it.
+fn is_abandoned(context: &Context<'_>, job: &Job) -> bool {
+    let current = match RunKind::of(&job.metadata) {
+        Some(RunKind::ReleaseCommand) => context.pending,
+        // Its client sees why it does not start.
+        Some(RunKind::Command) => return false,
+        Some(_) => context.pending.or(context.serving),
+        None => context.snapshot.history.latest(),
+    };
+    let current = current.map(|release| release.spec.number);
+    let is_outdated = names::release_of(&job.metadata).is_some_and(|number| Some(number) != current);
+    is_outdated && (run(context, job).result == RunResult::Failed || obstacle(context, job).is_some())
+}
+
+/// Whether a release needs the volume that a command uses. Nothing else stops a command, which can run for hours.
+fn blocks_release(context: &Context<'_>, job: &Job) -> bool {
+    let is_recreating = context.pending.is_some_and(|release| {
+        release.status.phase == Phase::Stopping && release.status.strategy == Strategy::Recreate
+    });
+    is_recreating && RunKind::of(&job.metadata) == Some(RunKind::Command)
 }
 
 /// Whether the application's pod is running as a job, or a schedule could start it.
@@ -76,7 +100,7 @@ pub(super) fn may_run(context: &Context<'_>) -> bool {
         let template = cron_job.spec.job_template.metadata.as_ref();
         template.and_then(names::release_of).is_some() && cron_job.spec.suspend != Some(true)
     });
-    let is_running = |job: &&Job| names::release_of(&job.metadata).is_some() && !Run::is_finished(job);
+    let is_running = |job: &&Job| names::release_of(&job.metadata).is_some() && !RunSummary::is_finished(job);
     is_scheduled || runs(context).iter().any(is_running)
 }
 
@@ -95,14 +119,20 @@ pub(super) fn schedule_statuses(context: &Context<'_>) -> Vec<ScheduleStatus> {
     context.app.spec.schedules.iter().map(status).collect()
 }
 
-/// The most recent run of the application's pod.
-pub(super) fn last_run(context: &Context<'_>) -> Option<Run> {
-    let job = runs(context).into_iter().find(|job| names::release_of(&job.metadata).is_some())?;
-    Some(run(context, job))
+/// The most recent run of a job. Its result remains in the status after the run has expired.
+pub(super) fn last_run(context: &Context<'_>) -> Option<RunSummary> {
+    let reported = context.app.status.last_run.clone().filter(|run| run.result != RunResult::Running);
+    let is_job = |job: &&Job| {
+        names::release_of(&job.metadata).is_some()
+            && RunKind::of(&job.metadata).is_none_or(|kind| kind == RunKind::Job)
+    };
+    let existing = runs(context).into_iter().find(is_job).map(|job| run(context, job));
+    // Of two runs that started in the same second, the last one is selected.
+    reported.into_iter().chain(existing).max_by_key(|run| run.started_at)
 }
 
 /// The Jobs of the App and of its CronJobs, newest first.
-fn runs<'a>(context: &Context<'a>) -> Vec<&'a Job> {
+pub(super) fn runs<'a>(context: &Context<'a>) -> Vec<&'a Job> {
     let is_scheduled = |job: &Job| {
         let mut owners = context.snapshot.cron_jobs.iter().filter(|cron_job| context.owns(&***cron_job));
         owners.any(|cron_job| object::is_controlled_by(&job.metadata, object::uid(&cron_job.metadata)))
@@ -113,18 +143,19 @@ fn runs<'a>(context: &Context<'a>) -> Vec<&'a Job> {
     runs
 }
 
-fn run(context: &Context<'_>, job: &Job) -> Run {
-    let run = Run::new(job, &context.pods().collect::<Vec<_>>());
-    Run { message: run.message.or_else(|| Some(obstacle(context, job)?.message)), ..run }
+pub(super) fn run(context: &Context<'_>, job: &Job) -> RunSummary {
+    let run = RunSummary::new(job, &context.pods().collect::<Vec<_>>());
+    RunSummary { message: run.message.or_else(|| Some(obstacle(context, job)?.message)), ..run }
 }
 
-/// Why a run of the App has no pod on a node.
+/// Why a run of a job or a schedule has no pod on a node.
 pub(super) fn first_obstacle(context: &Context<'_>) -> Option<Problem> {
-    runs(context).into_iter().find_map(|job| obstacle(context, job))
+    let is_regular = |job: &&Job| RunKind::of(&job.metadata).is_none_or(|kind| kind == RunKind::Job);
+    runs(context).into_iter().filter(is_regular).find_map(|job| obstacle(context, job))
 }
 
-fn obstacle(context: &Context<'_>, job: &Job) -> Option<Problem> {
-    if Run::is_finished(job) {
+pub(super) fn obstacle(context: &Context<'_>, job: &Job) -> Option<Problem> {
+    if RunSummary::is_finished(job) {
         return None;
     }
     match context.pods().find(|pod| object::is_controlled_by(&pod.metadata, object::uid(&job.metadata))) {
@@ -139,7 +170,6 @@ fn obstacle(context: &Context<'_>, job: &Job) -> Option<Problem> {
 /// The specs of the CronJobs, by name. Schedules belong to the App, so some may not suit the type of the release.
 fn cron_jobs(context: &Context<'_>, release: &Release) -> BTreeMap<String, CronJobSpec> {
     let mut specs = BTreeMap::new();
-    let is_job = release.app_type() == AppType::Job;
     for schedule in &context.app.spec.schedules {
         let spec = match (&schedule.path, release.app_type()) {
             (None, AppType::Job) => {
@@ -151,9 +181,6 @@ fn cron_jobs(context: &Context<'_>, release: &Release) -> BTreeMap<String, CronJ
             _ => continue,
         };
         specs.insert(cron_job_name(context.name, &schedule.to_string()), spec);
-    }
-    if is_job {
-        specs.insert(names::run_template(context.app), cron_spec("@yearly", job(context, release), true));
     }
     specs
 }
@@ -193,7 +220,7 @@ fn cron_spec(cron: &str, job_template: JobTemplateSpec, is_suspended: bool) -> C
 
 /// A run is not retried, because it may not be safe to repeat.
 fn job(context: &Context<'_>, release: &Release) -> JobTemplateSpec {
-    let template = pods::job_template(context, release);
+    let template = run::release_pod(context.app, release, &[]);
     let labels = template.metadata.as_ref().and_then(|metadata| metadata.labels.clone());
     JobTemplateSpec {
         metadata: Some(ObjectMeta { labels, ..ObjectMeta::default() }),
@@ -203,7 +230,7 @@ fn job(context: &Context<'_>, release: &Release) -> JobTemplateSpec {
 
 /// A Job that sends `GET path` to the App's Service. It meets the `restricted` Pod Security Standard.
 fn request(context: &Context<'_>, path: &str) -> JobTemplateSpec {
-    let url = format!("http://{}{}", context.name, pods::escape(path));
+    let url = format!("http://{}{}", context.name, pod::escape(path));
     let header = format!("Host: {}", context.hosts.main().unwrap_or_else(|| context.name.to_owned()));
     let timeout = DEADLINE_S.to_string();
     let command = [
@@ -233,30 +260,17 @@ fn request(context: &Context<'_>, path: &str) -> JobTemplateSpec {
             limits: amounts("100m", "32Mi"),
             claims: None,
         }),
-        security_context: Some(SecurityContext {
-            allow_privilege_escalation: Some(false),
-            capabilities: Some(Capabilities { add: None, drop: Some(vec!["ALL".to_owned()]) }),
-            ..SecurityContext::default()
-        }),
         termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
         ..Container::default()
     };
-    let pod = PodSpec {
+    let mut pod = PodSpec {
         containers: vec![container],
         restart_policy: Some("Never".to_owned()),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
-        security_context: Some(PodSecurityContext {
-            run_as_non_root: Some(true),
-            run_as_user: Some(NOBODY),
-            seccomp_profile: Some(SeccompProfile {
-                type_: "RuntimeDefault".to_owned(),
-                localhost_profile: None,
-            }),
-            ..PodSecurityContext::default()
-        }),
         ..PodSpec::default()
     };
+    run::restrict(&mut pod);
 
     let labeled = |key: &str| {
         let labels = BTreeMap::from([(key.to_owned(), context.name.to_owned())]);

@@ -1,10 +1,11 @@
 //! Moves the latest release through its phases.
 //!
 //! ```text
-//! Pending ─► Stopping ─► Trial ─► RollingOut ─► Serving
+//! Pending ─► Stopping ─► ReleaseCommand ─► Trial ─► RollingOut ─► Serving
 //! ```
 //!
-//! A release skips `Stopping` if its pods can run alongside the previous ones. Jobs and per-node releases skip `Trial`.
+//! A release skips `Stopping` if its pods can run alongside the previous ones, and `ReleaseCommand` if it has none.
+//! Jobs and per-node releases skip `Trial`.
 //! A trial pod that does not fit returns the release to `Pending`, with a strategy that stops a pod first.
 
 use std::time::Duration;
@@ -22,7 +23,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use super::changes::Changes;
 use super::context::Context;
 use super::snapshot::{Problem, Timer};
-use super::{restore, rollout, trial, workloads};
+use super::{release_command, restore, rollout, trial, workloads};
 
 /// How long a release waits for most things. This allows a small device to download and compile a large module.
 const PATIENCE: Duration = Duration::from_secs(1800);
@@ -31,8 +32,8 @@ pub(super) const STUCK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long it waits for a registry. A kubelet retries a pull after 10 seconds, and again after 20 more.
 const REGISTRY_PATIENCE: Duration = Duration::from_secs(60);
 /// The kinds without which a release cannot run. A rejected Ingress, for example, does not fail it.
-const ESSENTIAL_KINDS: [&str; 6] =
-    ["Deployment", "DaemonSet", "CronJob", "Service", "Pod", "PersistentVolumeClaim"];
+const ESSENTIAL_KINDS: [&str; 7] =
+    ["Deployment", "DaemonSet", "CronJob", "Job", "Service", "Pod", "PersistentVolumeClaim"];
 
 /// What became of the latest release.
 pub(super) enum Progress {
@@ -134,6 +135,10 @@ fn decide(
     release: &Release,
     prefetch: prefetch::Progress,
 ) -> Verdict {
+    // The result is recorded in any case, because the command would run again after its Job has expired.
+    if release_command::has_finished(context, release) {
+        return release_command::judge(context, release);
+    }
     if context.app.spec.suspend {
         return Wait::new(reason::SUSPENDED, "waiting for the application to be started").forever().into();
     }
@@ -160,6 +165,7 @@ fn decide(
     match release.status.phase {
         Phase::Pending => prepare(context, release, prefetch),
         Phase::Stopping => stop_previous(context, release),
+        Phase::ReleaseCommand => release_command::judge(context, release),
         Phase::Trial => trial::judge(context, release),
         _ => rollout::judge(context, changes, release),
     }
@@ -224,6 +230,14 @@ pub(super) fn strategy(context: &Context<'_>, release: &Release) -> Strategy {
 }
 
 fn first_running_phase(release: &Release) -> Phase {
+    if release.spec.template.release_command.is_empty() {
+        phase_after_command(release)
+    } else {
+        Phase::ReleaseCommand
+    }
+}
+
+pub(super) fn phase_after_command(release: &Release) -> Phase {
     let has_trial = release.app_type() != AppType::Job && !release.spec.template.is_per_node();
     if has_trial { Phase::Trial } else { Phase::RollingOut }
 }

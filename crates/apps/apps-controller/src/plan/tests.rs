@@ -258,7 +258,7 @@ fn each_type_and_placement_gets_its_objects() {
         ("type=worker&keyValueStore=node", &["PersistentVolumeClaim/web-data", TRIAL_1]),
         ("type=worker&eachNode=site=a", &["DaemonSet/web"]),
         ("eachNode=site=a", &["Service/web", "Ingress/web", "DaemonSet/web"]),
-        ("type=job", &["CronJob/web-run-11111111"]),
+        ("type=job", &[]),
     ] {
         let mut world = World::new(settings);
         world.settle();
@@ -444,7 +444,7 @@ fn scheduled_run() -> (World, String) {
     let mut world = World::new("type=job&schedule=@daily");
     let log = world.settle();
     let created = log.iter().filter_map(|write| write.strip_prefix("create "));
-    let id = created.into_iter().find(|id| id.starts_with("CronJob/") && !id.contains("-run-")).unwrap();
+    let id = created.into_iter().find(|id| id.starts_with("CronJob/")).unwrap();
     let mut job = world.get(id)["spec"]["jobTemplate"].clone();
     let name = &world.get(id)["metadata"]["name"];
     job["metadata"]["ownerReferences"] =
@@ -525,4 +525,28 @@ fn only_the_rollback_itself_reuses_a_release() {
     assert_eq!(world.release(3).spec.description, "Roll back to release 1");
     world.change("env=B=1");
     assert_eq!(world.release(4).spec.description, "Change settings");
+}
+
+#[test]
+fn release_command_runs_once_after_the_old_pod_has_left_the_volume() {
+    const JOB: &str = "Job/web-release-2-11111111";
+    let finished = |outcome: &str| json!({"status": {"conditions": [{"type": outcome, "status": "True"}]}});
+    for (outcome, phase) in [("Complete", Phase::Trial), ("Failed", Phase::Failed)] {
+        let mut world = World::serving("volume=1Gi");
+        world.patch("Pod/web-1", running(false));
+        world.change("releaseCommand=migrate");
+        assert_eq!(world.release(2).status.phase, Phase::Stopping);
+        assert_eq!(world.position(JOB), None);
+
+        assert_eq!(world.remove("Pod/web-1"), [format!("create {JOB}")]);
+        assert_eq!(
+            world.get(JOB)["spec"]["template"]["spec"]["containers"][0]["command"],
+            json!(["migrate"])
+        );
+        world.wait(3600);
+        assert_eq!(world.position(TRIAL_2), None);
+
+        assert!(!world.patch(JOB, finished(outcome)).contains(&format!("create {JOB}")));
+        assert_eq!(world.release(2).status.phase, phase);
+    }
 }

@@ -47,12 +47,6 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) -> prefetch
     {
         changes.write(Write::create(&pods::trial_pod(context, release)));
     }
-    // Nothing else stops the pod of a command, which can run for hours.
-    if let Some(release) = context.pending.filter(|release| release.status.phase == Phase::Stopping) {
-        for pod in context.volume_rivals(release).into_iter().filter(|pod| !pods::is_trial(pod)) {
-            changes.remove(Some(pod));
-        }
-    }
     compile_ahead(context, changes)
 }
 
@@ -110,10 +104,11 @@ pub(super) fn judge(context: &Context<'_>, release: &Release) -> Verdict {
     Wait::new(reason::OBSERVING, message).at_most(WORKER_OBSERVATION.min(health_timeout)).then(passed).into()
 }
 
-/// Changes the strategy if the trial pod does not fit, but would once a replica has stopped.
+/// Changes the strategy if the trial pod or the release command does not fit, but would once a replica has stopped.
 pub(super) fn make_room(context: &Context<'_>, release: &Release) -> Option<Verdict> {
     let capacity = context.snapshot.capacity.as_ref()?;
-    if release.status.phase != Phase::Trial || release.status.strategy != Strategy::Surge {
+    let is_starting = matches!(release.status.phase, Phase::ReleaseCommand | Phase::Trial);
+    if !is_starting || release.status.strategy != Strategy::Surge {
         return None;
     }
     let serving = context.serving.filter(|serving| !serving.spec.template.is_per_node())?;

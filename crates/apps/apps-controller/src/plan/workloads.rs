@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coracle_apps_types::pod::seconds;
 use coracle_apps_types::validation::MAX_REPLICAS_DEFAULT;
 use coracle_apps_types::{AppType, Phase, Release, Strategy, names};
 use coracle_objects::object;
@@ -174,7 +175,7 @@ fn full_replicas(context: &Context<'_>, release: &Release, current: Option<i32>,
 fn stopped_replicas(context: &Context<'_>, release: &Release) -> i32 {
     let makes_room = context.pending.is_some_and(|pending| {
         pending.status.strategy == Strategy::ReplaceOne
-            && matches!(pending.status.phase, Phase::Stopping | Phase::Trial)
+            && matches!(pending.status.phase, Phase::Stopping | Phase::ReleaseCommand | Phase::Trial)
     });
     if context.must_stop(release, "ReplicaSet") { i32::MAX } else { makes_room.into() }
 }
@@ -254,8 +255,8 @@ fn daemon_set(context: &Context<'_>, release: &Release, live: Option<&DaemonSet>
     set.spec.template = pods::replica_template(context, release, live.map(|live| &live.spec.template));
 
     let is_worker = release.app_type() == AppType::Worker;
-    set.spec.min_ready_seconds = is_worker.then(|| pods::seconds(WORKER_OBSERVATION));
-    let deadline = pods::seconds(release.spec.template.health_timeout() + pods::PROBE_PERIOD);
+    set.spec.min_ready_seconds = is_worker.then(|| seconds(WORKER_OBSERVATION));
+    let deadline = seconds(release.spec.template.health_timeout() + pods::PROBE_PERIOD);
     set_annotation(&mut set, coracle_device_rollout::DEADLINE, Some(deadline.to_string()));
     set
 }

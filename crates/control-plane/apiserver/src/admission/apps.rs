@@ -2,7 +2,7 @@
 //!
 //! The App controller acts with its own permissions, so a user who changes an App must be allowed to use what the change
 //! adds. A rollback is such a change. What the App already has needs no permission, so that a user can be limited to
-//! one App that an administrator has prepared.
+//! one App that an administrator has prepared. A preview can likewise have what its original has.
 
 use coracle_api::field::FieldError;
 use coracle_api::meta;
@@ -115,12 +115,14 @@ async fn check_app(attributes: &Attributes<'_>, app: &Value, handles: &Handles) 
     }
     let spec = spec_of(app)?;
     let old = attributes.old.map(spec_of).transpose()?.unwrap_or_default();
-    let valid = validation::validate_name(meta::name(app)).and_then(|()| validation::validate(&spec));
+    let valid =
+        validation::validate_identity(meta::name(app), &spec).and_then(|()| validation::validate(&spec));
     valid.map_err(|error| invalid(app, &error))?;
 
-    request.check_sources(&spec.template, &old.template).await?;
-    request.check_image(&spec.template, &old.template).await?;
-    request.check_pod_access(&spec.template, &old.template).await?;
+    let granted = request.granted(&spec.template, &old.template).await?;
+    request.check_sources(&spec.template, &granted).await?;
+    request.check_image(&spec.template, &granted).await?;
+    request.check_pod_access(&spec.template, &granted).await?;
     request.check_hosts(&spec, &old).await
 }
 
@@ -147,6 +149,35 @@ impl Request<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The settings that need no permission: the App's own, and for a preview, those of an original that the user may
+    /// change.
+    async fn granted(&self, new: &Template, old: &Template) -> Result<Template, Status> {
+        let mut granted = old.clone();
+        let Some(name) = names::original_of(meta::name(self.app)) else { return Ok(granted) };
+        if !self.is_allowed("patch", (GROUP, "apps"), Some(name)).await {
+            return Ok(granted);
+        }
+        let stored = self.handles.lister.get_cached_or_latest(GROUP, "apps", self.attributes.namespace, name);
+        let Some(original) = stored.await?.and_then(|original| original.value()) else { return Ok(granted) };
+
+        let original = spec_of(&original)?.template;
+        // A preview shares the repository of its original.
+        let repository =
+            format!("{}/{}/{name}@", coracle_images::CLUSTER_REGISTRY, self.attributes.namespace);
+        if new.image == original.image || new.image.starts_with(&repository) {
+            granted.image.clone_from(&new.image);
+        }
+        granted.secrets.extend(original.secrets);
+        granted.config_maps.extend(original.config_maps);
+        if new.runtime_config == original.runtime_config {
+            granted.runtime_config = original.runtime_config;
+        }
+        if new.service_account == original.service_account {
+            granted.service_account = original.service_account;
+        }
+        Ok(granted)
     }
 
     async fn check_sources(&self, new: &Template, old: &Template) -> Result<(), Status> {

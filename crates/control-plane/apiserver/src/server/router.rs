@@ -19,6 +19,7 @@ mod responses;
 mod scrape;
 mod scrape_targets;
 mod streams;
+mod unread;
 mod websocket;
 
 use std::any::Any;
@@ -324,7 +325,9 @@ impl HandlerChain {
         {
             return Box::pin(self.serve_scrape(parts, info, user)).await;
         }
-        self.authorize_request(&user, info).await?;
+        if parts.extensions.get::<mount::Authorized>().is_none() {
+            self.authorize_request(&user, info).await?;
+        }
 
         let Some(timeout) = timeout else { return self.serve_long_running(parts, info, user, body).await };
 

@@ -83,8 +83,14 @@ pub(crate) async fn serve(
     framing: Framing,
     version: u8,
     requested: RequestedStreams,
-    target: SessionTarget,
+    mut target: SessionTarget,
 ) {
+    // This outlives the attachment, because output is still queued when that is dropped.
+    let exclusive = match &mut target {
+        SessionTarget::Attach { attachment: Ok(attachment), .. } => attachment.session.take(),
+        _ => None,
+    };
+    let is_shared = exclusive.is_none();
     let Framing::WebSocket { base64 } = framing else {
         let (mut streams, driver) = spdy::serve(io);
         let session = async move {
@@ -113,7 +119,7 @@ pub(crate) async fn serve(
         if first.send(Bytes::new()).await.is_err() {
             return;
         }
-        if version == KUBECTL_VERSION {
+        if version == KUBECTL_VERSION && is_shared {
             sleep(OUTPUT_DELAY).await;
         }
         run_session(client, version, requested, target).await;

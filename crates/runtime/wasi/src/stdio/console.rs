@@ -46,7 +46,8 @@ pub struct Attachment {
     pub stdout: Pipe,
     /// Standard error since the client attached.
     pub stderr: Pipe,
-    _session: Option<DropGuard>,
+    /// In a session, dropping this tells the process that its client has all output or has disconnected.
+    pub session: Option<DropGuard>,
 }
 
 impl Drop for Attachment {
@@ -139,7 +140,7 @@ impl Console {
         let attached = Attachment {
             stdout: pipes.stdout.clone(),
             stderr: pipes.stderr.clone(),
-            _session: self.session.as_ref().map(|session| session.detached.clone().drop_guard()),
+            session: self.session.as_ref().map(|session| session.detached.clone().drop_guard()),
         };
         clients.push(Client { pipes, full_since: None });
         Ok(attached)

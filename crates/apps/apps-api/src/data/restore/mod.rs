@@ -20,11 +20,12 @@ use coracle_objects::object;
 use coracle_objects::storage::LAST_BACKUP;
 use coracle_objects::storage::claim::{class_of, volume_of};
 use coracle_util::fair::Turns;
+use http::Request;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Request};
 use http_body_util::Limited;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::volumes::delete_copies;
@@ -34,18 +35,17 @@ use crate::application;
 use crate::caller::{Caller, Client, collection_path, named_path};
 use crate::deploy::wait::{Watch, within};
 use crate::id::AppId;
-use crate::query::Query;
 
 /// How long a request waits for the controller to replace the claim. The restore continues after that.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// The media type of an uploaded archive.
-const ARCHIVE_TYPE: &str = "application/gzip";
+/// The media types of an uploaded archive.
+const ARCHIVE_TYPES: [&str; 2] = ["application/gzip", "application/octet-stream"];
 
 /// Restores at a time on this server, in total and for one namespace. Each occupies a thread on its node. Others wait.
 static RESTORES: LazyLock<Turns> = LazyLock::new(|| Turns::new(8, 2));
 
 /// The result of a restore.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Restored {
     /// The backup that was restored, unless another archive was uploaded.
@@ -60,19 +60,15 @@ pub struct Restored {
     pub previous_volume: Option<String>,
 }
 
-/// Handles `POST restore`.
+/// Restores an application's volume on `node`, or else on one that is selected for it. With a `timeout`, this waits until
+/// the application is available again.
 pub(crate) async fn handle(
-    caller: &Caller<'_>,
-    backups: &dyn VolumeBackups,
+    caller: &Caller,
     id: &AppId,
-    mut query: Query,
-    (headers, body): (&HeaderMap, &mut Body),
+    node: Option<String>,
+    mut source: Source,
+    timeout: Option<Duration>,
 ) -> Result<Restored, Status> {
-    let mut name = |key: &str| query.one(key, "a name", |text| (!text.is_empty()).then(|| text.to_owned()));
-    let node = name("node")?;
-    let backup = name("backup")?;
-    let timeout = query.wait()?;
-    query.finish()?;
     caller.may_change(id).await?;
 
     let admin = caller.privileged();
@@ -85,10 +81,9 @@ pub(crate) async fn handle(
     }
 
     let may_delete_claims = caller.may::<PersistentVolumeClaim>("delete", &id.namespace, None).await.is_ok();
-    let mut source = Source::of(backup, headers, std::mem::take(body)).await?;
     let restore = Restore {
         admin,
-        backups,
+        backups: &*caller.shared.backups,
         id,
         app_uid: object::uid(&app.metadata).to_owned(),
         claim,
@@ -97,10 +92,6 @@ pub(crate) async fn handle(
     let turn = RESTORES.wait(&id.namespace).await;
     let filled = restore.fill(node.as_deref(), &mut source).await;
     drop(turn);
-    if let Some(unread) = source.upload {
-        // The service discards it, so that the client receives the error.
-        *body = unread;
-    }
     let restored = filled?;
 
     let mut watch = Watch::start(caller, app);
@@ -143,7 +134,7 @@ fn unfinished(app: &App) -> Status {
 }
 
 /// Where the archive comes from.
-struct Source {
+pub(crate) struct Source {
     /// The name of a backup. Without an upload, the default is the latest.
     backup: Option<String>,
     /// An archive, which is the decrypted backup if one is named.
@@ -152,11 +143,11 @@ struct Source {
 
 impl Source {
     /// Decides by the media type, so that an empty upload is not mistaken for a request for the latest backup.
-    async fn of(backup: Option<String>, headers: &HeaderMap, body: Body) -> Result<Self, Status> {
-        if headers.get(CONTENT_TYPE).is_none_or(|content_type| content_type != ARCHIVE_TYPE) {
+    pub(crate) async fn of(backup: Option<String>, media_type: &str, body: Body) -> Result<Self, Status> {
+        if !ARCHIVE_TYPES.contains(&media_type) {
             axum::body::to_bytes(body, 0)
                 .await
-                .map_err(|_| Status::unsupported_media_type(&[ARCHIVE_TYPE]))?;
+                .map_err(|_| Status::unsupported_media_type(&ARCHIVE_TYPES))?;
             return Ok(Self { backup, upload: None });
         }
         Ok(Self { backup, upload: Some(body) })

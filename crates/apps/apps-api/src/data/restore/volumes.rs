@@ -217,7 +217,7 @@ async fn find<K: Resource + FromJson + Clone>(
     admin: &Client,
     is_wanted: impl Fn(&K) -> bool,
 ) -> Result<Vec<Arc<K>>, Status> {
-    admin.find(|object: &K| is_wanted(object).then(|| Arc::new(object.clone()))).await
+    admin.find(None, "", |object: K| is_wanted(&object).then(|| Arc::new(object))).await
 }
 
 fn path(volume: &PersistentVolume) -> String {

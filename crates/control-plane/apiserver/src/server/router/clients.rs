@@ -83,7 +83,9 @@ impl HandlerChain {
             return Ok(None);
         }
         let message = "too many requests in flight, please try again later";
-        let share = self.mount_requests.try_take(&tenant_of(user), 1);
+        // A tenant whose token holds all of its share can still revoke that token.
+        let suffix = if parts.method == Method::DELETE { " deletions" } else { "" };
+        let share = self.mount_requests.try_take(&format!("{}{suffix}", tenant_of(user)), 1);
         share.map(Some).ok_or_else(|| Status::too_many_requests(message, RETRY_AFTER_S))
     }
 

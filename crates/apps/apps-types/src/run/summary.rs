@@ -1,9 +1,9 @@
-//! The result of a Job, as an App's status and the REST API report it.
+//! The result of a Job, as an App's status reports it.
 
 use coracle_objects::object;
 use coracle_objects::pod::health::{self, FailureReason};
 use jiff::Timestamp;
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Pod;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::is_default;
 /// A run of a job, or a scheduled request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Run {
+pub struct RunSummary {
     /// The name of the Job.
     pub job: String,
     /// The name of its pod, once that exists.
@@ -41,17 +41,14 @@ pub enum RunResult {
     Failed,
 }
 
-impl Run {
+impl RunSummary {
     /// Describes a Job. Pods of other Jobs are ignored.
     #[must_use]
     pub fn new(job: &Job, pods: &[&Pod]) -> Self {
         let pod = pods.iter().find(|pod| object::is_controlled_by(&pod.metadata, object::uid(&job.metadata)));
         let failure = pod.and_then(|pod| health::failure(pod));
-        let conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let mut outcomes = conditions.filter(|condition| condition.status == "True");
-        let outcome = outcomes.find(|condition| ["Complete", "Failed"].contains(&condition.type_.as_str()));
 
-        let (result, message) = match (outcome, failure) {
+        let (result, message) = match (final_condition(job), failure) {
             (Some(outcome), _) if outcome.type_ == "Complete" => (RunResult::Succeeded, None),
             (Some(_), Some(failure)) => (RunResult::Failed, Some(failure.message)),
             (Some(outcome), None) => (RunResult::Failed, outcome.message.clone()),
@@ -77,7 +74,17 @@ impl Run {
     }
 }
 
-fn never_starts(reason: FailureReason) -> bool {
+/// The condition that decides a Job's outcome. `FailureTarget` counts, because `Failed` waits for the pods of a lost node.
+#[must_use]
+pub fn final_condition(job: &Job) -> Option<&JobCondition> {
+    let is_final = |type_: &str| ["Complete", "Failed", "FailureTarget"].contains(&type_);
+    let mut conditions = job.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|condition| condition.status == "True" && is_final(&condition.type_))
+}
+
+/// Whether a pod with this failure waits for a change that only a user can make.
+#[must_use]
+pub fn never_starts(reason: FailureReason) -> bool {
     use FailureReason::{InvalidConfiguration, InvalidImage, StartFailed, VolumeMissing};
     matches!(reason, InvalidImage | InvalidConfiguration | StartFailed | VolumeMissing)
 }
