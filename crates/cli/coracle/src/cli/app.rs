@@ -10,6 +10,7 @@ use super::app_backup::AppBackupCommand;
 use super::app_restore::AppRestoreArgs;
 use super::deploy::WaitArgs;
 use super::nodes::parse_duration;
+use super::run::{RunLimits, RunsCommand};
 use super::settings::ScaleArgs;
 
 /// `coracle app scale` requires one of these.
@@ -90,18 +91,17 @@ pub enum AppCommand {
     Stop(LifecycleArgs),
     /// Start a stopped application.
     Start(LifecycleArgs),
-    /// Run a job once.
-    ///
-    /// Prints the job's output when it has finished, and exits with code 1 if it failed. With `-o json`, the output goes
-    /// to stderr.
-    Run {
-        /// The application.
-        #[command(flatten)]
-        name: AppName,
-        /// How long to wait for the run to finish. The run continues after a timeout [default: no limit].
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-        timeout: Option<Duration>,
+    /// List, read and cancel runs.
+    Runs {
+        /// Select the runs of modules outside any application.
+        #[arg(long, global = true, conflicts_with = "app")]
+        modules: bool,
+        /// The subcommand.
+        #[command(subcommand)]
+        command: RunsCommand,
     },
+    /// List an application's previews.
+    Previews(AppName),
     /// Delete an application and its releases, but not its data.
     #[command(visible_alias = "rm")]
     Delete {
@@ -132,9 +132,11 @@ pub enum AppCommand {
     },
     /// Run a command with an application's code, environment and volume.
     ///
-    /// Forwards stdin, and exits with the command's exit code. If the application scales to zero or has no ready pod, the
-    /// command runs in a temporary pod. For a job or a worker, that pod runs only the command, without stdin.
+    /// The command runs in a temporary pod. Forwards stdin, and exits with the command's exit code.
     Exec {
+        /// The variables and limits.
+        #[command(flatten)]
+        limits: RunLimits,
         /// Command and arguments, e.g. `python manage.py migrate`.
         #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
         command: Vec<String>,
@@ -232,6 +234,14 @@ pub enum SecretCommand {
         /// Set a secret to the exact contents of a text file (repeatable).
         #[arg(long, value_name = "NAME=FILE")]
         from_file: Vec<String>,
+        /// How long to wait.
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Set the secrets in a .env file in a new release. Other secrets remain.
+    Import {
+        /// File with a NAME=VALUE entry on each line [default: stdin].
+        file: Option<PathBuf>,
         /// How long to wait.
         #[command(flatten)]
         wait: WaitArgs,

@@ -28,6 +28,15 @@ pub struct DeployArgs {
     /// Do not package files that match a .gitignore pattern (repeatable).
     #[arg(long, value_name = "PATTERN")]
     pub exclude: Vec<String>,
+    /// Deploy to a preview: a temporary copy of the application, named NAME--SUFFIX, with empty data.
+    #[arg(long, value_name = "SUFFIX", conflicts_with_all = ["replace", "dry_run"])]
+    pub preview: Option<String>,
+    /// Delete the preview and its data after this long, up to `30d` [default: 3d].
+    #[arg(long, value_name = "DURATION", requires = "preview")]
+    pub expires_in: Option<String>,
+    /// Give the preview the application's secrets and ServiceAccount.
+    #[arg(long, requires = "preview")]
+    pub copy_secrets: bool,
     /// Ignore coracle.toml.
     #[arg(long)]
     pub no_project: bool,

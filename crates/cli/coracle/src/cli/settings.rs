@@ -31,6 +31,12 @@ pub struct SettingArgs {
     /// Secret whose key `runtime-config.toml` configures key-value stores and databases.
     #[arg(long, value_name = "NAME")]
     pub runtime_config: Option<String>,
+    /// Command that runs once before each release starts, e.g. `"python manage.py migrate"`.
+    #[arg(long, value_name = "COMMAND", value_parser = split_command)]
+    pub release_command: Option<CommandLine>,
+    /// Allow tokens with the run role to set the arguments, variables, time limit and retries of a job's runs.
+    #[arg(long)]
+    pub run_overrides: bool,
     /// The number and size of pods.
     #[command(flatten)]
     pub scale: ScaleArgs,
@@ -126,11 +132,25 @@ pub struct ScaleArgs {
     pub memory: Option<String>,
 }
 
+/// A program and its arguments.
+#[derive(Debug, Clone)]
+pub struct CommandLine(Vec<String>);
+
+/// Splits words as a shell does, without expanding anything.
+fn split_command(text: &str) -> Result<CommandLine, &'static str> {
+    match shlex::split(text) {
+        Some(words) if !words.is_empty() => Ok(CommandLine(words)),
+        _ => Err("expected a command with balanced quotes"),
+    }
+}
+
 impl SettingArgs {
     /// The values that the flags set. This does not include `--unset`.
     pub(crate) fn change(&self) -> Change {
         let shared_volume = self.shared_volume.then(|| true.to_string());
         let spa = self.spa.then(|| true.to_string());
+        let run_overrides = self.run_overrides.then(|| true.to_string());
+        let release_command = self.release_command.as_ref().map_or(&[][..], |command| &command.0);
         let mut change = setting_values(&[
             ("type", self.app_type.as_slice()),
             ("hosts", &self.hosts),
@@ -140,6 +160,8 @@ impl SettingArgs {
             ("configMaps", &self.config_maps),
             ("runtimeConfig", self.runtime_config.as_slice()),
             ("args", &self.arguments),
+            ("releaseCommand", release_command),
+            ("runOverrides", run_overrides.as_slice()),
             ("eachNode", &self.each_node),
             ("devices", &self.devices),
             ("requestsPerInstance", self.requests_per_instance.as_slice()),
@@ -200,7 +222,7 @@ mod tests {
     fn every_setting_has_a_flag() {
         for setting in settings::ALL {
             let line = match setting.shape {
-                Shape::Arguments => "deploy -- true".to_owned(),
+                Shape::Arguments if setting.field == "args" => "deploy -- true".to_owned(),
                 Shape::Boolean => format!("deploy --{}", setting.flag()),
                 _ => format!("deploy --{} true", setting.flag()),
             };

@@ -57,6 +57,11 @@ pub(super) async fn connect(
     let mut request = pods.exec(pod, command, streams)?;
     // A GET would also require the `get` permission, which kubectl does not.
     *request.method_mut() = http::Method::POST;
+    open(client, request).await
+}
+
+/// Upgrades a request to a session.
+pub(super) async fn open(client: &kube::Client, request: http::Request<Vec<u8>>) -> Result<Connection> {
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, client.connect(request)).await;
     match connected.context("timed out waiting for the API server")? {
         Ok(connection) => Ok(connection),

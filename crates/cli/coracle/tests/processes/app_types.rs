@@ -1,7 +1,6 @@
 //! Tests of `coracle deploy` and `coracle app` with jobs and workers, and of restarting, stopping and starting.
 
 use anyhow::{Result, ensure};
-use serde_json::Value;
 
 use crate::harness::{Cluster, Shell, Testbed, expect_exit, ready_condition};
 
@@ -48,16 +47,15 @@ async fn job_runs_on_request_and_on_a_schedule() {
     assert_eq!(printed, "task is deployed as a job that runs on request");
     assert_eq!(cluster.run("kubectl get pods,services,ingresses -l apps.coracle.dev/app -o name"), "");
 
-    assert_eq!(cluster.run("coracle app run task"), "working");
-    let run: Value = serde_json::from_str(&cluster.run("coracle app run task -o json")).unwrap();
-    assert_eq!(run["result"], "Succeeded");
+    assert_eq!(cluster.run("coracle run -a task"), "working");
+    let run = cluster.run("coracle run -a task --detach");
+    assert_eq!(cluster.run(&format!("coracle app runs show -a task {run}")), "working");
+    assert_contains(&cluster.run("coracle app runs list -a task"), &[&run, "Succeeded"]);
     assert_eq!(cluster.run("coracle app exec -a task task"), "working");
 
     write_task(&cluster, FAIL);
     cluster.run("coracle deploy task.wasm");
-    let (output, error) = expect_exit(1, &mut cluster.script("coracle app run task"));
-    assert_eq!(output, "working\n");
-    assert_contains(&error, &["exit code 3"]);
+    assert_eq!(expect_exit(3, &mut cluster.script("coracle run -a task")).0, "working\n");
     expect_exit(3, &mut cluster.script("coracle app exec -a task task"));
 
     cluster.run("coracle deploy task.wasm --schedule '@every 2s'");
@@ -67,7 +65,7 @@ async fn job_runs_on_request_and_on_a_schedule() {
     let error = expect_exit(1, &mut cluster.script("coracle app scale task --replicas 2")).1;
     assert_contains(&error, &[r#"invalid --replicas "2": expected no value"#]);
     cluster.run("coracle app stop task");
-    assert_contains(&expect_exit(1, &mut cluster.script("coracle app run task")).1, &["is stopped"]);
+    assert_contains(&expect_exit(1, &mut cluster.script("coracle run -a task")).1, &["is stopped"]);
 }
 
 #[tokio::test]
@@ -78,7 +76,7 @@ async fn worker_is_inferred_and_must_keep_running() {
     assert_eq!(printed, "task is running as a worker in 1 pod");
     assert_eq!(cluster.run("kubectl get services,ingresses -l apps.coracle.dev/app -o name"), "");
     assert_contains(&status(&cluster, "task"), &["Type: Worker", "(Running)", "Ready pods: 1/1"]);
-    assert_contains(&expect_exit(1, &mut cluster.script("coracle app run task")).1, &["is not a job"]);
+    assert_contains(&expect_exit(1, &mut cluster.script("coracle run -a task")).1, &["is not a job"]);
 
     write_task(&cluster, "");
     let error = expect_exit(1, &mut cluster.script("coracle deploy task.wasm")).1;

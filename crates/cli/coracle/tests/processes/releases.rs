@@ -273,8 +273,8 @@ impl Site {
         let name = subject.name;
         if subject.type_ == Type::Job {
             let run = self.request("POST", &format!("{APPS}/{name}/runs?wait=true"), Vec::new()).await?;
-            ensure!(run["result"] == "Succeeded", "{run}");
-            let log = self.kubectl(&format!("logs job/{}", run["job"].as_str().context("no Job")?)).await;
+            ensure!(run["state"] == "Succeeded", "{run}");
+            let log = run["stdout"].as_str().context("no output")?;
             let has = |variable: &str| log.lines().any(|line| line == format!("{variable}={step}"));
             ensure!(has("STEP") && has("KEY"), "{log}");
             return Ok(());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_apps_api::{Backup, BackupList};
+use coracle_apps_api::Backup;
 use coracle_hint::WithHint as _;
 use coracle_http_client::full;
 use coracle_util::durable;
@@ -13,7 +13,7 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use indicatif::HumanBytes;
 
-use super::client::AppClient;
+use super::client::{AppClient, List};
 use super::output;
 use crate::cli::{AppBackupCommand, AppOutput};
 use crate::terminal;
@@ -59,8 +59,8 @@ pub(super) async fn run(client: &AppClient, command: AppBackupCommand, format: A
     }
 }
 
-pub(super) async fn list(client: &AppClient) -> Result<BackupList> {
-    client.call(Method::GET, "/backups").await.context("failed to list backups")
+pub(super) async fn list(client: &AppClient) -> Result<List<Backup>> {
+    client.list("/backups").await.context("failed to list backups")
 }
 
 /// `file` is created only once it is complete.

@@ -14,6 +14,8 @@ use crate::commands::connection::Connection;
 
 /// Maximum size of a response that is held in memory. A larger one fails the command.
 pub(super) const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// The largest page that the server returns.
+const PAGE_ITEMS: usize = 500;
 
 /// A list, or one page of it.
 #[derive(Serialize, Deserialize)]
@@ -39,6 +41,14 @@ impl AppClient {
     /// Sends a request without a body, and decodes the JSON response.
     pub(super) async fn call<T: DeserializeOwned>(&self, method: Method, suffix: &str) -> Result<T> {
         decode(self.send(method, suffix, full("")).await?).await
+    }
+
+    /// Reads all pages of a list.
+    pub(super) async fn list<T: DeserializeOwned>(&self, suffix: &str) -> Result<List<T>> {
+        Ok(List {
+            items: list_all(&self.connection, &format!("{}{suffix}", self.id.path())).await?,
+            next: None,
+        })
     }
 
     /// Sends JSON, and decodes the JSON response.
@@ -73,6 +83,25 @@ impl AppClient {
     }
 }
 
+/// Reads all pages of the list at a path.
+pub(in crate::commands) async fn list_all<T: DeserializeOwned>(
+    connection: &Connection,
+    path: &str,
+) -> Result<Vec<T>> {
+    let mut items = Vec::new();
+    let mut token = String::new();
+    loop {
+        let request =
+            Request::get(format!("{path}?limit={PAGE_ITEMS}&continue={}", escape(&token))).body(full(""))?;
+        let page: List<T> = decode(connection.send(request).await?.into_body()).await?;
+        items.extend(page.items);
+        match page.next {
+            Some(next) => token = next,
+            None => return Ok(items),
+        }
+    }
+}
+
 /// Reads a JSON response.
 pub(in crate::commands) async fn decode<T: DeserializeOwned>(body: Incoming) -> Result<T> {
     let bytes = read_body(body, RESPONSE_BYTES_MAX).await.context("failed to read the response")?;
@@ -80,7 +109,7 @@ pub(in crate::commands) async fn decode<T: DeserializeOwned>(body: Incoming) -> 
 }
 
 /// Percent-encodes a path segment or a query value.
-pub(super) fn escape(text: &str) -> String {
+pub(in crate::commands) fn escape(text: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
     utf8_percent_encode(text, ESCAPED).to_string()
 }

@@ -1,8 +1,9 @@
-//! `coracle app logs`, the output of a run, and the log lines that explain a failed release.
+//! `coracle app logs`, and the log lines that explain a failed release.
 
 use anyhow::{Context as _, Result};
-use coracle_apps_api::Application;
-use coracle_apps_types::names;
+use coracle_apps_api::{Application, Run};
+use coracle_apps_types::run::RunKind;
+use coracle_apps_types::{condition, names, reason};
 use coracle_http_client::full;
 use http::Method;
 use http_body_util::BodyExt as _;
@@ -14,6 +15,7 @@ use super::client::{AppClient, escape};
 use super::output;
 use crate::cli::{AppOutput, LogsArgs};
 use crate::commands::connection::status_of;
+use crate::commands::run::Runs;
 use crate::terminal;
 
 /// Longer lines are split. The server's limit is lower.
@@ -40,23 +42,22 @@ pub(super) async fn print(client: &AppClient, flags: &LogsArgs, format: AppOutpu
     printed.with_context(|| format!("failed to read the logs of {}", client.id.name()))
 }
 
-/// Prints what one pod has written, without its name. With JSON on stdout, the lines go to stderr.
-pub(super) async fn print_output(client: &AppClient, pod: &str, format: AppOutput) -> Result<()> {
-    let prefix = format!("[{pod}] ");
-    let print_line = |line: &str| {
-        let line = line.strip_prefix(&prefix).unwrap_or(line);
-        match format {
-            AppOutput::Text => output::write(format!("{line}\n").as_bytes()),
-            AppOutput::Json => note(line),
-        }
-    };
-    read(client, &format!("pod={}", escape(pod)), print_line).await
-}
-
 /// Prints the last lines of a failed release on stderr: those of its trial pod, or else the newest of all pods.
 pub(super) async fn print_failed(client: &AppClient, release: u32, app: Option<&Application>) -> Result<()> {
     let all_pods = format!("tailLines={FAILURE_LINES}");
     let Some(app) = app else { return Ok(()) };
+    let runs = Runs::of_app(client.connection.clone(), &client.id);
+    if app
+        .status
+        .condition(condition::RELEASED)
+        .is_some_and(|released| released.reason == reason::RELEASE_COMMAND)
+    {
+        let is_own = |run: &Run| run.kind == RunKind::ReleaseCommand && run.release == Some(release);
+        let Some(pod) = runs.list().await?.into_iter().find(is_own).and_then(|run| run.pod) else {
+            return Ok(());
+        };
+        return read(client, &format!("{all_pods}&pod={}", escape(&pod)), note).await;
+    }
     // Unless an earlier release is serving, all recent lines are from this one.
     if app.serving_release.is_none_or(|serving| serving == release) {
         return read(client, &all_pods, note).await;

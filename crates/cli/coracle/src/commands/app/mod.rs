@@ -1,20 +1,19 @@
-//! `coracle app`: operates applications through the applications API. Only `exec` also uses the Kubernetes API.
+//! `coracle app`: operates applications through the applications API.
 //!
 //! Results go to stdout. Progress goes to stderr, so that `-o json` can be piped.
 
 mod backup;
 pub(super) mod change;
 pub(super) mod client;
-mod command_pod;
 mod data;
-mod exec;
-mod input;
+pub(super) mod input;
 mod lifecycle;
 mod logs;
 mod restore;
 pub(super) mod rollout;
 mod settings;
 mod status;
+mod traffic;
 mod wait;
 
 use std::io::ErrorKind;
@@ -29,10 +28,11 @@ use self::client::AppClient;
 use super::connection::{Connection, status_of};
 use super::output;
 use super::project_file::ProjectFile;
+use super::run::Runs;
 use super::target::Target;
 use crate::cli::{
     AppArgs, AppBackupCommand, AppCommand, AppOutput, EnvCommand, HostCommand, KvCommand, LifecycleArgs,
-    LogsArgs, SecretCommand,
+    LogsArgs, RunsCommand, SecretCommand,
 };
 use crate::terminal;
 
@@ -75,7 +75,13 @@ async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
         AppCommand::Restart(flags) => lifecycle::start(&client()?, "restart", flags.wait, output).await,
         AppCommand::Start(flags) => lifecycle::start(&client()?, "start", flags.wait, output).await,
         AppCommand::Stop(flags) => lifecycle::stop(&client()?, flags.wait, output).await,
-        AppCommand::Run { timeout, .. } => lifecycle::run(&client()?, timeout, output).await,
+        AppCommand::Runs { modules: true, command } => {
+            Runs::of_modules(connection.clone(), namespace).manage(command, output).await
+        }
+        AppCommand::Runs { command, .. } => {
+            Runs::of_app(connection.clone(), &client()?.id).manage(command, output).await
+        }
+        AppCommand::Previews(_) => status::previews(&client()?, output).await,
         AppCommand::Delete { delete_data, .. } => delete(&client()?, delete_data, output).await,
         AppCommand::Env(command) => settings::env(&client()?, command, output).await,
         AppCommand::Secret(command) => settings::secret(&client()?, command, output).await,
@@ -83,10 +89,10 @@ async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
         AppCommand::Kv { store, command } => data::key_value(&client()?, &store, command, output).await,
         AppCommand::Backup(command) => backup::run(&client()?, command, output).await,
         AppCommand::Restore { flags, .. } => restore::run(&client()?, &flags, output).await,
-        AppCommand::Exec { command } => {
+        AppCommand::Exec { command, limits } => {
             ensure!(output == AppOutput::Text, "`coracle app exec` does not support --output json");
-            let code = exec::run(&client()?, target.config().await?, &command).await;
-            std::process::exit(code.context("failed to run the command")?)
+            let runs = Runs::of_app(connection.clone(), &client()?.id);
+            std::process::exit(runs.exec(target.config().await?, &command, &limits).await?)
         }
         AppCommand::Sql(flags) => data::sql(&client()?, flags, output).await,
     }
@@ -103,7 +109,7 @@ fn select(arguments: &AppArgs, command: &AppCommand) -> Result<(Option<String>, 
         | AppCommand::Restart(LifecycleArgs { name, .. })
         | AppCommand::Stop(LifecycleArgs { name, .. })
         | AppCommand::Start(LifecycleArgs { name, .. })
-        | AppCommand::Run { name, .. }
+        | AppCommand::Previews(name)
         | AppCommand::Restore { name, .. }
         | AppCommand::Delete { name, .. } => name.name.clone(),
         _ => None,
@@ -128,6 +134,8 @@ fn only_reads(command: &AppCommand) -> bool {
             | AppCommand::Status(_)
             | AppCommand::Releases(_)
             | AppCommand::Logs(_)
+            | AppCommand::Previews(_)
+            | AppCommand::Runs { command: RunsCommand::List | RunsCommand::Show { .. }, .. }
             | AppCommand::Backup(AppBackupCommand::List | AppBackupCommand::Download { .. })
             | AppCommand::Env(EnvCommand::List)
             | AppCommand::Secret(SecretCommand::List)
@@ -140,7 +148,7 @@ async fn delete(client: &AppClient, delete_data: bool, format: AppOutput) -> Res
     let name = client.id.name();
     let status = client.call::<Value>(Method::DELETE, &format!("?deleteData={delete_data}")).await;
     let status = status.with_context(|| format!("failed to delete {name}"))?;
-    if delete_data {
+    if delete_data || coracle_apps_types::names::original_of(name).is_some() {
         return output::print(format, &status, &format!("deleted {name} and its data"));
     }
     output::print(format, &status, &format!("deleted {name}"))?;

@@ -44,7 +44,10 @@ pub(in crate::commands) async fn finish(
         AppType::Worker => {
             terminal::hint(format_args!("read its output with {}", client.command("logs --follow")));
         }
-        AppType::Job => terminal::hint(format_args!("run it now with {}", client.command("run"))),
+        AppType::Job => {
+            let command = format!("coracle run -a {} -n {}", client.id.name(), client.id.namespace());
+            terminal::hint(format_args!("run it now with `{command}`"));
+        }
     }
     Ok(())
 }

@@ -6,11 +6,13 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use coracle_apps_api::{Application, ReleaseSummary};
 use coracle_apps_types::settings::Change;
+use coracle_http_client::full;
 use http::Method;
+use http::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 
 use super::change::{self, UserChange};
-use super::client::{AppClient, List};
+use super::client::{AppClient, decode};
 use super::{input, output, rollout};
 use crate::cli::{
     AppOutput, EnvCommand, HostArgs, HostCommand, ScaleArgs, SecretCommand, UnsetArgs, WaitArgs,
@@ -29,7 +31,7 @@ pub(super) async fn roll_back(
     let response = client.call::<Application>(Method::POST, &format!("/rollback{query}")).await;
     // The description names the target. The rollback continues even if that cannot be read.
     if let Ok(app) = &response
-        && let Ok(releases) = client.call::<List<ReleaseSummary>>(Method::GET, "/releases").await
+        && let Ok(releases) = client.list::<ReleaseSummary>("/releases").await
         && let Some(created) = releases.items.iter().find(|release| release.number == app.release)
     {
         terminal::note(format_args!(
@@ -101,6 +103,15 @@ pub(super) async fn secret(client: &AppClient, command: SecretCommand, format: A
     let (patch, wait): (Value, _) = match command {
         SecretCommand::List => return output::print_items(format, &secret_names(client).await?),
         SecretCommand::Set { secrets, from_file, wait } => (json!(read_secrets(&secrets, &from_file)?), wait),
+        SecretCommand::Import { file, wait } => {
+            let text = input::text("the secrets", file.as_deref())?;
+            // A failed command in a pipeline must not look like a successful import.
+            ensure!(!text.trim().is_empty(), "failed to read the secrets: the input is empty");
+            let request = client.request(Method::PATCH, "/secrets").header(CONTENT_TYPE, "text/plain");
+            let response =
+                async { decode(client.connection.send(request.body(full(text))?).await?.into_body()).await };
+            return finish(client, response.await, wait, format).await;
+        }
         SecretCommand::Unset(UnsetArgs { names, wait }) => {
             warn_if_missing("secret", &names, &secret_names(client).await?);
             (Value::Object(names.into_iter().map(|name| (name, Value::Null)).collect()), wait)
@@ -110,7 +121,7 @@ pub(super) async fn secret(client: &AppClient, command: SecretCommand, format: A
 }
 
 async fn secret_names(client: &AppClient) -> Result<Vec<String>> {
-    Ok(client.call::<List<String>>(Method::GET, "/secrets").await?.items)
+    Ok(client.list::<String>("/secrets").await?.items)
 }
 
 fn read_secrets<'a>(operands: &'a [String], files: &'a [String]) -> Result<BTreeMap<&'a str, String>> {

@@ -1,26 +1,35 @@
 //! `coracle app list|status|releases`.
 
 use anyhow::{Context as _, Result};
-use coracle_apps_api::{Application, ReleaseSummary};
+use coracle_apps_api::{Application, ReleaseSummary, Traffic};
 use coracle_apps_types::{
-    AppStatus, ConditionStatus, Crash, HostStatus, NodeCounts, RestoreStatus, Run, ScheduleStatus, settings,
+    AppStatus, ConditionStatus, Crash, HostStatus, NodeCounts, RestoreStatus, RunSummary, ScheduleStatus,
+    settings,
 };
 use coracle_hint::Message;
-use coracle_http_client::full;
-use http::{Method, Request};
+use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use serde::Serialize;
 
-use super::client::{AppClient, List, decode, escape};
-use super::output;
+use super::client::{AppClient, List, escape, list_all};
+use super::{output, traffic};
 use crate::cli::AppOutput;
 use crate::commands::connection::Connection;
 use crate::terminal;
 
+/// The JSON output of `coracle app status`.
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    app: &'a Application,
+    /// `None` if it could not be read.
+    traffic: Option<&'a Traffic>,
+}
+
 pub(super) async fn list(connection: &Connection, namespace: &str, format: AppOutput) -> Result<()> {
-    let request =
-        Request::get(format!("/coracle/v1/namespaces/{}/apps", escape(namespace))).body(full(""))?;
-    let response = connection.send(request).await.context("failed to list applications")?;
-    let apps: List<Application> = decode(response.into_body()).await?;
+    let path = format!("/coracle/v1/namespaces/{}/apps", escape(namespace));
+    let items = list_all(connection, &path).await.context("failed to list applications")?;
+    let apps: List<Application> = List { items, next: None };
     if apps.items.is_empty() && format == AppOutput::Text {
         terminal::note(format_args!("no applications in namespace {namespace}"));
         return Ok(());
@@ -37,14 +46,28 @@ pub(super) async fn list(connection: &Connection, namespace: &str, format: AppOu
     )
 }
 
+pub(super) async fn previews(client: &AppClient, format: AppOutput) -> Result<()> {
+    let previews = client.list::<Application>("/previews").await.context("failed to list previews")?;
+    let rows = previews.items.iter().map(|app| {
+        let url = app.url.clone().unwrap_or_default();
+        vec![app.name.clone(), format!("{:?}", app.state), output::time(app.options.expires_at), url]
+    });
+    output::print(format, &previews, &output::table(&["NAME", "STATE", "EXPIRES", "URL"], rows))
+}
+
 pub(super) async fn show(client: &AppClient, format: AppOutput) -> Result<()> {
     let app = client.app().await?;
     app.warnings.iter().for_each(terminal::warning);
-    output::print(format, &app, &describe(&app))
+
+    let traffic = client.call::<Traffic>(Method::GET, "/traffic").await.context("failed to read the traffic");
+    let traffic = traffic.inspect_err(|error| terminal::warning(format!("{error:#}"))).ok();
+
+    let text = describe(&app, traffic.as_ref().unwrap_or(&Traffic::default()));
+    output::print(format, &Report { app: &app, traffic: traffic.as_ref() }, &text)
 }
 
 /// Fields without a value are omitted.
-fn describe(app: &Application) -> String {
+fn describe(app: &Application, traffic: &Traffic) -> String {
     let status = &app.status;
     let message = Message::parse(app.message.as_deref().unwrap_or_default()).lines();
     let settings = settings::list(&app.options);
@@ -52,6 +75,7 @@ fn describe(app: &Application) -> String {
     let fields = [
         ("Name:", vec![app.name.clone()]),
         ("Namespace:", vec![app.namespace.clone()]),
+        ("Expires:", app.options.expires_at.into_iter().map(|time| output::time(Some(time))).collect()),
         ("Type:", vec![app_type(app)]),
         ("Latest release:", vec![format!("{} ({:?})", app.release, app.state)]),
         ("Message:", lines(&message)),
@@ -71,7 +95,7 @@ fn describe(app: &Application) -> String {
         ("Last backup:", last_backup(status).into_iter().collect()),
         ("Restore:", status.restore.iter().flat_map(restore).collect()),
     ];
-    let rows = fields.into_iter().flat_map(|(label, values)| {
+    let rows = fields.into_iter().chain(traffic::fields(traffic)).flat_map(|(label, values)| {
         let labels = std::iter::once(label).chain(std::iter::repeat(""));
         labels.zip(values).map(|(label, value)| vec![label.to_owned(), value])
     });
@@ -79,7 +103,7 @@ fn describe(app: &Application) -> String {
 }
 
 pub(super) async fn releases(client: &AppClient, format: AppOutput) -> Result<()> {
-    let releases: List<ReleaseSummary> = client.call(Method::GET, "/releases").await?;
+    let releases: List<ReleaseSummary> = client.list("/releases").await?;
     let rows = releases.items.iter().map(|release| {
         let message = release.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
         vec![
@@ -134,7 +158,7 @@ fn schedule(status: &ScheduleStatus) -> String {
     format!("{}: {result}", status.schedule)
 }
 
-fn run(run: &Run) -> String {
+fn run(run: &RunSummary) -> String {
     let started = run.started_at.map(|time| format!(", started {}", time_and_age(time))).unwrap_or_default();
     let cause = run.message.as_deref().and_then(|message| message.lines().next());
     let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
@@ -188,7 +212,8 @@ mod tests {
             ],
             "restore": {"phase": "Switching", "volume": "pv-2", "node": "n"},
         });
-        let text = describe(&serde_json::from_value(json!({"status": status})).unwrap());
+        let app = serde_json::from_value(json!({"status": status})).unwrap();
+        let text = describe(&app, &Traffic::default());
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         for expected in [
             "Type: Service",

@@ -1,4 +1,4 @@
-//! Waits for a release or a run. Both continue whether or not the client waits, so a failed wait can be repeated.
+//! Waits for a release. It continues whether or not the client waits, so a failed wait can be repeated.
 
 use std::time::Duration;
 

@@ -1,17 +1,18 @@
 //! Sends the requests of `coracle deploy`.
 
 use anyhow::{Context as _, Result};
-use coracle_apps_api::{Application, reason};
-use coracle_apps_types::AppSpec;
+use coracle_apps_api::{AppId, Application, reason};
+use coracle_apps_types::{AppSpec, names};
 use coracle_hint::WithHint as _;
 use coracle_http_client::full;
 use http::Method;
 
-use super::plan::Plan;
+use super::plan::{Plan, Preview};
 use crate::cli::AppOutput;
-use crate::commands::app::client::{AppClient, decode};
+use crate::commands::app::client::{AppClient, decode, escape};
 use crate::commands::app::{change, rollout};
 use crate::commands::connection::{Connection, status_of};
+use crate::commands::output;
 use crate::terminal;
 
 /// Deploys releases of one application.
@@ -27,7 +28,9 @@ impl Deployer {
         let base =
             if deployer.plan.replaces { AppSpec::default() } else { deployer.current_options().await? };
         // Settings that contradict each other are reported before a long build.
-        deployer.plan.settings.apply(&base)?;
+        if deployer.plan.preview.is_none() {
+            deployer.plan.settings.apply(&base)?;
+        }
         if let Some(dir) = &base.template.migrations {
             deployer.plan.keep_migrations(dir);
         }
@@ -45,6 +48,9 @@ impl Deployer {
     }
 
     async fn deploy(&self, body: Vec<u8>) -> Result<()> {
+        if let Some(preview) = &self.plan.preview {
+            return self.deploy_preview(preview, body).await.context("failed to deploy the preview");
+        }
         let context = || format!("failed to deploy {}", self.client.id.name());
         let can_surprise = self.plan.replaces || self.plan.project_file.is_some();
         let before = if can_surprise { self.current_options().await? } else { AppSpec::default() };
@@ -53,6 +59,28 @@ impl Deployer {
         rollout::finish(&self.client, &accepted, self.plan.timeout, AppOutput::Text)
             .await
             .with_context(context)
+    }
+
+    async fn deploy_preview(&self, preview: &Preview, body: Vec<u8>) -> Result<()> {
+        let original = &self.client.id;
+        let id = AppId::new(original.namespace(), &names::preview(original.name(), &preview.suffix))?;
+        let mut query = change::query(&self.plan.settings.change, self.plan.source.image())?;
+        query += &format!("&copySecrets={}", preview.copies_secrets);
+        query.extend(preview.expires_in.as_deref().map(|time| format!("&expiresIn={}", escape(time))));
+
+        let spinner = terminal::spinner(format!("Deploying {}", id.name()));
+        let response =
+            self.client.send(Method::PUT, &format!("/previews/{}{query}", preview.suffix), full(body)).await;
+        let accepted: Application = decode(response.map_err(|error| self.explain(error))?).await?;
+        drop(spinner);
+        terminal::note(format_args!(
+            "{} expires at {}",
+            id.name(),
+            output::time(accepted.options.expires_at)
+        ));
+
+        let client = AppClient { connection: self.client.connection.clone(), id };
+        rollout::finish(&client, &accepted, self.plan.timeout, AppOutput::Text).await
     }
 
     /// The options that a change builds on; empty for a new application.

@@ -4,7 +4,7 @@
 
 mod deployer;
 mod plan;
-mod source;
+pub(super) mod source;
 
 use std::io::Write as _;
 

@@ -22,8 +22,16 @@ pub(super) struct Plan {
     pub(super) timeout: Duration,
     /// The path of the `coracle.toml` that applies.
     pub(super) project_file: Option<PathBuf>,
+    /// The preview to deploy to, instead of the application itself.
+    pub(super) preview: Option<Preview>,
     name: String,
     namespace: Option<String>,
+}
+
+pub(super) struct Preview {
+    pub(super) suffix: String,
+    pub(super) expires_in: Option<String>,
+    pub(super) copies_secrets: bool,
 }
 
 impl Plan {
@@ -32,7 +40,10 @@ impl Plan {
         let (source, file) = locate(arguments)?;
         let flags = &arguments.settings;
         let file = file.as_ref();
-        let from_file = file.map(|file| file.settings.clone()).unwrap_or_default();
+        let mut from_file = file.map(|file| file.settings.clone()).unwrap_or_default();
+        if arguments.preview.is_some() {
+            from_file.set.retain(|(setting, _)| setting.is_in_preview(arguments.copy_secrets));
+        }
         let mut settings = UserChange::merge(from_file, flags.change(), &flags.unset)?;
         if flags.replace {
             settings.change.unset.clear();
@@ -69,6 +80,11 @@ impl Plan {
             namespace: arguments.namespace.clone().or_else(|| file?.namespace.clone()),
             project_file: file.map(|file| file.dir.join(FILE_NAME)),
             replaces: flags.replace,
+            preview: arguments.preview.clone().map(|suffix| Preview {
+                suffix,
+                expires_in: arguments.expires_in.clone(),
+                copies_secrets: arguments.copy_secrets,
+            }),
             timeout: arguments.wait.timeout,
             source,
             selection,

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_api::names::LABEL_BYTES_MAX;
-pub(super) use coracle_build::files::Selection;
+pub(in crate::commands) use coracle_build::files::Selection;
 use coracle_build::project::{self, Project};
 use coracle_build::sources::Sources;
 use coracle_build::{files, spin};
@@ -18,7 +18,7 @@ use coracle_images::{AppImage, Bundle, Digest};
 use crate::terminal;
 
 /// What to deploy.
-pub(super) enum Source {
+pub(in crate::commands) enum Source {
     /// The reference of an image in a registry.
     Image(String),
     /// A module, or an archive for the applications API.
@@ -32,7 +32,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    pub(super) fn classify(argument: &str) -> Result<Self> {
+    pub(in crate::commands) fn classify(argument: &str) -> Result<Self> {
         let path = Path::new(argument);
         match path.metadata() {
             Ok(found) if found.is_dir() => Self::of_directory(path),
@@ -59,7 +59,7 @@ impl Source {
     }
 
     /// The directory of a project, site or Spin application.
-    pub(super) fn dir(&self) -> Option<&Path> {
+    pub(in crate::commands) fn dir(&self) -> Option<&Path> {
         match self {
             Self::Image(_) | Self::File(_) => None,
             Self::Project(project) => Some(project.dir()),
@@ -69,7 +69,7 @@ impl Source {
     }
 
     /// The `image` parameter of the request.
-    pub(super) fn image(&self) -> Option<&str> {
+    pub(in crate::commands) fn image(&self) -> Option<&str> {
         if let Self::Image(image) = self { Some(image) } else { None }
     }
 
@@ -84,7 +84,7 @@ impl Source {
     }
 
     /// Builds the application if necessary, and returns the request body, which is empty for an image.
-    pub(super) async fn body(&self, selection: &Selection) -> Result<Vec<u8>> {
+    pub(in crate::commands) async fn body(&self, selection: &Selection) -> Result<Vec<u8>> {
         let bundle = match self {
             Self::Image(_) => return Ok(Vec::new()),
             Self::File(path) => {
@@ -181,7 +181,9 @@ fn to_name(source: &str) -> String {
     let letter = |character: char| {
         if character.is_ascii_alphanumeric() { character.to_ascii_lowercase() } else { '-' }
     };
-    stem.chars().map(letter).take(LABEL_BYTES_MAX).collect::<String>().trim_matches('-').to_owned()
+    let name: String = stem.chars().map(letter).take(LABEL_BYTES_MAX).collect();
+    // Consecutive dashes are reserved for previews.
+    name.split('-').filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
 }
 
 #[cfg(test)]

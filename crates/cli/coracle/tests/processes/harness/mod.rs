@@ -14,6 +14,7 @@ mod machines;
 mod network;
 mod process;
 mod procfs;
+mod rest;
 mod shell;
 mod testbed;
 mod traffic;

@@ -1,0 +1,107 @@
+//! Access tokens and previews.
+
+use serde_json::json;
+
+use crate::harness::{Cluster, expect_exit};
+use crate::runs::CLI;
+
+const JSON: &str = "-H 'Content-Type: application/json'";
+
+#[tokio::test]
+async fn tokens_have_only_their_role() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
+    cluster.run("kubectl create secret generic billing --from-literal KEY=private");
+    cluster.run("coracle deploy cli.wasm --name other --type job");
+
+    // A token for one application can create that application, and no other.
+    let shop = cluster.rest("shop --role deploy --app shop");
+    shop.expect(201, "PUT apps/shop?type=job&wait=true", "-T cli.wasm");
+    shop.expect(403, "PUT apps/third?type=job", "-T cli.wasm");
+    shop.expect(403, "GET apps/other", "");
+
+    let job = json!({"metadata": {"name": "j"}, "spec": {"template": {"spec": {
+        "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
+    let pod = json!({"metadata": {"name": "p"}, "spec": job["spec"]["template"]["spec"]});
+    let data = |body: serde_json::Value| format!("{JSON} -d '{body}'");
+    // Each request, and the number of the first role that may send it.
+    let requests = [
+        (0, "GET apps/shop", String::new()),
+        (0, "GET apps/shop/logs", String::new()),
+        (1, "POST apps/shop/runs", String::new()),
+        (2, "PATCH apps/shop?env=A=1&dryRun=All", String::new()),
+        (2, "GET apps/shop/keyvalue", String::new()),
+        (4, "PATCH apps/shop?secret=billing&dryRun=All", String::new()),
+        (4, "GET /api/v1/namespaces/default/secrets/billing", String::new()),
+        (4, "POST /api/v1/namespaces/default/pods?dryRun=All", data(pod)),
+        (4, "POST /apis/batch/v1/namespaces/default/jobs?dryRun=All", data(job)),
+        (4, "POST /api/v1/namespaces/default/serviceaccounts/default/token", data(json!({}))),
+        (4, "POST tokens", data(json!({"name": "child", "role": "deploy"}))),
+        (5, "GET /coracle/v1/namespaces/kube-system/apps", String::new()),
+    ];
+    let roles = ["view --app shop", "run", "deploy", "admin --app shop", "admin"];
+    for (number, role) in roles.into_iter().enumerate() {
+        let api = cluster.rest(&format!("token-{number} --role {role}"));
+        for (least, request, flags) in &requests {
+            let (code, body) = api.send(request, flags);
+            let is_expected = if number >= *least { code < 300 } else { code == 403 };
+            assert!(is_expected, "{role}: {request}: {code} {body}");
+        }
+    }
+    shop.expect(403, "DELETE apps/shop", "");
+
+    let listed = cluster.run("coracle token list");
+    assert!(listed.contains("application shop") && !listed.contains(&shop.token), "{listed}");
+    let error =
+        expect_exit(1, &mut cluster.script("coracle token create long --role view --expires-in 3650d")).1;
+    assert!(error.contains("10m to 365d"), "{error}");
+
+    // A new token with the same name inherits nothing, and does not revive the old one.
+    cluster.run("coracle token revoke shop; coracle token revoke token-4");
+    shop.expect(401, "GET apps/shop", "");
+    cluster.rest("token-4 --role view --app shop").expect(403, "GET apps/other", "");
+    cluster.rest("shop --role view").expect(200, "GET apps/shop", "");
+    shop.expect(401, "GET apps/shop", "");
+}
+
+#[tokio::test]
+async fn previews_are_isolated_copies() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
+    cluster.run("kubectl create secret generic billing --from-literal BILLING=private");
+    cluster.run(
+        "coracle deploy cli.wasm --name shop --type job --secret billing --volume 1Mi -e MODE=live -- env",
+    );
+    cluster.write(".env", "# Production\nexport PASSWORD='p$w d'\n");
+    cluster.run("coracle app secret import -a shop .env; coracle app kv set -a shop key value");
+    cluster.run("coracle run -a shop -- write:/data/file=real");
+
+    let api = cluster.rest("ci --role deploy --app shop");
+    let run = |query: &str| api.expect(201, &format!("POST apps/shop--pr/runs?wait=true&{query}"), "");
+    let variables = || run("")["stdout"].as_str().unwrap().to_owned();
+    api.expect(201, "PUT apps/shop/previews/pr?wait=true&env=PR=1", "");
+    let printed = variables();
+    assert!(printed.contains("MODE=live") && printed.contains("PR=1"), "{printed}");
+    assert!(!printed.contains("PASSWORD") && !printed.contains("BILLING"), "{printed}");
+    assert_eq!(run("arg=cat:/data/file")["exitCode"], 1);
+    api.expect(404, "GET apps/shop--pr/keyvalue/default/key", "");
+
+    api.expect(200, "PUT apps/shop/previews/pr?wait=true&copySecrets=true", "-T cli.wasm");
+    let printed = variables();
+    assert!(printed.contains("PASSWORD=p$w d") && printed.contains("BILLING=private"), "{printed}");
+
+    // Admission applies as to any App, and only previews have such names.
+    api.expect(403, "PUT apps/shop/previews/bad?serviceAccount=default", "");
+    api.expect(404, "GET apps/shop--bad", "");
+    api.expect(422, "PUT apps/shop--forever?type=job", "-T cli.wasm");
+    api.expect(403, "PUT apps/other/previews/pr", "");
+
+    api.expect(200, "PUT apps/shop--pr/keyvalue/default/key", "-d preview");
+    assert!(cluster.run("coracle app previews shop").contains("shop--pr"));
+    api.send("PUT apps/shop/previews/pr?expiresIn=1s", "");
+    cluster.until("echo \"<$(kubectl get apps,pvc -o name | grep shop--pr)>\"", "<>").await;
+    cluster.run("coracle deploy cli.wasm --name shop --preview pr");
+    api.expect(404, "GET apps/shop--pr/keyvalue/default/key", "");
+    api.expect(200, "DELETE apps/shop--pr", "");
+    assert_eq!(cluster.run("coracle app kv get -a shop key"), "value");
+}

@@ -1,0 +1,46 @@
+//! Calls the applications API with curl and an access token, as its users do.
+
+use serde_json::Value;
+
+use super::{Cluster, url_of};
+
+/// A client with a token.
+pub(crate) struct Rest<'a> {
+    cluster: &'a Cluster,
+    pub(crate) token: String,
+}
+
+impl Cluster {
+    /// Creates a token with these arguments of `coracle token create`.
+    pub(crate) fn rest(&self, arguments: &str) -> Rest<'_> {
+        Rest { cluster: self, token: self.run(&format!("coracle token create {arguments}")) }
+    }
+}
+
+impl Rest<'_> {
+    /// A curl command for `request`, which is a method and a path. A relative path is in the namespace `default`.
+    pub(crate) fn curl(&self, request: &str, flags: &str) -> String {
+        let (method, path) = request.split_once(' ').unwrap();
+        let prefix = if path.starts_with('/') { "" } else { "/coracle/v1/namespaces/default/" };
+        format!(
+            "curl -sS -g --cacert {}/pki/ca.crt -H 'Authorization: Bearer {}' -X {method} {flags} '{}{prefix}{path}'",
+            self.cluster.data.display(),
+            self.token,
+            url_of(&self.cluster.data),
+        )
+    }
+
+    /// Returns the status code and the body. A body that is not JSON becomes a string.
+    pub(crate) fn send(&self, request: &str, flags: &str) -> (u16, Value) {
+        let printed = self.cluster.run(&self.curl(request, &format!("{flags} -w '%{{http_code}}'")));
+        let (body, code) = printed.split_at(printed.len() - 3);
+        (code.parse().unwrap(), serde_json::from_str(body).unwrap_or_else(|_| body.into()))
+    }
+
+    #[track_caller]
+    pub(crate) fn expect(&self, expected: u16, request: &str, flags: &str) -> Value {
+        let (code, body) = self.send(request, flags);
+        assert_eq!(code, expected, "{request} {flags}: {body:#}");
+        body
+    }
+}
