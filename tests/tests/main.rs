@@ -2,6 +2,7 @@
 
 mod aggregation;
 mod apiserver_metrics;
+mod app_traffic;
 mod apps;
 mod attacks;
 mod autonomy;

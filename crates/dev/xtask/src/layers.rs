@@ -26,6 +26,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
             "images",
             "local-path",
             "store",
+            "traffic",
             "wasi",
         ],
     ),
@@ -58,7 +59,7 @@ const FORBIDDEN: [(&[&str], &[&str]); 6] = [
 const PREFIX: &str = "coracle-";
 
 /// Crates that do no I/O. They depend only on each other, and on none of the `IMPURE` libraries.
-pub const PURE_CRATES: [&str; 13] = [
+pub const PURE_CRATES: [&str; 14] = [
     "api",
     "api-semantics",
     "apps-types",
@@ -72,6 +73,7 @@ pub const PURE_CRATES: [&str; 13] = [
     "objects",
     "routing",
     "spin",
+    "traffic",
 ];
 const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", "redb", "tonic"];
 

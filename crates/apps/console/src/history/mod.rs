@@ -1,7 +1,8 @@
 //! The last hour of metrics for nodes, pods, namespaces and routes, and the endpoint that streams them.
 //!
 //! Each server keeps its own history in memory. Sampling starts with the first stream. An hour after the last
-//! one it stops and drops the data, so that devices on slow links are not polled forever.
+//! one it stops and drops the data, so that devices on slow links are not polled forever. Gateways retain an
+//! hour of requests, so the history of routes begins before sampling does.
 
 mod prometheus;
 mod ring;
@@ -122,7 +123,9 @@ impl History {
         loop {
             let started_at = Instant::now();
             match sampler.sample(&*api).await {
-                Ok(sample) => ring.send_modify(|ring| ring.push(sample)),
+                Ok(samples) => {
+                    ring.send_modify(|ring| samples.into_iter().for_each(|sample| ring.push(sample)));
+                }
                 Err(status) => tracing::debug!(why = status.message, "failed to collect metrics sample"),
             }
             let period = ring.borrow().sampling_interval().max(sampler.interval_min());
@@ -141,10 +144,11 @@ impl History {
 
 /// Streams the samples after `since` lazily, so that a slow client holds no copy of the ring.
 fn stream_samples(ring: watch::Receiver<Ring>, view: View, since: i64) -> BoxStream<'static, String> {
-    let next = |(mut ring, mut view, since, is_synced): (watch::Receiver<Ring>, View, i64, bool)| async move {
+    let next = |(mut ring, mut view, mut since, is_synced): (watch::Receiver<Ring>, View, i64, bool)| async move {
         loop {
             let sample = ring.borrow_and_update().first_after(since);
             match sample {
+                Some(sample) if !view.includes(&sample) => since = sample.time,
                 Some(sample) => {
                     return Some((view.encode_sample(&sample), (ring, view, sample.time, is_synced)));
                 }

@@ -6,16 +6,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use coracle_api::status::Status;
+use coracle_traffic::QUANTILES;
 use http::{Request, header};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 
-use super::routes::{BUCKETS, QUANTILES};
 use super::series::{Sample, Series, SeriesKind};
 use super::view::View;
 use crate::outbound::Outbound;
 use crate::wire::now_s;
 
+/// The gateway's histogram.
+const BUCKETS: &str = "nginx_ingress_controller_request_duration_seconds_bucket";
 /// Number of samples per range.
 const SAMPLES: i64 = 240;
 /// Maximum range in seconds; longer ones get 400.

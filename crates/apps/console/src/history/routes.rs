@@ -1,113 +1,167 @@
-//! Request rate, error rate and latency per route, from each node's gateway histograms.
+//! Request rate, error rate and latency per route, from the history that each node's gateway retains.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
-use super::series::Series;
+use coracle_traffic::{Counts, MINUTE_S, MINUTES, Report, minute_of, window_start};
 
-/// The gateway's histogram.
-pub(super) const BUCKETS: &str = "nginx_ingress_controller_request_duration_seconds_bucket";
-/// The percentiles of a point.
-pub(super) const QUANTILES: [f64; 3] = [0.5, 0.95, 0.99];
+use super::series::{Sample, Series};
 
-/// One route's request counts: either totals or per-second rates.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Histogram {
-    /// Cumulative counts, keyed by the `f64` bits of the upper bound in seconds, which sort correctly for
-    /// positive numbers.
-    buckets: BTreeMap<u64, f64>,
-    errors: f64,
+/// Maximum number of routes per node; the rest are dropped.
+const ROUTES_PER_NODE_MAX: usize = 20_000;
+
+/// How much of a node's history the samples so far include.
+pub(super) struct Cursor {
+    /// The time of the last report, on the node's clock.
+    time: i64,
+    /// The counts of the minute that was in progress then.
+    counted: HashMap<Series, Counts>,
 }
 
-/// Parses the route histograms from a node's `/metrics`.
-pub(super) fn parse(text: &str) -> HashMap<Series, Histogram> {
-    let mut routes = HashMap::<Series, Histogram>::new();
-    for line in text.lines() {
-        let rest = line.strip_prefix(BUCKETS).and_then(|rest| rest.strip_prefix('{')?.rsplit_once("} "));
-        let Some((labels, count)) = rest else { continue };
-        // Label values are object names or numbers, so they contain no commas or quotes.
-        let labels: Vec<_> = labels.split(',').filter_map(|label| label.split_once('=')).collect();
-        let label = |name: &str| {
-            labels.iter().find(|(key, _)| *key == name).map_or("", |(_, value)| value.trim_matches('"'))
-        };
-        let (Ok(bound), Ok(count)) = (label("le").parse::<f64>(), count.parse::<f64>()) else { continue };
-        if label("ingress").is_empty() {
-            continue;
-        }
-        let route = routes.entry(Series::route(label)).or_default();
-        *route.buckets.entry(bound.to_bits()).or_default() += count;
-        if bound.is_infinite() && label("status").starts_with('5') {
-            route.errors += count;
-        }
-    }
-    routes
+/// The requests to each route in one sample, summed over all nodes.
+#[derive(Default)]
+pub(super) struct Routes {
+    /// The requests since the previous sample, and the rates of all requests and of errors.
+    current: HashMap<Series, (Counts, [f64; 2])>,
+    /// The minutes before the first sample, by their start.
+    earlier: HashMap<Series, BTreeMap<i64, Counts>>,
 }
 
-impl Histogram {
-    /// Adds the rate between two scrapes `seconds` apart. A decrease is treated as a counter reset.
-    pub(super) fn add_rate(&mut self, before: Option<&Self>, now: &Self, seconds: f64) {
-        let before = before.filter(|before| before.total() <= now.total());
-        for (bound, count) in &now.buckets {
-            let earlier = before.and_then(|before| before.buckets.get(bound)).unwrap_or(&0.0);
-            *self.buckets.entry(*bound).or_default() += (count - earlier).max(0.0) / seconds;
-        }
-        self.errors += (now.errors - before.map_or(0.0, |before| before.errors)).max(0.0) / seconds;
-    }
+impl Routes {
+    /// Adds the requests of a node that `cursor` does not include, and returns the next cursor. Without a cursor, the
+    /// current minute is added, and the complete minutes become earlier samples.
+    pub(super) fn add(&mut self, report: &Report, cursor: Option<Cursor>, now: i64) -> Cursor {
+        let current_minute = minute_of(report.time);
+        let is_first = cursor.is_none();
+        let mut cursor = cursor.unwrap_or_else(|| Cursor { time: current_minute, counted: HashMap::new() });
+        let mut next = Cursor { time: report.time, counted: HashMap::new() };
+        let retained = window_start(now, MINUTES)..minute_of(now);
 
-    /// Returns requests, errors, p50, p95 and p99.
-    pub(super) fn rates_and_percentiles(&self) -> [f64; 5] {
-        let [p50, p95, p99] = QUANTILES.map(|quantile| self.quantile(quantile));
-        [self.total(), self.errors, p50, p95, p99]
-    }
-
-    fn total(&self) -> f64 {
-        self.buckets.last_key_value().map_or(0.0, |(_, count)| *count)
-    }
-
-    /// As Prometheus' `histogram_quantile`: linear within a bucket, and never beyond the last bound.
-    fn quantile(&self, quantile: f64) -> f64 {
-        let rank = quantile * self.total();
-        let mut lower = 0.0;
-        let mut below = 0.0;
-        for (upper, count) in self.buckets.iter().map(|(bound, count)| (f64::from_bits(*bound), *count)) {
-            if count >= rank && count > 0.0 {
-                let share = (rank - below) / (count - below);
-                return if upper.is_finite() { lower + (upper - lower) * share } else { lower };
+        let mut added = HashMap::<Series, Counts>::new();
+        for route in report.routes.iter().take(ROUTES_PER_NODE_MAX) {
+            let series = Series::of_route(&route.route);
+            let counts = added.entry(series.clone()).or_default();
+            for minute in &route.minutes {
+                let start = minute_of(minute.start.saturating_add(report.clock_offset(now)));
+                if minute.start >= minute_of(cursor.time) {
+                    counts.merge(&minute.counts);
+                } else if is_first && retained.contains(&start) {
+                    let earlier = self.earlier.entry(series.clone()).or_default();
+                    earlier.entry(start).or_default().merge(&minute.counts);
+                }
+                if minute.start == current_minute {
+                    next.counted.entry(series.clone()).or_default().merge(&minute.counts);
+                }
             }
-            lower = upper;
-            below = count;
         }
-        f64::NAN
+
+        let seconds = report.time.saturating_sub(cursor.time).max(1) as f64;
+        for (series, mut counts) in added {
+            counts.subtract(&cursor.counted.remove(&series).unwrap_or_default());
+            let (sum, [requests, errors]) = self.current.entry(series).or_default();
+            sum.merge(&counts);
+            *requests += f64::from(counts.requests()) / seconds;
+            *errors += f64::from(counts.server_errors) / seconds;
+        }
+        next
     }
+
+    /// Adds a point for each route to `sample`.
+    pub(super) fn add_points(&self, sample: &mut Sample) {
+        for (series, (counts, rates)) in &self.current {
+            sample.add(series.clone(), &values(counts, *rates));
+        }
+    }
+
+    /// A sample for each complete minute since the oldest request, oldest first.
+    pub(super) fn earlier_samples(self, now: i64) -> Vec<Sample> {
+        let first = self.earlier.values().filter_map(|minutes| minutes.keys().next().copied()).min();
+        let starts = (first.unwrap_or(now)..minute_of(now)).step_by(MINUTE_S as usize);
+        let mut samples: BTreeMap<i64, Sample> = starts
+            .map(|start| (start, Sample { has_only_routes: true, ..Sample::at(start + MINUTE_S - 1) }))
+            .collect();
+
+        for (series, minutes) in self.earlier {
+            let series = Arc::new(series);
+            for (start, counts) in minutes {
+                let Some(sample) = samples.get_mut(&start) else { continue };
+                let rates = [counts.requests(), counts.server_errors];
+                let rates = rates.map(|count| f64::from(count) / MINUTE_S as f64);
+                sample.add(Arc::clone(&series), &values(&counts, rates));
+            }
+        }
+        samples.into_values().collect()
+    }
+}
+
+/// Returns requests, errors, p50, p95 and p99.
+fn values(counts: &Counts, [requests, errors]: [f64; 2]) -> [f64; 5] {
+    let [p50, p95, p99] = counts.percentiles().unwrap_or([f64::NAN; 3]);
+    [requests, errors, p50, p95, p99]
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use coracle_traffic::{History, Request, Route, Selection};
+
     use super::*;
 
-    /// Builds a route histogram with the given numbers of fast requests, slow requests and slow errors.
-    fn counted(fast: u32, slow: u32, errors: u32) -> Histogram {
-        let rows =
-            [(200, "1", fast), (200, "2", fast + slow), (200, "+Inf", fast + slow), (503, "+Inf", errors)];
-        let text = rows.map(|(status, le, count)| {
-            format!("{BUCKETS}{{ingress=\"web\",status=\"{status}\",le=\"{le}\"}} {count}\n{BUCKETS}{{le=\"1\"}} 9")
-        });
-        let routes = parse(&text.join("\n"));
-        assert_eq!(routes.len(), 1, "requests that match no route are ignored");
-        routes.into_values().next().unwrap()
+    const START: i64 = 6_000_000;
+
+    fn serve(history: &History, requests: usize, status: u16, time: i64) {
+        let request = Request {
+            route: Route { kind: "Ingress", namespace: "n", name: "web", uid: "1", service: "web" },
+            method: "GET",
+            path: b"/",
+            status,
+            duration: Duration::from_millis(1),
+            error: None,
+            is_interrupted: false,
+        };
+        for _ in 0..requests {
+            history.record(&request, time);
+        }
+    }
+
+    fn current_rates(routes: &Routes) -> Vec<f32> {
+        let mut sample = Sample::default();
+        routes.add_points(&mut sample);
+        sample.values[..2].to_vec()
     }
 
     #[test]
-    fn sums_nodes_and_handles_counter_resets() {
-        let mut rate = Histogram::default();
-        rate.add_rate(Some(&counted(100, 0, 7)), &counted(100, 0, 7), 2.0);
-        assert!(rate.rates_and_percentiles()[0] == 0.0 && rate.rates_and_percentiles()[2].is_nan());
-        rate.add_rate(Some(&counted(10, 0, 0)), &counted(90, 0, 0), 2.0);
-        rate.add_rate(Some(&counted(5000, 0, 50)), &counted(0, 58, 2), 1.0);
-        let close = rate
-            .rates_and_percentiles()
-            .iter()
-            .zip([100.0, 2.0, 1.172, 1.948, 2.0])
-            .all(|(a, b)| (a - b).abs() < 0.001);
-        assert!(close, "{:?}", rate.rates_and_percentiles());
+    fn first_sample_is_preceded_by_the_minutes_of_all_nodes() {
+        let history = History::new(START);
+        serve(&history, 30, 503, START);
+        serve(&history, 10, 200, START + 125);
+        let now = START + 130;
+
+        let mut routes = Routes::default();
+        for _node in 0..2 {
+            routes.add(&history.report(&Selection::default(), now), None, now);
+        }
+        assert_eq!(current_rates(&routes), [2.0, 0.0]);
+
+        let samples = routes.earlier_samples(now);
+        assert_eq!(Vec::from_iter(samples.iter().map(|sample| sample.time - START)), [59, 119]);
+        assert_eq!(samples[0].values[..2], [1.0, 1.0]);
+        assert!(samples[1].series.is_empty());
+    }
+
+    #[test]
+    fn counts_each_request_once_across_minutes() {
+        let history = History::new(START);
+        serve(&history, 100, 200, START + 57);
+        let report = history.report(&Selection::default(), START + 57);
+        let cursor = Routes::default().add(&report, None, START + 57);
+
+        serve(&history, 5, 200, START + 58);
+        serve(&history, 10, 500, START + 61);
+        let mut routes = Routes::default();
+        routes.add(&history.report(&Selection::default(), START + 62), Some(cursor), START + 62);
+        assert_eq!(current_rates(&routes), [3.0, 2.0]);
+        assert!(routes.earlier_samples(START + 62).is_empty());
     }
 }

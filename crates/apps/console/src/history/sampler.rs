@@ -1,15 +1,15 @@
-//! Takes one sample by scraping each node's Summary API and gateway metrics.
+//! Takes one sample by scraping each node's Summary API and traffic history.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use coracle_api::status::Status;
+use coracle_traffic::{MINUTE_S, MINUTES, Report};
 use futures::stream::{self, StreamExt as _};
 use serde::Deserialize;
-use tokio::time::Instant;
 
 use super::ring::PERIOD_MAX;
-use super::routes::{self, Histogram};
+use super::routes::{Cursor, Routes};
 use super::series::{Sample, Series, SeriesKind};
 use crate::api::{self, ApiServer};
 use crate::wire::{self, now_s};
@@ -20,15 +20,17 @@ const SCRAPES_MAX: usize = 32;
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sampling interval per node, which keeps the scrape load independent of cluster size.
 const PERIOD_PER_NODE: Duration = Duration::from_millis(500);
-/// Maximum number of pods, and of routes, per node; the rest are dropped.
-const SERIES_PER_NODE_MAX: usize = 20_000;
+/// Maximum number of pods per node; the rest are dropped.
+const PODS_PER_NODE_MAX: usize = 20_000;
 
 /// State kept between samples.
 #[derive(Default)]
 pub(super) struct Sampler {
     nodes: u32,
-    /// Each node's previous gateway counters and their scrape time.
-    counters: HashMap<String, (Instant, HashMap<Series, Histogram>)>,
+    /// The time of the previous sample, in Unix seconds.
+    sampled_at: Option<i64>,
+    /// How much of each node's traffic history has been sampled.
+    cursors: HashMap<String, Cursor>,
 }
 
 #[derive(Deserialize)]
@@ -83,20 +85,22 @@ impl Sampler {
         (PERIOD_PER_NODE * self.nodes).min(PERIOD_MAX)
     }
 
-    pub(super) async fn sample(&mut self, api: &dyn ApiServer) -> Result<Sample, Status> {
+    /// Takes a sample. The first one is preceded by samples of the routes' earlier traffic.
+    pub(super) async fn sample(&mut self, api: &dyn ApiServer) -> Result<Vec<Sample>, Status> {
         let nodes = api::list_metadata(api, "/api/v1/nodes?resourceVersion=0").await?;
         let nodes: NodeList = serde_json::from_slice(&nodes).map_err(Status::internal)?;
         self.nodes = u32::try_from(nodes.items.len()).unwrap_or(u32::MAX);
         let mut sample = Sample::default();
         let mut namespaces = HashMap::<String, [f64; 2]>::new();
-        let mut rates = HashMap::<Series, Histogram>::new();
-        let mut before = std::mem::take(&mut self.counters);
-        let scrapes = stream::iter(nodes.items).map(|node| scrape_node(api, node.metadata.name));
+        let mut routes = Routes::default();
+        let mut cursors = std::mem::take(&mut self.cursors);
+        let minutes = self.minutes_to_read();
+        let scrapes = stream::iter(nodes.items).map(|node| scrape_node(api, node.metadata.name, minutes));
         let mut results = scrapes.buffer_unordered(SCRAPES_MAX);
         while let Some(result) = results.next().await {
-            let Some((node, summary, counters)) = result else { continue };
+            let Some((node, summary, traffic)) = result else { continue };
             sample.add(Series::new(SeriesKind::Node, "", &node), &summary.node.values());
-            for pod in summary.pods.into_iter().take(SERIES_PER_NODE_MAX) {
+            for pod in summary.pods.into_iter().take(PODS_PER_NODE_MAX) {
                 let values = pod.values();
                 let Reference { namespace, name } = pod.pod_ref;
                 if wire::valid_name(&namespace).and(wire::valid_name(&name)).is_ok() {
@@ -105,39 +109,48 @@ impl Sampler {
                     *sum = [sum[0] + values[0], sum[1] + values[1]];
                 }
             }
-            if let Some((scraped_at, earlier)) = before.remove(&node) {
-                let seconds = scraped_at.elapsed().as_secs_f64();
-                for (route, now) in &counters {
-                    rates.entry(route.clone()).or_default().add_rate(earlier.get(route), now, seconds);
-                }
+            if let Some(report) = traffic {
+                let cursor = routes.add(&report, cursors.remove(&node), now_s());
+                self.cursors.insert(node, cursor);
             }
-            self.counters.insert(node, (Instant::now(), counters));
         }
         for (namespace, values) in namespaces {
             sample.add(Series::new(SeriesKind::Namespace, &namespace, &namespace), &values);
         }
-        for (route, rate) in rates {
-            sample.add(route, &rate.rates_and_percentiles());
-        }
+        routes.add_points(&mut sample);
         sample.time = now_s();
-        Ok(sample)
+
+        let is_first = self.sampled_at.replace(sample.time).is_none();
+        let mut samples = if is_first { routes.earlier_samples(sample.time) } else { Vec::new() };
+        samples.push(sample);
+        Ok(samples)
+    }
+
+    /// The number of minutes of traffic that cover the time since the previous sample.
+    fn minutes_to_read(&self) -> i64 {
+        let Some(sampled_at) = self.sampled_at else { return MINUTES.into() };
+        // Both the first and the last minute can be incomplete.
+        ((now_s() - sampled_at) / MINUTE_S + 2).clamp(2, MINUTES.into())
     }
 }
 
+/// Returns the node's name, its usage, and its traffic if it has a gateway.
 async fn scrape_node(
     api: &dyn ApiServer,
     node: String,
-) -> Option<(String, Summary, HashMap<Series, Histogram>)> {
+    minutes: i64,
+) -> Option<(String, Summary, Option<Report>)> {
     let get = async |path: &str| {
         api::get(api, api::console_user(), &format!("/api/v1/nodes/{node}/proxy/{path}")).await
     };
+    let traffic_path = format!("traffic?minutes={minutes}");
     let both = async {
-        Ok::<_, Status>((get("stats/summary?only_cpu_and_memory=true").await?, get("metrics").await?))
+        Ok::<_, Status>((get("stats/summary?only_cpu_and_memory=true").await?, get(&traffic_path).await.ok()))
     };
     let result = tokio::time::timeout(NODE_TIMEOUT, both).await.ok()?;
-    let (summary, metrics) = result
+    let (summary, traffic) = result
         .inspect_err(|status| tracing::debug!(node, why = status.message, "failed to scrape node metrics"))
         .ok()?;
-    let routes = routes::parse(&String::from_utf8_lossy(&metrics)).into_iter().take(SERIES_PER_NODE_MAX);
-    Some((node, serde_json::from_slice(&summary).ok()?, routes.collect()))
+    let traffic = traffic.and_then(|body| serde_json::from_slice(&body).ok());
+    Some((node, serde_json::from_slice(&summary).ok()?, traffic))
 }

@@ -3,6 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
+use coracle_traffic::Route;
 use serde::Serialize;
 
 /// The kind of object that a series measures.
@@ -50,6 +51,11 @@ impl Series {
         Self::from_labels(SeriesKind::Route, ["namespace", "ingress", "kind", "service"].map(label))
     }
 
+    /// Builds a route series from a gateway's history.
+    pub(super) fn of_route(route: &Route<String>) -> Self {
+        Self::from_labels(SeriesKind::Route, [&route.namespace, &route.name, &route.kind, &route.service])
+    }
+
     fn from_labels(kind: SeriesKind, labels: [&str; 4]) -> Self {
         let mut hasher = DefaultHasher::new();
         (kind, labels).hash(&mut hasher);
@@ -72,6 +78,8 @@ pub(super) struct Sample {
     pub(super) series: Vec<Arc<Series>>,
     /// The values of all series, concatenated; NaN if missing.
     pub(super) values: Vec<f32>,
+    /// Whether it predates sampling, so that only the gateways' histories have data for it.
+    pub(super) has_only_routes: bool,
 }
 
 impl Sample {

@@ -74,6 +74,11 @@ impl View {
         format!("{}\n", json!({"kinds": self.kinds}))
     }
 
+    /// Whether the sample has data for all kinds in this view. Clients show a missing point as zero.
+    pub(super) fn includes(&self, sample: &Sample) -> bool {
+        !sample.has_only_routes || self.kinds == [SeriesKind::Route]
+    }
+
     /// Encodes a sample as one line. Formatted by hand, since an hour has a quarter of a million points.
     pub(super) fn encode_sample(&mut self, sample: &Sample) -> String {
         let mut introduced = Vec::new();

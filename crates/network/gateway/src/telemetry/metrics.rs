@@ -10,13 +10,12 @@ use coracle_metrics::{
 };
 use coracle_objects::gateway::{CONTROLLER, NAMESPACE};
 use coracle_routing::gateway::table::{RuleSource, ServicePort};
+use coracle_traffic::LATENCY_BOUNDS;
 use parking_lot::Mutex;
 
 use super::RequestOutcome;
 
-/// Histogram bounds in seconds: the Prometheus defaults plus two smaller ones.
-const REQUEST_BUCKETS: [f64; 13] =
-    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+/// Histogram bounds in seconds.
 const COLD_START_BUCKETS: [f64; 12] = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
 
 metrics! {
@@ -30,7 +29,7 @@ metrics! {
         duration: Histogram(
             "nginx_ingress_controller_request_duration_seconds",
             ["controller_class", "controller_namespace", "controller_pod", "kind", "namespace", "ingress", "service", "status"],
-            &REQUEST_BUCKETS,
+            &LATENCY_BOUNDS,
         ),
         /// Request body size in bytes.
         request_size: Histogram(
@@ -174,7 +173,8 @@ mod tests {
     fn removes_the_series_of_deleted_objects() {
         let metrics = Metrics::new("node", &Registry::default());
         let [kept, deleted] = ["kept", "deleted"].map(|name| {
-            let source = RuleSource { kind: "Ingress", namespace: "n".into(), name: name.into() };
+            let source =
+                RuleSource { kind: "Ingress", namespace: "n".into(), name: name.into(), uid: name.into() };
             let outcome = RequestOutcome {
                 source: Some(&source),
                 service: name,

@@ -1,9 +1,10 @@
-//! Per-request telemetry: metrics always, and an access log line and a span if configured. None of them
-//! delays a request.
+//! Per-request telemetry: metrics and the traffic history always, and an access log line and a span if configured.
+//! None of them delays a request.
 
 mod access_log;
 mod metrics;
 mod spans;
+mod traffic;
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -14,12 +15,14 @@ use http::{HeaderValue, Method, Uri, Version};
 
 pub(crate) use self::access_log::AccessLog;
 pub(crate) use self::metrics::{ColdStart, GatewayMetrics, Metrics, RouteMetrics};
+pub(crate) use self::traffic::{RequestLine, Traffic};
 use crate::settings::Config;
 
-/// A gateway's metrics, access log and tracer.
+/// A gateway's metrics, traffic history, access log and tracer.
 #[derive(Debug)]
 pub(crate) struct Telemetry {
     pub(crate) metrics: Metrics,
+    pub(crate) traffic: Traffic,
     pub(crate) access_log: Option<AccessLog>,
     pub(crate) tracer: Option<Tracer>,
 }
@@ -57,6 +60,7 @@ impl Telemetry {
     pub(crate) fn new(config: &Config, access_log: Option<AccessLog>) -> Self {
         Self {
             metrics: Metrics::new(&config.node_name, &config.metrics),
+            traffic: Traffic::new(),
             access_log,
             tracer: config.telemetry.gateway(),
         }

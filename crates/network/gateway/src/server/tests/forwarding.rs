@@ -222,7 +222,7 @@ async fn requests_are_counted_logged_and_traced() {
     });
     let telemetry = coracle_telemetry::Service::new(config.unwrap(), "node", &Default::default());
     let settings = Settings { access_log: Some(log.clone()), ..Settings::default() };
-    let source = RuleSource { kind: "Ingress", namespace: "n".into(), name: "shop".into() };
+    let source = RuleSource { kind: "Ingress", namespace: "n".into(), name: "shop".into(), uid: "1".into() };
     let gateway = Gateway::start_traced(
         vec![route(Host::Any, PathMatch::default(), Rule { source, ..rule("web") })],
         settings,

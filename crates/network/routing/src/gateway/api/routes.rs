@@ -79,6 +79,7 @@ impl<'a> ResolvedRoute<'a> {
             kind: K::KIND,
             namespace: object.namespace().to_owned(),
             name: object.name().to_owned(),
+            uid: object.metadata.uid.clone().unwrap_or_default(),
         };
         let mut hosts: Vec<_> = object.spec.hostnames.iter().map(|name| hosts::parse(Some(name))).collect();
         if hosts.is_empty() {

@@ -455,7 +455,8 @@ impl<'a> Translator<'a> {
 
     fn source(&self) -> RuleSource {
         let name = object::name(&self.ingress.metadata).to_owned();
-        RuleSource { kind: "Ingress", namespace: self.namespace().to_owned(), name }
+        let uid = object::uid(&self.ingress.metadata).to_owned();
+        RuleSource { kind: "Ingress", namespace: self.namespace().to_owned(), name, uid }
     }
 
     fn report(&mut self, reason: &'static str, message: String) {

@@ -228,6 +228,8 @@ pub struct RuleSource {
     pub namespace: String,
     /// Its name.
     pub name: String,
+    /// Its UID, which separates its traffic history from that of a deleted object with the same name.
+    pub uid: String,
 }
 
 /// Timeouts. On expiry the gateway responds with 504 or aborts the response.
