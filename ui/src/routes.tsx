@@ -10,6 +10,7 @@ const ObjectPage = lazyComponent(() => import("./objects/ObjectPage"));
 const CreatePage = lazyComponent(() => import("./editor/CreatePage"));
 const LogsPage = lazyComponent(() => import("./logs/LogsPage"));
 const HealthPage = lazyComponent(() => import("./health/HealthPage"));
+const TokensPage = lazyComponent(() => import("./tokens/TokensPage"));
 const ApplicationPage = lazyComponent(() => import("./applications/ApplicationPage"));
 
 /** Renders the view for the current URL. */
@@ -23,6 +24,7 @@ export function Routes() {
       <Route path="/r/:id/:namespace/:name/:tab?">{(params) => <ObjectPage params={params} />}</Route>
       <Route path="/create" component={CreatePage} />
       <Route path="/logs" component={LogsPage} />
+      <Route path="/tokens" component={TokensPage} />
       <Route path="/health" component={HealthPage} />
       <Route>
         <Page title="Not found">

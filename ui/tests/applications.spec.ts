@@ -1,4 +1,4 @@
-/** Tests for module deployment, workers, jobs, traffic metrics, scale to zero and namespace-scoped users. */
+/** Tests for module deployment, workers, jobs, traffic metrics, scale to zero, access tokens and limited users. */
 import { readFileSync } from "node:fs";
 import { MISSING_IMPORT_MODULE } from "./faults";
 import { confirm, expect, expectAccessible, test } from "./fixtures";
@@ -49,6 +49,65 @@ test("a namespace-scoped user deploys by drag and drop, and new code retains the
   await expect(dialog).toHaveCount(0);
   await expect(page.getByRole("region", { name: "Module: hello" })).toContainText("in 3 pods");
   expect(await options()).toMatchObject({ ...retained, hosts: [host] });
+});
+
+test("an access token for one application shows its earlier traffic and imports secrets, until it is revoked", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+  expectedErrors,
+}) => {
+  // The token cannot list anything, and is finally revoked.
+  expectedErrors.push(/status of (403|401)/);
+  const flags = `-n ${namespace} --host ${namespace}.localhost`.split(" ");
+  const url = /http:\S+/.exec(await cluster.run("deploy", "coracle.local/samples/hello", ...flags))?.[0] ?? "";
+  for (const path of ["", "trap?key=hidden"]) await visit(url + path);
+
+  await open("/tokens");
+  await page.getByRole("button", { name: "Create a token" }).click();
+  await page.getByRole("textbox", { name: "Name" }).fill("ci");
+  await page.getByRole("combobox", { name: /^Role/ }).selectOption("deploy");
+  await page.getByRole("textbox", { name: "Application" }).fill("hello");
+  await page.getByRole("dialog").getByRole("button", { name: "Create" }).click();
+  const token = await page.getByRole("textbox", { name: "Token" }).inputValue();
+  await expect(page.getByRole("textbox", { name: "Login command" })).toHaveValue(/^coracle login https:/);
+  await expectAccessible(page);
+  await confirm(page, "Done");
+  await expect(page.getByRole("row", { name: /^ci/ })).toContainText(/deploy.*Application hello.*admin.*in 29d/);
+
+  const signIn = async (bearer: string) => {
+    await page.getByRole("button", { name: "Sign out" }).click();
+    await page.getByLabel(/token/i).fill(bearer);
+    await page.getByRole("button", { name: "Sign in", exact: true }).click();
+    await page.getByRole("navigation").getByRole("link", { name: "Applications" }).click();
+  };
+  await signIn(token);
+  await expect(page.getByRole("row", { name: /^hello/ })).toContainText(/Running.*1\/1.*localhost/);
+  await expect(page.getByRole("navigation").getByRole("link")).toHaveCount(1);
+  await page.getByRole("link", { name: "hello", exact: true }).click();
+  await expect(page.getByRole("region", { name: "Failed requests" })).toContainText("1 of 2 (50%)");
+  await expect(
+    page.getByRole("table", { name: "Failed requests" }).getByText("GET /trap", { exact: true }),
+  ).toBeVisible();
+  await expect(page.getByRole("figure", { name: "Requests", exact: true })).toBeVisible();
+  await expect(page.getByText("You do not have")).toHaveCount(0);
+
+  await page.getByRole("button", { name: "Edit secrets" }).click();
+  await page.getByRole("button", { name: "Import .env" }).click();
+  const chooser = page.waitForEvent("filechooser");
+  await page.getByRole("button", { name: "Choose a file" }).click();
+  const buffer = Buffer.from('# Keys\nFIRST=1\nexport SECOND="two words"\n');
+  await (await chooser).setFiles({ name: ".env", mimeType: "", buffer });
+  await confirm(page, "Update");
+  await expect(page.getByRole("region", { name: "Settings" })).toContainText("FIRST, SECOND");
+
+  await signIn(cluster.tokens.admin);
+  await page.evaluate((selected) => sessionStorage.setItem("coracle.namespace", selected), namespace);
+  await page.goto(`${cluster.origin}/ui/tokens`);
+  await page.getByRole("button", { name: "Revoke ci" }).click();
+  await confirm(page, "Revoke");
+  await expect(page.getByText(`No access tokens in ${namespace}`)).toBeVisible();
 });
 
 test("reports deployment errors before creating any objects", async ({

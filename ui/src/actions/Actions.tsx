@@ -45,6 +45,8 @@ interface Action {
   /** The RBAC verb required on the object or its subresource. */
   verb: string;
   subresource?: string;
+  /** The subresource of an App on which `verb` is required. */
+  appSubresource?: string;
 }
 
 const supportsRollout = ({ resource }: ObjectProps) =>
@@ -63,7 +65,8 @@ const ACTIONS: Action[] = [
     label: "Run now",
     icon: Play,
     dialog: RunAppDialog,
-    verb: "patch",
+    verb: "create",
+    appSubresource: "run",
     applies: (props) => isAppObject(props) && isJob(props) && !isStopped(props),
   },
   {
@@ -140,8 +143,10 @@ export function Actions({
   const [open, setOpen] = useState<Action>();
   const applicable = useMemo(() => ACTIONS.filter(({ applies }) => applies({ resource, object })), [resource, object]);
   const isApp = actsOnApp(props);
-  const isAllowed = ({ verb, subresource }: Action) =>
-    isApp ? can(verb, APPS, { namespace, name }) : can(verb, resource, { namespace, name, subresource });
+  const isAllowed = ({ verb, subresource, appSubresource }: Action) =>
+    isApp
+      ? can(verb, APPS, { namespace, name, subresource: appSubresource })
+      : can(verb, resource, { namespace, name, subresource });
   const allowed = useAsync(uid, () => Promise.all(ACTIONS.map(isAllowed))).value;
   const commands = useMemo(
     () =>

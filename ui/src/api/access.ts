@@ -45,6 +45,32 @@ export function useCan(verb: string, resource: Resource, scope: Scope = {}): boo
   return useAsync(JSON.stringify([verb, resource, scope]), () => can(verb, resource, scope)).value;
 }
 
+/** A permission in a namespace, as a SelfSubjectRulesReview lists it. */
+export interface ResourceRule {
+  verbs: string[];
+  apiGroups?: string[];
+  resources?: string[];
+  resourceNames?: string[];
+}
+
+/** Lists the objects that the user may watch by name, such as the application of an access token. */
+export async function grantedNames(resource: Resource, namespace: string): Promise<string[]> {
+  const body = { apiVersion: "authorization.k8s.io/v1", kind: "SelfSubjectRulesReview", spec: { namespace } };
+  const path = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
+  const review = await json<{ status: { resourceRules?: ResourceRule[] } }>(path, { method: "POST", body });
+  return namesInRules(review.status.resourceRules ?? [], resource);
+}
+
+/** Returns the sorted names of a resource's objects for which `rules` grant `watch`. */
+export function namesInRules(rules: readonly ResourceRule[], { group, plural }: Resource): string[] {
+  const covers = (granted: string[] | undefined, wanted: string) =>
+    granted?.some((item) => item === wanted || item === "*");
+  const names = rules
+    .filter((rule) => covers(rule.verbs, "watch") && covers(rule.apiGroups, group) && covers(rule.resources, plural))
+    .flatMap((rule) => rule.resourceNames ?? []);
+  return [...new Set(names)].sort();
+}
+
 /** Filters `resources` to those the user can list in `namespace`. */
 export async function filterListable<R extends Resource>(resources: R[], namespace: string | undefined): Promise<R[]> {
   // A single wildcard check is enough for administrators.

@@ -28,6 +28,8 @@ export function ApplicationActions({ application, siblings }: Props) {
   const renderDelete = (onClose: () => void) => (
     <DeleteApplicationDialog application={application} siblings={siblings} onClose={onClose} />
   );
+  const actions = <Actions resource={resource} object={stored} renderDelete={renderDelete} />;
+  if (application.isWorkloadHidden) return actions;
   return (
     <>
       {object.kind !== "CronJob" && (
@@ -38,7 +40,7 @@ export function ApplicationActions({ application, siblings }: Props) {
       <ReferenceLink className="button plain" to={object} tab="yaml">
         <FileCode /> YAML
       </ReferenceLink>
-      <Actions resource={resource} object={stored} renderDelete={renderDelete} />
+      {actions}
     </>
   );
 }

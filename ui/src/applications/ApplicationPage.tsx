@@ -7,12 +7,13 @@ import { usePolled } from "../api/usePolled";
 import { Chart } from "../charts/Chart";
 import { MetricsNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
 import { COUNT } from "../charts/units";
-import { type Metrics, useMetrics } from "../charts/useMetrics";
+import { HOUR_SECONDS, type Metrics, range, useMetrics } from "../charts/useMetrics";
 import { Age, Badge, Card, DescriptionList, EmptyState, ErrorNotice, Loading, Page } from "../components";
 import { ImageRules } from "../objects/ImageRules";
 import { Rollout } from "../objects/Rollout";
+import { AppTraffic } from "../releases/AppTraffic";
 import { type App, appPath, lastChange } from "../releases/api";
-import { LogsCard, ReleaseNotice, ReleasesCard, SettingsCard, Warnings } from "../releases/cards";
+import { LogsCard, PreviewNotice, ReleaseNotice, ReleasesCard, SettingsCard, Warnings } from "../releases/cards";
 import { HostsCard, SchedulesCard, StatusCard } from "../releases/status";
 import { isApp } from "../releases/types";
 import { useStore } from "../store";
@@ -42,7 +43,8 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
   const { namespace, name } = params;
   const key = applicationKey(params);
   const { applications, problems, loading, loadingApps, error } = useAnalysis(namespace);
-  const metrics = useMetrics(["route", "pod"], namespace);
+  const metrics = useMetrics(["pod"], namespace);
+  const isLastHour = useStore(range) === HOUR_SECONDS;
   const application = applications.find(({ object }) => applicationKey(object) === key);
   const { app, error: appError } = useApp(application);
   const parent = (
@@ -62,7 +64,9 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
       </Page>
     );
   }
-  const { object, workload, pods, routes, services } = application;
+  const { object, workload, pods, routes, addresses, isWorkloadHidden } = application;
+  // An App's own traffic requires no permission to read metrics, but covers only an hour.
+  const hasAppCharts = isApp(object) && isLastHour;
   const state = applicationState(application);
   const idleTime = workload?.metadata.annotations?.[IDLE_TIME_ANNOTATION];
   const actions = (
@@ -79,24 +83,27 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
   return (
     <Page key={key} title={name} parent={parent} status={status} actions={actions}>
       <ErrorNotice error={appError} action="view releases and settings" />
+      {application.app && <PreviewNotice app={application.app} />}
       {app && <ReleaseNotice app={app} />}
       {app && <Warnings app={app} />}
       <Problems problems={problems.filter((problem) => problem.applications.includes(object))} detailed />
       <ImageRules pods={pods} />
       <div className="columns">
-        {services.length > 0 && <Addresses application={application} app={app} />}
+        {addresses.length > 0 && <Addresses application={application} app={app} />}
         {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}
         <Details application={application} state={state} />
         {app && <StatusCard status={app.status} />}
         {app && <SettingsCard app={app} />}
       </div>
+      {app?.status.hosts && <AppTraffic path={appPath(app)} hasCharts={hasAppCharts} />}
+      {routes.length > 0 && !hasAppCharts && <RouteCharts application={application} />}
       {app && <HostsCard status={app.status} />}
       {app && <SchedulesCard status={app.status} />}
       {app && <ReleasesCard app={app} />}
       {workload && workloadKind(application) === "DaemonSet" && <Rollout daemonSet={workload} />}
       <Pods pods={pods} />
       {app && <LogsCard app={app} />}
-      <Charts application={application} metrics={metrics} hasRoutes={routes.length > 0} />
+      {!isWorkloadHidden && <PodCharts application={application} metrics={metrics} />}
       <Modules pods={pods} />
     </Page>
   );
@@ -144,14 +151,16 @@ function Details({ application, state }: { application: Application; state: Appl
       <DescriptionList
         entries={[
           ["Pods", `${state.ready} of ${state.desired} ready`],
-          ["Image", images.length > 0 && images],
+          ["Image", images.length > 0 ? images : app?.spec?.image],
           ["Schedule", workload?.spec.schedule],
           ["Age", <Age key="age" time={(app ?? workload ?? pods[0])?.metadata.creationTimestamp} />],
           [
             "Resources",
-            <div key="objects" className="resource-links">
-              {links}
-            </div>,
+            !application.isWorkloadHidden && (
+              <div key="objects" className="resource-links">
+                {links}
+              </div>
+            ),
           ],
         ]}
       />
@@ -159,34 +168,30 @@ function Details({ application, state }: { application: Application; state: Appl
   );
 }
 
-const Charts = memo(
-  function Charts({
-    application,
-    metrics,
-    hasRoutes,
-  }: {
-    application: Application;
-    metrics: Metrics;
-    hasRoutes: boolean;
-  }) {
+function RouteCharts({ application }: { application: Application }) {
+  const metrics = useMetrics(["route"], application.object.namespace);
+  // The pod charts explain why metrics are unavailable.
+  if (metrics.denied || metrics.error) return null;
+  return <TrafficCharts history={metrics.history} series={routeSeries(metrics.history)(application)} />;
+}
+
+const PodCharts = memo(
+  function PodCharts({ application, metrics }: { application: Application; metrics: Metrics }) {
     if (metrics.denied || metrics.error) return <MetricsNotice metrics={metrics} />;
     const { history } = metrics;
     const isOwn = podNameMatcher(application);
     const pods = history.select("pod", ({ name }) => isOwn(name));
     return (
-      <>
-        {hasRoutes && <TrafficCharts history={history} series={routeSeries(history)(application)} />}
-        <UsageCharts history={history} series={pods}>
-          <Chart
-            title="Running pods"
-            unit={COUNT}
-            history={history}
-            lines={[{ color: "ok", values: history.count(pods) }]}
-          />
-        </UsageCharts>
-      </>
+      <UsageCharts history={history} series={pods}>
+        <Chart
+          title="Running pods"
+          unit={COUNT}
+          history={history}
+          lines={[{ color: "ok", values: history.count(pods) }]}
+        />
+      </UsageCharts>
     );
   },
   // Rerender only for new metrics; pods change much more often.
-  (before, after) => before.metrics === after.metrics && before.hasRoutes === after.hasRoutes,
+  (before, after) => before.metrics === after.metrics,
 );

@@ -5,7 +5,7 @@ import { Sparkline } from "../charts/Chart";
 import { type Series, TRAFFIC } from "../charts/history";
 import { formatValue, PERCENT, RATE, SECONDS } from "../charts/units";
 import type { Metrics } from "../charts/useMetrics";
-import { Card, EmptyState, SearchField, Status, type Tone } from "../components";
+import { Card, Deadline, EmptyState, SearchField, Status, type Tone } from "../components";
 import {
   type Application,
   type ApplicationState,
@@ -69,6 +69,7 @@ export function ApplicationTable({ applications, metrics, showNamespace }: Props
                 object={application.object}
                 addresses={application.addresses}
                 state={state}
+                expiresAt={application.app?.spec?.expiresAt}
                 showNamespace={showNamespace}
               />
               <Traffic metrics={metrics} series={seriesOf(application)} />
@@ -84,9 +85,13 @@ export function ApplicationTable({ applications, metrics, showNamespace }: Props
 
 const SummaryCells = memo(
   function SummaryCells(
-    props: Pick<Application, "object" | "addresses"> & { state: ApplicationState; showNamespace: boolean },
+    props: Pick<Application, "object" | "addresses"> & {
+      state: ApplicationState;
+      expiresAt?: string;
+      showNamespace: boolean;
+    },
   ) {
-    const { object, addresses, state, showNamespace } = props;
+    const { object, addresses, state, expiresAt, showNamespace } = props;
     const extraCount = addresses.filter(({ url }) => url).length - 1;
     return (
       <>
@@ -96,6 +101,12 @@ const SummaryCells = memo(
           </Link>
           <div className="application-kind truncate">
             {showNamespace ? `${object.namespace} · ${object.kind}` : object.kind}
+            {expiresAt && (
+              <>
+                {" · expires "}
+                <Deadline time={expiresAt} />
+              </>
+            )}
           </div>
         </td>
         <td>

@@ -2,6 +2,8 @@
 import "./applications.css";
 import { PackageOpen } from "lucide-react";
 import { memo } from "react";
+import { useCan } from "../api/access";
+import { APPS } from "../api/resources";
 import { MetricsNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
 import { COUNT } from "../charts/units";
 import { type Metrics, useMetrics } from "../charts/useMetrics";
@@ -18,12 +20,15 @@ import { type AnalysisState, useAnalysis } from "./useAnalysis";
 export function Overview() {
   const namespace = useNamespace();
   const analysis = useAnalysis(namespace);
-  const { applications, problems, inventory, loading, error } = analysis;
-  const metrics = useMetrics(["route", "namespace"], namespace);
+  const { applications, problems, inventory, loading, loadingApps, error } = analysis;
+  // Only a stream of just routes includes the traffic from before the console was opened.
+  const metrics = useMetrics(["route"], namespace);
+  const usage = useMetrics(["namespace"], namespace);
   const nodeMetrics = useMetrics(["node"]);
   // Defer content below the table until the table has been painted.
   const isSettled = useAfterPaint(!loading, false);
-  const canDeploy = !useAppsOmitted();
+  const canCreateApps = useCan("create", APPS, { namespace: namespace || undefined });
+  const canDeploy = !useAppsOmitted() && canCreateApps !== false;
   const actions = (
     <>
       <RangeSelect />
@@ -42,10 +47,10 @@ export function Overview() {
         <>
           {applications.some(({ routes }) => routes.length > 0) && <Traffic metrics={metrics} />}
           <ApplicationTable applications={applications} metrics={metrics} showNamespace={!namespace} />
-          {isSettled && <Usage metrics={metrics} />}
+          {isSettled && <Usage metrics={usage} />}
         </>
       )}
-      {!loading && !error && applications.length === 0 && (
+      {!loading && !loadingApps && !error && applications.length === 0 && (
         <Card>
           <EmptyState icon={PackageOpen} title={namespace ? `No applications in ${namespace}` : "No applications"}>
             {canDeploy && (

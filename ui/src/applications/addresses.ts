@@ -1,7 +1,8 @@
-/** Computes the addresses of Ingresses, HTTPRoutes and Services. */
+/** Computes the addresses of Apps, Ingresses, HTTPRoutes and Services. */
 import { type Reference, referenceTo } from "../diagnosis/finding";
 import type { Gateway, HttpRoute, Ingress, Service } from "../diagnosis/objects";
 import { ingressBackends } from "../diagnosis/routes";
+import type { AppObject } from "../releases/types";
 import type { Address } from "./application";
 
 /** A route's backend Service, as `namespace/name`. `address` is unset until a gateway serves the route. */
@@ -9,6 +10,17 @@ export interface RouteTarget {
   service: string;
   via: Reference;
   address?: Address;
+}
+
+/** Returns a URL for each host in an App's status: HTTPS, which is listed first, if the host has a certificate. */
+export function appAddresses({ status }: AppObject, via: Reference): Address[] {
+  return (status?.hosts ?? []).flatMap(({ urls = [], secretName }) => {
+    const url = urls.at(secretName ? 0 : -1) ?? "";
+    const [, scheme, host, port] = /^(https?):\/\/([^/:]+)(?::(\d+))?\/?$/.exec(url) ?? [];
+    if (!scheme || !host) return [];
+    const defaultPort = scheme === "https" ? 443 : 80;
+    return [webAddress(scheme, host, Number(port ?? defaultPort), "/", via)];
+  });
 }
 
 /** Returns one target per Ingress backend. */

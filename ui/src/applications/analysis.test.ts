@@ -213,3 +213,19 @@ test("diagnoses only the latest run of a job", () => {
   };
   expect(summary(inventory)).toEqual(["App Idle 2"]);
 });
+
+test("describes an App by its status if the user cannot list its workload", () => {
+  const hosts = [
+    { name: "a.test", urls: ["https://a.test:8443/", "http://a.test:8080/"], secretName: "a" },
+    { name: "c.test", urls: ["https://c.test/", "http://c.test/"] },
+    { name: "b.test", urls: ["javascript:alert(1)"] },
+  ];
+  const summary = (desiredReplicas: number, readyReplicas: number) => {
+    const status = { type: "Service", servingRelease: 1, desiredReplicas, readyReplicas, hosts };
+    const application = firstApplication({ apps: [object<AppObject>("web", { status })] });
+    expect(application.addresses.map(({ url }) => url)).toEqual(["https://a.test:8443/", "http://c.test/"]);
+    const { label, ready, desired } = applicationState(application);
+    return `${label} ${ready}/${desired}`;
+  };
+  expect([summary(2, 2), summary(2, 1), summary(0, 0)]).toEqual(["Running 2/2", "Starting 1/2", "Idle 0/0"]);
+});

@@ -28,7 +28,7 @@ import { diagnoseGateway, diagnoseHttpRoute, diagnoseIngress, diagnoseService } 
 import { diagnoseClaim } from "../diagnosis/volumes";
 import { diagnosePods, diagnoseWorkload } from "../diagnosis/workloads";
 import { type AppObject, controllingApp, isApp, isAuxiliaryPod, RELEASE_LABEL } from "../releases/types";
-import { httpRouteTargets, ingressTargets, type RouteTarget, serviceAddresses } from "./addresses";
+import { appAddresses, httpRouteTargets, ingressTargets, type RouteTarget, serviceAddresses } from "./addresses";
 import { type Application, applicationKey, desiredPods } from "./application";
 import { memoize } from "./memoize";
 import type { Steps } from "./timeSlice";
@@ -157,7 +157,10 @@ function* group(inventory: Inventory): Steps<Application[]> {
     return byOwner.get(applicationKey(object)) ?? add(object, { spec }, { object, path: "spec", spec });
   };
   for (const app of inventory.apps ?? []) {
-    findOrAddApp(app.metadata).app = app;
+    const application = findOrAddApp(app.metadata);
+    application.app = app;
+    if (!inventory.deployments) application.isWorkloadHidden = true;
+    if (!inventory.ingresses) application.addresses = appAddresses(app, application.object);
     yield;
   }
   for (const [list, version, kind] of WORKLOADS) {

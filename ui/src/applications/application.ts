@@ -26,6 +26,8 @@ export interface Application {
   app?: AppObject;
   /** For an App, its Deployment or DaemonSet, if it has one. */
   workload?: Workload;
+  /** Set for an App if the user cannot list workloads. Its status then provides the pod counts and addresses. */
+  isWorkloadHidden?: boolean;
   template: PodTemplate;
   /** Where the pod template is defined. */
   origin: PodSpecOrigin;
@@ -102,10 +104,8 @@ export function updatedPod({ template, pods }: Application): Pod | undefined {
 
 /** Computes an application's status. */
 export function applicationState(application: Application): ApplicationState {
-  const { object, app, workload, pods, findings } = application;
-  let ready = 0;
-  for (const pod of pods) if (isPodReady(pod)) ready++;
-  const desired = desiredPods(application);
+  const { object, app, workload, isWorkloadHidden, pods, findings } = application;
+  const { ready, desired } = podCounts(application);
   const state = (tone: Tone, label: string) => ({ tone, label, ready, desired });
   const scalesToZero = workload?.metadata.annotations?.[IDLE_TIME_ANNOTATION] !== undefined;
   if (app?.spec?.suspend) {
@@ -118,6 +118,10 @@ export function applicationState(application: Application): ApplicationState {
   if (app?.status?.type === "Job") {
     if (app.status.lastRun?.result === "Running") return state("ok", "Running");
     return state("neutral", app.spec?.schedules ? "Scheduled" : "Idle");
+  }
+  if (isWorkloadHidden) {
+    if (desired === 0) return state("neutral", "Idle");
+    return ready < desired ? state("info", "Starting") : state("ok", "Running");
   }
   if (app && !workload) return state("info", "Starting");
   if (workload?.spec.suspend) return state("neutral", "Suspended");
@@ -134,6 +138,14 @@ export function applicationState(application: Application): ApplicationState {
   if (!isRolledOut(application)) return state("info", "Rolling out");
   if (ready < desired) return state("info", "Starting");
   return findings.length > 0 ? state("warn", "Warning") : state("ok", "Running");
+}
+
+function podCounts(application: Application): { ready: number; desired: number } {
+  const { app, isWorkloadHidden, pods } = application;
+  if (isWorkloadHidden) return { ready: app?.status?.readyReplicas ?? 0, desired: app?.status?.desiredReplicas ?? 0 };
+  let ready = 0;
+  for (const pod of pods) if (isPodReady(pod)) ready++;
+  return { ready, desired: desiredPods(application) };
 }
 
 /** The characters Kubernetes uses in generated names. */

@@ -17,6 +17,7 @@ import type {
   Service,
   Workload,
 } from "../diagnosis/objects";
+import { useAppsByName, useGrantedAppNames } from "../releases/grantedApps";
 import type { AppObject } from "../releases/types";
 import { type Analysis, analyze, type Inventory } from "./analysis";
 import { useTimeSliced } from "./timeSlice";
@@ -55,7 +56,10 @@ export function useAnalysis(namespace: string): AnalysisState {
   const appResource = findById(served, resources.resourceId(resources.APPS));
   const canListApps = useCan("list", resources.APPS, { namespace: namespace || undefined });
   const apps = useList<AppObject>(canListApps ? appResource : undefined, scope);
-  const loadingApps = isDiscovering || canListApps === undefined || apps.loading;
+  const grantedNames = useGrantedAppNames(namespace);
+  const grantedApps = useAppsByName(namespace, grantedNames);
+  const isLimitedToApps = Boolean(grantedNames?.length);
+  const loadingApps = isDiscovering || !grantedNames || (isLimitedToApps ? !grantedApps : apps.loading);
   const httpRoutes = useIfAllowed<HttpRoute>(findById(served, "httproutes.gateway.networking.k8s.io"), scope);
   // A route's Gateway is often in another namespace.
   const gatewayResource =
@@ -69,7 +73,7 @@ export function useAnalysis(namespace: string): AnalysisState {
   const loading = Object.values(core).some((list) => list.loading);
   const inventory: Inventory = {
     ...Object.fromEntries(Object.entries(core).map(([name, list]) => [name, loadedItems<unknown>(list)])),
-    apps: loadedItems(apps),
+    apps: isLimitedToApps ? grantedApps : loadedItems(apps),
     httpRoutes,
     gateways,
     claims: loadedItems(useWatch<Claim>(specs.claims)),
@@ -81,7 +85,9 @@ export function useAnalysis(namespace: string): AnalysisState {
     nodes: useIfAllowed<Node>(resources.NODES, {}),
   };
   const now = useNow();
-  const { error } = core.pods;
+  // A user who is limited to some Apps is not expected to see pods.
+  const isDenialExpected = core.pods.error?.code === 403 && (!grantedNames || isLimitedToApps);
+  const error = isDenialExpected ? undefined : core.pods.error;
   // Lists arrive one at a time during page load. Skip the analysis until all have loaded.
   const lists = Object.values(inventory).map((list) => (loading ? undefined : list));
   // biome-ignore lint/correctness/useExhaustiveDependencies: inventory changes on every render, but its lists are stable

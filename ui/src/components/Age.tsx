@@ -15,6 +15,19 @@ export function Age({ time }: { time: string | undefined }) {
   );
 }
 
+/** Shows the time until a deadline (RFC 3339), such as `in 5h`, or the time since, such as `2m ago`. */
+export function Deadline({ time }: { time: string }) {
+  const text = useSyncExternalStore(clock.subscribe, () => {
+    const remainingMs = Date.parse(time) - clock.get();
+    return remainingMs > 0 ? `in ${formatAge(remainingMs)}` : `${formatAge(-remainingMs)} ago`;
+  });
+  return (
+    <time dateTime={time} title={time}>
+      {text}
+    </time>
+  );
+}
+
 /** Formats a duration with a single unit, such as `45s`, `12m`, `5h` or `3d`. */
 export function formatAge(ms: number): string {
   const seconds = Math.max(0, Math.floor(ms / 1000));

@@ -8,13 +8,15 @@ interface DialogProps {
   title: string;
   onClose: () => void;
   wide?: boolean;
+  /** Whether a click outside the dialog closes it. */
+  isDismissable?: boolean;
   children: ReactNode;
 }
 
 /** A modal dialog that is open while mounted. Put its buttons in a `div.dialog-actions`. */
-export function Dialog({ title, onClose, wide, children }: DialogProps) {
+export function Dialog({ title, onClose, wide, isDismissable = true, children }: DialogProps) {
   return (
-    <Aria.ModalOverlay className="scrim" isOpen isDismissable onOpenChange={onClose}>
+    <Aria.ModalOverlay className="scrim" isOpen isDismissable={isDismissable} onOpenChange={onClose}>
       <Aria.Modal className={wide ? "modal wide" : "modal"}>
         <Aria.Dialog className="dialog stack">
           <Aria.Heading slot="title">{title}</Aria.Heading>

@@ -79,12 +79,13 @@ interface SelectProps {
   value: string;
   options: readonly { id: string; label: string }[];
   onChange: (id: string) => void;
+  description?: string;
   /** Why the server rejected the value. */
   error?: string;
 }
 
 /** A dropdown. Uses the native element for the best mobile and screen reader support. */
-export function Select({ label, showLabel, value, options, onChange, error }: SelectProps) {
+export function Select({ label, showLabel, value, options, onChange, description, error }: SelectProps) {
   return (
     <label className="field">
       <span className={showLabel ? "field-label" : "visually-hidden"}>{label}</span>
@@ -103,6 +104,7 @@ export function Select({ label, showLabel, value, options, onChange, error }: Se
         </select>
         <ChevronDown />
       </span>
+      {description && <span slot="description">{description}</span>}
       {error && <span className="field-error">{error}</span>}
     </label>
   );

@@ -36,6 +36,14 @@ export interface Release {
   createdAt?: string;
 }
 
+/** A run of a job on request. */
+export interface RequestedRun {
+  name: string;
+  state: "Pending" | "Running" | "Succeeded" | "Failed";
+  reason?: string;
+  message?: string;
+}
+
 /** The latest change made from this tab. Views refresh when it is set, and show its warnings. */
 export const lastChange = new Store<{ path: string; count: number; warnings: string[] } | undefined>(undefined);
 
@@ -63,4 +71,9 @@ export async function changeApp(id: AppId, options: RequestOptions, subpath = ""
   const app = await json<App>(path + subpath, { method: "PATCH", ...options });
   lastChange.set({ path, count: (lastChange.get()?.count ?? 0) + 1, warnings: app.warnings ?? [] });
   return app;
+}
+
+/** The message for a change that has started a release. */
+export function releaseStarted({ name, release }: App): string {
+  return `Deploying release ${release} of ${name}.`;
 }

@@ -1,17 +1,21 @@
 /** The parts of the application page that come from the applications API. */
 import { useState } from "react";
+import { Link } from "wouter";
 import { useCan } from "../api/access";
 import { request } from "../api/client";
 import { useAsync } from "../api/hooks";
 import { APPS } from "../api/resources";
 import { usePolled } from "../api/usePolled";
-import { Age, Button, Card, DescriptionList, ErrorNotice, Notice, SimpleTable, Status } from "../components";
+import { applicationRoute } from "../applications/application";
+import { Age, Button, Card, Deadline, DescriptionList, ErrorNotice, Notice, SimpleTable, Status } from "../components";
 import { toSentence } from "../diagnosis/finding";
 import { useStore } from "../store";
 import { chooseCode } from "../wasm/DropTarget";
 import { type App, appPath, lastChange, type Release } from "./api";
-import { RollbackReleaseDialog, SecretsDialog, SettingsDialog } from "./dialogs";
+import { RollbackReleaseDialog, SettingsDialog } from "./dialogs";
+import { SecretsDialog } from "./SecretsDialog";
 import { FIELDS, fieldText, SETTINGS } from "./settings";
+import { type AppObject, PREVIEW_LABEL } from "./types";
 
 const LOG_LINES_PER_POD = 200;
 const TONES = { Pending: "info", Serving: "ok", Retired: "neutral", Failed: "error", Superseded: "neutral" } as const;
@@ -19,6 +23,26 @@ const TONES = { Pending: "info", Serving: "ok", Retired: "neutral", Failed: "err
 const useCanChange = ({ namespace, name }: App) => useCan("patch", APPS, { namespace, name });
 /** Changes whenever a rollout advances. */
 const progress = (app: App) => `${app.release} ${app.servingRelease} ${app.state}`;
+
+/** Shows which application a preview was copied from, and when it expires. */
+export function PreviewNotice({ app: { metadata, spec } }: { app: AppObject }) {
+  const original = metadata.labels?.[PREVIEW_LABEL];
+  if (!spec?.expiresAt) return null;
+  return (
+    <Notice tone="info">
+      This is a preview
+      {original && (
+        <>
+          {" of "}
+          <Link href={applicationRoute({ namespace: metadata.namespace, kind: APPS.kind, name: original })}>
+            {original}
+          </Link>
+        </>
+      )}
+      . It expires <Deadline time={spec.expiresAt} />, and is then deleted with its data.
+    </Notice>
+  );
+}
 
 /** Explains why the latest release is not serving. If it has failed and none is, the problem list does so. */
 export function ReleaseNotice({ app: { state, status } }: { app: App }) {

@@ -6,17 +6,14 @@ import { json, request } from "../api/client";
 import { useAsync } from "../api/hooks";
 import { Checkbox, ErrorNotice, Loading, Notice, Select, TextField } from "../components";
 import { justDeployed } from "../wasm/DropTarget";
-import { type App, type AppId, appPath, changeApp, type Release } from "./api";
+import { type App, type AppId, appPath, changeApp, type Release, type RequestedRun, releaseStarted } from "./api";
 import { SettingsFields } from "./SettingsFields";
 import { fieldError, NO_EDITS, toParameters } from "./settings";
-import type { Run } from "./types";
 
 interface Props<T = App> {
   app: T;
   onClose: () => void;
 }
-
-const started = ({ name, release }: App) => `Deploying release ${release} of ${name}.`;
 
 /** Edits the settings. Some of them, such as hosts and scaling, start no release. */
 export function SettingsDialog({ app, onClose }: Props) {
@@ -24,7 +21,7 @@ export function SettingsDialog({ app, onClose }: Props) {
   const query = toParameters(edits);
   const run = () =>
     changeApp(app, { query }).then((changed) =>
-      changed.release > app.release ? started(changed) : `Updated ${app.name}.`,
+      changed.release > app.release ? releaseStarted(changed) : `Updated ${app.name}.`,
     );
   return (
     <ConfirmDialog
@@ -40,39 +37,6 @@ export function SettingsDialog({ app, onClose }: Props) {
   );
 }
 
-/** Sets a secret and removes others. */
-export function SecretsDialog({ app, onClose }: Props) {
-  const [name, setName] = useState("");
-  const [value, setValue] = useState("");
-  const [removed, setRemoved] = useState<string[]>([]);
-  const body = { ...Object.fromEntries(removed.map((key) => [key, null])), ...(name && { [name.trim()]: value }) };
-  const isComplete = name || value ? name && value : removed.length > 0;
-  const run = () => changeApp(app, { body }, "/secrets").then(started);
-  return (
-    <ConfirmDialog verb="Update" name={`secrets of ${app.name}`} isDisabled={!isComplete} run={run} onClose={onClose}>
-      <TextField label="Name" autoFocus value={name} onChange={setName} description="Adds or replaces this variable." />
-      <TextField
-        label="Value"
-        multiline
-        autoComplete="off"
-        spellCheck="false"
-        value={value}
-        onChange={setValue}
-        description="The value is not shown again."
-      />
-      {app.status.secretNames?.map((key) => (
-        <Checkbox
-          key={key}
-          isSelected={removed.includes(key)}
-          onChange={(isSelected) => setRemoved(isSelected ? [...removed, key] : removed.filter((it) => it !== key))}
-        >
-          Remove {key}
-        </Checkbox>
-      ))}
-    </ConfirmDialog>
-  );
-}
-
 /** Rolls back to a release that has served: `release`, or by default the previous one. */
 export function RollbackReleaseDialog({ app, release, onClose }: Props<AppId> & { release?: number }) {
   const path = `${appPath(app)}/releases`;
@@ -80,7 +44,8 @@ export function RollbackReleaseDialog({ app, release, onClose }: Props<AppId> & 
   const earlier = value?.items.filter(({ state }) => state === "Retired") ?? [];
   const [selected, setSelected] = useState(release);
   const target = earlier.find(({ number }) => number === (selected ?? number));
-  const run = () => changeApp(app, { method: "POST", query: { release: target?.number } }, "/rollback").then(started);
+  const run = () =>
+    changeApp(app, { method: "POST", query: { release: target?.number } }, "/rollback").then(releaseStarted);
   return (
     <ConfirmDialog verb="Roll back" name={app.name} isDisabled={!target} run={run} onClose={onClose}>
       <ErrorNotice error={error} action="list releases" />
@@ -175,7 +140,11 @@ export function StartAppDialog({ object: { metadata }, onClose }: ActionProps) {
 
 /** Runs a job once. */
 export function RunAppDialog({ object: { metadata }, onClose }: ActionProps) {
-  const run = () => json<Run>(`${appPath(metadata)}/runs`, { method: "POST" }).then(({ job }) => `Started ${job}.`);
+  const run = async () => {
+    const { name, state, reason, message } = await json<RequestedRun>(`${appPath(metadata)}/runs`, { method: "POST" });
+    if (state === "Failed") throw new Error(`Run ${name} failed: ${message ?? reason ?? "unknown cause"}`);
+    return state === "Succeeded" ? `Run ${name} succeeded.` : `Started run ${name}.`;
+  };
   return (
     <ConfirmDialog verb="Run" name={metadata.name} run={run} onClose={onClose}>
       <p>The current release will run once. A run that fails is not retried.</p>

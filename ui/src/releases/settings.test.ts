@@ -41,7 +41,9 @@ test.each([
 
 test("has the same settings as the server", () => {
   const source = readFileSync(new URL("../../../crates/apps/apps-types/src/settings.rs", import.meta.url), "utf8");
-  const rows = source.matchAll(/(?:single|repeated)\("(\w+)", (?:"(\w+)", Shape::(\w+))?/g);
+  const rows = source.matchAll(
+    /(?:single|repeated)\("(\w+)", (?:"(\w+)", )?(?:Shape::(List|Map|Schedules|Arguments))?/g,
+  );
   const server = [...rows].map(([, field, parameter = field, shape]) => `${field} ${parameter} ${shape}`);
   const own = FIELDS.map((field) => `${field} ${SETTINGS[field].parameter ?? field} ${SETTINGS[field].shape}`);
   expect(own.sort()).toEqual(server.sort());

@@ -58,6 +58,16 @@ const TABLE = {
   devices: { label: "Devices", placeholder: "e.g. serial", parameter: "device", shape: "List" },
   serviceAccount: { label: "Service account", placeholder: "None" },
   args: { label: "Arguments", placeholder: "One per line", parameter: "arg", shape: "Arguments", multiline: true },
+  releaseCommand: {
+    label: "Release command",
+    placeholder: "One argument per line; runs before a release takes traffic",
+    shape: "Arguments",
+    multiline: true,
+  },
+  runOverrides: {
+    label: "Input from the run role",
+    choices: { "": "Only standard input", true: "Also arguments and variables" },
+  },
   schedules: {
     label: "Schedules",
     placeholder: "One per line, e.g. 0 3 * * * for a job, or 0 3 * * * /cleanup for a service",

@@ -6,6 +6,8 @@ import type { Condition, StringMap } from "../diagnosis/objects";
 export const APP_LABEL = "apps.coracle.dev/app";
 /** The label of pods and Jobs with the number of their release. Scheduled requests lack it. */
 export const RELEASE_LABEL = "apps.coracle.dev/release";
+/** The label of a preview, with the name of the application that it was copied from. */
+export const PREVIEW_LABEL = "apps.coracle.dev/preview-of";
 const TRIAL_LABEL = "apps.coracle.dev/trial";
 const SCHEDULE_LABEL = "apps.coracle.dev/schedule-of";
 
@@ -17,6 +19,7 @@ export interface AppObject extends KubeObject {
 
 /** The desired state. Only the fields that the console interprets have types. */
 export interface AppSpec {
+  image?: string;
   type?: AppType;
   replicas?: number;
   scaleToZero?: string;
@@ -24,6 +27,8 @@ export interface AppSpec {
   eachNode?: StringMap;
   schedules?: Schedule[];
   suspend?: boolean;
+  /** When the App is deleted (RFC 3339). */
+  expiresAt?: string;
   [field: string]: string | number | boolean | string[] | StringMap | Schedule[] | undefined;
 }
 
@@ -46,7 +51,7 @@ export interface AppStatus {
   replicas: number;
   readyReplicas: number;
   nodes?: Record<"updated" | "pending" | "failed" | "offline", number>;
-  hosts?: { name: string; conditions: Condition[] }[];
+  hosts?: { name: string; urls?: string[]; secretName?: string; conditions: Condition[] }[];
   restarts: number;
   lastCrash?: Crash;
   schedules?: (Schedule & { lastRun?: Run })[];

@@ -2,9 +2,9 @@
  * Sign-in and sign-out. Supports one-time codes from `coracle ui`, bearer tokens and OpenID Connect with PKCE (RFC
  * 7636).
  */
-import { can } from "../api/access";
+import { can, grantedNames } from "../api/access";
 import { ApiError, base64url, json, request, toApiError } from "../api/client";
-import { apiPath, NAMESPACES, PODS } from "../api/resources";
+import { APPS, apiPath, NAMESPACES, PODS } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { Store } from "../store";
 import { namespace } from "./namespace";
@@ -112,7 +112,11 @@ async function finishOidc(params: URLSearchParams): Promise<string> {
 
 /** Probes likely namespaces, because the API cannot list those a user can access. Returns "" if none is accessible. */
 async function guessNamespace(user: string): Promise<string> {
-  const candidates = [/^system:serviceaccount:([^:]+):/.exec(user)?.[1] ?? user, "default"];
+  const own = /^system:serviceaccount:([^:]+):/.exec(user)?.[1];
+  // An access token for one application cannot list anything.
+  if (own && (await grantedNames(APPS, own).catch(() => [])).length > 0) return own;
+
+  const candidates = [own ?? user, "default"];
   if (await can("list", NAMESPACES)) {
     const list = await json<{ items: KubeObject[] }>(apiPath(NAMESPACES), { query: { limit: MAX_CANDIDATES } });
     candidates.push(...list.items.map(({ metadata }) => metadata.name));

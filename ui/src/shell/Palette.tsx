@@ -22,7 +22,7 @@ import { signOut } from "../session/session";
 import { useStore } from "../store";
 import { chooseModule } from "../wasm/DropTarget";
 import { type Command, rank, viewCommands } from "./commands";
-import { NAVIGATION, routeIcon } from "./navigation";
+import { routeIcon, useNavigation } from "./navigation";
 import { THEME_COMMANDS } from "./theme";
 
 /** Maximum number of results shown. */
@@ -36,7 +36,7 @@ export function Palette({ onClose }: { onClose: () => void }) {
   const [query, setQuery] = useState("");
   const { resources } = useDiscovery();
   useEffect(() => void refreshDiscovery(), []);
-  const navItems = NAVIGATION.flatMap(({ entries }) => entries);
+  const navItems = useNavigation().flatMap(({ entries }) => entries);
   const kinds = resources.filter((resource) => !navItems.some(({ route }) => route === listRoute(resource)));
   const commands: Command[] = [
     ...useViewCommands(),

@@ -8,6 +8,7 @@ import { refreshDiscovery } from "../api/discovery";
 import { PODS } from "../api/resources";
 import { disconnected } from "../api/watch";
 import { Button, lazyComponent, Notice, Toaster } from "../components";
+import { useGrantedAppNames } from "../releases/grantedApps";
 import { useNamespace } from "../session/namespace";
 import { useStore } from "../store";
 import { DropTarget } from "../wasm/DropTarget";
@@ -68,7 +69,8 @@ export function Shell({ children }: { children: ReactNode }) {
 
 function Banners({ onChooseNamespace }: { onChooseNamespace: () => void }) {
   const namespace = useNamespace();
-  const isDenied = useCan("list", PODS, { namespace }) === false;
+  const hasNoGrantedApps = useGrantedAppNames(namespace)?.length === 0;
+  const isDenied = useCan("list", PODS, { namespace }) === false && hasNoGrantedApps;
   return (
     <div className="banners">
       {useStore(disconnected) > 0 && (

@@ -6,7 +6,7 @@ import { Button } from "../components";
 import { useNamespace } from "../session/namespace";
 import { signOut, userName } from "../session/session";
 import logo from "./logo.svg?inline";
-import { NAVIGATION } from "./navigation";
+import { useNavigation } from "./navigation";
 import { useThemeSwitch } from "./theme";
 
 /** The active overlay, if any. */
@@ -26,6 +26,7 @@ export function Brand() {
 export function Sidebar({ onOverlay }: { onOverlay: (overlay: Overlay) => void }) {
   const [location] = useLocation();
   const namespace = useNamespace() || "All namespaces";
+  const navigation = useNavigation();
   const theme = useThemeSwitch();
   const user = useAsync("user", userName).value ?? "…";
   return (
@@ -47,7 +48,7 @@ export function Sidebar({ onOverlay }: { onOverlay: (overlay: Overlay) => void }
         <kbd>{/Mac|iP/.test(navigator.platform) ? "⌘ K" : "Ctrl K"}</kbd>
       </button>
       <nav aria-label="Main">
-        {NAVIGATION.map(({ heading, entries }) => (
+        {navigation.map(({ heading, entries }) => (
           <div key={heading ?? ""}>
             {heading && <div className="sidebar-heading">{heading}</div>}
             {entries.map(({ label, route, icon: Icon }) => {

@@ -19,7 +19,12 @@ import {
   ScrollText,
   Server,
   Shapes,
+  Ticket,
 } from "lucide-react";
+import { useCan } from "../api/access";
+import { PODS } from "../api/resources";
+import { useGrantedAppNames } from "../releases/grantedApps";
+import { useNamespace } from "../session/namespace";
 
 /** A navigation link. */
 export interface NavItem {
@@ -28,13 +33,21 @@ export interface NavItem {
   icon: LucideIcon;
 }
 
-/** Navigation links, grouped by section. */
-export const NAVIGATION: { heading?: string; entries: NavItem[] }[] = [
+/** A group of navigation links. */
+export interface NavSection {
+  heading?: string;
+  entries: NavItem[];
+}
+
+const APPLICATIONS: NavItem = { label: "Applications", route: "/", icon: LayoutDashboard };
+
+const NAVIGATION: NavSection[] = [
   {
     entries: [
-      { label: "Applications", route: "/", icon: LayoutDashboard },
+      APPLICATIONS,
       { label: "Logs", route: "/logs", icon: ScrollText },
       { label: "Events", route: "/r/events", icon: Activity },
+      { label: "Access tokens", route: "/tokens", icon: Ticket },
     ],
   },
   {
@@ -68,6 +81,14 @@ export const NAVIGATION: { heading?: string; entries: NavItem[] }[] = [
     ],
   },
 ];
+
+/** Returns the navigation links. A user who is limited to some Apps has no use for the other pages. */
+export function useNavigation(): NavSection[] {
+  const namespace = useNamespace();
+  const canListPods = useCan("list", PODS, { namespace });
+  const hasGrantedApps = Boolean(useGrantedAppNames(namespace)?.length);
+  return hasGrantedApps && canListPods === false ? [{ entries: [APPLICATIONS] }] : NAVIGATION;
+}
 
 /** The icon of the list at `route`. */
 export function routeIcon(route: string): LucideIcon {
