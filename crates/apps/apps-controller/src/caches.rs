@@ -1,5 +1,6 @@
 //! The informers that snapshots are read from. The cost of a lookup does not depend on the number of Apps.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use coracle_apps_types::names::{APP_LABEL, restore};
@@ -109,11 +110,15 @@ impl Caches {
         buckets.find_map(|bucket| usable_gateway(self.nodes.by_index(BY_GATEWAY, bucket).first()?))
     }
 
-    /// Whether a gateway is running that has not tried to open its HTTP port. This reads all nodes.
-    pub(crate) fn has_dormant_gateway(&self) -> bool {
-        let nodes = self.nodes.list();
+    /// The address of a running gateway that has not tried to open its HTTP port, preferably not on a device. This
+    /// reads all nodes.
+    pub(crate) fn dormant_gateway(&self) -> Option<IpAddr> {
+        let mut nodes = self.nodes.list();
+        nodes.sort_by_key(|node| is_autonomous(node));
         let mut gateways = nodes.iter().filter_map(|node| GatewayNode::of(node));
-        gateways.any(|gateway| !gateway.ports.node.contains_key(&INGRESS_PORTS[0]))
+        gateways
+            .find(|gateway| !gateway.ports.node.contains_key(&INGRESS_PORTS[0]))
+            .map(|gateway| gateway.address)
     }
 
     /// The Ingresses that decide who may serve these hosts.

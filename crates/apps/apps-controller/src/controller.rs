@@ -307,9 +307,10 @@ impl Apps {
         // The first plans can run before the nodes' event handler has.
         let gateway = self.gateway.lock().clone().or_else(|| caches.gateway());
         let mut routing = Routing { gateway, classes: caches.classes.list(), ..Routing::default() };
-        // The gateway may have opened its ports since it was looked up.
-        routing.has_dormant_gateway =
-            routing.gateway.is_none() && (caches.has_dormant_gateway() || caches.gateway().is_some());
+        if routing.gateway.is_none() {
+            // The gateway may have opened its ports since it was looked up.
+            routing.dormant_gateway = caches.dormant_gateway().or_else(|| Some(caches.gateway()?.address));
+        }
         let hosts = plan::candidate_hosts(app, &routing);
         routing.ingresses = caches.overlapping_ingresses(&hosts);
         if plan::issuer(app, &routing).is_some() {

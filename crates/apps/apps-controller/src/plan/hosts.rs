@@ -117,10 +117,9 @@ fn default_domains(app: &App, routing: &Routing) -> Vec<String> {
     let configured = class_annotation(routing, APPS_DOMAIN).map(str::to_owned);
     // The cluster's CA does not sign public names.
     let has_public_names = app.spec.issuer != Some(Issuer::Cluster);
-    let public = match &routing.gateway {
-        Some(GatewayNode { address, .. })
-            if configured.is_none() && has_public_names && !address.is_loopback() =>
-        {
+    let gateway = routing.gateway.as_ref().map(|gateway| gateway.address).or(routing.dormant_gateway);
+    let public = match gateway {
+        Some(address) if configured.is_none() && has_public_names && !address.is_loopback() => {
             Some(format!("{}.{ADDRESS_DOMAIN}", address.to_string().replace(['.', ':'], "-")))
         }
         _ => configured,

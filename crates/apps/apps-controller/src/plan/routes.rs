@@ -100,7 +100,7 @@ pub(super) fn host_statuses(context: &Context<'_>, changes: &Changes<'_>) -> Vec
 pub(super) fn gateway_deadline(context: &Context<'_>) -> Option<Timestamp> {
     let created = context.snapshot.ingress.as_ref()?.metadata.creation_timestamp.as_ref()?;
     let deadline = object::after(created.0, GATEWAY_START_S);
-    (context.snapshot.routing.has_dormant_gateway && context.now < deadline).then_some(deadline)
+    (context.snapshot.routing.dormant_gateway.is_some() && context.now < deadline).then_some(deadline)
 }
 
 /// The state of a host that is about to be routed, unless another one is routed already.

@@ -1,6 +1,7 @@
 //! The inputs of a plan.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use coracle_apps_types::{App, History, ImageTraits, Phase, Release};
@@ -79,8 +80,8 @@ pub(crate) struct Inputs {
 pub(crate) struct Routing {
     /// The gateway that URLs refer to.
     pub(crate) gateway: Option<GatewayNode>,
-    /// Whether there is no such gateway, but one that has not tried to open its ports. It does for the first Ingress.
-    pub(crate) has_dormant_gateway: bool,
+    /// Without such a gateway, the address of one that has not tried to open its ports. It does for the first Ingress.
+    pub(crate) dormant_gateway: Option<IpAddr>,
     pub(crate) classes: Vec<Arc<IngressClass>>,
     /// The Ingresses of all namespaces whose hosts overlap with the App's.
     pub(crate) ingresses: Vec<Arc<Ingress>>,

@@ -325,7 +325,7 @@ fn readiness_waits_briefly_for_the_gateway() {
         (Some("80=8080,443=8443"), 0, "Ready", Some("http://web.localhost:8080/")),
     ] {
         let mut world = World::serving("");
-        world.routing.has_dormant_gateway = ports.is_none();
+        world.routing.dormant_gateway = ports.is_none().then_some([127, 0, 0, 1].into());
         world.routing.gateway =
             ports.map(|ports| GatewayNode { address: [127, 0, 0, 1].into(), ports: OpenPorts::parse(ports) });
         world.patch("Ingress/web", json!({"metadata": {"creationTimestamp": world.now}}));

@@ -12,7 +12,7 @@ use coracle_testkit::eventually;
 use coracle_util::datadir::FORMAT;
 use serde_json::Value;
 
-use crate::harness::{Process, Testbed, coracle, coracle_binary, failure, get_ok, output, retry};
+use crate::harness::{Process, Testbed, coracle, coracle_binary, failure, get_ok, output};
 
 const POD: &str = "/api/v1/namespaces/default/pods/web";
 
@@ -94,23 +94,24 @@ async fn reports(testbed: &Testbed, path: &str, text: &str) -> Result<()> {
     testbed.until(path, has).await.map(drop)
 }
 
-#[test]
-fn up_is_upgraded_with_its_node() -> Result<()> {
+#[tokio::test]
+async fn up_is_upgraded_with_its_node() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
     let testbed = Testbed::new();
     let signer = Signer::new(testbed.data("signer"))?;
-    let data = testbed.data("up");
+    let data = testbed.data("server");
     signer.install_public_key(&data)?;
     let address = testbed.ip(0);
     let _up = Process::start(&mut coracle(
         &data,
         &["up", "--name=m", "--bind-address", &address, "--node-ip", &address],
     ));
-    output(&data, &["deploy", "coracle.local/samples/hello"]);
-    retry("the server's report", || {
-        ensure!(output(&data, &["upgrade"]).contains("server/m"));
-        Ok(())
-    });
+    let pod = "{apiVersion: v1, kind: Pod, metadata: {name: web},
+        spec: {containers: [{name: c, image: coracle.local/samples/hello,
+            readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}";
+    testbed.apply(pod).await?;
+    testbed.ready(POD).await?;
+    reports(&testbed, "/api/v1/namespaces/kube-system/configmaps/coracle-server-m", "Idle").await?;
     let new = version(1);
 
     // Under this release, the server works but the pod is never ready.

@@ -133,7 +133,9 @@ impl Machine {
         let script = script.replace("/var/lib/coracle", &self.data_dir().to_string_lossy());
         let target = format!("--target={}", self.namespaces.child.id());
         let directory = format!("--wd={}", self.shell.home.display());
-        without_proxy(self.shell.command("nsenter", &[&target, "-nmu", &directory, "sh", "-ec", &script]))
+        without_proxy(
+            self.shell.command("nsenter", &[&target, "-n", "-m", "-u", &directory, "sh", "-ec", &script]),
+        )
     }
 
     /// Runs a script that must succeed, and returns its trimmed stdout.
