@@ -9,6 +9,7 @@ use std::time::Duration;
 use coracle_api::status::Status;
 use coracle_apps_types::GROUP;
 use coracle_objects::object;
+use coracle_util::backoff::Backoff;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
@@ -38,6 +39,10 @@ const LIFETIME_DEFAULT: &str = "30d";
 const LIFETIMES: RangeInclusive<Duration> = Duration::from_secs(600)..=Duration::from_secs(365 * DAY_S);
 /// The unexpired tokens of one namespace. Further ones get 409.
 const TOKENS_MAX: usize = 500;
+/// Attempts to bind a new Role, and the pause between them, which doubles up to the maximum. 404 after that.
+const BIND_ATTEMPTS_MAX: u32 = 20;
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// What a token may do. Each role includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -209,7 +214,7 @@ async fn grant_and_issue(
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": role},
             "subjects": [{"kind": "ServiceAccount", "name": account_name, "namespace": namespace}],
         });
-        post(caller, &bindings_path, binding).await?;
+        bind(caller, &bindings_path, binding).await?;
     }
 
     let body = json!({
@@ -221,6 +226,19 @@ async fn grant_and_issue(
     let response = post(caller, &path, body).await?;
     let token = response["status"]["token"].as_str();
     Ok(token.ok_or_else(|| Status::internal("the TokenRequest has no token"))?.to_owned())
+}
+
+/// Creates a RoleBinding. The check for escalation reads its Role from a cache, which may not have a new one yet.
+async fn bind(client: &Client, path: &str, binding: Value) -> Result<(), Status> {
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let mut attempts = 1;
+    loop {
+        match post(client, path, binding.clone()).await {
+            Err(status) if status.code == 404 && attempts < BIND_ATTEMPTS_MAX => attempts += 1,
+            result => return result.map(drop),
+        }
+        backoff.sleep().await;
+    }
 }
 
 async fn post(client: &Client, path: &str, object: Value) -> Result<Value, Status> {
@@ -276,6 +294,7 @@ fn metadata(namespace: &str, token: &str) -> ObjectMeta {
     }
 }
 
+/// The API server recognizes the prefix, and does not cache the authentication of such accounts.
 fn account_name(token: &str) -> String {
     format!("access-token-{token}")
 }

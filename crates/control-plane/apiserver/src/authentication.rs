@@ -202,7 +202,9 @@ impl Authenticator {
         }
         // Boxed: a cache miss is rare, and its future is large because it may make remote calls.
         let user = Box::pin(self.verify_token(token, freshness)).await?;
-        self.cache.lock().insert(key, user.clone(), Instant::now());
+        if !is_access_token(&user) {
+            self.cache.lock().insert(key, user.clone(), Instant::now());
+        }
         Ok(user)
     }
 
@@ -219,6 +221,12 @@ impl Authenticator {
             (own, _) => Ok(own?),
         }
     }
+}
+
+/// Whether the user is a token of the applications API. Revoking one takes effect at once, and its name can be reused.
+fn is_access_token(user: &UserInfo) -> bool {
+    let account = user.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
+    account.is_some_and(|(_, name)| name.starts_with("access-token-"))
 }
 
 /// A server must remain observable without a quorum, so its own metrics do not depend on a consistent read.

@@ -75,6 +75,10 @@ fn simplify(value: &mut Value) {
     if node.remove("x-kubernetes-int-or-string").is_some() {
         node.insert("type".to_owned(), "string".into());
     }
+    // Some generators reject the schema `true`, which also means any value.
+    if let Some(items @ Value::Bool(true)) = node.get_mut("items") {
+        *items = json!({});
+    }
     // Generated clients would send each default, and the server treats some of them as changes.
     if !node.keys().any(|key| key.parse::<u16>().is_ok()) {
         node.remove("default");
