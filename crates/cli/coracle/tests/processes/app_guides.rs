@@ -5,20 +5,26 @@ use coracle_test_support::tool;
 use crate::harness::{Cluster, Steps, expect_exit, guide, url_of};
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
+/// Exports both an HTTP handler and a command.
+const EITHER: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/either.wasm");
 
 #[tokio::test]
 async fn workers_and_jobs() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    let steps: [String; 7] = guide("guides/applications/workers-and-jobs.md").try_into().unwrap();
-    let [deploy_worker, inspect_worker, deploy_job, run_job, schedule, inspect_job, clean_up] = steps;
+    let steps: [String; 9] = guide("guides/applications/workers-and-jobs.md").try_into().unwrap();
+    let [run_module, deploy_worker, inspect_worker, job_steps @ ..] = steps;
+    let [deploy_job, run_job, detach, schedule, inspect_job, clean_up] = job_steps;
+
+    assert_eq!(cluster.run(&run_module), "some input");
 
     cluster.run(&deploy_worker);
     assert!(cluster.until(&inspect_worker, "working").await.contains("Running"));
     assert_eq!(cluster.run("kubectl get ingresses -o name"), "");
 
     cluster.run(&deploy_job);
-    assert_eq!(cluster.run("kubectl get jobs -o name"), "");
+    assert_eq!(cluster.run("kubectl get jobs -l apps.coracle.dev/app -o name"), "");
     assert!(cluster.run(&run_job).contains("report sent"));
+    assert!(cluster.run(&detach).starts_with("second report\nNAME"));
     cluster.run(&schedule);
     assert!(cluster.run(&inspect_job).contains("0 3 * * *"));
     cluster.run(&clean_up);
@@ -51,24 +57,36 @@ fn kubectl_and_helm() {
 }
 
 #[test]
-fn role_for_one_application() {
+fn token_for_one_application() {
     let Some(cluster) = cluster_with_module() else { return };
-    let steps: [String; 5] = guide("guides/applications/permissions.md").try_into().unwrap();
-    let [create, grant, write_kubeconfig, operate, add_secret] = steps;
+    let steps: [String; 4] = guide("guides/applications/permissions.md").try_into().unwrap();
+    let [create, operate, add_secret, revoke] = steps;
 
     cluster.run("kubectl create secret generic billing --from-literal KEY=private");
     cluster.run(&create);
-    cluster.run(&grant);
-    cluster.run(
-        &write_kubeconfig
-            .replace("https://127.0.0.1:6443", &url_of(&cluster.data))
-            .replace("~/.local/share/coracle", cluster.data.to_str().unwrap()),
-    );
-    assert!(cluster.run(&operate).contains("system:serviceaccount:default:shop-deployer"));
+    let operate = operate
+        .replace("https://127.0.0.1:6443", &url_of(&cluster.data))
+        .replace("~/.local/share/coracle", cluster.data.to_str().unwrap());
+    assert!(cluster.run(&operate).contains("system:serviceaccount:default:access-token-ci"));
 
-    let (_, error) = expect_exit(1, &mut cluster.script(&format!("KUBECONFIG=shop.kubeconfig {add_secret}")));
+    let (_, error) = expect_exit(1, &mut cluster.script(&add_secret));
     assert!(error.contains("billing"), "{error}");
     assert_eq!(field(&cluster, "app/shop", ".spec.secrets"), "");
+
+    assert!(cluster.run(&revoke).contains("application shop"));
+}
+
+#[test]
+fn release_command_and_preview() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    std::fs::write(cluster.path("app.wasm"), EITHER).unwrap();
+
+    cluster.run(&section("releases.md", "Release command").next());
+    assert!(cluster.run("coracle app runs list --app app").contains("ReleaseCommand   Succeeded"));
+
+    let printed = cluster.run(&section("deploy.md", "Deploy a preview").next());
+    assert!(printed.contains("http://app--pr-7.localhost:"), "{printed}");
+    cluster.run(&section("deploy.md", "Clean up").next());
 }
 
 #[test]

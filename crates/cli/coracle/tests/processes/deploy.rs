@@ -119,6 +119,7 @@ fn changes_settings_that_kubectl_has_written() {
 fn deploys_with_curl_and_token() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     std::fs::write(cluster.path("app.wasm"), HELLO).unwrap();
+    std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
     let script = guide("guides/applications/rest-api.md")
         .join("\n")
         .replace("https://127.0.0.1:6443", &url_of(&cluster.data))
@@ -128,11 +129,13 @@ fn deploys_with_curl_and_token() {
         "Hellofromhello-",
         r#""readyReplicas":2"#,
         r#""env":{"MODE":"test"}"#,
-        r#""secretNames":["API_KEY"]"#,
+        r#""secretNames":["API_KEY","SMTP_PASSWORD"]"#,
         r#""state":"Retired""#,
-        r#""servingRelease":5"#,
+        r#""servingRelease":6"#,
         r#""state":"Stopped""#,
-        r#""result":"Succeeded""#,
+        r#""name":"hello--pr-7""#,
+        r#""stdout":"someinput""#,
+        r#""stdout":"moreinput\n""#,
         r#""status":"Success""#,
     ] {
         assert!(printed.contains(expected), "{expected}: {printed}");

@@ -36,6 +36,7 @@ fn operates_an_application_without_kubectl() {
     step("shop   1         Serving");
     step("\nMODE=live");
     step("\nAPI_KEY");
+    step("\nSMTP_PASSWORD");
     step("\nstore.localhost");
     step("shop is available at");
     assert_eq!(app("status shop")["options"]["memory"], "256Mi");
@@ -81,7 +82,7 @@ fn operates_an_application_without_kubectl() {
     step("run as a command");
     cluster.run("coracle app scale --scale-to-zero 1h; kubectl scale deployment shop --replicas 0");
     assert_eq!(cluster.run("coracle app exec either --flag"), "run as a command");
-    assert_eq!(cluster.run("kubectl get pods | grep shop-exec | grep Running || true"), "");
+    assert_eq!(cluster.run("kubectl get pods | grep shop-run | grep Running || true"), "");
 
     step("deleted shop");
     step("deleted shop and its data");

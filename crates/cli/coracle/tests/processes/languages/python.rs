@@ -111,14 +111,15 @@ fn check_flask_tutorial(project: &Project, env: Environment, wheels: &str) {
 }
 
 fn check_django_admin(project: &Project, env: Environment, wheels: &str) {
-    let app = App::new(project, "mysite", "env.DJANGO_SUPERUSER_PASSWORD = 'secret'");
+    let settings =
+        "release-command = ['python', 'manage.py', 'migrate']\nenv.DJANGO_SUPERUSER_PASSWORD = 'secret'";
+    let app = App::new(project, "mysite", settings);
     let mut start = Command::new("python3");
     start.env("PATH", &project.path).args(["-c", include_str!("python/start_django.py")]);
     stdout(start.arg(find(Path::new(wheels), "django-*.whl")).current_dir(&app.dir));
     app.write("requirements.txt", "django");
     app.write("collected/a.0123.css", "a {}");
     let visit = app.deploy(env);
-    stdout(&mut app.coracle("app exec -- python manage.py migrate"));
     stdout(&mut app.coracle(
         "app exec -- python manage.py createsuperuser --noinput --username a --email a@example.com",
     ));
