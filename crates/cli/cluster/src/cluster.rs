@@ -114,6 +114,9 @@ impl Cluster {
                 anyhow!("the proxy requires a real node").hint("start the cluster with at least one agent")
             );
         }
+        if !config.ephemeral && config.agents > 0 {
+            node_name::configure(&mut config, dir.path())?;
+        }
         let origin = config.snapshot.as_deref().map(Snapshot::open).transpose()?;
         origin.iter().try_for_each(|snapshot| snapshot.restore_files(dir.path()))?;
         let images_dir = dir.path().join("images");
@@ -279,9 +282,6 @@ impl Cluster {
     }
 
     async fn bring_up(&mut self, config: &mut ClusterConfig, progress: Progress) -> Result<()> {
-        if !config.ephemeral && config.agents > 0 {
-            config.first_node_name = node_name::load_or_save(config, self.dir.path(), self.server()).await?;
-        }
         config.check_pod_range(self.server().address_ranges())?;
         let rules = &self.settings.image_rules;
         let table = &config.overrides.simulated_services;

@@ -28,7 +28,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Seek as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -82,6 +82,17 @@ pub enum Error {
         dir: PathBuf,
         /// The PID in the lock file, or `?` if there is none.
         pid: String,
+        /// The remedy.
+        #[source]
+        hints: Hints,
+    },
+    /// Root would leave files in it that its owner cannot read.
+    #[error("data directory {} belongs to the user with ID {owner}, not to root", dir.display())]
+    OtherOwner {
+        /// The directory.
+        dir: PathBuf,
+        /// The user ID of its owner.
+        owner: u32,
         /// The remedy.
         #[source]
         hints: Hints,
@@ -156,6 +167,7 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, Error> {
         let io = |what| move |source| Error::io(path, what, source);
         durable::create_dir_all(path).map_err(io("create it"))?;
+        check_owner(path, rustix::process::geteuid().as_raw())?;
         // Check before `LOCK` is created, and again once no other process can change the format.
         check_format(path)?;
         let mut lock = lock(path)?;
@@ -227,6 +239,17 @@ pub fn lock(path: &Path) -> Result<File, Error> {
         return Err(Error::Locked { dir: path.to_owned(), pid, hints });
     }
     Ok(lock)
+}
+
+/// Fails if `user` is root and another user has run Coracle in the directory, as the system service does.
+fn check_owner(path: &Path, user: u32) -> Result<(), Error> {
+    // Reading the format reports a file that is missing or unreadable.
+    let Ok(owner) = fs::metadata(path.join("VERSION")).map(|version| version.uid()) else { return Ok(()) };
+    if user != 0 || owner == 0 {
+        return Ok(());
+    }
+    let hints = format!("run the command as that user, with `sudo -u '#{owner}'`").as_str().into();
+    Err(Error::OtherOwner { dir: path.to_owned(), owner, hints })
 }
 
 /// Checks that this binary can read a data directory, without changing it. A directory that does not exist passes.
@@ -337,6 +360,19 @@ pub fn is_locked(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn root_cannot_open_the_directory_of_another_user() {
+        let dir = tempfile::tempdir().unwrap();
+        check_owner(dir.path(), 0).unwrap();
+
+        drop(DataDir::open(dir.path()).unwrap());
+        if rustix::process::geteuid().is_root() {
+            std::os::unix::fs::chown(dir.path().join("VERSION"), Some(1), None).unwrap();
+        }
+        assert!(matches!(check_owner(dir.path(), 0), Err(Error::OtherOwner { .. })));
+        check_owner(dir.path(), 1).unwrap();
+    }
 
     #[test]
     fn lock_is_exclusive() {

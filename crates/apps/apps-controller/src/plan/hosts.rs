@@ -52,9 +52,11 @@ impl Hosts {
         let conflict = |host: &str| conflict(app, routing, &owners, host);
 
         let mut defaults = app.status.default_hosts.clone();
-        if app.spec.hosts.is_empty() && defaults.is_empty() {
+        if needs_default_hosts(app, routing) {
             let choose = |[short, long]: [String; 2]| if conflict(&short).is_none() { short } else { long };
-            defaults = default_candidates(app, routing).into_iter().map(choose).collect();
+            let chosen = default_candidates(app, routing).into_iter().map(choose);
+            // The earlier hosts may be in use, so they continue to work.
+            defaults = chosen.filter(|host| !defaults.contains(host)).chain(defaults.clone()).collect();
         }
 
         let issuer = issuer(app, routing);
@@ -79,19 +81,22 @@ impl Hosts {
         self.routed().next().map(|host| host.name.replace('*', "any"))
     }
 
-    /// The URL of the first host: HTTPS if there is an issuer, and otherwise HTTP.
+    /// The URL of the first host: HTTPS if it has a certificate, and otherwise HTTP.
     pub(super) fn url(&self) -> Option<String> {
-        let [https, http] = &self.routed().next()?.urls;
-        Some(if self.issuer.is_some() { https } else { http }.clone())
+        let host = self.routed().next()?;
+        let [https, http] = &host.urls;
+        Some(if host.secret.is_some() { https } else { http }.clone())
     }
 }
 
 /// Every host that a plan may choose, so that the snapshot can include the Ingresses that overlap with them.
 pub(crate) fn candidate_hosts(app: &App, routing: &Routing) -> Vec<String> {
-    match (&app.spec.hosts[..], &app.status.default_hosts[..]) {
-        ([], []) => default_candidates(app, routing).concat(),
-        ([], hosts) | (hosts, _) => hosts.to_vec(),
+    let mut hosts =
+        if app.spec.hosts.is_empty() { &app.status.default_hosts } else { &app.spec.hosts }.clone();
+    if needs_default_hosts(app, routing) {
+        hosts.extend(default_candidates(app, routing).concat());
     }
+    hosts
 }
 
 /// The issuer of an App's certificates.
@@ -102,6 +107,17 @@ pub(crate) fn issuer(app: &App, routing: &Routing) -> Option<Issuer> {
 /// The name of the Secret for a host's certificate. The digest separates, for example, `a-b.test` from `a.b.test`.
 pub(crate) fn certificate_secret(app: &App, host: &str) -> String {
     format!("{}-tls-{:.10}", object::name(&app.metadata), Digest::of(host.as_bytes()).to_hex())
+}
+
+/// Whether an App without hosts has no default yet, or none below the domain that `--domain` has set since.
+fn needs_default_hosts(app: &App, routing: &Routing) -> bool {
+    if !app.spec.hosts.is_empty() {
+        return false;
+    }
+    let defaults = &app.status.default_hosts;
+    let is_missing = |candidates: &[String; 2]| !candidates.iter().any(|host| defaults.contains(host));
+    defaults.is_empty()
+        || (requires_https(routing) && default_candidates(app, routing).iter().any(is_missing))
 }
 
 /// For each default domain, `NAME.DOMAIN` and its fallback `NAME.NAMESPACE.DOMAIN`.
@@ -231,6 +247,25 @@ mod tests {
             };
             assert_eq!(default_domains(&App::default(), &routing).join(" "), expected);
             assert_eq!(issuer(&App::default(), &routing), expected_issuer);
+        }
+    }
+
+    #[test]
+    fn a_new_domain_adds_a_default_host() {
+        let annotations = json!({APPS_DOMAIN: "a.test", APPS_HTTPS: "true"});
+        let class = json!({"metadata": {"name": CLASS, "annotations": annotations}});
+        let routing =
+            Routing { classes: vec![Arc::new(serde_json::from_value(class).unwrap())], ..Routing::default() };
+        let mut app = App::default();
+        app.metadata.name = Some("shop".to_owned());
+        app.metadata.namespace = Some("default".to_owned());
+        app.status.default_hosts = vec!["shop.localhost".to_owned()];
+
+        for _ in 0..2 {
+            let hosts = Hosts::new(&app, &routing);
+            assert_eq!(hosts.defaults, ["shop.a.test", "shop.localhost"]);
+            assert_eq!(hosts.url().unwrap(), "https://shop.a.test/");
+            app.status.default_hosts = hosts.defaults;
         }
     }
 

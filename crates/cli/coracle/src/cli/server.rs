@@ -86,7 +86,7 @@ pub struct MembershipArgs {
     pub token: Option<String>,
     /// Recover from quorum loss: make this server the only member of the cluster, with the data that it has.
     ///
-    /// The other servers are fenced off and must rejoin with an empty data directory. Use this flag for one start
+    /// The other servers are fenced off and must rejoin without their `store` directory. Use this flag for one start
     /// only.
     #[arg(long, conflicts_with = "endpoints", help_heading = "High availability")]
     pub cluster_reset: bool,

@@ -33,9 +33,10 @@ pub(super) struct KnownServers {
 }
 
 impl KnownServers {
-    /// Loads the list for the cluster in `config`. `None` for a server on loopback, or without a cache directory.
+    /// Loads the list for the cluster in `config`. `None` for a server on loopback or without a cache directory, and
+    /// if certificates are not verified: another machine may have a saved address by now.
     pub(super) fn load(config: &kube::Config) -> Option<Self> {
-        if coracle_util::host::is_loopback(bare_host(config)) {
+        if coracle_util::host::is_loopback(bare_host(config)) || config.accept_invalid_certs {
             return None;
         }
         let configured =
@@ -110,7 +111,8 @@ impl KnownServers {
             let Ok(url) = format!("https://{address}").parse() else { continue };
             let mut other = config.clone();
             other.cluster_url = url;
-            if is_api_host {
+            // Public CAs also issue certificates for addresses, to any machine that has one.
+            if is_api_host || config.root_cert.is_none() {
                 other.tls_server_name.get_or_insert_with(|| host.to_owned());
             }
             all.push(other);

@@ -57,7 +57,8 @@ impl MembershipArgs {
         let peers = PeerAddress { listen, advertise };
         let Some(url) = &self.join else { return Ok(Peering::Peers(peers)) };
         let token = self.token.as_deref().context("--join requires --token")?;
-        Ok(Peering::Join(peers, JoinTarget::Url(url.clone(), TokenKind::Server.parse(token)?)))
+        let token = TokenKind::Server.parse(token)?;
+        Ok(Peering::Join(peers, JoinTarget::Remote { url: url.clone(), token, has_node: false }))
     }
 }
 

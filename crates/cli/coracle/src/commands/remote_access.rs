@@ -1,6 +1,6 @@
 //! Opens `coracle up` to other machines: chooses its addresses, and explains how to log in.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Result, anyhow, ensure};
 use coracle_cluster::{Cluster, ClusterConfig};
@@ -56,6 +56,20 @@ pub(super) fn configure(config: &mut ClusterConfig, flags: &MembershipArgs, has_
 
     if has_domain && !config.safe_mode {
         reserve_ports(config)?;
+    }
+    Ok(())
+}
+
+/// Fails if a server with these flags could not listen on the ports for its domain.
+pub(super) fn check_ports(arguments: &Up) -> Result<()> {
+    let gateway = arguments.node.gateway.settings();
+    if arguments.acme.domain.is_none() || arguments.agents == 0 || gateway.is_disabled {
+        return Ok(());
+    }
+    let address = gateway.bind_address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    let [http, https] = INGRESS_PORTS;
+    for port in [gateway.http_port.unwrap_or(http), gateway.https_port.unwrap_or(https)] {
+        domain::check_port(SocketAddr::new(address, port))?;
     }
     Ok(())
 }

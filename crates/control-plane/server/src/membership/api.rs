@@ -14,7 +14,7 @@ use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
 use coracle_pki::{Keys, Pki};
-use coracle_store::{Embedded, Error, MemberHealth, REQUEST_TIMEOUT};
+use coracle_store::{Embedded, Error, KeyRange, Kv as _, MemberHealth, REQUEST_TIMEOUT, RangeRequest};
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,9 @@ pub(crate) struct JoinRequest {
     /// The member that this server was before it lost its store, which is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaces: Option<u64>,
+    /// Whether the server will register a new node with the same name.
+    #[serde(default)]
+    pub(crate) has_new_node: bool,
 }
 
 /// The response to a successful join.
@@ -84,6 +87,10 @@ impl MembershipApi {
                 format!("invalid peerAddress {:?}: expected a reachable IP:PORT", request.peer_address);
             return Err(Status::bad_request(message));
         }
+        if request.has_new_node {
+            self.check_node_name(&request.name).await?;
+        }
+
         let replaced = self.store.members().into_iter().find(|member| {
             Some(member.id) == request.replaces
                 && (member.name == request.name || member.peer_address == request.peer_address)
@@ -123,6 +130,20 @@ impl MembershipApi {
 }
 
 impl MembershipApi {
+    /// Fails if the Node exists. A server that found out only after joining would exit, which can cost the quorum.
+    async fn check_node_name(&self, name: &str) -> Result<(), Status> {
+        let key = format!("{}{name}", coracle_apiserver::key_prefix("", "nodes"));
+        let found = self.store.range(RangeRequest::new(KeyRange::Key(key.into()))).await;
+        if found.map_err(|error| to_status(&error))?.kvs.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "the cluster already has a node named {name}; choose another --name, or delete that Node if this \
+             machine replaces it"
+        );
+        Err(Status::failure(409, "AlreadyExists", message))
+    }
+
     async fn list(&self) -> Value {
         let health = self.store.member_health().await;
         let leader = self.store.leader();

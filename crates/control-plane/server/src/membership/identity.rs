@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_hint::WithHint as _;
-use coracle_pki::{Keys, Pki, Rotation};
+use coracle_pki::{Keys, Pki, Rotation, tls};
 use coracle_store::PeerConfig;
 
 use super::api::JoinRequest;
@@ -104,7 +104,11 @@ impl MemberIdentity {
         };
         let address = peers.address()?;
         let (pki, record) = match (peering, saved) {
-            (_, Some(record)) => (load()?, MemberRecord { peer_address: address, ..record }),
+            (_, Some(record)) => {
+                let pki = load()?;
+                check_same_cluster(dir, peering, &record, &pki)?;
+                (pki, MemberRecord { peer_address: address, ..record })
+            }
             (Peering::Join(_, join_target), None) => {
                 ensure!(
                     !dir.join("store").exists(),
@@ -112,7 +116,12 @@ impl MemberIdentity {
                         format!("to discard this server's data and join, delete {}/store", dir.display())
                     )
                 );
-                let request = JoinRequest { name: name.to_owned(), peer_address: address, replaces: None };
+                let request = JoinRequest {
+                    name: name.to_owned(),
+                    peer_address: address,
+                    replaces: None,
+                    has_new_node: matches!(join_target, JoinTarget::Remote { has_node: true, .. }),
+                };
                 let response = join(join_target, &request).await?;
                 progress.report_phase("joined the cluster");
                 let pki = match &pki_dir {
@@ -138,6 +147,21 @@ impl MemberIdentity {
     pub(crate) fn claim_owner(&self) -> String {
         format!("{:x}", self.record.as_ref().map_or(MemberRecord::FIRST_MEMBER, |record| record.member_id))
     }
+}
+
+/// Rejects `--join` on a server that has a cluster to itself, unless the token is for that cluster. Members of a larger
+/// cluster are exempt, because the token of their first start may predate a CA rotation.
+fn check_same_cluster(dir: &Path, peering: &Peering, record: &MemberRecord, pki: &Pki) -> Result<()> {
+    let Peering::Join(_, JoinTarget::Remote { token, .. }) = peering else { return Ok(()) };
+    if record.joined || !record.other_servers.is_empty() {
+        return Ok(());
+    }
+    ensure!(
+        token.ca_fingerprint == tls::fingerprint(pki.ca_pem())?,
+        anyhow!("failed to join: {} contains another cluster", dir.display())
+            .hint("use another --data-dir, or delete that directory to discard its cluster and its volumes")
+    );
+    Ok(())
 }
 
 /// Binds the peer listener. Port 0 reuses the recorded port, if any.

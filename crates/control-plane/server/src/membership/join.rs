@@ -24,7 +24,14 @@ const PORT_DEFAULT: u16 = 6443;
 #[derive(Clone)]
 pub enum JoinTarget {
     /// A remote server.
-    Url(String, JoinToken),
+    Remote {
+        /// `https://HOST:PORT`.
+        url: String,
+        /// A server token.
+        token: JoinToken,
+        /// Whether this process will register a node with the server's name. The join then fails if the name is taken.
+        has_node: bool,
+    },
     /// A server of this process.
     InProcess(Arc<MembershipApi>),
 }
@@ -39,7 +46,7 @@ pub(crate) async fn join(join_target: &JoinTarget, request: &JoinRequest) -> Res
             let admitted = api.add_learner(request).await;
             return admitted.map_err(|status| anyhow::anyhow!(status.message));
         }
-        JoinTarget::Url(url, token) => (url, token),
+        JoinTarget::Remote { url, token, .. } => (url, token),
     };
     let target: Uri = url.parse().with_context(|| format!("invalid server URL {url:?}"))?;
     if target.scheme() != Some(&Scheme::HTTPS) {

@@ -67,8 +67,11 @@ pub(crate) fn has_served(dir: &Path) -> Result<bool> {
 pub(crate) fn removed_error(dir: &Path) -> anyhow::Error {
     let if_unexpected =
         "if that is unexpected, stop any server that was started from an outdated copy of its disk";
-    let otherwise =
-        format!("otherwise, to add it again, delete {} and start it with --join and --token", dir.display());
+    // The rest of the directory may contain a node's volumes.
+    let otherwise = format!(
+        "otherwise, to add it again, delete {}/store and start it with --join and --token",
+        dir.display()
+    );
     anyhow!("this server was removed from its cluster, or the cluster was reset or restored without it")
         .hint([if_unexpected, otherwise.as_str()])
 }
@@ -101,6 +104,7 @@ pub(crate) async fn rejoin(
         name: record.name.clone(),
         peer_address: record.peer_address.clone(),
         replaces: Some(record.member_id),
+        has_new_node: false,
     };
     let response = match request_replacement(dir, &record, target, &request).await {
         Ok(response) => response,
@@ -127,7 +131,9 @@ async fn request_replacement(
     let pki = Pki::load_or_create(Some(&dir.join("pki")))?;
     let urls: Vec<String> = match target {
         Some(JoinTarget::InProcess(_)) => Vec::new(),
-        Some(JoinTarget::Url(url, _)) => std::iter::once(url.clone()).chain(known_urls(record)).collect(),
+        Some(JoinTarget::Remote { url, .. }) => {
+            std::iter::once(url.clone()).chain(known_urls(record)).collect()
+        }
         None => known_urls(record).collect(),
     };
     let deadline = Instant::now() + REJOIN_TIMEOUT;

@@ -93,7 +93,37 @@ impl<'a> Installation<'a> {
             let command = self.service.command.get_name();
             terminal::hint(format!("run `coracle {command} install` again after changing that file"));
         }
-        if self.arguments.root.is_some() { Ok(()) } else { start(&self.unit_name(), self.is_system) }
+        if self.arguments.root.is_some() { Ok(()) } else { self.start() }
+    }
+
+    fn start(&self) -> Result<()> {
+        if self.is_system {
+            run(&["systemd-sysusers", "coracle.conf"])?;
+            // Root or another user may have run Coracle in the directory, or restored a backup to it.
+            if self.data_dir.join("VERSION").try_exists()? && !self.is_running() {
+                run(&["chown", "-R", &format!("{ACCOUNT}:"), &self.data_dir.to_string_lossy()])?;
+            }
+        } else if run(&["loginctl", "enable-linger"]).is_err() {
+            terminal::warning(
+                Message::new("the service will stop when you log out")
+                    .hint("run `sudo loginctl enable-linger $USER` to keep it running"),
+            );
+        }
+
+        let scope = self.scope();
+        let unit = self.unit_name();
+        run(&["systemctl", scope, "daemon-reload"])?;
+        run(&["systemctl", scope, "restart", &unit])?;
+        println!("started {unit}; follow its logs with `journalctl {scope} -fu {unit}`");
+        Ok(())
+    }
+
+    fn is_running(&self) -> bool {
+        run(&["systemctl", self.scope(), "is-active", "--quiet", &self.unit_name()]).is_ok()
+    }
+
+    fn scope(&self) -> &'static str {
+        if self.is_system { "--system" } else { "--user" }
     }
 
     fn unit_name(&self) -> String {
@@ -272,26 +302,9 @@ fn device_group(device: &Path) -> Option<String> {
     group
 }
 
-fn start(unit: &str, is_system: bool) -> Result<()> {
-    let run = |words: &[&str]| {
-        let status = Command::new(words[0])
-            .args(&words[1..])
-            .status()
-            .with_context(|| format!("failed to run {}", words[0]))?;
-        ensure!(status.success(), "`{}` failed", words.join(" "));
-        Ok(())
-    };
-    let scope = if is_system { "--system" } else { "--user" };
-    if is_system {
-        run(&["systemd-sysusers", "coracle.conf"])?;
-    } else if run(&["loginctl", "enable-linger"]).is_err() {
-        terminal::warning(
-            Message::new("the service will stop when you log out")
-                .hint("run `sudo loginctl enable-linger $USER` to keep it running"),
-        );
-    }
-    run(&["systemctl", scope, "daemon-reload"])?;
-    run(&["systemctl", scope, "restart", unit])?;
-    println!("started {unit}; follow its logs with `journalctl {scope} -fu {unit}`");
+fn run(words: &[&str]) -> Result<()> {
+    let status = Command::new(words[0]).args(&words[1..]).status();
+    let status = status.with_context(|| format!("failed to run {}", words[0]))?;
+    ensure!(status.success(), "`{}` failed", words.join(" "));
     Ok(())
 }

@@ -4,13 +4,12 @@ use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
 use clap::{ArgMatches, Args as _};
-use coracle_hint::{Message, WithHint as _};
+use coracle_hint::WithHint as _;
 
 use super::{Installation, Service};
 use crate::cli::{Up, UpInstallArgs};
 use crate::commands::join_token::TokenKind;
 use crate::commands::{domain, remote_access};
-use crate::terminal;
 
 pub(in crate::commands) async fn run(arguments: &UpInstallArgs, matches: &ArgMatches) -> Result<()> {
     let up = &arguments.up;
@@ -34,13 +33,13 @@ pub(in crate::commands) async fn run(arguments: &UpInstallArgs, matches: &ArgMat
         node: &up.node,
     };
     let installation = Installation::new(service, &arguments.service, matches)?;
+    // A running service holds the ports itself.
+    if arguments.service.root.is_none() && !installation.is_running() {
+        remote_access::check_ports(up)?;
+    }
     installation.run()?;
 
     let Some(domain) = &up.acme.domain else { return Ok(()) };
-    if !installation.is_system {
-        let text = "a user service usually cannot listen on ports 80 and 443";
-        terminal::warning(Message::new(text).hint("use sudo to install a system service"));
-    }
     domain::check_dns(domain).await;
 
     let sudo = if installation.is_system { "sudo " } else { "" };

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use coracle_test_support::tool;
+use rustix::process::Signal;
 
 use self::internet::{Internet, Machine};
 use crate::harness::{IGNORE_DISK_USAGE, Process, Steps};
@@ -70,13 +71,16 @@ fn guide_leads_from_one_server_to_three() {
     let mut steps = Steps::read(GUIDE, "Grow to three servers");
     let token = first.run(&steps.next());
     let join = format!("TOKEN={token}; {}", steps.next());
-    let others = [2, 3].map(|number| {
+    rejects_unsafe_joins(&internet, &token);
+    let mut others = [2, 3].map(|number| {
         let machine = internet.machine(&format!("server-{number}"), number);
-        let mut service = machine.start_service(&machine.install(&join, &machine.acme_flags));
+        let unit = machine.install(&join, &machine.acme_flags);
+        let mut service = machine.start_service(&unit);
         service.wait_for_line(SERVING);
-        (service, machine)
+        (service, machine, unit)
     });
-    others[0].1.until(&format!("{} | grep -cw healthy", steps.next()), "3");
+    let healthy = format!("{} | grep -cw healthy", steps.next());
+    others[0].1.until(&healthy, "3");
     let entries_at =
         |number| format!("curl -fsS --connect-to ::192.0.2.{number}: https://guestbook.example.com/entries");
     laptop.until(&entries_at(3), "Hello from Ada");
@@ -91,6 +95,31 @@ fn guide_leads_from_one_server_to_three() {
     internet.plug_in();
     let _first_service = first.start_service(&unit);
     laptop.until(&entries_at(2), "Hello from Ada");
+
+    // A removed server returns with its node, and so with its volumes.
+    let (service, machine, unit) = &mut others[1];
+    service.stop_with(Signal::KILL);
+    let list = "coracle store member ls --data-dir /var/lib/coracle";
+    let id = first.run(&format!("{list} | awk '$3 == \"server-3\" {{ print $1 }}'"));
+    first
+        .until(&format!("coracle store member rm {id} --data-dir /var/lib/coracle; echo removed"), "removed");
+    machine.run("rm -r /var/lib/coracle/store");
+    *service = machine.start_service(unit);
+    first.until(&healthy, "3");
+    assert_eq!(machine.run("cat /var/lib/coracle/node-name"), "server-3");
+}
+
+/// Neither attempt may add a member, because the first server would lose its quorum.
+fn rejects_unsafe_joins(internet: &Internet, token: &str) {
+    let machine = internet.machine("node-1", 9);
+    let up = "coracle up --bind-address 0.0.0.0";
+    let join = format!("{up} --join https://192.0.2.1:6443 --token {token}");
+    let error = machine.try_run(&join).unwrap_err().to_string();
+    assert!(error.contains("already has a node named node-1"), "{error}");
+
+    drop(Process::start(&mut machine.command(&format!("exec {up}"))));
+    let error = machine.try_run(&format!("{join} --name other")).unwrap_err().to_string();
+    assert!(error.contains("contains another cluster"), "{error}");
 }
 
 fn log_in_and_deploy(server: &Machine, laptop: &Machine) {
