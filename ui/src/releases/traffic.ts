@@ -2,6 +2,8 @@
 import { History } from "../charts/history";
 
 const HOUR_SECONDS = 3600;
+/** The rates of a shorter interval are too imprecise to show. */
+const INTERVAL_SECONDS_MIN = 15;
 const GAP_REASONS = {
   Offline: "is offline",
   Unreachable: "did not respond",
@@ -45,7 +47,7 @@ export interface FailedRequest {
 export function toHistory(intervals: readonly Interval[]): History {
   const history = new History(HOUR_SECONDS);
   history.add({ series: [{ id: 0, kind: "route", name: "" }] });
-  for (const { start, seconds, requests, serverErrors, latency } of intervals) {
+  for (const { start, seconds, requests, serverErrors, latency } of mergeShortEnd(intervals)) {
     const percentiles = [latency?.p50 ?? null, latency?.p95 ?? null, latency?.p99 ?? null];
     history.add({
       time: Date.parse(start) / 1000 + seconds,
@@ -53,6 +55,23 @@ export function toHistory(intervals: readonly Interval[]): History {
     });
   }
   return history;
+}
+
+/** Adds a minute that has only just begun to the previous one. The latency is that of the busier one. */
+function mergeShortEnd(intervals: readonly Interval[]): readonly Interval[] {
+  const previous = intervals.at(-2);
+  const last = intervals.at(-1);
+  if (!previous || !last || last.seconds >= INTERVAL_SECONDS_MIN) return intervals;
+
+  const merged = {
+    ...(last.requests > previous.requests ? last : previous),
+    start: previous.start,
+    seconds: previous.seconds + last.seconds,
+    requests: previous.requests + last.requests,
+    clientErrors: previous.clientErrors + last.clientErrors,
+    serverErrors: previous.serverErrors + last.serverErrors,
+  };
+  return [...intervals.slice(0, -2), merged];
 }
 
 /** Explains whose requests are missing. Empty if the traffic is complete. */

@@ -153,10 +153,12 @@ pub(crate) async fn read(client: &Client, app: &App) -> Result<Traffic, Status> 
     for (index, gateway) in gateways.into_iter().enumerate() {
         queries.push(gateway.query(index, &privileged, &path));
     }
+    // Gateways that respond at once have not seen the requests that arrive while another one times out.
+    let now = Timestamp::now().as_second();
     let readings: Vec<Reading> = stream::iter(queries).buffered(QUERIES_MAX).collect().await;
 
     let created = ingress.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
-    Ok(summarize(readings, created, Timestamp::now().as_second()))
+    Ok(summarize(readings, created, now))
 }
 
 impl Gateway {

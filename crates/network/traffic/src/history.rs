@@ -16,6 +16,10 @@ use crate::{FAILURES_MAX, MINUTE_S, MINUTES, minute_of, window_start};
 const ROUTES_MAX: usize = 10_000;
 /// The same for one namespace, so that it leaves space for others.
 const ROUTES_PER_NAMESPACE_MAX: usize = ROUTES_MAX / 2;
+/// The routes that a namespace can have even if others have reached [`ROUTES_MAX`].
+const ROUTES_PER_NAMESPACE_MIN: usize = 16;
+/// The routes that a report copies at a time. Requests cannot be recorded meanwhile.
+const REPORT_BATCH: usize = 64;
 
 /// The last hour of one gateway's requests.
 #[derive(Debug)]
@@ -109,13 +113,21 @@ impl History {
     #[must_use]
     pub fn report(&self, selection: &Selection, now: i64) -> Report {
         let mut report = Report { time: now, started_at: self.started_at.min(now), ..Report::default() };
-        let state = self.state.lock();
-        for (name, namespace) in &state.namespaces {
-            if selection.namespace.as_ref().is_some_and(|selected| selected != name) {
-                continue;
+        let mut selected = Vec::new();
+        for (name, namespace) in &self.state.lock().namespaces {
+            if selection.namespace.as_ref().is_none_or(|wanted| wanted == name) {
+                report.has_overflowed |= namespace.overflowed_at.is_some();
+                selected.push((name.clone(), Vec::from_iter(namespace.routes.keys().copied())));
             }
-            report.has_overflowed |= namespace.overflowed_at.is_some();
-            report.routes.extend(namespace.routes.values().filter_map(|route| route.report(selection, now)));
+        }
+
+        for (name, keys) in selected {
+            for batch in keys.chunks(REPORT_BATCH) {
+                let state = self.state.lock();
+                let Some(namespace) = state.namespaces.get(&name) else { break };
+                let routes = batch.iter().filter_map(|key| namespace.routes.get(key));
+                report.routes.extend(routes.filter_map(|route| route.report(selection, now)));
+            }
         }
         report
     }
@@ -142,7 +154,9 @@ impl State {
             self.namespaces.insert(route.namespace.to_owned(), Namespace::default());
         }
         let namespace = self.namespaces.get_mut(route.namespace)?;
-        let is_full = self.routes >= ROUTES_MAX || namespace.routes.len() >= ROUTES_PER_NAMESPACE_MAX;
+        let limit =
+            if self.routes >= ROUTES_MAX { ROUTES_PER_NAMESPACE_MIN } else { ROUTES_PER_NAMESPACE_MAX };
+        let is_full = namespace.routes.len() >= limit;
 
         match namespace.routes.entry(key) {
             Entry::Occupied(entry) => Some(entry.into_mut()),
@@ -204,7 +218,11 @@ impl RouteHistory {
             None => Vec::new(),
         };
         let start = window_start(now, selection.minutes.unwrap_or(MINUTES).min(MINUTES));
-        let minutes = self.minutes.iter().filter(|minute| minute.start >= start).copied().collect();
+        let minutes: Vec<_> = self.minutes.iter().filter(|minute| minute.start >= start).copied().collect();
+        // An idle route may have been deleted, and would take up space in each of the console's samples.
+        if minutes.is_empty() && selection.uid.is_none() {
+            return None;
+        }
         Some(RouteReport { route: self.route.clone(), minutes, failures })
     }
 }
@@ -278,13 +296,24 @@ mod tests {
         let history = History::new(START);
         for uid in 0..ROUTES_MAX {
             history.record(&request("greedy", &uid.to_string(), 200), START);
+            history.record(&request("accomplice", &uid.to_string(), 200), START);
         }
         history.record(&request("modest", "own", 200), START);
 
-        assert_eq!(history.state.lock().routes, ROUTES_PER_NAMESPACE_MAX + 1);
+        assert_eq!(history.state.lock().routes, ROUTES_MAX + 1);
         assert!(select(&history, "greedy", "9999", START).has_overflowed);
         let modest = select(&history, "modest", "own", START);
         assert!(!modest.has_overflowed && modest.routes.len() == 1);
+    }
+
+    #[test]
+    fn omits_routes_without_requests_in_the_selected_minutes() {
+        let history = History::new(START);
+        history.record(&request("a", "1", 200), START);
+
+        let recent = Selection { minutes: Some(2), ..Selection::default() };
+        assert_eq!(history.report(&recent, START + 60).routes.len(), 1);
+        assert_eq!(history.report(&recent, START + 600).routes, []);
     }
 
     #[test]

@@ -51,13 +51,10 @@ impl Hosts {
         let owners = claims::host_owners(&routing.ingresses, &routing.classes, Vec::new());
         let conflict = |host: &str| conflict(app, routing, &owners, host);
 
-        let mut defaults = app.status.default_hosts.clone();
-        if needs_default_hosts(app, routing) {
-            let choose = |[short, long]: [String; 2]| if conflict(&short).is_none() { short } else { long };
-            let chosen = default_candidates(app, routing).into_iter().map(choose);
-            // The earlier hosts may be in use, so they continue to work.
-            defaults = chosen.filter(|host| !defaults.contains(host)).chain(defaults.clone()).collect();
-        }
+        let choose = |[short, long]: [String; 2]| if conflict(&short).is_none() { short } else { long };
+        let mut defaults: Vec<_> = missing_defaults(app, routing).into_iter().map(choose).collect();
+        // The earlier hosts may be in use, so they continue to work.
+        defaults.extend_from_slice(&app.status.default_hosts);
 
         let issuer = issuer(app, routing);
         let host = |name: &String| Host {
@@ -91,11 +88,11 @@ impl Hosts {
 
 /// Every host that a plan may choose, so that the snapshot can include the Ingresses that overlap with them.
 pub(crate) fn candidate_hosts(app: &App, routing: &Routing) -> Vec<String> {
-    let mut hosts =
-        if app.spec.hosts.is_empty() { &app.status.default_hosts } else { &app.spec.hosts }.clone();
-    if needs_default_hosts(app, routing) {
-        hosts.extend(default_candidates(app, routing).concat());
+    if !app.spec.hosts.is_empty() {
+        return app.spec.hosts.clone();
     }
+    let mut hosts = missing_defaults(app, routing).concat();
+    hosts.extend_from_slice(&app.status.default_hosts);
     hosts
 }
 
@@ -109,15 +106,19 @@ pub(crate) fn certificate_secret(app: &App, host: &str) -> String {
     format!("{}-tls-{:.10}", object::name(&app.metadata), Digest::of(host.as_bytes()).to_hex())
 }
 
-/// Whether an App without hosts has no default yet, or none below the domain that `--domain` has set since.
-fn needs_default_hosts(app: &App, routing: &Routing) -> bool {
-    if !app.spec.hosts.is_empty() {
-        return false;
+/// The candidates for the default hosts that an App should have and does not. Once it has a host for other machines, only
+/// `--domain` adds another.
+fn missing_defaults(app: &App, routing: &Routing) -> Vec<[String; 2]> {
+    let current = &app.status.default_hosts;
+    let is_reachable = current.iter().any(|host| !is_local(host));
+    if !app.spec.hosts.is_empty() || (is_reachable && !requires_https(routing)) {
+        return Vec::new();
     }
-    let defaults = &app.status.default_hosts;
-    let is_missing = |candidates: &[String; 2]| !candidates.iter().any(|host| defaults.contains(host));
-    defaults.is_empty()
-        || (requires_https(routing) && default_candidates(app, routing).iter().any(is_missing))
+    let mut candidates = default_candidates(app, routing);
+    if !current.is_empty() {
+        candidates.retain(|pair| !pair.iter().any(|host| is_local(host) || current.contains(host)));
+    }
+    candidates
 }
 
 /// For each default domain, `NAME.DOMAIN` and its fallback `NAME.NAMESPACE.DOMAIN`.

@@ -31,6 +31,9 @@ pub struct RunArgs {
     /// Repeat a detached run up to this many times after a failure.
     #[arg(long, value_name = "COUNT", requires = "detach")]
     pub retries: Option<u8>,
+    /// How long a detached run and its output are retained after it has finished [default: 1h].
+    #[arg(long, value_name = "DURATION", requires = "detach")]
+    pub retention: Option<String>,
     /// Start no new run if you have already started one with this key.
     #[arg(long, value_name = "KEY", requires = "detach")]
     pub idempotency_key: Option<String>,

@@ -87,6 +87,7 @@ impl Start {
         let mut start = Self::with_limits(&arguments.limits);
         start.parameters.extend(arguments.arguments.iter().map(|argument| ("arg", argument.clone())));
         start.parameters.extend(arguments.retries.map(|count| ("retries", count.to_string())));
+        start.parameters.extend(arguments.retention.clone().map(|duration| ("retention", duration)));
         start.parameters.extend(arguments.network.then(|| ("network", true.to_string())));
         start.idempotency_key.clone_from(&arguments.idempotency_key);
         if let Some(file) = &arguments.input {
