@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::id::AppId;
-use crate::service::Shared;
+use crate::shared::Shared;
 
 /// Maximum size of a response from the API server, in bytes. A larger one fails the request.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;

@@ -3,7 +3,7 @@
 //! It is a thin layer over Kubernetes objects. [`Service`] accepts requests, and `api` routes them and generates the
 //! OpenAPI document. Its handlers call these modules:
 //!
-//! - `deploy` stores an upload, writes the App, and watches its status.
+//! - `uploads` stores a module. `deploy` writes the App and watches its status, and `previews` copies one.
 //! - `application` describes an App and its releases, and `traffic` its requests.
 //! - `runs` runs a job, a command or a module to completion, as a Job.
 //! - `tokens` manages access tokens, which are ServiceAccounts.
@@ -22,22 +22,25 @@
 
 mod api;
 mod application;
+mod backends;
 mod caller;
 mod data;
 mod deploy;
 mod id;
 mod invalid;
 mod logs;
+mod previews;
 mod request;
 mod runs;
 mod service;
+mod shared;
 mod tokens;
 mod traffic;
+mod uploads;
 
 pub use application::{Application, ReleaseState, ReleaseSummary, State};
+pub use backends::{Backup, KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues, VolumeBackups};
 pub use caller::{ApiServer, Handler};
-pub use data::backups::{Backup, VolumeBackups};
-pub use data::keyvalue::{KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
 pub use data::restore::Restored;
 pub use deploy::images::release_images;
 pub use id::AppId;

@@ -7,22 +7,13 @@ use axum::response::IntoResponse as _;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_hint::Message;
-use coracle_util::fair::Turns;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 
 use crate::api::{self, Failure};
+use crate::backends::{KeyValues, VolumeBackups};
 use crate::caller::{ApiServer, Caller};
-use crate::data::backups::VolumeBackups;
-use crate::data::keyvalue::KeyValues;
-use crate::data::sql::Sql;
-use crate::deploy::upload::Uploads;
-
-/// Requests that hold lists of objects in memory at a time, in total and for one namespace. Others wait.
-const LISTS_MAX: usize = 8;
-const LISTS_PER_NAMESPACE_MAX: usize = 2;
-/// Runs that are being created at a time. Those of one namespace take turns, so that they can be counted.
-const RUN_STARTS_MAX: usize = 16;
+use crate::shared::Shared;
 
 /// What the applications API needs from its server.
 pub struct Config {
@@ -40,28 +31,11 @@ pub struct Service {
     shared: Option<Arc<Shared>>,
 }
 
-/// The state that requests share.
-pub(crate) struct Shared {
-    pub(crate) key_values: Arc<dyn KeyValues>,
-    pub(crate) backups: Arc<dyn VolumeBackups>,
-    pub(crate) uploads: Uploads,
-    pub(crate) lists: Turns,
-    pub(crate) run_starts: Turns,
-    pub(crate) sql: Sql,
-}
-
 impl Service {
     /// Creates the service.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        let shared = Shared {
-            key_values: config.key_values,
-            backups: config.backups,
-            uploads: Uploads::new(),
-            lists: Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX),
-            run_starts: Turns::new(RUN_STARTS_MAX, 1),
-            sql: Sql::default(),
-        };
+        let shared = Shared::new(config.key_values, config.backups);
         Self { shared: config.has_apps.then(|| Arc::new(shared)) }
     }
 

@@ -20,10 +20,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::api::parse_duration;
 use crate::caller::{Caller, Client, collection_path, decode};
-use crate::data::volume::conflict;
 use crate::id::valid_label;
+use crate::invalid::{conflict, parse_duration};
 
 /// Label of a token's objects: the name of the token.
 const TOKEN_LABEL: &str = "apps.coracle.dev/token";

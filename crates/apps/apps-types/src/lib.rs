@@ -15,6 +15,7 @@ pub mod names;
 pub mod pod;
 mod release;
 pub mod run;
+mod run_summary;
 pub mod settings;
 mod status;
 pub mod validation;
@@ -23,7 +24,7 @@ pub use app::{App, AppSpec, AppType, Issuer, Schedule, StoreLocation, Template};
 pub use definitions::definitions;
 pub use history::History;
 pub use release::{ImageTraits, Phase, Release, ReleaseSpec, ReleaseStatus, Strategy};
-pub use run::{RunResult, RunSummary};
+pub use run_summary::{RunResult, RunSummary};
 pub use status::{
     AppStatus, Condition, ConditionStatus, Crash, HostStatus, NodeCounts, RestorePhase, RestoreStatus,
     ScheduleStatus, condition, reason,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::app::{AppType, Schedule};
 use crate::is_default;
-use crate::run::RunSummary;
+use crate::run_summary::RunSummary;
 
 /// The types of conditions.
 pub mod condition {

@@ -19,20 +19,21 @@ use serde::Deserialize;
 
 use super::content::{Content, Format};
 use super::merge_patch::{self, ApplicationPatch, MERGE_PATCH};
-use super::parameters::{Page, Paging, Parameters, Path, Settings, Wait, parse_duration};
+use super::parameters::{Page, Paging, Parameters, Path, Settings, Wait};
 use super::reply::{BINARY, JSON, JsonObject, Outcome, Reply, Text, binary_schema};
 use super::{APP_PATH, NAMESPACE_PATH, Result};
 use crate::application::{self, Application, ReleaseSummary};
 use crate::caller::{Caller, collection_path, decode};
 use crate::data;
 use crate::deploy::precondition::Precondition;
-use crate::deploy::preview::{self, Preview};
 use crate::deploy::secrets::SecretChanges;
 use crate::deploy::update::Update;
 use crate::deploy::{self, Edit, WriteOptions, Written, wait};
 use crate::id::{AppId, valid_label};
+use crate::invalid::parse_duration;
 use crate::invalid::{invalid, invalid_setting};
 use crate::logs::{self, LogOptions, LogRequest};
+use crate::previews::{self, Preview};
 use crate::request::read_body;
 use crate::traffic::{self, Traffic};
 
@@ -252,7 +253,7 @@ async fn list_previews(
 ) -> Result<Reply<Page<Application>>> {
     caller.may_use("get", "apps", &id).await?;
     let _turn = caller.shared.lists.wait(&id.namespace).await;
-    let mut previews = caller.privileged().list::<App>(Some(&id.namespace), &preview::selector(&id)).await?;
+    let mut previews = caller.privileged().list::<App>(Some(&id.namespace), &previews::selector(&id)).await?;
     // Anyone who can change an App can give it the label.
     previews.retain(|app| names::original_of(&AppId::of(app).name) == Some(&id.name));
     let page = paging.ascending(previews, |app| AppId::of(app).name);
@@ -325,7 +326,7 @@ async fn deploy_preview(
     content: Content<Code>,
 ) -> Result<Reply<Application>> {
     let original = AppId::new(path.namespace(), path.get("name"))?;
-    let id = preview::id_of(&original, valid_label("preview", path.get("preview"))?)?;
+    let id = previews::id_of(&original, valid_label("preview", path.get("preview"))?)?;
     let lifetime = options.expires_in.as_deref().unwrap_or(PREVIEW_LIFETIME_DEFAULT);
     let lifetime = parse_duration("expiresIn", lifetime, PREVIEW_LIFETIMES, "1s to 30d")?;
     let mut update = Update { image, change: with_unset(change, &unset)?, ..Update::default() };
@@ -334,7 +335,7 @@ async fn deploy_preview(
     let original = application::get(&caller.privileged(), &original).await?;
     receive_code(&caller, &id, &mut update, content).boxed().await?;
     let preview = Preview { update, lifetime, copies_secrets: options.copy_secrets };
-    let written = preview::write(&caller, &original, &id, preview).boxed().await?;
+    let written = previews::write(&caller, &original, &id, preview).boxed().await?;
     respond(&caller, written, timeout).await
 }
 

@@ -12,11 +12,12 @@ use super::content::{Content, Format, Json};
 use super::parameters::{Page, Paging, Parameters, Path, Wait};
 use super::reply::{Binary, Forwarded, Outcome, Reply};
 use super::{APP_PATH, Result};
+use crate::backends::{Backup, KeyValueOperation, KeyValueResponse};
 use crate::caller::Caller;
-use crate::data::backups::{Backup, authorized_claim};
-use crate::data::keyvalue::{self, KeyValueOperation, KeyValueResponse};
+use crate::data::backups::authorized_claim;
+use crate::data::keyvalue;
 use crate::data::restore::{self, Restored, Source};
-use crate::data::sql::{SqlRequest, SqlResult};
+use crate::data::sql::{self, SqlRequest, SqlResult};
 use crate::id::AppId;
 use crate::request::read_body;
 
@@ -162,7 +163,7 @@ async fn run_sql(
     caller: Caller,
     mut content: Content<Json<SqlRequest<'static>>>,
 ) -> Result<Forwarded<SqlResult>> {
-    Ok(Forwarded::new(caller.shared.sql.execute(&caller, &id, &mut content.body).boxed().await?))
+    Ok(Forwarded::new(sql::execute(&caller, &id, &mut content.body).boxed().await?))
 }
 
 async fn revert(
@@ -171,7 +172,7 @@ async fn revert(
     caller: Caller,
 ) -> Result<Reply<Outcome>> {
     let backs_up = options.backup.unwrap_or(true);
-    let status = caller.shared.sql.revert(&caller, &id, options.database, backs_up).boxed().await?;
+    let status = sql::revert(&caller, &id, options.database, backs_up).boxed().await?;
     Ok(Outcome(status).into())
 }
 

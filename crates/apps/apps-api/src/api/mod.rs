@@ -29,7 +29,6 @@ use http::{Request, Response};
 use tower::ServiceExt as _;
 
 use self::parameters::Query;
-pub(crate) use self::parameters::parse_duration;
 pub(crate) use self::reply::Failure;
 use self::reply::{Forwarded, JsonObject};
 use crate::caller::Caller;

@@ -24,7 +24,7 @@ use super::{Failure, Result};
 use crate::caller::Caller;
 use crate::deploy::precondition::Precondition;
 use crate::id::{AppId, valid_label};
-use crate::invalid::invalid;
+use crate::invalid::{invalid, parse_duration};
 
 /// How long a request waits unless it specifies that.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
@@ -79,21 +79,6 @@ pub(super) struct Page<T> {
     /// Present if there is another page. Pass it as the continue parameter.
     #[serde(rename = "continue", skip_serializing_if = "Option::is_none")]
     pub(super) next: Option<String>,
-}
-
-/// Parses a Go duration, or a number of days such as `30d`. 400 unless it is within `range`, which `expected` describes.
-pub(crate) fn parse_duration(
-    name: &str,
-    text: &str,
-    range: RangeInclusive<Duration>,
-    expected: &str,
-) -> std::result::Result<Duration, Status> {
-    let duration = match text.strip_suffix('d').map(str::parse::<u32>) {
-        Some(Ok(days)) => Some(Duration::from_secs(u64::from(days) * 24 * 3600)),
-        _ => coracle_api::time::parse_duration(text).ok(),
-    };
-    let duration = duration.filter(|duration| range.contains(duration));
-    duration.ok_or_else(|| invalid(name, text, format!("a duration of {expected}")))
 }
 
 /// The schema of a setting's parameter, with the description of its field.

@@ -26,11 +26,12 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::content::{Content, Format};
-use super::parameters::{self, Page, Paging, Parameters, Path, Wait, parse_duration};
+use super::parameters::{self, Page, Paging, Parameters, Path, Wait};
 use super::reply::{BINARY, Binary, Reply, Responses, binary_schema, media};
 use super::{APP_PATH, Failure, NAMESPACE_PATH, Result};
 use crate::caller::Caller;
 use crate::invalid::invalid;
+use crate::invalid::parse_duration;
 use crate::request::{REQUEST_BYTES_MAX, read_body};
 use crate::runs::output::Stream;
 use crate::runs::start::{Program, RETENTION_DEFAULT, Start, TIME_LIMIT_MAX};

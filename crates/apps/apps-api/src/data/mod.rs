@@ -13,9 +13,10 @@ use coracle_apps_types::{Release, names};
 use coracle_objects::object;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 
-use self::keyvalue::KeyValues;
+use crate::backends::KeyValues;
 use crate::caller::{Client, named_path};
 use crate::id::AppId;
+use crate::invalid::conflict;
 
 /// Deletes the application's own claim, the volumes that its restores have left, and its key-value stores. Returns
 /// whether there were any.
@@ -47,7 +48,6 @@ async fn runtime_config(
     let Some(name) = &release.spec.runtime_config_copy else { return Ok(None) };
     let secret = privileged.read::<Secret>(&named_path::<Secret>(id, name)).await?;
     let file = secret.and_then(|secret| secret.data?.remove(names::RUNTIME_CONFIG_KEY));
-    let missing =
-        || volume::conflict(format!("the Secret {name} with the runtime configuration was deleted"));
+    let missing = || conflict(format!("the Secret {name} with the runtime configuration was deleted"));
     Ok(Some(file.ok_or_else(missing)?.0))
 }

@@ -5,25 +5,19 @@
 use axum::body::Body;
 use coracle_api::status::{Details, Status};
 use coracle_apps_types::{App, ConditionStatus, names};
-use coracle_util::fair::Turns;
 use http::Request;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::volume::{self, AppVolume, conflict};
+use super::volume::{self, AppVolume};
 use crate::caller::{Caller, Client};
 use crate::id::AppId;
+use crate::invalid::conflict;
 use crate::{application, request};
 
 const DEFAULT_DATABASE: &str = "default";
-/// Requests in progress, in total and for one namespace. Others wait before their body is read.
-const REQUESTS_MAX: usize = 32;
-const REQUESTS_PER_NAMESPACE_MAX: usize = 2;
-
-/// The SQL endpoints of one server.
-pub(crate) struct Sql(Turns);
 
 /// SQL statements, which run in one transaction.
 #[derive(Deserialize, JsonSchema)]
@@ -70,58 +64,48 @@ enum Action<'a> {
     Revert,
 }
 
-impl Default for Sql {
-    fn default() -> Self {
-        Self(Turns::new(REQUESTS_MAX, REQUESTS_PER_NAMESPACE_MAX))
-    }
+/// Runs the statements in a request's body, and returns the result as JSON.
+pub(crate) async fn execute(caller: &Caller, id: &AppId, body: &mut Body) -> Result<Body, Status> {
+    caller.may_change(id).await?;
+    let _turn = caller.shared.sql_requests.wait(&id.namespace).await;
+    let body = request::read_body(body).await?;
+    let SqlRequest { database, sql, parameters } = serde_json::from_slice(&body)
+        .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))?;
+    let privileged = caller.privileged();
+    let action = Action::Execute { sql, parameters: parameters.unwrap_or_default() };
+    send(&privileged, &application::get(&privileged, id).await?, database, action).await
 }
 
-impl Sql {
-    /// Runs the statements in a request's body, and returns the result as JSON.
-    pub(crate) async fn execute(&self, caller: &Caller, id: &AppId, body: &mut Body) -> Result<Body, Status> {
-        caller.may_change(id).await?;
-        let _turn = self.0.wait(&id.namespace).await;
-        let body = request::read_body(body).await?;
-        let SqlRequest { database, sql, parameters } = serde_json::from_slice(&body)
-            .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))?;
-        let privileged = caller.privileged();
-        let action = Action::Execute { sql, parameters: parameters.unwrap_or_default() };
-        send(&privileged, &application::get(&privileged, id).await?, database, action).await
-    }
+/// Backs up the volume, restores the copy taken before the last migration, and returns a success Status.
+pub(crate) async fn revert(
+    caller: &Caller,
+    id: &AppId,
+    database: Option<String>,
+    backs_up: bool,
+) -> Result<Status, Status> {
+    caller.may_change(id).await?;
+    let privileged = caller.privileged();
 
-    /// Backs up the volume, restores the copy taken before the last migration, and returns a success Status.
-    pub(crate) async fn revert(
-        &self,
-        caller: &Caller,
-        id: &AppId,
-        database: Option<String>,
-        backs_up: bool,
-    ) -> Result<Status, Status> {
-        caller.may_change(id).await?;
-        let privileged = caller.privileged();
-
-        let mut message = "restored the copy taken before the last migration".to_owned();
-        let mut details = None;
-        if backs_up {
-            let app = settled_app(&privileged, id).await?;
-            // A needless backup would rotate away an earlier one.
-            let turn = self.0.wait(&id.namespace).await;
-            drop(send(&privileged, &app, database.clone(), Action::CheckRevert).await?);
-            drop(turn);
-            let claim = volume::claim(&privileged, &app).await?;
-            let claim = claim.metadata.name.unwrap_or_default();
-            let backup =
-                caller.shared.backups.create(&id.namespace, &claim).await.map_err(|status| Status {
-                    message: format!("failed to back up the volume first: {}", status.message),
-                    ..status
-                })?;
-            message = format!("{message}; the previous data is in backup {}", backup.name);
-            details = Some(Details { kind: "backups".to_owned(), name: backup.name, ..Details::default() });
-        }
-        let _turn = self.0.wait(&id.namespace).await;
-        drop(send(&privileged, &settled_app(&privileged, id).await?, database, Action::Revert).await?);
-        Ok(Status { message, code: 200, ..Status::success(details) })
+    let mut message = "restored the copy taken before the last migration".to_owned();
+    let mut details = None;
+    if backs_up {
+        let app = settled_app(&privileged, id).await?;
+        // A needless backup would rotate away an earlier one.
+        let turn = caller.shared.sql_requests.wait(&id.namespace).await;
+        drop(send(&privileged, &app, database.clone(), Action::CheckRevert).await?);
+        drop(turn);
+        let claim = volume::claim(&privileged, &app).await?;
+        let claim = claim.metadata.name.unwrap_or_default();
+        let backup = caller.shared.backups.create(&id.namespace, &claim).await.map_err(|status| Status {
+            message: format!("failed to back up the volume first: {}", status.message),
+            ..status
+        })?;
+        message = format!("{message}; the previous data is in backup {}", backup.name);
+        details = Some(Details { kind: "backups".to_owned(), name: backup.name, ..Details::default() });
     }
+    let _turn = caller.shared.sql_requests.wait(&id.namespace).await;
+    drop(send(&privileged, &settled_app(&privileged, id).await?, database, Action::Revert).await?);
+    Ok(Status { message, code: 200, ..Status::success(details) })
 }
 
 /// Reads the App. 409 while a release is in progress, since its pods may be running migrations.

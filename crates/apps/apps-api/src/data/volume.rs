@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::caller::{Client, collection_path};
 use crate::id::AppId;
+use crate::invalid::conflict;
 
 /// A volume that is bound to an application's claim.
 pub(crate) struct AppVolume {
@@ -73,8 +74,4 @@ pub(crate) async fn read<K: k8s_openapi::Resource + coracle_json::FromJson>(
         return Ok(None);
     }
     client.read(&format!("{}/{name}", collection_path::<K>(namespace))).await
-}
-
-pub(crate) fn conflict(message: String) -> Status {
-    Status::failure(409, "Conflict", message)
 }

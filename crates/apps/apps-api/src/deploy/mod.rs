@@ -1,17 +1,15 @@
 //! Changes an App, and waits for the controller to act on the change.
 //!
-//! - `upload` receives and packages code, and `images` keeps the images of releases in the registry.
+//! - `images` keeps the images of releases in the registry.
 //! - `update` derives a new spec from a request, and `secrets` the Secret for secret variables.
-//! - `preview` copies an application, and `precondition` evaluates `If-Match`.
+//! - `precondition` evaluates `If-Match`.
 //! - `wait` watches the App's status, and `probe` confirms that a gateway routes to it.
 
 pub(crate) mod images;
 pub(crate) mod precondition;
-pub(crate) mod preview;
 mod probe;
 pub(crate) mod secrets;
 pub(crate) mod update;
-pub(crate) mod upload;
 pub(crate) mod wait;
 
 use std::time::Duration;

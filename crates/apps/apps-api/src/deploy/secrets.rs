@@ -72,7 +72,7 @@ impl SecretChanges {
     }
 
     /// The secret variables that `app` has with this template; `None` if there are none.
-    pub(super) async fn copy_of(
+    pub(crate) async fn copy_of(
         privileged: &Client,
         app: &App,
         template: &Template,

@@ -13,11 +13,11 @@ use http::Request;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::core::PartialObjectMeta;
 
-use super::upload::Package;
 use crate::application::{self, has_failed, not_found};
 use crate::caller::{Caller, Client, named_path};
 use crate::id::AppId;
 use crate::invalid::invalid_setting;
+use crate::uploads::Package;
 
 /// The length of the digest at the start of a revision.
 const DIGEST_CHARS: usize = 16;
@@ -42,7 +42,7 @@ impl Update {
     }
 
     /// Returns the next spec. If admission accepts it, the upload is stored, unless this is a dry run.
-    pub(super) async fn prepare(
+    pub(crate) async fn prepare(
         &self,
         caller: &Caller,
         id: &AppId,

@@ -29,7 +29,7 @@ use serde_json::json;
 use super::state::has_started;
 use super::{Observed, Run, RunState, Runs};
 use crate::caller::named_path;
-use crate::data::volume::conflict;
+use crate::invalid::conflict;
 
 /// The most bytes of each stream in a description of a run. The rest can be read from the stream's own path.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;

@@ -24,12 +24,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::Runs;
 use crate::application::{self, is_observed};
 use crate::caller::{collection_path, named_path};
-use crate::data::volume::conflict;
-use crate::deploy::upload::Package;
 use crate::deploy::{self, secrets};
 use crate::id::AppId;
+use crate::invalid::conflict;
 use crate::invalid::invalid_setting;
 use crate::reason::{IDEMPOTENCY_KEY_REUSED, INVALID_MODULE};
+use crate::uploads::Package;
 
 /// The limits of one application's runs, and of a namespace's module runs. A request that exceeds one gets 429. Commands
 /// count separately, so that the run role cannot block them.

@@ -29,12 +29,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::volumes::delete_copies;
-use super::backups::VolumeBackups;
-use super::volume::{self, conflict};
+use super::volume;
 use crate::application;
+use crate::backends::VolumeBackups;
 use crate::caller::{Caller, Client, collection_path, named_path};
 use crate::deploy::wait::{Watch, within};
 use crate::id::AppId;
+use crate::invalid::conflict;
 
 /// How long a request waits for the controller to replace the claim. The restore continues after that.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(60);

@@ -23,7 +23,8 @@ use tokio::time::timeout;
 
 use super::plan::{self, FILL_TIMEOUT_S};
 use crate::caller::{Client, collection_path};
-use crate::data::volume::{AppVolume, conflict, read};
+use crate::data::volume::{AppVolume, read};
+use crate::invalid::conflict;
 
 /// Time for a node to respond before the next one is tried. A lost node remains Ready for almost a minute.
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,9 +13,9 @@ use tokio_util::io::StreamReader;
 
 use super::client::{AppClient, escape};
 use super::output;
+use super::runs::Runs;
 use crate::cli::{AppOutput, LogsArgs};
 use crate::commands::connection::status_of;
-use crate::commands::run::Runs;
 use crate::terminal;
 
 /// Longer lines are split. The server's limit is lower.

@@ -11,6 +11,7 @@ mod lifecycle;
 mod logs;
 mod restore;
 pub(super) mod rollout;
+pub(super) mod runs;
 mod settings;
 mod status;
 mod traffic;
@@ -25,10 +26,10 @@ use http::Method;
 use serde_json::Value;
 
 use self::client::AppClient;
+use self::runs::Runs;
 use super::connection::{Connection, status_of};
 use super::output;
 use super::project_file::ProjectFile;
-use super::run::Runs;
 use super::target::Target;
 use crate::cli::{
     AppArgs, AppBackupCommand, AppCommand, AppOutput, EnvCommand, HostCommand, KvCommand, LifecycleArgs,

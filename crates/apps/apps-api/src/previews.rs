@@ -10,12 +10,12 @@ use coracle_apps_types::settings::{self, Change};
 use coracle_apps_types::{App, AppSpec, names};
 use jiff::Timestamp;
 
-use super::secrets::SecretChanges;
-use super::update::Update;
-use super::{Edit, WriteOptions, Written};
 use crate::caller::Caller;
-use crate::data::volume::conflict;
+use crate::deploy::secrets::SecretChanges;
+use crate::deploy::update::Update;
+use crate::deploy::{self, Edit, WriteOptions, Written};
 use crate::id::AppId;
+use crate::invalid::conflict;
 use crate::invalid::invalid;
 use crate::{application, data};
 
@@ -76,11 +76,11 @@ pub(crate) async fn write(
         // The Secret needs an owner.
         if current.is_none() {
             let empty = AppSpec { expires_at: Some(expires_at), ..AppSpec::default() };
-            super::save(caller, id, None, empty, false).await?;
+            deploy::save(caller, id, None, empty, false).await?;
         }
-        Box::pin(super::write(caller, id, Edit::Secrets(variables), &options)).await?;
+        Box::pin(deploy::write(caller, id, Edit::Secrets(variables), &options)).await?;
     }
-    Box::pin(super::write(caller, id, Edit::Update(Box::new(update)), &options)).await
+    Box::pin(deploy::write(caller, id, Edit::Update(Box::new(update)), &options)).await
 }
 
 /// The spec of a preview without changes.

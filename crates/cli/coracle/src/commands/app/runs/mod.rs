@@ -1,4 +1,4 @@
-//! `coracle run`, `coracle app exec` and `coracle app runs`: the clients of the applications API's runs.
+//! The client of the applications API's runs, for `coracle run`, `coracle app exec` and `coracle app runs`.
 //!
 //! The server stops an attached run when its client disconnects, and deletes every run later, so nothing here has to
 //! clean up.
@@ -6,26 +6,21 @@
 mod session;
 
 use std::io::IsTerminal as _;
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use coracle_apps_api::{AppId, Run, RunReason, RunState};
-use coracle_hint::{Message, WithHint as _};
+use coracle_hint::Message;
 use coracle_http_client::full;
 use coracle_util::backoff::Backoff;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 
-use super::app::client::{decode, escape, list_all};
-use super::app::input;
-use super::connection::{Connection, status_of};
-use super::deploy::source::{Selection, Source};
-use super::project_file::ProjectFile;
-use super::target::Target;
-use super::{output, shutdown_signal};
-use crate::cli::{AppOutput, RunArgs, RunLimits, RunsCommand};
+use super::client::{decode, escape, list_all};
+use crate::cli::{AppOutput, RunLimits, RunsCommand};
+use crate::commands::connection::{Connection, status_of};
+use crate::commands::{output, shutdown_signal};
 use crate::terminal;
 
 /// The exit code if a run has none of its own, as with `docker run`.
@@ -40,75 +35,22 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// The runs of an application, or those of a namespace's modules.
-pub(super) struct Runs {
+pub(crate) struct Runs {
     connection: Connection,
     path: String,
 }
 
 /// A request that starts a run.
 #[derive(Default)]
-struct Start {
-    parameters: Vec<(&'static str, String)>,
+pub(crate) struct Start {
+    pub(crate) parameters: Vec<(&'static str, String)>,
     content_type: Option<String>,
-    idempotency_key: Option<String>,
-    body: Vec<u8>,
-}
-
-pub(super) async fn run(arguments: RunArgs) -> Result<()> {
-    let project = match (&arguments.source, &arguments.app, &arguments.namespace) {
-        (Some(_), ..) | (_, Some(_), Some(_)) => None,
-        _ => ProjectFile::nearest(&std::env::current_dir().context("failed to read the working directory")?)?,
-    };
-    let app = arguments.app.clone().or(project.as_ref().map(|file| file.name.clone()));
-    if arguments.source.is_none() && app.is_none() {
-        bail!(anyhow!("nothing to run").hint("pass a .wasm file or --app NAME"));
-    }
-    let start = Start::of(&arguments).await?;
-
-    let target = Target::resolve(&arguments.cluster)?;
-    let cluster = target.announce("run").await?;
-    let namespace = arguments.namespace.clone().or(project.and_then(|file| file.namespace));
-    let namespace = namespace.as_deref().unwrap_or(cluster.default_namespace());
-    let connection = Connection::new(target.config().await?, "run")?;
-    let runs = match &app {
-        Some(name) => Runs::of_app(connection, &AppId::new(namespace, name)?),
-        None => Runs::of_modules(connection, namespace),
-    };
-
-    if arguments.detach {
-        let run = runs.start(start).await?;
-        return output::write(format!("{}\n", run.name).as_bytes());
-    }
-    std::process::exit(runs.run_attached(target.config().await?, start, false).await?)
+    pub(crate) idempotency_key: Option<String>,
+    pub(crate) body: Vec<u8>,
 }
 
 impl Start {
-    async fn of(arguments: &RunArgs) -> Result<Self> {
-        let mut start = Self::with_limits(&arguments.limits);
-        start.parameters.extend(arguments.arguments.iter().map(|argument| ("arg", argument.clone())));
-        start.parameters.extend(arguments.retries.map(|count| ("retries", count.to_string())));
-        start.parameters.extend(arguments.retention.clone().map(|duration| ("retention", duration)));
-        start.parameters.extend(arguments.network.then(|| ("network", true.to_string())));
-        start.idempotency_key.clone_from(&arguments.idempotency_key);
-        if let Some(file) = &arguments.input {
-            start.body = input::bytes("the input", (file != Path::new("-")).then_some(file))?;
-        }
-
-        let Some(source) = &arguments.source else { return Ok(start) };
-        let source = Source::classify(source)?;
-        if let Some(image) = source.image() {
-            start.parameters.push(("image", image.to_owned()));
-            return Ok(start);
-        }
-        let base = source.dir().unwrap_or(Path::new(".")).to_owned();
-        let module = source
-            .body(&Selection { base, files: Vec::new(), exclude: Vec::new(), entry_point: None })
-            .await?;
-        start.set_module(module);
-        Ok(start)
-    }
-
-    fn with_limits(limits: &RunLimits) -> Self {
+    pub(crate) fn with_limits(limits: &RunLimits) -> Self {
         let mut parameters: Vec<_> = limits.env.iter().map(|variable| ("env", variable.clone())).collect();
         for (name, value) in
             [("memory", &limits.memory), ("cpu", &limits.cpu), ("timeLimit", &limits.time_limit)]
@@ -119,7 +61,7 @@ impl Start {
     }
 
     /// Makes the module the body. If the body is already the standard input, the two become a form (RFC 7578).
-    fn set_module(&mut self, module: Vec<u8>) {
+    pub(crate) fn set_module(&mut self, module: Vec<u8>) {
         let stdin = std::mem::replace(&mut self.body, module);
         if stdin.is_empty() {
             return;
@@ -141,11 +83,11 @@ impl Start {
 }
 
 impl Runs {
-    pub(super) fn of_app(connection: Connection, id: &AppId) -> Self {
+    pub(crate) fn of_app(connection: Connection, id: &AppId) -> Self {
         Self { connection, path: format!("{}/runs", id.path()) }
     }
 
-    pub(super) fn of_modules(connection: Connection, namespace: &str) -> Self {
+    pub(crate) fn of_modules(connection: Connection, namespace: &str) -> Self {
         Self { connection, path: format!("/coracle/v1/namespaces/{}/runs", escape(namespace)) }
     }
 
@@ -221,7 +163,7 @@ impl Runs {
         Ok(to.flush()?)
     }
 
-    async fn start(&self, start: Start) -> Result<Run> {
+    pub(crate) async fn start(&self, start: Start) -> Result<Run> {
         let query: Vec<_> =
             start.parameters.iter().map(|(name, value)| format!("{name}={}", escape(value))).collect();
         let mut request = Request::post(format!("{}?{}", self.path, query.join("&")));
@@ -239,7 +181,12 @@ impl Runs {
         decode(response.context("failed to start the run")?.into_body()).await
     }
 
-    async fn run_attached(&self, config: kube::Config, mut start: Start, tty: bool) -> Result<i32> {
+    pub(crate) async fn run_attached(
+        &self,
+        config: kube::Config,
+        mut start: Start,
+        tty: bool,
+    ) -> Result<i32> {
         start.parameters.extend([("attach", true.to_string()), ("tty", tty.to_string())]);
         let interrupted = shutdown_signal();
         let run = self.start(start).await?;

@@ -2,8 +2,6 @@
 //!
 //! The runtime enforces what a Job cannot express, by the pod annotations below.
 
-mod summary;
-
 use std::time::Duration;
 
 use coracle_objects::object;
@@ -16,8 +14,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::summary::{RunResult, RunSummary, final_condition, never_starts};
 use crate::pod::{self, annotate};
+pub use crate::run_summary::{final_condition, never_starts};
 use crate::{App, Release, names};
 
 /// Label of a run's Job: its [`RunKind`].
