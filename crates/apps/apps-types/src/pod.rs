@@ -16,6 +16,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::{App, AppType, Release, StoreLocation, Template, names};
 
+/// Follows the App's UID in the name under which the logs of its commands are retained.
+const COMMAND_LOGS_SUFFIX: &str = "-commands";
 /// The name of a service's port, in its pods and its Service.
 pub const PORT_NAME: &str = "http";
 /// The name of the volume at `/data`.
@@ -41,6 +43,18 @@ const DEVICE_PREFIX: &str = "devices.coracle.dev/";
 const LOST_NODE_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 /// How long stateless replicas tolerate those taints. The default is 300.
 const LOST_NODE_SECONDS: i64 = 15;
+
+/// Whether a pod belongs to this App, rather than to an earlier one with the same name.
+#[must_use]
+pub fn belongs_to(pod: &ObjectMeta, app: &App) -> bool {
+    let Some(group) = object::annotation(pod, RETAIN_LOGS_AS) else { return false };
+    group.strip_suffix(COMMAND_LOGS_SUFFIX).unwrap_or(group) == object::uid(&app.metadata)
+}
+
+/// Separates a command's output from the App's logs, which users who may not run commands can read.
+pub(crate) fn separate_logs(pod: &mut ObjectMeta, app: &App) {
+    annotate(pod, RETAIN_LOGS_AS, &format!("{}{COMMAND_LOGS_SUFFIX}", object::uid(&app.metadata)));
+}
 
 /// The labels and annotations of a release's pods.
 #[must_use]

@@ -175,6 +175,9 @@ impl RunSpec {
         labels.insert(KIND_LABEL.to_owned(), self.kind.label().to_owned());
         let labels = Some(labels.clone());
         annotate(pod_metadata, TIME_LIMIT, &pod::seconds(self.time_limit).to_string());
+        if let (RunKind::Command, Some(app)) = (self.kind, app) {
+            pod::separate_logs(pod_metadata, app);
+        }
         self.connect_input(pod_metadata, template.spec.get_or_insert_default());
 
         let owned = app.map(|app| names::owned_metadata(app, String::new())).unwrap_or_default();

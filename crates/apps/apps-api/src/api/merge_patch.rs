@@ -58,10 +58,12 @@ impl JsonSchema for ApplicationPatch {
 /// Adds the changes in a merge patch to an update; 400 if it is invalid.
 pub(super) fn apply(update: &mut Update, body: &[u8]) -> Result<(), Status> {
     // serde would also read the fields from an array.
-    let patch = serde_json::from_slice::<JsonObject>(body)
-        .and_then(|patch| serde_json::from_value(Value::Object(patch)));
-    let patch: ApplicationPatch =
-        patch.map_err(|error| Status::bad_request(format!("invalid merge patch: {error}")))?;
+    let malformed = |error| Status::bad_request(format!("invalid merge patch: {error}"));
+    let patch: JsonObject = serde_json::from_slice(body).map_err(malformed)?;
+    if patch.get("image").is_some_and(Value::is_null) {
+        return Err(Status::bad_request("invalid merge patch: the image cannot be removed"));
+    }
+    let patch: ApplicationPatch = serde_json::from_value(Value::Object(patch)).map_err(malformed)?;
     for (field, value) in &patch.options {
         update.change.add_patch(field, value).map_err(|error| invalid_setting(&error))?;
     }

@@ -23,6 +23,7 @@ use aide::axum::ApiRouter;
 use aide::axum::routing::get_with;
 use axum::Router;
 use axum::body::Body;
+use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use coracle_api::status::Status;
 use http::{Request, Response};
@@ -50,7 +51,12 @@ type Result<T> = std::result::Result<T, Failure>;
 
 /// Passes a request to its handler.
 pub(crate) async fn route(caller: Caller, mut request: Request<Body>) -> Response<Body> {
-    let query = Query::parse(request.uri().query().unwrap_or_default());
+    let query = request.uri().query().unwrap_or_default();
+    // Parsing would replace the invalid bytes.
+    if percent_encoding::percent_decode_str(query).decode_utf8().is_err() {
+        return Failure(Status::bad_request("invalid query: expected percent-encoded UTF-8")).into_response();
+    }
+    let query = Query::parse(query);
     request.extensions_mut().insert(query);
     request.extensions_mut().insert(caller);
     let Ok(response) = API.router.clone().oneshot(request).await;

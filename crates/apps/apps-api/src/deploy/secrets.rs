@@ -88,6 +88,10 @@ impl SecretChanges {
         if let Some(name) = values.keys().find(|name| !is_variable_name(name)) {
             return Err(invalid("variable name", name, "letters, digits, underscores, dashes and dots"));
         }
+        let has_nul = |value: &Option<String>| value.as_ref().is_some_and(|value| value.contains('\0'));
+        if let Some((name, _)) = values.iter().find(|(_, value)| has_nul(value)) {
+            return Err(Status::bad_request(format!("invalid value of {name}: expected no NUL character")));
+        }
         Ok(Self { values, created: None })
     }
 }

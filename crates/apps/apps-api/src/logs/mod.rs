@@ -107,10 +107,14 @@ pub(crate) async fn open(caller: &Caller, app: App, request: &LogRequest) -> Res
     let mut session = Session { sources, request: request.clone(), cursors: Cursors::default(), output };
     session.check_pod(&pods, &nodes).await?;
     let logs = session.open_history(&pods, nodes);
+    let user = caller.clone();
     let writer = async move {
         session.write_history(logs).await;
         if session.request.follows {
-            session.follow().await;
+            tokio::select! {
+                () = session.follow() => {}
+                () = user.revoked() => {}
+            }
         }
     };
     // The body drives the writer, which therefore stops when the client disconnects.

@@ -17,10 +17,9 @@ use std::time::Duration;
 use coracle_api::names::dns1123_subdomain;
 use coracle_api::status::Status;
 use coracle_apps_types::run::{KIND_LABEL, RunKind};
-use coracle_apps_types::{App, GROUP, names};
+use coracle_apps_types::{App, GROUP, names, pod};
 use coracle_client::watch_objects;
 use coracle_objects::object;
-use coracle_objects::well_known::RETAIN_LOGS_AS;
 use futures::StreamExt as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -204,8 +203,7 @@ impl Runs {
     fn contains(&self, job: &Job) -> bool {
         let Some(app) = &self.app else { return RunKind::of(&job.metadata) == Some(RunKind::Module) };
         let pod_metadata = job.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
-        pod_metadata.and_then(|metadata| object::annotation(metadata, RETAIN_LOGS_AS))
-            == Some(object::uid(&app.metadata))
+        pod_metadata.is_some_and(|metadata| pod::belongs_to(metadata, app))
     }
 
     fn is_visible(&self, job: &Job) -> bool {

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use coracle_apps_types::{App, AppType, Phase, Release, Strategy, names};
+use coracle_apps_types::{App, AppType, Phase, Release, Strategy, names, pod};
 use coracle_objects::action::TypedObject;
 use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::object;
-use coracle_objects::well_known::RETAIN_LOGS_AS;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -84,9 +83,9 @@ impl<'a> Context<'a> {
 
     /// The App's pods, without those of an earlier App with the same name.
     pub(super) fn pods(&self) -> impl Iterator<Item = &'a Pod> + use<'a> {
-        let uid = object::uid(&self.app.metadata);
+        let app = self.app;
         let all = self.snapshot.pods.iter().map(Arc::as_ref);
-        all.filter(move |pod| object::annotation(&pod.metadata, RETAIN_LOGS_AS) == Some(uid))
+        all.filter(move |pod| pod::belongs_to(&pod.metadata, app))
     }
 
     /// The pods of the App's Deployment or DaemonSet, including those that have finished or are terminating.
@@ -113,9 +112,8 @@ impl<'a> Context<'a> {
         if !release.has_data_volume() {
             return Vec::new();
         }
-        let uid = object::uid(&self.app.metadata);
         let is_rival = |pod: &&Pod| {
-            let is_own = object::annotation(&pod.metadata, RETAIN_LOGS_AS) == Some(uid);
+            let is_own = pod::belongs_to(&pod.metadata, self.app);
             let number = if is_own { names::release_of(&pod.metadata) } else { None };
             let other = number.and_then(|number| self.snapshot.history.get(number));
             let is_exclusive =

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::harness::{Cluster, expect_exit};
+use crate::harness::{Cluster, Process, expect_exit};
 use crate::runs::CLI;
 
 const JSON: &str = "-H 'Content-Type: application/json'";
@@ -19,6 +19,15 @@ async fn tokens_have_only_their_role() {
     shop.expect(201, "PUT apps/shop?type=job&wait=true", "-T cli.wasm");
     shop.expect(403, "PUT apps/third?type=job", "-T cli.wasm");
     shop.expect(403, "GET apps/other", "");
+
+    // Input that would be altered or ignored is rejected.
+    shop.expect(400, "POST apps/shop/runs?arg=%ff", "");
+    shop.expect(400, "PATCH apps/shop/secrets", &format!(r#"{JSON} -d '{{"A": "a\u0000b"}}'"#));
+    shop.expect(
+        400,
+        "PATCH apps/shop",
+        r#"-H 'Content-Type: application/merge-patch+json' -d '{"image": null}'"#,
+    );
 
     let job = json!({"metadata": {"name": "j"}, "spec": {"template": {"spec": {
         "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
@@ -57,7 +66,12 @@ async fn tokens_have_only_their_role() {
     assert!(error.contains("10m to 365d"), "{error}");
 
     // A new token with the same name inherits nothing, and does not revive the old one.
+    shop.expect(201, "POST apps/shop/runs?wait=true&arg=echo:logged", "");
+    let follow = format!("exec {}", shop.curl("GET apps/shop/logs?follow=true", "-N"));
+    let mut follower = Process::spawn(&mut cluster.script(&follow));
+    follower.wait_for_output("logged").unwrap();
     cluster.run("coracle token revoke shop; coracle token revoke token-4");
+    assert!(follower.wait().success());
     shop.expect(401, "GET apps/shop", "");
     cluster.rest("token-4 --role view --app shop").expect(403, "GET apps/other", "");
     cluster.rest("shop --role view").expect(200, "GET apps/shop", "");

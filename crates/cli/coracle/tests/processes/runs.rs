@@ -142,6 +142,8 @@ async fn commands_and_release_commands() {
 
     // Commands are hidden from other roles, and their output is not logged.
     assert_eq!(cluster.rest("viewer --role view").expect(200, "GET apps/app/runs", "")["items"], json!([]));
+    let request = "POST apps/app/runs?wait=true&command=echo&command=running";
+    assert_eq!(cluster.rest("deployer --role deploy").expect(201, request, "")["stdout"], "running\n");
     assert!(!cluster.run("coracle app logs app").contains("running"));
 
     // A release stops a command that uses its volume, and fails with its own command.

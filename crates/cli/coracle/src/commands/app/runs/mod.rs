@@ -203,7 +203,11 @@ impl Runs {
             Ok(conclude(&self.wait_until_finished(&name).await?))
         };
         tokio::select! {
-            result = session => result,
+            // Exit code 1 would look like the module's own.
+            result = session => Ok(result.unwrap_or_else(|error: anyhow::Error| {
+                terminal::error(&error);
+                NOT_RUN_EXIT_CODE
+            })),
             result = interrupted => {
                 result?;
                 // This frees the resources of a pending run sooner than the server would.
