@@ -206,7 +206,7 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
         Ok(())
     })
     .await?;
-    admin.expect(422, "GET default/apps/web/logs?tailLines=-1", b"").await?;
+    admin.expect(400, "GET default/apps/web/logs?tailLines=-1", b"").await?;
     ensure!(serving_pod(&cluster, &app).await? == pod && versions(&cluster).await? == before);
     ensure!(release_states(&admin).await? == ["Failed", "Superseded", "Failed", "Serving"]);
     admin.expect(400, "POST default/apps/web/rollback?release=2", b"").await?;
@@ -497,8 +497,9 @@ async fn single_app_user_cannot_escalate() -> Result<()> {
     let ann =
         User::new(&cluster, &[("impersonate-user", "ann"), ("content-type", "application/merge-patch+json")]);
     // What the App already has needs no permission.
-    ann.expect(200, "PATCH default/apps/web?wait=true&env=A=b", &other_hello()).await?;
-    ann.expect(200, "PATCH default/apps/web?wait=true&unset=secret&host=mine.test", b"").await?;
+    let ann_without_patch = User::new(&cluster, &[("impersonate-user", "ann")]);
+    ann_without_patch.expect(200, "PATCH default/apps/web?wait=true&env=A=b", &other_hello()).await?;
+    ann.expect(200, "PATCH default/apps/web?wait=true&unset=secret&host=mine.test", b"{}").await?;
     ensure!(ann.error(403, "POST default/apps/web/rollback", b"").await?.contains("adding Secret"));
     let releases = ann.expect(200, "GET default/apps/web/releases", b"").await?;
     ensure!(releases["items"][0]["author"] == "ann", "{releases}");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use coracle_apps_types::names::{APP_LABEL, restore};
+use coracle_apps_types::run::KIND_LABEL;
 use coracle_apps_types::settings::{self, Change};
 use coracle_apps_types::{App, AppSpec, History, Phase, Release, Strategy, condition};
 use coracle_json::FromJson;
@@ -402,14 +403,13 @@ fn releases_take_turns_on_a_volume() {
 }
 
 #[test]
-fn pod_of_a_command_yields_the_volume() {
+fn command_yields_the_volume() {
     let mut world = World::serving("volume=1Gi");
     world.patch("Pod/web-1", running(false));
-    let mut pod = world.get("Deployment/web")["spec"]["template"].clone();
-    pod["metadata"]["labels"].as_object_mut().unwrap().remove("apps.coracle.dev/replica-of");
-    pod["metadata"]["ownerReferences"] = json!([object::controller_reference(&world.app())]);
-    assert!(world.add("v1", "Pod/command", pod).is_empty());
-    assert!(world.change("env=A=1").contains(&"delete Pod/command".to_owned()));
+    let owner = object::controller_reference(&world.app());
+    let job = json!({"metadata": {"labels": {KIND_LABEL: "command"}, "ownerReferences": [owner]}});
+    assert!(world.add("batch/v1", "Job/command", job).is_empty());
+    assert!(world.change("env=A=1").contains(&"delete Job/command".to_owned()));
 }
 
 #[test]
@@ -535,6 +535,7 @@ fn release_command_runs_once_after_the_old_pod_has_left_the_volume() {
         let mut world = World::serving("volume=1Gi");
         world.patch("Pod/web-1", running(false));
         world.change("releaseCommand=migrate");
+        world.patch("Service/web", json!({"metadata": {"annotations": {ACTIVATION: "{}"}}}));
         assert_eq!(world.release(2).status.phase, Phase::Stopping);
         assert_eq!(world.position(JOB), None);
 
