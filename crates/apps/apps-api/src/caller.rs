@@ -9,9 +9,8 @@ use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apps_types::{App, GROUP, names};
-use coracle_client::watch_objects;
+use coracle_client::{ObjectKey, await_condition};
 use coracle_json::{FromJson, ToJson};
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Request, Response, request};
@@ -19,7 +18,6 @@ use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::api::ObjectList;
-use kube::runtime::watcher::{Config, Event};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -124,28 +122,17 @@ impl Caller {
     }
 
     /// Completes when the user's ServiceAccount is deleted, which revokes its tokens. Never for other users.
-    pub(crate) fn revoked(&self) -> BoxFuture<'static, ()> {
+    pub(crate) async fn revoked(&self) {
         let user = self.server.user();
-        let account = user.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
-        let (Some((namespace, name)), false) = (account, user.uid.is_empty()) else {
-            return Box::pin(std::future::pending());
+        let (Some((namespace, name)), false) = (user.service_account(), user.uid.is_empty()) else {
+            return std::future::pending().await;
         };
 
-        let uid = Some(user.uid.clone());
-        let config = Config::default().fields(&format!("metadata.name={name}"));
-        let mut events = watch_objects::<ServiceAccount>(self.privileged().client(), namespace, config);
-        Box::pin(async move {
-            let mut exists = false;
-            while let Some(Ok(event)) = events.next().await {
-                match event {
-                    Event::Init => exists = false,
-                    Event::InitApply(account) => exists = account.metadata.uid == uid,
-                    Event::InitDone if !exists => return,
-                    Event::Delete(_) => return,
-                    Event::InitDone | Event::Apply(_) => {}
-                }
-            }
-        })
+        let is_gone = |account: Option<&ServiceAccount>| {
+            account.is_none_or(|account| account.metadata.uid.as_ref() != Some(&user.uid))
+        };
+        // A failed watch cannot show that the token is still valid.
+        let _ = await_condition(self.privileged().client(), ObjectKey::new(namespace, name), is_gone).await;
     }
 
     /// Reads an App, if the user may; 404 if there is none.

@@ -15,8 +15,7 @@ use crate::deploy::secrets::SecretChanges;
 use crate::deploy::update::Update;
 use crate::deploy::{self, Edit, WriteOptions, Written};
 use crate::id::AppId;
-use crate::invalid::conflict;
-use crate::invalid::invalid;
+use crate::invalid::{conflict, invalid};
 use crate::{application, data};
 
 /// The previews of one application. Further ones get 409.

@@ -51,6 +51,12 @@ impl UserInfo {
     pub fn in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
     }
+
+    /// The namespace and the name of the user's ServiceAccount; `None` for other users.
+    #[must_use]
+    pub fn service_account(&self) -> Option<(&str, &str)> {
+        self.name.strip_prefix("system:serviceaccount:")?.split_once(':')
+    }
 }
 
 #[cfg(test)]

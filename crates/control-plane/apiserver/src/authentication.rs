@@ -225,8 +225,7 @@ impl Authenticator {
 
 /// Whether the user is a token of the applications API. Revoking one takes effect at once, and its name can be reused.
 fn is_access_token(user: &UserInfo) -> bool {
-    let account = user.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
-    account.is_some_and(|(_, name)| name.starts_with("access-token-"))
+    user.service_account().is_some_and(|(_, name)| name.starts_with("access-token-"))
 }
 
 /// A server must remain observable without a quorum, so its own metrics do not depend on a consistent read.

@@ -26,8 +26,7 @@ use crate::application::{self, is_observed};
 use crate::caller::{collection_path, named_path};
 use crate::deploy::{self, secrets};
 use crate::id::AppId;
-use crate::invalid::conflict;
-use crate::invalid::invalid_setting;
+use crate::invalid::{conflict, invalid_setting};
 use crate::reason::{IDEMPOTENCY_KEY_REUSED, INVALID_MODULE};
 use crate::uploads::Package;
 

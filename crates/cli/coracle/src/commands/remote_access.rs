@@ -62,16 +62,11 @@ pub(super) fn configure(config: &mut ClusterConfig, flags: &MembershipArgs, has_
 
 /// Fails if a server with these flags could not listen on the ports for its domain.
 pub(super) fn check_ports(arguments: &Up) -> Result<()> {
-    let gateway = arguments.node.gateway.settings();
+    let mut gateway = arguments.node.gateway.settings();
     if arguments.acme.domain.is_none() || arguments.agents == 0 || gateway.is_disabled {
         return Ok(());
     }
-    let address = gateway.bind_address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-    let [http, https] = INGRESS_PORTS;
-    for port in [gateway.http_port.unwrap_or(http), gateway.https_port.unwrap_or(https)] {
-        domain::check_port(SocketAddr::new(address, port))?;
-    }
-    Ok(())
+    pin_ports(&mut gateway, Ipv4Addr::UNSPECIFIED)
 }
 
 /// The cluster's domain, if it has one.
@@ -110,8 +105,12 @@ fn reserve_ports(config: &mut ClusterConfig) -> Result<()> {
         return Ok(());
     }
 
-    let gateway = &mut config.gateway;
-    let address = gateway.bind_address.unwrap_or(config.node_ip.into());
+    pin_ports(&mut config.gateway, config.node_ip)
+}
+
+/// Sets the gateway's ports, unless flags have, and fails if it could not listen on them.
+fn pin_ports(gateway: &mut coracle_gateway::Settings, default_address: Ipv4Addr) -> Result<()> {
+    let address = gateway.bind_address.unwrap_or(default_address.into());
     let [http, https] = INGRESS_PORTS;
     for port in [*gateway.http_port.get_or_insert(http), *gateway.https_port.get_or_insert(https)] {
         domain::check_port(SocketAddr::new(address, port))?;

@@ -18,7 +18,7 @@ use super::{Object, ObjectKey};
 pub async fn await_condition<K: Object<DynamicType = ()>>(
     client: kube::Client,
     key: ObjectKey,
-    condition: fn(Option<&K>) -> bool,
+    condition: impl Fn(Option<&K>) -> bool,
 ) -> Result<Option<K>, Error> {
     let mut versions = watch_object(client, &ApiResource::erase::<K>(&()), &key);
     loop {

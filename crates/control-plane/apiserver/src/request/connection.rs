@@ -81,7 +81,7 @@ impl ClientConnection {
 /// The name under which a user gets a fair share. A namespace's ServiceAccounts have one between them, since a
 /// tenant can create any number.
 pub(crate) fn tenant_of(user: &UserInfo) -> String {
-    let account = user.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
+    let account = user.service_account();
     account.map_or_else(|| format!("user {}", user.name), |(namespace, _)| namespace_tenant(namespace))
 }
 
