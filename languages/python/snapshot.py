@@ -63,7 +63,7 @@ SourceFileLoader.get_code = get_relocated_code
 for source in SOURCES:
     extract(source, OUTPUT)
 
-for name in ("network", "hashing", "frameworks"):
+for name in ("network", "hashing", "extensions", "frameworks"):
     import_module("coracle_runtime." + name).install()
 
 from coracle_runtime import importer, wasi  # noqa: E402

@@ -1,6 +1,6 @@
-//! Assembles the Python runtime's extension module from `send.wat`.
+//! Assembles the Python runtime's extension module from `send.wat`, and the shims for Emscripten libraries.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::{env, fs};
 
 use anyhow::Result;
@@ -9,8 +9,17 @@ use wit_parser::Resolve;
 
 const SOURCE: &str = "../../../languages/python/send.wat";
 const IMPORTS: &str = "../../../languages/python/send.wit";
+const SHIM_DIR: &str = "../../../languages/python/emscripten";
+const SHIMS: [&str; 2] = ["builtins", "libc"];
 
 fn main() -> Result<()> {
+    let output = PathBuf::from(env::var("OUT_DIR")?);
+    for name in SHIMS {
+        let source = format!("{SHIM_DIR}/{name}.wat");
+        println!("cargo::rerun-if-changed={source}");
+        fs::write(output.join(format!("{name}.wasm")), wat::parse_file(source)?)?;
+    }
+
     println!("cargo::rerun-if-changed={SOURCE}");
     println!("cargo::rerun-if-changed={IMPORTS}");
     let mut module = wat::parse_file(SOURCE)?;
@@ -21,5 +30,5 @@ fn main() -> Result<()> {
     let world = resolve.select_world(&[package], None)?;
     wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)?;
 
-    Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("send.wasm"), module)?)
+    Ok(fs::write(output.join("send.wasm"), module)?)
 }

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_hint::WithHint as _;
 use coracle_wasi::BuildTool;
 
+use super::extensions;
 use super::world::World;
 use super::{create_dir, temporary_dir};
 use crate::artifact::write_layer;
@@ -26,6 +27,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "coracle_runtime/entry_point.py",
     "coracle_runtime/event_loop.py",
     "coracle_runtime/exports.py",
+    "coracle_runtime/extensions.py",
     "coracle_runtime/frameworks.py",
     "coracle_runtime/hashing.py",
     "coracle_runtime/hooks.py",
@@ -55,6 +57,7 @@ const STDLIB_LAYER: &str = "stdlib.tar.gz";
 pub(super) struct Interpreter {
     /// A cache entry with the module, `build.py`, and the standard library's sources. Its name identifies its inputs.
     pub(super) dir: PathBuf,
+    world: World,
     tool: BuildTool,
 }
 
@@ -65,17 +68,44 @@ impl Interpreter {
         let world = World::of_project(project, work)?;
         let mut inputs = vec![version.as_bytes(), world.text.as_bytes(), BUILD_SCRIPT.as_bytes(), EXTENSION];
         inputs.extend(SOURCES.iter().map(|(_, content)| content.as_bytes()));
-        let dir =
-            cache::directory("python", &inputs, async |dir: &Path| snapshot(project, &world, dir).await)
-                .await?;
+        let fill = async |dir: &Path| {
+            report::note("Preparing the Python interpreter, which later builds reuse");
+            snapshot(project, &world, None, dir).await
+        };
+        let dir = cache::directory("python", &inputs, fill).await?;
         let module = dir.join(MODULE);
         let wasm = fs::read(&module).with_context(|| format!("failed to read {}", module.display()))?;
         let tool = BuildTool::load(coracle_images::local::open_images(None)?, wasm).await;
-        Ok(Self { dir, tool: tool.context("failed to load the Python interpreter")? })
+        Ok(Self { dir, world, tool: tool.context("failed to load the Python interpreter")? })
     }
 
     pub(super) fn module(&self) -> PathBuf {
         self.dir.join(MODULE)
+    }
+
+    /// Returns the module with the libraries that [`extensions::convert`] wrote to `libraries`, which may be empty.
+    pub(super) async fn linked_module(&self, project: &Path, libraries: &Path) -> Result<PathBuf> {
+        let names = extensions::files(libraries)?;
+        if names.is_empty() {
+            return Ok(self.module());
+        }
+
+        let contents: Vec<_> =
+            names.iter().map(|name| extensions::read(&libraries.join(name))).collect::<Result<_, _>>()?;
+        let mut inputs = vec![self.dir.as_os_str().as_encoded_bytes()];
+        inputs.extend(extensions::SHIMS.iter().map(|(_, wasm)| *wasm));
+        inputs.extend(names.iter().map(String::as_bytes));
+        inputs.extend(contents.iter().map(Vec::as_slice));
+
+        let fill = async |dir: &Path| {
+            report::note("Linking native extensions into the Python interpreter, which later builds reuse");
+            // The standard library is the same as without extensions, so only the module is cached.
+            let scratch = temporary_dir(dir)?;
+            snapshot(project, &self.world, Some(&std::path::absolute(libraries)?), scratch.path()).await?;
+            fs::rename(scratch.path().join(MODULE), dir.join(MODULE)).context("failed to move the module")
+        };
+        let dir = cache::directory("python-linked", &inputs, fill).await;
+        Ok(dir.context("failed to link the native extensions")?.join(MODULE))
     }
 
     /// The Python version, such as `3.14.0`.
@@ -134,16 +164,17 @@ fn check_version(printed: &str) -> Result<()> {
     Err(anyhow!("unsupported componentize-py version {version}: expected 0.25").hint(INSTALL_HINT))
 }
 
-async fn snapshot(project: &Path, world: &World, dir: &Path) -> Result<()> {
-    report::note("Preparing the Python interpreter, which later builds reuse");
+async fn snapshot(project: &Path, world: &World, libraries: Option<&Path>, dir: &Path) -> Result<()> {
     let sources = temporary_dir(dir)?;
     let environment = temporary_dir(dir)?;
     create_dir(sources.path().join("coracle_runtime"))?;
     for (name, content) in SOURCES {
         generate(sources.path(), name, content)?;
     }
-    fs::write(sources.path().join(EXTENSION_FILE), EXTENSION)
-        .with_context(|| format!("failed to write {EXTENSION_FILE}"))?;
+    let shims = if libraries.is_some() { extensions::SHIMS } else { &[] };
+    for (name, wasm) in [(EXTENSION_FILE, EXTENSION)].iter().chain(shims) {
+        fs::write(sources.path().join(name), wasm).with_context(|| format!("failed to write {name}"))?;
+    }
     generate(dir, "build.py", BUILD_SCRIPT)?;
 
     let mut tool = componentize(project).args(["--quiet", "--world", "coracle:python/interpreter"]);
@@ -153,13 +184,15 @@ async fn snapshot(project: &Path, world: &World, dir: &Path) -> Result<()> {
     for path in &world.paths {
         tool = tool.option("--wit-path", path);
     }
-    tool.args(["componentize", "snapshot"])
-        // snapshot.py depends on this order.
+    tool = tool
+        .args(["componentize", "snapshot"])
+        // snapshot.py and coracle_runtime/extensions.py depend on this order.
         .option("--python-path", sources.path())
-        .option("--python-path", &create_dir(dir.join("stdlib"))?)
-        .option("--output", &dir.join(MODULE))
-        .run()
-        .await
+        .option("--python-path", &create_dir(dir.join("stdlib"))?);
+    if let Some(libraries) = libraries {
+        tool = tool.option("--python-path", libraries);
+    }
+    tool.option("--output", &dir.join(MODULE)).run().await
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! application's bytecode. Each is rebuilt only when its inputs change. See `decisions/0049-python.md`.
 
 mod dependencies;
+mod extensions;
 mod interpreter;
 mod world;
 
