@@ -5,6 +5,7 @@ import sys
 from importlib.machinery import ExtensionFileLoader, PathFinder
 from importlib.util import spec_from_file_location
 
+from .hooks import after_import
 from .importer import PACKAGES
 
 # Where componentize-py mounts the third `--python-path` directory. A library's path there is its name for `dlopen`.
@@ -17,6 +18,12 @@ def install():
     if os.path.isdir(LIBRARIES):
         modules = {name.removesuffix(SUFFIX) for name in os.listdir(LIBRARIES)}
         sys.meta_path.insert(sys.meta_path.index(PathFinder), ExtensionFinder(modules))
+        after_import("numpy.lib._format_impl", stream_array_files)
+
+
+def stream_array_files(module):
+    """`numpy.save` and `numpy.load` need `dup`, which WASI lacks, unless they treat a file as a plain stream."""
+    module.isfileobj = lambda file: False
 
 
 class ExtensionFinder:

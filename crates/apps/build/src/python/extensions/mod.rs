@@ -27,6 +27,7 @@ pub(super) const SHIMS: &[(&str, &[u8])] = &[
     ("_coracle_builtins.abi3.so", include_bytes!(concat!(env!("OUT_DIR"), "/builtins.wasm"))),
 ];
 
+const METADATA_SUFFIX: &str = ".dist-info/WHEEL";
 const WASI_PLATFORM: &str = "wasi_0_0_0_wasm32";
 const EMSCRIPTEN_PLATFORM: &str = "pyemscripten_2026_0_wasm32";
 /// componentize-py links only files with an extension module's suffix. `coracle_runtime/extensions.py` removes it.
@@ -68,7 +69,8 @@ enum Platform {
 /// Converts every shared library of an unpacked wheel into `output`. Writes nothing if the wheel is rejected.
 pub(super) fn convert(wheel: &Path, output: &Path) -> Result<(), Error> {
     let files = files(wheel)?;
-    let platform = platform(wheel, &files)?;
+    let wheel_name = wheel_name(&files)?;
+    let platform = platform(&read(&wheel.join(format!("{wheel_name}{METADATA_SUFFIX}")))?)?;
     // A WASI library has the interpreter's ABI, so the linker's check of names and signatures is sufficient.
     let allow_list = match platform {
         Platform::Wasi => None,
@@ -95,7 +97,7 @@ pub(super) fn convert(wheel: &Path, output: &Path) -> Result<(), Error> {
         }
 
         let module = module_name(file);
-        let rewritten = rewrite::rewrite(&library, &module, allow_list.as_ref());
+        let rewritten = rewrite::rewrite(&library, wheel_name, &module, allow_list.as_ref());
         converted.push((module + SUFFIX, rewritten.map_err(|error| Error::Rewrite(file.clone(), error))?));
     }
 
@@ -135,15 +137,17 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, Error> {
     fs::read(path).map_err(|error| Error::Read(path.to_owned(), error))
 }
 
+/// Returns the wheel's name and version, such as `numpy-2.6.0`.
+fn wheel_name(files: &[String]) -> Result<&str, Error> {
+    let mut names = files.iter().filter_map(|file| file.strip_suffix(METADATA_SUFFIX));
+    names
+        .find(|name| !name.contains('/'))
+        .ok_or_else(|| Error::Unsupported("the wheel has no WHEEL file".to_owned()))
+}
+
 /// Reads the wheel's tags, because a library's suffix names neither the platform (`.abi3.so`) nor its version.
-fn platform(wheel: &Path, files: &[String]) -> Result<Platform, Error> {
-    let is_metadata =
-        |file: &&String| file.strip_suffix(".dist-info/WHEEL").is_some_and(|dir| !dir.contains('/'));
-    let Some(file) = files.iter().find(is_metadata) else {
-        return Err(Error::Unsupported("the wheel has no WHEEL file".to_owned()));
-    };
-    let metadata = read(&wheel.join(file))?;
-    for tag in String::from_utf8_lossy(&metadata).lines().filter_map(|line| line.strip_prefix("Tag:")) {
+fn platform(metadata: &[u8]) -> Result<Platform, Error> {
+    for tag in String::from_utf8_lossy(metadata).lines().filter_map(|line| line.strip_prefix("Tag:")) {
         for name in tag.trim().split(['-', '.']) {
             match name {
                 WASI_PLATFORM => return Ok(Platform::Wasi),

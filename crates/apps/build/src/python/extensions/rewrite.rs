@@ -1,11 +1,13 @@
 //! Rewrites a library for componentize-py, whose linker has one namespace and whose engine has no exceptions.
 //!
-//! - Symbols that a library defines get its module's name as a prefix, so they never bind to another library's.
+//! - Functions that a library defines get its module's name as a prefix, so they never bind to another library's.
+//! - Variables get the wheel's name instead. Emscripten binds all libraries to one definition of a variable, and NumPy
+//!   depends on that: `numpy.linalg` reports a singular matrix by setting a flag that `numpy._core` reads.
 //! - Imports that a shim adapts get the shim's prefix.
 //! - Exception handlers are removed, and throwing calls a shim function that aborts. That function is imported first,
 //!   so all other function indexes increase by one.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::convert::Infallible;
 
 use wasm_encoder::reencode::{Error, Reencode, utils};
@@ -16,20 +18,27 @@ use wasm_encoder::{
 use wasmparser::{Operator, OperatorsReader, Parser, Payload, TypeRef};
 
 use super::allow_list::{AllowList, SHIM_PREFIX};
-use super::library::{Library, is_entry_point};
+use super::library::{Kind, Library, is_entry_point};
 
 const THROW_FUNCTION: u32 = 0;
 
 /// Only Emscripten libraries have an `allow_list`.
 pub(super) fn rewrite(
     library: &Library<'_>,
+    wheel_name: &str,
     module_name: &str,
     allow_list: Option<&AllowList>,
 ) -> Result<Vec<u8>, Error> {
-    let imported = library.imports.iter().map(|import| import.name.as_str());
-    let own_symbols = imported.filter(|name| library.exports.contains_key(*name) && !is_entry_point(name));
-    let mut rewriter =
-        Rewriter { module_name, allow_list, own_symbols: own_symbols.collect(), throw_type: None };
+    let mut own_names = HashMap::new();
+    for import in library.imports.iter().filter(|import| !is_entry_point(&import.name)) {
+        let scope = match library.exports.get(&import.name) {
+            Some(Kind::Data) => wheel_name,
+            Some(_) => module_name,
+            None => continue,
+        };
+        own_names.insert(import.name.as_str(), format!("{scope}:{}", import.name));
+    }
+    let mut rewriter = Rewriter { allow_list, own_names, throw_type: None };
 
     let mut module = Module::new();
     rewriter.parse_core_module(&mut module, Parser::new(0), &without_tag_section(library.wasm)?)?;
@@ -51,22 +60,17 @@ fn without_tag_section(wasm: &[u8]) -> Result<Vec<u8>, Error> {
 }
 
 struct Rewriter<'a> {
-    module_name: &'a str,
     allow_list: Option<&'a AllowList>,
-    /// The symbols that the library both exports and imports.
-    own_symbols: HashSet<&'a str>,
+    /// The new names of the symbols that the library both exports and imports.
+    own_names: HashMap<&'a str, String>,
     /// The type index of the shim's `throw`, from when the type is defined until the function is imported.
     throw_type: Option<u32>,
 }
 
 impl Rewriter<'_> {
-    fn own_name(&self, symbol: &str) -> String {
-        format!("{}:{symbol}", self.module_name)
-    }
-
     fn import_name(&self, symbol: &str) -> String {
-        if self.own_symbols.contains(symbol) {
-            self.own_name(symbol)
+        if let Some(name) = self.own_names.get(symbol) {
+            name.clone()
         } else if self.allow_list.is_some_and(|list| list.is_adapted(symbol)) {
             format!("{SHIM_PREFIX}{symbol}")
         } else {
@@ -150,8 +154,7 @@ impl Reencode for Rewriter<'_> {
         if is_entry_point(export.name) {
             return utils::parse_export(self, exports, export);
         }
-        if self.own_symbols.contains(export.name) {
-            let name = self.own_name(export.name);
+        if let Some(name) = self.own_names.get(export.name).cloned() {
             return utils::parse_export(self, exports, wasmparser::Export { name: &name, ..export });
         }
         Ok(())

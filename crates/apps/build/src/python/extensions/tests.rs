@@ -103,7 +103,7 @@ fn removes_defined_tags_from_a_library_without_imports() {
 }
 
 #[test]
-fn prefixes_own_symbols_and_hides_other_exports() {
+fn scopes_functions_to_the_library_and_variables_to_the_wheel() {
     let fields = r#"
         (import "env" "stat" (func))
         (import "GOT.mem" "table" (global (mut i32)))
@@ -112,9 +112,9 @@ fn prefixes_own_symbols_and_hides_other_exports() {
         (func (export "stat") (export "unused") (export "__wasm_call_ctors"))"#;
     let wasm = converted(EMSCRIPTEN_PLATFORM, fields);
 
-    assert_eq!(imports(&wasm), ["shim:throw", "pkg.fast:stat", "pkg.fast:table", "malloc"]);
+    assert_eq!(imports(&wasm), ["shim:throw", "pkg.fast:stat", "pkg-1.0:table", "malloc"]);
     let exports = Vec::from_iter(Library::parse(&wasm).unwrap().exports.into_keys());
-    assert_eq!(exports, ["PyInit_fast", "__wasm_call_ctors", "pkg.fast:stat", "pkg.fast:table"]);
+    assert_eq!(exports, ["PyInit_fast", "__wasm_call_ctors", "pkg-1.0:table", "pkg.fast:stat"]);
 }
 
 #[test]
