@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, WantsClientCert, WebPkiServerVerifier, verify_server_name};
+use rustls::client::{ResolvesClientCert, WantsClientCert, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use rustls::server::danger::ClientCertVerifier;
@@ -274,14 +274,43 @@ fn with_client_auth(
 /// # Errors
 /// As [`server`].
 pub fn third_party_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(ca_pem)?), provider());
-    let verifier = verifier.build().map_err(|e| rustls::Error::General(e.to_string()))?;
-    let bundle = CertificateDer::pem_slice_iter(ca_pem.as_bytes()).filter_map(Result::ok).collect();
-    let policy_verifier =
-        PolicyVerifier { policy: TrustPolicy::Bundle(verifier, bundle), provider: provider() };
+    // The verifier would skip what is not a CA certificate.
+    roots(ca_pem)?;
+    verifying_client(identity, server_verifier(ServerCheck::ChainAndName, ca_pem))
+}
+
+/// What a client requires of a server's certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerCheck {
+    /// Nothing, except that the server has the key.
+    None,
+    /// It is valid now, and is trusted or issued by a trusted CA.
+    Chain,
+    /// It also covers the server's name.
+    ChainAndName,
+}
+
+/// A verifier that trusts the certificates in `ca_pem`, either as CAs or as a server's own. It skips those that it
+/// cannot parse, and so may trust nothing.
+#[must_use]
+pub fn server_verifier(check: ServerCheck, ca_pem: &str) -> Arc<dyn ServerCertVerifier> {
+    let policy = if check == ServerCheck::None {
+        TrustPolicy::Any
+    } else {
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten().collect();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates.iter().cloned());
+        TrustPolicy::Bundle { roots, certificates, checks_name: check == ServerCheck::ChainAndName }
+    };
+    Arc::new(PolicyVerifier { policy, provider: provider() })
+}
+
+fn verifying_client(
+    identity: Option<&Arc<Identity>>,
+    verifier: Arc<dyn ServerCertVerifier>,
+) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(policy_verifier));
-    Ok(with_client_auth(builder, identity))
+    Ok(with_client_auth(builder.dangerous().with_custom_certificate_verifier(verifier), identity))
 }
 
 /// A client configuration that trusts the system's root CAs and authenticates with `identity`, if given.
@@ -329,10 +358,7 @@ pub fn system_roots() -> RootCertStore {
 /// # Errors
 /// When rustls rejects the settings.
 pub fn insecure_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig, Error> {
-    let verifier = PolicyVerifier { policy: TrustPolicy::Any, provider: provider() };
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    Ok(with_client_auth(builder, identity))
+    verifying_client(identity, server_verifier(ServerCheck::None, ""))
 }
 
 /// A client configuration that pins the cluster CA by its [`fingerprint`].
@@ -376,8 +402,8 @@ enum TrustPolicy {
     Any,
     /// Servers whose certificate was issued by the CA with this fingerprint.
     Fingerprint([u8; 32]),
-    /// Servers that pass the verifier, or that present one of these certificates as their own.
-    Bundle(Arc<WebPkiServerVerifier>, Vec<CertificateDer<'static>>),
+    /// Servers whose certificate chains to `roots`, or is one of `certificates`.
+    Bundle { roots: RootCertStore, certificates: Vec<CertificateDer<'static>>, checks_name: bool },
 }
 
 #[derive(Debug)]
@@ -397,17 +423,18 @@ impl ServerCertVerifier for PolicyVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let fingerprint = match &self.policy {
             TrustPolicy::Any => return Ok(ServerCertVerified::assertion()),
-            TrustPolicy::Bundle(verifier, bundle) => {
-                if bundle.iter().any(|known| known.as_ref() == end_entity.as_ref()) {
-                    return verify_trusted_leaf(end_entity, server_name, now);
+            TrustPolicy::Bundle { roots, certificates, checks_name } => {
+                let parsed = ParsedCertificate::try_from(end_entity)?;
+                if certificates.iter().any(|known| known.as_ref() == end_entity.as_ref()) {
+                    verify_validity(end_entity, now)?;
+                } else {
+                    let algorithms = self.provider.signature_verification_algorithms.all;
+                    verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
                 }
-                return verifier.verify_server_cert(
-                    end_entity,
-                    intermediates,
-                    server_name,
-                    ocsp_response,
-                    now,
-                );
+                if *checks_name {
+                    verify_server_name(&parsed, server_name)?;
+                }
+                return Ok(ServerCertVerified::assertion());
             }
             TrustPolicy::Fingerprint(fingerprint) => *fingerprint,
         };
@@ -450,12 +477,8 @@ impl ServerCertVerifier for PolicyVerifier {
     }
 }
 
-/// Checks the validity period and names of a directly trusted certificate.
-fn verify_trusted_leaf(
-    certificate: &CertificateDer<'_>,
-    name: &ServerName<'_>,
-    now: UnixTime,
-) -> Result<ServerCertVerified, rustls::Error> {
+/// Checks the validity period of a directly trusted certificate.
+fn verify_validity(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), rustls::Error> {
     let (_, parsed) = X509Certificate::from_der(certificate.as_ref())
         .map_err(|_| rustls::Error::InvalidCertificate(CertificateError::BadEncoding))?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
@@ -466,8 +489,7 @@ fn verify_trusted_leaf(
     if now < validity.not_before.timestamp() {
         return Err(rustls::Error::InvalidCertificate(CertificateError::NotValidYet));
     }
-    verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-    Ok(ServerCertVerified::assertion())
+    Ok(())
 }
 
 /// A certificate's expiry time, in Unix seconds.

@@ -1,5 +1,5 @@
-//! Host capabilities for components: key-value stores, blobs, databases, MQTT, cryptography, configuration, logging
-//! and telemetry.
+//! Host capabilities for components: key-value stores, blobs, databases, MQTT, cryptography, TLS, configuration,
+//! logging and telemetry.
 //!
 //! Each capability is one module, with a thin adapter for each version of its interface. They reach files and the
 //! network only through the [`Container`] that the runtime provides.
@@ -32,6 +32,7 @@ mod stream;
 #[cfg(test)]
 mod testing;
 mod tls;
+mod tls_sessions;
 mod trace;
 mod variables;
 
@@ -47,6 +48,7 @@ pub use variables::Variables;
 /// The interfaces that [`add_to_linker`] defines, besides `wasi:config` and `wasi:logging`.
 pub const INTERFACES: &[&str] = &[
     "coracle:crypto/primitives@0.1.0",
+    "coracle:tls/sessions@0.1.0",
     "fermyon:spin/key-value@2.0.0",
     "fermyon:spin/mqtt@2.0.0",
     "fermyon:spin/postgres@2.0.0",
@@ -101,5 +103,6 @@ pub fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::R
     postgres::add_to_linker(linker)?;
     redis::add_to_linker(linker)?;
     sqlite::add_to_linker(linker)?;
+    tls_sessions::add_to_linker(linker)?;
     variables::add_to_linker(linker)
 }
