@@ -128,7 +128,9 @@ impl Pod for LocalPod {
                         load(ProgramSource::new(*tools, "")).await?;
                     }
                     let program = load(source.clone()).await?;
-                    (Main::Program(program), self.build_root_fs(&mut launch, &net)?)
+                    let files = self.build_root_fs(&mut launch, &net)?;
+                    spec.select_process_type(&files)?;
+                    (Main::Program(program), files)
                 }
             };
             Ok(Box::new(LocalContainer { pod: self, launch, main, spec, files, net }) as _)

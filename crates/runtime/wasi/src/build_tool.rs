@@ -110,7 +110,8 @@ impl CodeSource for ToolCode {
 
 fn file_system(root: &Path, mounts: &[(&str, &Path)]) -> Result<ContainerFs, BuildToolError> {
     let mount = |(target, path): &(&str, &Path)| {
-        let source = MountSource::Directory(path.canonicalize()?);
+        let path = path.canonicalize()?;
+        let source = if path.is_dir() { MountSource::Directory(path) } else { MountSource::File(path) };
         Ok(MountPoint {
             target: (*target).to_owned(),
             source,

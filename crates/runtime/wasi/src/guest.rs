@@ -280,7 +280,7 @@ impl Guest {
     }
 
     fn lifecycle(&mut self) -> Lifecycle<'_> {
-        Lifecycle { signals: &self.capabilities.process.signals, table: &mut self.table }
+        Lifecycle { process: &self.capabilities.process, net: &self.capabilities.net, table: &mut self.table }
     }
 
     fn processes(&mut self) -> ProcessView<'_> {
@@ -292,7 +292,7 @@ impl Guest {
     }
 
     fn sockets(&mut self) -> Sockets<'_> {
-        Sockets { net: &self.capabilities.net, budget: self.capabilities.budget(), table: &mut self.table }
+        Sockets { net: &self.capabilities.net, budget: self.capabilities.budget(), spawner: self.capabilities.spawner.as_ref(), table: &mut self.table }
     }
 
     fn files(&mut self) -> Files<'_> {

@@ -1,29 +1,31 @@
 //! `coracle:lifecycle/stop`: graceful shutdown for guests. The interface and its guarantees are in
 //! `wit/lifecycle.wit`.
 
-use tokio_util::sync::CancellationToken;
+use coracle_pod_network::PodNet;
+use futures::future::{BoxFuture, MaybeDone};
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, Resource, ResourceTable};
 use wasmtime_wasi::async_trait;
 use wasmtime_wasi::p2::{DynPollable, Pollable, subscribe};
 
-use crate::process::Signals;
+use crate::process::Process;
 
 const INTERFACE: &str = "coracle:lifecycle/stop@0.1.0";
 
 /// A pollable that becomes ready when the container receives a stop request.
-struct Stop(CancellationToken);
+struct Stop(MaybeDone<BoxFuture<'static, ()>>);
 
 #[async_trait]
 impl Pollable for Stop {
     async fn ready(&mut self) {
-        self.0.cancelled().await;
+        (&mut self.0).await;
     }
 }
 
 /// Host state for `coracle:lifecycle`.
 pub(crate) struct Lifecycle<'a> {
-    pub(crate) signals: &'a Signals,
+    pub(crate) process: &'a Process,
+    pub(crate) net: &'a PodNet,
     pub(crate) table: &'a mut ResourceTable,
 }
 
@@ -34,8 +36,8 @@ pub(crate) fn add_to_linker<T: 'static>(
     linker.instance(INTERFACE)?.func_wrap(
         "subscribe",
         move |mut store: StoreContextMut<'_, T>, ()| -> wasmtime::Result<(Resource<DynPollable>,)> {
-            let Lifecycle { signals, table } = lifecycle(store.data_mut());
-            let stop = table.push(Stop(signals.register_termination_handler()))?;
+            let Lifecycle { process, net, table } = lifecycle(store.data_mut());
+            let stop = table.push(Stop(process.handle_termination(net)))?;
             Ok((subscribe(table, stop)?,))
         },
     )

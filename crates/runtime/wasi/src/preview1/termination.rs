@@ -3,17 +3,14 @@
 //! | imported from `coracle_process` | does |
 //! |---|---|
 //! | `handle_termination(opened) -> errno` | writes a non-blocking descriptor to `opened`. Until it is closed, a stop request does not end the process. Instead, `fd_read` changes from `EAGAIN` to end of file, which `poll_oneoff` reports. Returns `EBUSY` if such a descriptor is open |
-//!
-//! A server typically closes its listener at once. So the main process is notified only after connections have stopped
-//! arriving.
 
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, MaybeDone, maybe_done};
+use futures::future::{BoxFuture, MaybeDone};
 
 use super::abi::Errno;
 use super::descriptors::Descriptor;
 use super::{Call, Result};
-use crate::process::{MAIN_PID, Signals};
+use crate::process::Signals;
 
 /// A registered handler; unregistered on drop.
 pub(super) struct Termination {
@@ -43,16 +40,8 @@ pub(super) fn handle_termination(call: &mut Call<'_>, opened: u32) -> Result<()>
         return Err(Errno::Busy.into());
     }
     let process = &call.guest.spawner().ok_or(Errno::Notsup)?.process;
-    let net = (process.id == MAIN_PID).then(|| call.guest.net().clone());
-    let signals = process.signals.clone();
-    let terminate = signals.register_termination_handler();
-    let requested = async move {
-        terminate.cancelled().await;
-        if let Some(net) = net {
-            net.wait_until_unrouted().await;
-        }
-    };
-    let termination = Termination { signals, requested: maybe_done(requested.boxed()) };
+    let requested = process.handle_termination(call.guest.net());
+    let termination = Termination { signals: process.signals.clone(), requested };
     let fd = call.descriptors().add(Descriptor::Termination(termination))?;
     call.memory.write_u32(opened, fd)
 }

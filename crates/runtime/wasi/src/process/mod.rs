@@ -10,10 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
+use coracle_pod_network::PodNet;
+use futures::future::{BoxFuture, MaybeDone, maybe_done};
 use parking_lot::Mutex;
 
 use crate::account::Account;
 use crate::cpu::CpuTime;
+use crate::sockets::Listeners;
 
 pub(crate) use limiter::{MemoryLimiter, Overhead, PageMeter, SharedImage};
 pub use signals::Signals;
@@ -38,6 +41,8 @@ pub(crate) struct Process {
     pub(crate) cpu: CpuTime,
     /// Whether a child was OOM-killed since this process last spawned one.
     pub(crate) child_oom_killed: AtomicBool,
+    /// The listening sockets that its children can share.
+    pub(crate) listeners: Listeners,
     memory_bytes: AtomicU64,
 }
 
@@ -54,7 +59,21 @@ impl Process {
         let memory_bytes = AtomicU64::new(0);
         let started_at = SystemTime::now();
         let child_oom_killed = AtomicBool::new(false);
-        Arc::new(Self { id, parent, args, started_at, signals, account, cpu, child_oom_killed, memory_bytes })
+        let listeners = Listeners::default();
+        Arc::new(Self { id, parent, args, started_at, signals, account, cpu, child_oom_killed, listeners, memory_bytes })
+    }
+
+    /// Registers a handler for stop requests, and returns a future that completes when the handler should run. A server
+    /// typically closes its listener then, so the main process is notified only after connections have stopped arriving.
+    pub(crate) fn handle_termination(&self, net: &PodNet) -> MaybeDone<BoxFuture<'static, ()>> {
+        let terminate = self.signals.register_termination_handler();
+        let net = (self.id == MAIN_PID).then(|| net.clone());
+        maybe_done(Box::pin(async move {
+            terminate.cancelled().await;
+            if let Some(net) = net {
+                net.wait_until_unrouted().await;
+            }
+        }))
     }
 
     /// Memory of its instances, in bytes.

@@ -22,13 +22,17 @@ use wasmtime_wasi::p2::bindings::sockets::{
 use wasmtime_wasi::p2::{IoError, SocketError};
 
 use crate::handles::{retag, retag_owned};
+use crate::spawn::Spawner;
 
 pub(crate) use stream::{Reader, Writer, split};
+pub(crate) use tcp::Listeners;
 
 /// Host state for the `wasi:sockets` bindings.
 pub(crate) struct Sockets<'a> {
     pub(crate) net: &'a PodNet,
     pub(crate) budget: &'a Budget,
+    /// `None` for instances that are not processes.
+    pub(crate) spawner: Option<&'a Spawner>,
     pub(crate) table: &'a mut ResourceTable,
 }
 

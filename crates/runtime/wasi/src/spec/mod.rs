@@ -3,6 +3,8 @@
 
 mod command;
 mod http;
+mod process_type;
+pub mod start_command;
 mod triggers;
 
 use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
@@ -12,6 +14,8 @@ use std::collections::HashMap;
 pub use command::has_network;
 pub(crate) use command::{CommandSettings, Input};
 pub(crate) use http::HttpSettings;
+pub(crate) use process_type::Prelude;
+pub use process_type::is_process_type;
 use triggers::TriggerSettings;
 
 /// Annotation in which kubelets pass a container's ports.
@@ -85,6 +89,14 @@ pub enum SpecError {
         /// Its value.
         text: String,
     },
+    /// The start command of the selected process type cannot be used.
+    #[error("invalid start command of the {name} process: {problem}")]
+    StartCommand {
+        /// The process type.
+        name: String,
+        /// The cause.
+        problem: String,
+    },
     /// The command names no module of the image.
     #[error(transparent)]
     Program(coracle_images::NoProgram),
@@ -96,6 +108,8 @@ pub struct GuestSpec {
     pub(crate) args: Vec<String>,
     pub(crate) env: Vec<(String, String)>,
     pub(crate) working_dir: Option<String>,
+    /// The programs that run first, in order.
+    pub(crate) preludes: Vec<Prelude>,
     /// The port that an HTTP component is served on.
     pub(crate) port: u16,
     /// The TCP ports that the container declares.
@@ -138,6 +152,7 @@ impl GuestSpec {
             args,
             env: environment(config, &sandbox.hostname),
             working_dir: Some(config.working_dir.clone()).filter(|dir| !dir.is_empty()),
+            preludes: Vec::new(),
             port: ports.first().copied().unwrap_or(PORT_DEFAULT),
             ports,
             entry: entry(sandbox)?.or(implied_entry),

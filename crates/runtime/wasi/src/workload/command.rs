@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use coracle_pod_network::BoundSocket;
 
-use super::Workload;
+use super::{Invocation, Workload};
 use crate::blocking::spawn_blocking;
-use crate::exit::Exit;
+use crate::exit::{Exit, TERMINATED};
 use crate::program::Program;
-use crate::spec::Input;
-use crate::stdio::{Pipe, Stdin};
+use crate::spec::{Input, Prelude};
+use crate::stdio::{Pipe, Stdin, Stdio};
 
 /// Maximum size of a file that is used as standard input, which is that of a Secret. With a larger one, the command fails
 /// to start.
@@ -56,13 +56,46 @@ impl Workload {
             return Exit::not_started("timed out waiting for the client to attach".to_owned());
         }
 
-        let main = self.main_invocation(program, &stdio);
+        let commands = async {
+            if let Err(exit) = self.run_preludes(program, &stdio).await {
+                return exit;
+            }
+            self.run_command(&self.main_invocation(program, &stdio), sockets).await
+        };
         tokio::select! {
             biased;
             exit = self.wait_for_time_limit() => exit,
             exit = self.wait_for_hangup() => exit,
-            exit = self.run_command(&main, sockets) => exit,
+            exit = commands => exit,
         }
+    }
+
+    /// Runs the programs that precede the last one of a start command. Fails if that one must not run.
+    pub(super) async fn run_preludes(self: &Arc<Self>, program: &Program, stdio: &Stdio) -> Result<(), Exit> {
+        let mut failure = None;
+        for Prelude { args, env, working_dir, is_required } in &self.spec.preludes {
+            if failure.is_none() {
+                let working_dir = working_dir.as_deref();
+                let call = Invocation { args, variables: env, working_dir, ..self.main_invocation(program, stdio) };
+                let exit = Box::pin(self.run_command(&call, Vec::new())).await;
+
+                // The next program has its own handler, or none.
+                self.signals().unregister_termination_handler();
+                if self.signals().terminate.is_cancelled() {
+                    return Err(Exit::signalled(TERMINATED));
+                }
+                if exit.code != 0 {
+                    failure = Some(exit);
+                }
+            }
+            if !is_required
+                && let Some(exit) = failure.take()
+                && !exit.message.is_empty()
+            {
+                stdio.log_error(&exit.message);
+            }
+        }
+        failure.map_or(Ok(()), Err)
     }
 
     async fn read_input(&self, path: &str) -> std::io::Result<Pipe> {

@@ -419,7 +419,19 @@ impl Workload {
         }
 
         match (&self.main, sockets) {
-            (_, Sockets::Http(listener)) => self.serve(Some(listener)).await,
+            (Main::Program(program), Sockets::Http(listener)) => {
+                let stdio = self.stdio();
+                let prepared = tokio::select! {
+                    biased;
+                    prepared = self.run_preludes(program, &stdio) => prepared,
+                    exit = self.signals().wait_for_fatal() => Err(exit),
+                };
+                match prepared {
+                    Ok(()) => self.serve(Some(listener)).await,
+                    Err(exit) => exit,
+                }
+            }
+            (Main::Spin(_), Sockets::Http(listener)) => self.serve(Some(listener)).await,
             (Main::Spin(_), _) if self.spec.command.time_limit.is_some() => {
                 Exit::not_started("a Spin application cannot run as a command".to_owned())
             }

@@ -4,6 +4,7 @@
 //! completes WASI's protocol. Buffer sizes and keep-alive do not apply to in-memory connections: the values
 //! are stored and returned, but have no effect.
 
+mod incoming;
 mod p3;
 
 use std::future::{Future, poll_fn};
@@ -21,6 +22,8 @@ use wasmtime_wasi::p2::bindings::sockets::tcp::{Host, HostTcpSocket, ShutdownTyp
 use wasmtime_wasi::p2::bindings::sockets::tcp_create_socket;
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, Pollable, SocketResult, TcpSocket};
 
+use self::incoming::Incoming;
+pub(crate) use self::incoming::Listeners;
 use super::stream::{Reader, Writer, split};
 use super::{Sockets, check_address, check_nonzero, error_code, retag, retag_owned};
 
@@ -47,7 +50,9 @@ enum State {
     /// The result of connecting, until `finish-connect` returns it.
     ConnectReady(Result<Box<Stream>, ErrorCode>),
     Connected(Connection),
-    Listening(Incoming),
+    /// Bound to the address at which the parent process listens.
+    Inherited(Arc<Incoming>),
+    Listening(Arc<Incoming>),
     /// Listening with WASI 0.3, which shares the listener with the stream of connections.
     Accepting(Arc<Mutex<Listener>>),
     Closed,
@@ -59,12 +64,6 @@ struct Connection {
     /// With WASI 0.3, each half moves to the stream that uses it.
     reader: Option<Reader>,
     writer: Option<Writer>,
-}
-
-struct Incoming {
-    listener: Listener,
-    /// A connection that a poll found, for the next `accept`.
-    waiting: Option<Result<Box<Stream>, Error>>,
 }
 
 /// An operation between its `start` and its `finish`.
@@ -184,7 +183,7 @@ impl Socket {
         check_address(self.family, address)
     }
 
-    /// Drives a pending connect or accept. Ready once there is a result.
+    /// Drives a pending connect. Ready once there is a result.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.state {
             State::Connecting(connecting) => match connecting.as_mut().poll(cx) {
@@ -195,10 +194,6 @@ impl Socket {
                     Poll::Ready(())
                 }
             },
-            // Until `finish-listen`, the guest waits for that operation rather than for a connection.
-            State::Listening(incoming) if incoming.waiting.is_none() && self.in_progress.is_none() => {
-                incoming.listener.poll_accept(cx).map(|next| incoming.waiting = Some(next.map(Box::new)))
-            }
             _ => Poll::Ready(()),
         }
     }
@@ -211,13 +206,23 @@ impl Socket {
 #[async_trait]
 impl Pollable for Socket {
     async fn ready(&mut self) {
-        poll_fn(|cx| self.poll(cx)).await;
+        match &self.state {
+            // Until `finish-listen`, the guest waits for that operation rather than for a connection.
+            State::Listening(incoming) if self.in_progress.is_none() => incoming.ready().await,
+            _ => poll_fn(|cx| self.poll(cx)).await,
+        }
     }
 }
 
 impl Sockets<'_> {
     fn socket(&mut self, this: &Resource<TcpSocket>) -> SocketResult<&mut Socket> {
         Ok(self.table.get_mut(&retag::<_, Socket>(this))?)
+    }
+
+    /// The listener of the parent process at `address`.
+    fn inherited(&self, address: SocketAddr) -> Option<Arc<Incoming>> {
+        let spawner = self.spawner?;
+        spawner.container.processes().get(spawner.process.parent)?.listeners.find(address)
     }
 
     /// Makes `socket` the owner of a connection's two streams.
@@ -253,9 +258,13 @@ impl HostTcpSocket for Sockets<'_> {
         self.table.get(&network)?;
         let address = SocketAddr::from(local_address);
         let net = self.net;
+        let inherited = self.inherited(address);
         let socket = self.table.get_mut(&retag::<_, Socket>(&this))?;
         socket.check_idle()?;
-        socket.bind(net, address)?;
+        match (&socket.state, inherited) {
+            (State::Unbound, Some(incoming)) => socket.state = State::Inherited(incoming),
+            _ => socket.bind(net, address)?,
+        }
         Ok(socket.start(Operation::Bind)?)
     }
 
@@ -296,9 +305,17 @@ impl HostTcpSocket for Sockets<'_> {
     }
 
     async fn start_listen(&mut self, this: Resource<TcpSocket>) -> SocketResult<()> {
+        let spawner = self.spawner;
         let socket = self.socket(&this)?;
         socket.check_idle()?;
-        socket.state = State::Listening(Incoming { listener: socket.listen()?, waiting: None });
+        let incoming = match &socket.state {
+            State::Inherited(incoming) => Arc::clone(incoming),
+            _ => Incoming::new(socket.listen()?),
+        };
+        if let Some(spawner) = spawner {
+            spawner.process.listeners.add(&incoming);
+        }
+        socket.state = State::Listening(incoming);
         Ok(socket.start(Operation::Listen)?)
     }
 
@@ -312,11 +329,10 @@ impl HostTcpSocket for Sockets<'_> {
     ) -> SocketResult<(Resource<TcpSocket>, Resource<DynInputStream>, Resource<DynOutputStream>)> {
         let socket = self.socket(&this)?;
         socket.check_idle()?;
-        socket.poll_now();
-        let State::Listening(incoming) = &mut socket.state else {
+        let State::Listening(incoming) = &socket.state else {
             return Err(ErrorCode::InvalidState.into());
         };
-        let stream = match incoming.waiting.take() {
+        let stream = match incoming.accept() {
             None => return Err(ErrorCode::WouldBlock.into()),
             Some(Err(error)) => return Err(error_code(&error).into()),
             Some(Ok(stream)) => *stream,
@@ -330,7 +346,7 @@ impl HostTcpSocket for Sockets<'_> {
     fn local_address(&mut self, this: Resource<TcpSocket>) -> SocketResult<IpSocketAddress> {
         match &self.socket(&this)?.state {
             State::Bound(bound) => Ok(bound.local_addr().into()),
-            State::Listening(incoming) => Ok(incoming.listener.local_addr().into()),
+            State::Inherited(incoming) | State::Listening(incoming) => Ok(incoming.address.into()),
             State::Accepting(listener) => Ok(listener.lock().local_addr().into()),
             State::Connected(connection) => Ok(connection.local.into()),
             _ => Err(ErrorCode::InvalidState.into()),
@@ -359,7 +375,7 @@ impl HostTcpSocket for Sockets<'_> {
         match socket.state {
             // The backlog cannot be resized once listening.
             State::Listening(_) | State::Accepting(_) => Err(ErrorCode::NotSupported.into()),
-            State::Unbound | State::Bound(_) => {
+            State::Unbound | State::Bound(_) | State::Inherited(_) => {
                 socket.backlog = usize::try_from(size).unwrap_or(usize::MAX);
                 Ok(())
             }
