@@ -1,31 +1,42 @@
-"""Runs on the host. Installs dependencies for the embedded Python: `install.py VERSION PIP_ARGUMENT...`."""
+"""Runs on the host. Installs dependencies for the embedded Python: `install.py VERSION PIP_ARGUMENT...`.
 
-import subprocess
-import sys
-
-# pip evaluates environment markers for the running interpreter, even with --python-version. Old releases also check
-# Requires-Python against it.
-PIP = """
-import sys
-sys.path[:] = filter(None, sys.path)
-import pip, platform, runpy
-version = sys.argv.pop(1)
-platform.python_version = lambda: version
-platform.python_version_tuple = lambda: tuple(version.split("."))
-if int(pip.__version__.split(".")[0]) < 25:
-    from pip._internal.resolution.resolvelib.candidates import RequiresPythonCandidate as Python
-    Python.__init__ = lambda self, _, init=Python.__init__: init(self, tuple(map(int, version.split("."))))
-runpy.run_module("pip", run_name="__main__")
+Without `--platform`, this accepts the Linux wheels of any Python version, since the build uses only their Python files.
+Projects often pin releases that have no wheel for the embedded version. pip has no option for that, and evaluates
+environment markers for the running interpreter even with `--python-version`, so this script adjusts both.
 """
 
+import platform
+import runpy
+import sys
+
+# The newest glibc that a wheel may need, and the oldest Python that it may be for.
+GLIBC_MINOR_MAX = 45
+PYTHON_MINOR_MIN = 7
+
+# The project's modules must not replace pip's.
+del sys.path[0]
 version, *arguments = sys.argv[1:]
-pip = [sys.executable, "-c", PIP, version, "install", "--quiet", "--disable-pip-version-check"]
-pip += ["--no-compile", "--no-warn-conflicts", *arguments]
-wheels = subprocess.run(
-    [*pip, "--python-version", version, "--only-binary", ":all:"], stderr=subprocess.PIPE, text=True
-)
-if wheels.returncode:
-    # pip builds source distributions only for the running interpreter.
-    cause = wheels.stderr.strip().rpartition("\n")[2].replace("ERROR: ", "")
-    print(f"warning: failed to install wheels for Python {version}, retrying with sources: {cause}", file=sys.stderr)
-    sys.exit(subprocess.call([*pip, "--ignore-requires-python"]))
+numbers = tuple(map(int, version.split(".")))
+platform.python_version = lambda: version
+platform.python_version_tuple = lambda: tuple(version.split("."))
+
+from pip._internal.utils import compatibility_tags  # noqa: E402
+
+
+def linux_tags(*args, get_supported=compatibility_tags.get_supported, **kwargs):
+    platforms = [f"manylinux_2_{minor}_x86_64" for minor in range(GLIBC_MINOR_MAX, 16, -1)] + ["manylinux2014_x86_64"]
+    minors = range(numbers[1], PYTHON_MINOR_MIN - 1, -1)
+    tags = [tag for minor in minors for tag in get_supported(f"3{minor}", platforms, "cp", [f"cp3{minor}"])]
+    return sorted(dict.fromkeys(tags), key=lambda tag: tag.platform != "any")
+
+
+if "--platform" not in arguments:
+    compatibility_tags.get_supported = linux_tags
+
+from pip._internal.cli import cmdoptions  # noqa: E402
+
+# pip would otherwise reject source distributions, most of which contain only Python.
+cmdoptions.check_dist_restriction = lambda *args, **kwargs: None
+sys.argv[1:] = ["install", "--quiet", "--disable-pip-version-check", "--no-compile", "--no-warn-conflicts"]
+sys.argv += ["--python-version", version, *arguments]
+runpy.run_module("pip", run_name="__main__")

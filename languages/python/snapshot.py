@@ -22,7 +22,6 @@ PRELOADED = """
     encodings.latin_1 encodings.unicode_escape gettext gzip hashlib hmac html.parser http.client http.cookies
     http.server importlib.metadata importlib.resources inspect ipaddress json logging.config mimetypes pathlib pickle
     pkgutil platform pprint random runpy sqlite3 ssl symtable tempfile typing urllib.parse uuid zipfile
-    coracle_runtime.asgi
 """
 
 
@@ -63,7 +62,7 @@ SourceFileLoader.get_code = get_relocated_code
 for source in SOURCES:
     extract(source, OUTPUT)
 
-for name in ("network", "hashing", "extensions", "frameworks"):
+for name in ("network", "hashing", "extensions", "frameworks", "libpq"):
     import_module("coracle_runtime." + name).install()
 
 from coracle_runtime import importer, wasi  # noqa: E402
@@ -74,6 +73,8 @@ for name in PRELOADED.split():
 # The bindings have no files at run time, and a project's world can have any interfaces.
 for module in sys.modules["pkgutil"].walk_packages(sys.modules["wit_world"].__path__, "wit_world."):
     import_module(module.name)
+
+import_module("coracle_runtime.unavailable").install()
 
 del SourceFileLoader.get_code
 for module in list(sys.modules.values()):

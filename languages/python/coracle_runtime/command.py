@@ -1,17 +1,22 @@
-"""The command line of `python`, for management commands."""
+"""Runs a command: `python`, a script of the project, or the console script of a package."""
 
 import atexit
 import gc
 import io
+import json
 import os
+import pkgutil
 import runpy
 import sys
 import traceback
 
-from . import hooks
+from . import asgi_server, entry_point, hooks, servers, signals
 
 # Makes the node's terminal hide the next line of input.
 ECHO_OFF = "\x1b[12h"
+# Maps the names of console scripts to their functions.
+SCRIPTS = "/usr/lib/python/scripts.json"
+NOT_FOUND = 127
 USAGE = "usage: python [-V | -i | -c COMMAND | -m MODULE | SCRIPT | -] [ARGUMENT]..."
 
 
@@ -19,8 +24,10 @@ def main():
     """Runs `sys.argv` and returns the exit status."""
     if sys.stdin.isatty() and sys.stderr.isatty():
         hooks.after_import("getpass", hide_passwords)
+    signals.install()
+    asgi_server.install()
     try:
-        status = run(sys.argv[1:])
+        status = start(sys.argv[:])
     except SystemExit as error:
         status = error.code
     except BaseException:
@@ -51,6 +58,36 @@ def hide_passwords(module):
         return module._raw_input(prompt, stream)
 
     module.getpass = getpass
+
+
+def start(arguments):
+    # The image's entry point precedes a container's arguments.
+    if arguments[0].endswith(".wasm") and arguments[1:] and is_program(arguments[1]):
+        del arguments[0]
+    arguments = servers.unwrap(arguments)
+    if server := servers.parse(arguments, entry_point.read_file):
+        if not server.is_asgi:
+            return f"{server.name} can run only as the last command of the web process"
+        arguments = asgi_server.command_line(arguments, server)
+
+    program = arguments[0]
+    if servers.is_python(program):
+        return run(arguments[1:])
+    if program.endswith(".py"):
+        return run(arguments)
+    if function := console_scripts().get(program):
+        sys.argv[:] = arguments
+        return pkgutil.resolve_name(function)()
+    print(f"{program}: command not found: expected python, a .py file, or a package's script", file=sys.stderr)
+    return NOT_FOUND
+
+
+def is_program(word):
+    return servers.is_python(word) or word in servers.RUNNERS or word in console_scripts()
+
+
+def console_scripts():
+    return json.loads(entry_point.read_file(SCRIPTS) or "{}")
 
 
 def run(arguments):

@@ -1,21 +1,31 @@
-"""Loads the application that an entry point names: `module`, `module:attribute` or `module:factory(arguments)`."""
+"""Loads the WSGI application that a server's command line names, in Gunicorn's syntax.
+
+That is `module`, `module:attribute` or `module:factory(arguments)`.
+"""
 
 import ast
 import importlib
 import inspect
 import operator
+import os
+import shlex
+import sys
+from pathlib import Path
 
-from . import asgi, frameworks, wsgi
+from . import frameworks, servers, wsgi
 
-FILE = "/usr/lib/python/entry-point"
+# The start command of the `web` process, and the word that precedes its server.
+START_COMMAND = Path("/etc/coracle/processes/web")
+SERVE = "coracle-serve "
 # The attributes to try if the entry point has none.
 NAMES = ("application", "app", "create_app", "make_app")
 
 
 def load():
     """Returns the application as a function of a request and its response outparam."""
-    with open(FILE) as file:
-        entry = file.read()
+    server = servers.parse(servers.unwrap(sys.argv), read_file) or default_server()
+    apply_settings(server)
+    entry = server.application
     module, attribute, call = parse(entry)
     module = importlib.import_module(module)
     attribute = attribute or next((name for name in NAMES if callable(getattr(module, name, None))), "app")
@@ -25,9 +35,37 @@ def load():
     elif is_factory(app):
         app = app()
     if not callable(app):
-        raise TypeError(f"invalid entry point {entry!r}: expected a WSGI or ASGI application, got {type(app).__name__}")
-    app = frameworks.with_static_files(app)
-    return (asgi if is_asgi(app) else wsgi).adapt(app)
+        raise TypeError(f"invalid entry point {entry!r}: expected a WSGI application, got {type(app).__name__}")
+    if is_asgi(app):
+        hint = f'set `web = "uvicorn {entry}"` under [processes] in coracle.toml'
+        raise TypeError(f"{entry} is an ASGI application, but its server is for WSGI: {hint}")
+    return wsgi.adapt(frameworks.with_static_files(app))
+
+
+def default_server():
+    """The container has its own arguments, or the host does not run start commands."""
+    _, is_served, command = (read_file(START_COMMAND) or "").rpartition(SERVE)
+    if not is_served:
+        hint = "remove the arguments, and set the start command under [processes] in coracle.toml"
+        raise ValueError(f"a service with arguments must be a WSGI application: {hint}")
+    return servers.parse(servers.unwrap(shlex.split(os.path.expandvars(command))), read_file)
+
+
+def apply_settings(server):
+    """Applies Gunicorn's settings for the environment, the working directory and the module search path."""
+    for variable in server.settings.get("env", ()):
+        name, _, value = variable.partition("=")
+        os.environ[name] = value
+    os.chdir(server.get("chdir") or ".")
+    paths = [*filter(None, server.get("pythonpath", "").split(",")), "."]
+    sys.path[:0] = [path for path in map(os.path.abspath, paths) if path not in sys.path]
+
+
+def read_file(path):
+    try:
+        return Path(path).read_text()
+    except FileNotFoundError:
+        return None
 
 
 def parse(entry):

@@ -1,17 +1,19 @@
-"""The asyncio event loop: the standard selector loop, which also waits for HTTP messages and needs no threads."""
+"""The asyncio event loop: the standard selector loop, without the need for threads."""
 
 import asyncio
 import collections
 import contextvars
 import selectors
+import signal
+import time
 from asyncio.selector_events import BaseSelectorEventLoop
 
-from . import channels, threads, tls
+from . import signals, threads
 
-# libc hides the pollables of sockets, so the loop takes turns of this length while it waits for both kinds.
-TURN_SECONDS = 0.002
 # A job that waits for the loop stays on the stack while others start. Beyond this many, queued jobs run one by one.
 OVERLAPPING_JOBS_MAX = 8
+# How long a busy loop leaves new connections to the other processes that share its listener.
+ACCEPT_DELAY_SECONDS = 0.05
 
 
 def patch_asyncio(module):
@@ -22,51 +24,32 @@ def patch_asyncio(module):
     module.unix_events._DefaultEventLoopPolicy._loop_factory = EventLoop
 
 
-async def wait(channel, timeout):
-    """Suspends the current task until a channel is ready or closed."""
-    loop = asyncio.get_running_loop()
-    future, waiting = loop.create_future(), loop._selector.waiting
-    waiting[future] = channel
-    timer = None if timeout is None else loop.call_later(timeout, resolve, future, False)
-    try:
-        if not await future:
-            raise TimeoutError("timed out")
-    finally:
-        del waiting[future]
-        if timer:
-            timer.cancel()
-
-
 def resolve(future, result):
     if not future.done():
         future.set_result(result)
 
 
 class Selector(selectors.PollSelector):
-    def __init__(self):
-        super().__init__()
-        # Futures, and the channels that they wait for.
-        self.waiting = {}
-
     def select(self, timeout=None):
-        events = []
         if self._fd_to_key:
-            if not self.waiting:
-                return super().select(timeout)
-            events = super().select(0)
-            timeout = 0 if events or timeout == 0 else TURN_SECONDS
-        if not self.waiting and timeout is None:
+            return super().select(timeout)
+        # libc cannot poll without descriptors.
+        if signals.stop:
+            timeout = signals.CHECK_SECONDS if timeout is None else min(timeout, signals.CHECK_SECONDS)
+        if timeout is None:
             raise RuntimeError("deadlock: every task is waiting, and no timer or I/O can wake one")
-        if self.waiting or timeout:
-            futures = list(self.waiting)
-            for index in channels.select(self.waiting.values(), timeout):
-                resolve(futures[index], True)
-        return events
+        if timeout > 0:
+            signals.uninterrupted_sleep(timeout)
+        signals.deliver()
+        return []
 
 
 class EventLoop(BaseSelectorEventLoop):
+    shares_listeners = False
+
     def __init__(self):
         self.jobs = collections.deque()
+        self.busy_since = None
         super().__init__(Selector())
 
     def run_until(self, is_done, timeout=None):
@@ -90,7 +73,7 @@ class EventLoop(BaseSelectorEventLoop):
                 self._run_forever_cleanup()
 
     def is_idle(self, ignored):
-        if self._ready or self.jobs or self._selector.waiting or self._selector.get_map():
+        if self._ready or self.jobs or self._selector.get_map():
             return False
         return all(timer is ignored or timer.cancelled() for timer in self._scheduled)
 
@@ -120,8 +103,28 @@ class EventLoop(BaseSelectorEventLoop):
     async def shutdown_default_executor(self, timeout=None):
         """There are no threads to join."""
 
-    def _make_ssl_transport(self, *args, **kwargs):
-        tls.reject_socket()
+    def add_signal_handler(self, number, callback, *args):
+        signal.signal(number, lambda *_: self.call_soon(callback, *args))
+
+    def remove_signal_handler(self, number):
+        return callable(signal.signal(number, signal.SIG_DFL))
+
+    def _accept_connection(self, factory, sock, context=None, server=None, backlog=100, *timeouts):
+        if self.shares_listeners:
+            # The work that is queued might block this process, while another one is idle.
+            now = time.monotonic()
+            self.busy_since = self.busy_since or now
+            if (self._ready or self.jobs) and now < self.busy_since + ACCEPT_DELAY_SECONDS:
+                return
+            self.busy_since = None
+            # The base class accepts one more connection than this.
+            backlog = 0
+        super()._accept_connection(factory, sock, context, server, backlog, *timeouts)
+
+    def _process_events(self, events):
+        if not events:
+            self.busy_since = None
+        super()._process_events(events)
 
     def _make_self_pipe(self):
         """Only threads and signals need a pipe to wake the loop."""

@@ -10,6 +10,12 @@ def install():
     # WASI has no permission bits, but Django sets the mask when it creates directories.
     os.umask = lambda mask: 0o022
     after_import("flask.app", move_instance_folder)
+    after_import("werkzeug.serving", serve_without_threads)
+
+
+def serve_without_threads(module):
+    """Flask's `app.run` starts a thread for each connection. The server closes them, so it can also take turns."""
+    module.ThreadedWSGIServer = module.BaseWSGIServer
 
 
 def move_instance_folder(module):

@@ -1,4 +1,4 @@
-"""Adapts asyncio, `ssl` and HTTP clients to WASI. Each library is patched when it is imported."""
+"""Adapts asyncio, sockets, `ssl` and thread pools to WASI. Each library is patched when it is imported."""
 
 import importlib
 import sys
@@ -11,15 +11,9 @@ PATCHES = {
     "anyio._backends._asyncio": "threads.patch_anyio",
     "asyncio": "event_loop.patch_asyncio",
     "concurrent.futures.thread": "threads.patch_executor",
-    "http.client": "http_socket.patch_http_client",
-    "httpcore": "http_core.patch_httpcore",
     "multiprocessing": "threads.patch_multiprocessing",
     "socket": "sockets.patch_socket",
-    "ssl": "http_socket.patch_ssl",
     "threading": "threads.patch_threading",
-    "urllib.request": "http_socket.patch_urllib",
-    "urllib3.connection": "http_socket.patch_urllib3",
-    "urllib3.util.wait": "http_socket.patch_urllib3_wait",
 }
 
 

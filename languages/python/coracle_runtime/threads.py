@@ -12,6 +12,8 @@ import sys
 import time
 import types
 
+from . import signals
+
 # Further nested workers fail, since a stack overflow would trap.
 NESTED_WORKERS_MAX = 40
 # For each function that is running as a worker, the loop that can continue while it waits, if any.
@@ -70,6 +72,10 @@ def patch_threading(threading):
         try:
             if loop := resumable_loop():
                 loop.run_until(lambda: not waiter.locked(), timeout)
+            # Only a signal handler can still notify the condition.
+            while waiter.locked() and (signals.stop if timeout is None else time.monotonic() < started + timeout):
+                remaining = signals.CHECK_SECONDS if timeout is None else started + timeout - time.monotonic()
+                time.sleep(max(0, min(remaining, signals.CHECK_SECONDS) if signals.stop else remaining))
         finally:
             self._acquire_restore(state)
             if waiter.locked():
@@ -78,7 +84,6 @@ def patch_threading(threading):
             return True
         if timeout is None:
             raise RuntimeError("deadlock: waiting for another thread, but WebAssembly has only one")
-        time.sleep(max(0, started + timeout - time.monotonic()))
         return False
 
     threading.Condition.wait = wait

@@ -1,12 +1,17 @@
-"""Stands in for `_ssl`, the native half of the `ssl` module.
+"""Stands in for `_ssl`, the native half of the `ssl` module. The host's rustls performs TLS: see `coracle:tls`.
 
-The host performs TLS, for HTTPS only. A context records its settings, and `check` rejects those that the host cannot
-apply when a connection uses them.
+A context records its settings, and rejects those that rustls cannot apply.
 """
 
-import io
+import base64
+import functools
 import os
-import sys
+import re
+
+from .tls_connection import Connection, MemoryBIO, MemoryTransport, SocketTransport  # noqa: F401
+from .tls_errors import *  # noqa: F403
+from .tls_errors import SSL_ERROR_SSL, SSLError, from_host, unsupported
+from .wasi import Err, sessions
 
 # Constants have the values that CPython and OpenSSL give them.
 CERT_NONE, CERT_OPTIONAL, CERT_REQUIRED = range(3)
@@ -18,115 +23,196 @@ OP_NO_SSLv2, OP_ALL, OP_NO_TICKET, OP_NO_COMPRESSION, OP_NO_RENEGOTIATION = 0, 0
 OP_NO_SSLv3, OP_NO_TLSv1, OP_NO_TLSv1_2, OP_NO_TLSv1_1, OP_NO_TLSv1_3 = (1 << bit for bit in range(25, 30))
 VERIFY_DEFAULT, VERIFY_CRL_CHECK_LEAF, VERIFY_CRL_CHECK_CHAIN = 0, 4, 12
 VERIFY_X509_STRICT, VERIFY_X509_TRUSTED_FIRST, VERIFY_X509_PARTIAL_CHAIN = 1 << 5, 1 << 15, 1 << 19
-SSL_ERROR_SSL, SSL_ERROR_WANT_READ, SSL_ERROR_WANT_WRITE, SSL_ERROR_EOF = 1, 2, 3, 8
 ALERT_DESCRIPTION_HANDSHAKE_FAILURE = 40
 HOSTFLAG_NEVER_CHECK_SUBJECT = 32
+ENCODING_DER = 2
 HAS_SNI = HAS_ECDH = HAS_ALPN = HAS_TLSv1_2 = HAS_TLSv1_3 = True
 HAS_NPN = HAS_SSLv2 = HAS_SSLv3 = HAS_TLSv1 = HAS_TLSv1_1 = HAS_PSK = HAS_PHA = False
 # urllib3 warns unless this names a recent OpenSSL.
-OPENSSL_VERSION = "OpenSSL 3.0.0 (compatible; wasi:http)"
+OPENSSL_VERSION = "OpenSSL 3.0.0 (compatible; rustls)"
 OPENSSL_VERSION_NUMBER = 0x30000000
 OPENSSL_VERSION_INFO = _OPENSSL_API_VERSION = (3, 0, 0, 0, 0)
 _DEFAULT_CIPHERS = "DEFAULT"
 
 SYSTEM_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
-# Libraries load these by default. The container's CAs replace them.
-PUBLIC_BUNDLES = (SYSTEM_BUNDLE, "/certifi/cacert.pem", "/botocore/cacert.pem")
-CA_HINT = "hint: to trust a private CA, deploy the application with SSL_CERT_FILE set to its certificate file"
+CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
+# The names in a cipher list that select suites with ECDHE and AES-GCM or ChaCha20, which are all that rustls has.
+MODERN_CIPHERS = re.compile(r"(^|[:, ])(@SECLEVEL|ALL|DEFAULT|E?ECDH|HIGH|TLSv1|AES|CHACHA20)")
+# Clients often create a context for each connection, so this many files and configurations are cached.
+CACHED_MAX = 8
 
 
-class SSLError(OSError):
-    __module__ = "ssl"
-    library = reason = None
-
-
-class SSLCertVerificationError(SSLError, ValueError): ...
-
-
-class SSLEOFError(SSLError): ...
-
-
-class SSLSyscallError(SSLError): ...
-
-
-class SSLWantReadError(SSLError): ...
-
-
-class SSLWantWriteError(SSLError): ...
-
-
-class SSLZeroReturnError(SSLError): ...
-
-
-class SSLSession: ...
-
-
-class MemoryBIO(io.BytesIO): ...
-
-
-def check(context, host, server_hostname):
-    """Raises unless the host's connection to `host` satisfies the context."""
-    if context.verify_mode == CERT_NONE:
-        unsupported = f"disabled certificate verification\n{CA_HINT}"
-    elif (server_hostname or host).lower().strip("[].") != host.lower().strip("[]."):
-        unsupported = "a server name that differs from the URL's host"
-    elif context.verify_flags & VERIFY_CRL_CHECK_CHAIN:
-        unsupported = "certificate revocation lists"
-    elif (
-        context.protocol not in (PROTOCOL_TLS, PROTOCOL_TLS_CLIENT)
-        or context.minimum_version in (PROTO_TLSv1_3, PROTO_MAXIMUM_SUPPORTED)
-        or context.maximum_version not in (PROTO_TLSv1_3, PROTO_MAXIMUM_SUPPORTED)
-        or context.options & (OP_NO_TLSv1_2 | OP_NO_TLSv1_3)
-    ):
-        unsupported = "a version range that excludes TLS 1.2 or 1.3"
-    else:
-        unsupported = context._unsupported
-    if unsupported:
-        raise SSLError(f"unsupported TLS option: {unsupported}")
-
-
-def reject_socket(*args, **kwargs):
-    raise SSLError("TLS is supported only for HTTPS requests with urllib, urllib3, requests or httpx, without a proxy")
+class SSLSession:
+    """Sessions are never resumed."""
 
 
 class _SSLContext:
     # `ssl.SSLContext` wraps the descriptors of these attributes.
-    __slots__ = ("protocol", "options", "verify_flags", "verify_mode", "minimum_version", "maximum_version")
-    post_handshake_auth = sni_callback = _unsupported = None
+    __slots__ = ("protocol", "options", "verify_flags", "minimum_version", "maximum_version")
+    post_handshake_auth = sni_callback = _identity = None
     _host_flags = HOSTFLAG_NEVER_CHECK_SUBJECT
-    _wrap_socket = _wrap_bio = reject_socket
+    _trusted = _protocols = ()
 
     def __new__(cls, protocol):
         self = super().__new__(cls)
         _SSLContext.protocol.__set__(self, protocol)
-        self.options, self.verify_flags = OP_ALL, VERIFY_DEFAULT
-        self.minimum_version, self.maximum_version = PROTO_TLSv1_2, PROTO_MAXIMUM_SUPPORTED
-        self.check_hostname = protocol == PROTOCOL_TLS_CLIENT
-        self.verify_mode = CERT_REQUIRED if self.check_hostname else CERT_NONE
+        self.options = OP_ALL
+        self.verify_flags = VERIFY_DEFAULT
+        self.minimum_version = PROTO_TLSv1_2
+        self.maximum_version = PROTO_MAXIMUM_SUPPORTED
+        self._check_hostname = protocol == PROTOCOL_TLS_CLIENT
+        self._verify_mode = CERT_REQUIRED if self._check_hostname else CERT_NONE
         return self
 
+    @property
+    def check_hostname(self):
+        return self._check_hostname
+
+    @check_hostname.setter
+    def check_hostname(self, value):
+        self._check_hostname = bool(value)
+        if value and self._verify_mode == CERT_NONE:
+            self._verify_mode = CERT_REQUIRED
+
+    @property
+    def verify_mode(self):
+        return self._verify_mode
+
+    @verify_mode.setter
+    def verify_mode(self, value):
+        if value not in (CERT_NONE, CERT_OPTIONAL, CERT_REQUIRED):
+            raise ValueError(f"invalid verify_mode {value!r}")
+        if value == CERT_NONE and self._check_hostname:
+            raise ValueError("failed to set verify_mode to CERT_NONE: check_hostname is enabled")
+        self._verify_mode = value
+
     def load_verify_locations(self, cafile=None, capath=None, cadata=None):
-        path = os.path.abspath(os.fsdecode(cafile or ""))
-        trusted = os.environ.get("SSL_CERT_FILE") or SYSTEM_BUNDLE
-        if capath or cadata or not (path.endswith(PUBLIC_BUNDLES) or path == os.path.abspath(trusted)):
-            self._unsupported = f"custom CA certificates\n{CA_HINT}"
-
-    def load_cert_chain(self, certfile, keyfile=None, password=None):
-        self._unsupported = "client certificates"
-
-    def set_ciphers(self, ciphers):
-        # urllib3 1.x always sets its default list.
-        if ciphers not in (_DEFAULT_CIPHERS, getattr(sys.modules.get("urllib3.util.ssl_"), "DEFAULT_CIPHERS", None)):
-            self._unsupported = "custom cipher suites"
-
-    def set_ecdh_curve(self, name):
-        self._unsupported = "custom key exchange groups"
+        if cafile is None and capath is None and cadata is None:
+            raise TypeError("expected at least one of cafile, capath and cadata")
+        if cafile is not None:
+            self._trust(read_pem(cafile), os.fsdecode(cafile))
+        if cadata is not None:
+            self._trust(cadata if isinstance(cadata, str) else der_to_pem(bytes(cadata)), "cadata")
+        if capath is not None and os.path.isdir(capath):
+            paths = sorted(entry.path for entry in os.scandir(capath) if entry.is_file())
+            self._trusted += tuple(pem for pem in map(read_pem, paths) if CERTIFICATE.search(pem))
 
     def set_default_verify_paths(self):
-        """The host loads them."""
+        path = os.environ.get("SSL_CERT_FILE") or SYSTEM_BUNDLE
+        if os.path.isfile(path):
+            self._trusted += (read_pem(path),)
+        if directory := os.environ.get("SSL_CERT_DIR"):
+            self.load_verify_locations(capath=directory)
 
-    def _set_alpn_protocols(self, protocols):
-        """The host negotiates the HTTP version."""
+    def get_ca_certs(self, binary_form=False):
+        if not binary_form:
+            raise NotImplementedError("get_ca_certs requires binary_form=True")
+        return [base64.b64decode(body) for pem in self._trusted for body in CERTIFICATE.findall(pem)]
+
+    def cert_store_stats(self):
+        count = len(self.get_ca_certs(True))
+        return {"x509": count, "x509_ca": count, "crl": 0}
+
+    def load_cert_chain(self, certfile, keyfile=None, password=None):
+        identity = "\n".join(read_pem(path) for path in (certfile, keyfile) if path is not None)
+        if "ENCRYPTED" in identity:
+            raise unsupported("a private key with a password")
+        # This reports an invalid or mismatched key now, as OpenSSL does.
+        configure(False, sessions.Verification.NONE, (), identity, (), True, True)
+        self._identity = identity
+
+    def set_ciphers(self, ciphers):
+        if not MODERN_CIPHERS.search(ciphers):
+            raise unsupported(f"the cipher list {ciphers!r}, which selects no suite with ECDHE and AES-GCM")
+
+    def set_ecdh_curve(self, name):
+        raise unsupported("a custom key exchange group")
+
+    def _set_alpn_protocols(self, encoded):
+        protocols = []
+        while encoded:
+            end = 1 + encoded[0]
+            protocols.append(encoded[1:end].decode())
+            encoded = encoded[end:]
+        self._protocols = tuple(protocols)
+
+    def _wrap_socket(self, sock, server_side, server_hostname=None, *, owner=None, session=None):
+        return self._start(SocketTransport(sock), server_side, server_hostname)
+
+    def _wrap_bio(self, incoming, outgoing, server_side, server_hostname=None, *, owner=None, session=None):
+        return self._start(MemoryTransport(incoming, outgoing), server_side, server_hostname)
+
+    def _trust(self, pem, source):
+        if not CERTIFICATE.search(pem):
+            raise SSLError(SSL_ERROR_SSL, f"failed to load CA certificates: {source} contains none")
+        if pem not in self._trusted:
+            self._trusted += (pem,)
+
+    def _start(self, transport, is_server, server_hostname):
+        if self.protocol == (PROTOCOL_TLS_CLIENT if is_server else PROTOCOL_TLS_SERVER):
+            raise SSLError(SSL_ERROR_SSL, "the context's protocol is for the other side of a connection")
+        if self.verify_flags & VERIFY_CRL_CHECK_CHAIN:
+            raise unsupported("certificate revocation lists")
+        if is_server and self.sni_callback:
+            raise unsupported("sni_callback")
+        tls12 = self._allows(PROTO_TLSv1_2, OP_NO_TLSv1_2) and self.protocol not in (PROTOCOL_TLSv1, PROTOCOL_TLSv1_1)
+        tls13 = self._allows(PROTO_TLSv1_3, OP_NO_TLSv1_3) and not PROTOCOL_TLSv1 <= self.protocol <= PROTOCOL_TLSv1_2
+        if not (tls12 or tls13):
+            raise unsupported("a version range that excludes TLS 1.2 and 1.3")
+
+        verification = self._verification(is_server)
+        trusted = self._trusted if self._verify_mode != CERT_NONE else ()
+        config = configure(bool(is_server), verification, trusted, self._identity, self._protocols, tls12, tls13)
+        try:
+            session = config.start(server_hostname and server_hostname.removesuffix("."))
+        except Err as error:
+            raise from_host(error) from None
+        return Connection(self, session, transport, bool(is_server), server_hostname)
+
+    def _allows(self, version, option):
+        bounds = {PROTO_MINIMUM_SUPPORTED: PROTO_TLSv1_2, PROTO_MAXIMUM_SUPPORTED: PROTO_TLSv1_3}
+        minimum = bounds.get(self.minimum_version, self.minimum_version)
+        maximum = bounds.get(self.maximum_version, self.maximum_version)
+        return minimum <= version <= maximum and not self.options & option
+
+    def _verification(self, is_server):
+        if self._verify_mode == CERT_NONE:
+            return sessions.Verification.NONE
+        if self._check_hostname and not is_server:
+            return sessions.Verification.NAME
+        return sessions.Verification.OPTIONAL if self._verify_mode == CERT_OPTIONAL else sessions.Verification.CHAIN
+
+
+@functools.lru_cache(CACHED_MAX)
+def configure(is_server, verification, trusted, identity, protocols, tls12, tls13):
+    options = sessions.Options(is_server, verification, "\n".join(trusted), identity, list(protocols), tls12, tls13)
+    try:
+        return sessions.Config.parse(options)
+    except Err as error:
+        raise from_host(error) from None
+
+
+def read_pem(path):
+    status = os.stat(path)
+    return read_version(os.path.abspath(path), status.st_ino, status.st_mtime_ns, status.st_size)
+
+
+@functools.lru_cache(CACHED_MAX)
+def read_version(path, *version):
+    with open(path, encoding="ascii", errors="ignore") as file:
+        return file.read()
+
+
+def der_to_pem(data):
+    """Converts consecutive certificates, each of which is a sequence with a length of two bytes."""
+    pem = ""
+    while data.startswith(b"\x30\x82"):
+        end = 4 + int.from_bytes(data[2:4])
+        pem += f"-----BEGIN CERTIFICATE-----\n{base64.encodebytes(data[:end]).decode()}-----END CERTIFICATE-----\n"
+        data = data[end:]
+    if data:
+        raise SSLError(SSL_ERROR_SSL, "invalid cadata: expected DER certificates")
+    return pem
 
 
 def get_default_verify_paths():

@@ -9,14 +9,18 @@ from componentize_py_types import Err, Ok  # noqa: F401
 
 
 def interface(package, name):
-    modules = (f"wit_world.imports.{it}" for it in (f"wasi_{package}_{name}_0_2_12", f"wasi_{package}_{name}", name))
+    names = (f"wasi_{package}_{name}_0_2_12", f"wasi_{package}_{name}", f"coracle_{package}_{name}", name)
+    modules = (f"wit_world.imports.{candidate}" for candidate in names)
     return importlib.import_module(next(filter(importlib.util.find_spec, modules)))
 
 
-http, outgoing_handler = interface("http", "types"), interface("http", "outgoing_handler")
+http = interface("http", "types")
 poll, streams = interface("io", "poll"), interface("io", "streams")
 cli_exit = interface("cli", "exit")
-monotonic_clock = interface("clocks", "monotonic_clock")
+lifecycle = interface("lifecycle", "stop")
+permissions = interface("permissions", "permissions")
+processes = interface("process", "processes")
+sessions = interface("tls", "sessions")
 
 HEADER_ERRORS = (http.HeaderError_InvalidSyntax, http.HeaderError_Forbidden, http.HeaderError_Immutable)
 
@@ -29,6 +33,14 @@ def write(stream, data):
 def append(fields, name, value):
     if error := _coracle_send.append(fields.handle, name, value):
         raise Err(HEADER_ERRORS[error - 1]())
+
+
+def tls_receive(session, ciphertext):
+    _coracle_send.receive(session.handle, ciphertext)
+
+
+def tls_send(session, plaintext):
+    _coracle_send.send(session.handle, plaintext)
 
 
 def from_list(entries, create=http.Fields.from_list):

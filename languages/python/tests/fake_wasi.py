@@ -120,3 +120,4 @@ http = SimpleNamespace(
     **variant("Method", "Get", "Head", "Post", "Put", "Delete", "Connect", "Options", "Trace", "Patch"),
     **variant("Scheme", "Http", "Https"),
 )
+cli_exit = lifecycle = None

@@ -18,7 +18,8 @@ const DATABASES: [&str; 3] = [".sqlite3", ".sqlite", ".db"];
 /// Host paths, by relative path in the container.
 pub type Files = BTreeMap<String, PathBuf>;
 
-/// The user's changes to the default selection.
+/// The user's changes to what a build packages and starts.
+#[derive(Default)]
 pub struct Selection {
     /// The directory that the paths are relative to: that of `coracle.toml`, the project, or the working directory.
     pub base: PathBuf,
@@ -26,8 +27,10 @@ pub struct Selection {
     pub files: Vec<String>,
     /// Patterns to leave out, in `.gitignore` syntax.
     pub exclude: Vec<String>,
-    /// The `module:attribute` of a Python application.
-    pub entry_point: Option<String>,
+    /// Start commands by process type, which override the Procfile's. An empty one removes its process type.
+    pub processes: BTreeMap<String, String>,
+    /// The application's variables that are not secret, for the steps of a build that load its settings.
+    pub variables: BTreeMap<String, String>,
 }
 
 impl Selection {

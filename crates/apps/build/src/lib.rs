@@ -11,6 +11,8 @@ pub mod files;
 pub mod go;
 mod javascript;
 mod javascript_modules;
+mod obstacle;
+pub mod processes;
 pub mod project;
 mod python;
 pub mod report;

@@ -9,8 +9,9 @@ use futures::future::LocalBoxFuture;
 
 use crate::Language;
 use crate::files::{self, Files, Selection};
+use crate::processes::{self, Processes};
 use crate::report;
-use crate::{artifact, go, javascript, python, rust};
+use crate::{artifact, go, javascript, obstacle, python, rust};
 
 const WORK_DIR: &str = ".coracle";
 
@@ -73,6 +74,15 @@ impl Project {
         modules.next().filter(|_| self.language == Language::Go).unwrap_or(&self.dir)
     }
 
+    /// Reads the project's start commands.
+    pub fn processes(&self, selection: &Selection) -> Result<Processes> {
+        if self.language == Language::JavaScript {
+            ensure!(selection.processes.is_empty(), "invalid coracle.toml: JavaScript projects have no [processes]");
+            return Ok(Processes::default());
+        }
+        Processes::read(&self.dir, &selection.processes)
+    }
+
     /// Creates the directory for generated files.
     fn work_dir(&self) -> Result<PathBuf> {
         let work = self.dir.join(WORK_DIR);
@@ -115,23 +125,38 @@ impl Project {
     }
 
     async fn compile(&self, selection: &Selection) -> Result<Vec<u8>> {
-        ensure!(
-            selection.entry_point.is_none() || self.language == Language::Python,
-            "invalid coracle.toml: entry-point applies only to Python projects"
-        );
         let dir = &self.dir;
-        let module = match self.language {
-            Language::Rust => rust::build(dir).await?,
-            Language::Go => go::build(dir, &self.go).await?,
+        let mut processes = self.processes(selection)?;
+        processes.report();
+        let mut module = match self.language {
+            Language::Rust | Language::Go => self.compile_program(&mut processes, selection).await?,
             Language::JavaScript => javascript::build(dir, &self.work_dir()?).await?.read()?,
-            Language::Python => python::build(dir, &self.work_dir()?, selection).await?.read()?,
+            Language::Python => python::build(dir, &self.work_dir()?, selection, &mut processes).await?.read()?,
         };
         ensure!(
             module.starts_with(b"\0asm"),
             anyhow!("the toolchain produced a library instead of a WebAssembly module")
                 .hint("specify the directory of the main package, such as cmd/server")
         );
+        if self.language == Language::Python || !processes.are_implied() {
+            artifact::embed(&mut module, &processes.layer()?);
+        }
         Ok(module)
+    }
+
+    async fn compile_program(&self, processes: &mut Processes, selection: &Selection) -> Result<Vec<u8>> {
+        let mut obstacles = Vec::new();
+        let program = processes.for_one_program(&selection.variables, &mut obstacles);
+        obstacle::ensure_none(&obstacles)?;
+        if self.language == Language::Rust {
+            return rust::build(&self.dir).await;
+        }
+
+        // `go install` names a program after its directory.
+        let directory = program.map(|program| format!("cmd/{}", processes::file_name(&program)));
+        let mut options = self.go.clone();
+        options.package = options.package.or(directory.filter(|directory| self.dir.join(directory).is_dir()));
+        go::build(&self.dir, &options).await
     }
 }
 
@@ -159,6 +184,7 @@ fn detect(dir: &Path) -> Option<Language> {
         ("wsgi.py", Language::Python),
         ("asgi.py", Language::Python),
         ("package.json", Language::JavaScript),
+        ("uv.lock", Language::Python),
         ("main.py", Language::Python),
         ("pyproject.toml", Language::Python),
         ("requirements.txt", Language::Python),

@@ -1,181 +1,264 @@
 //! Installs a project's dependencies for the embedded Python, and packs them as a layer.
+//!
+//! pip resolves them as for Linux. A distribution that needs a native extension is then replaced with the WebAssembly
+//! wheel of the same version, if its authors publish one that can be linked.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow};
-use coracle_hint::WithHint as _;
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::interpreter::{Interpreter, host_python};
-use super::{create_dir, temporary_dir};
-use crate::artifact::write_layer;
+use super::requirements::{Requirements, name_of};
+use super::{Layer, alternatives, copy_files, create_dir, extensions, temporary_dir};
+use crate::obstacle::Obstacle;
 use crate::report;
-use crate::tool::{generate, read_optional};
+use crate::tool::{Tool, generate, read_optional};
 
 const INSTALL_SCRIPT: &str = include_str!("../../../../../languages/python/install.py");
-const REQUIREMENTS: &str = "requirements.txt";
-/// Levels of `-r` and `-c` to follow. Dependencies with more, or with a cycle, are left to pip in every build.
-const INCLUDE_DEPTH_MAX: usize = 4;
-const UV_HINT: &str =
-    "run `uv export --no-dev --no-emit-project --no-editable --no-hashes -o requirements.txt`";
-const POETRY_HINT: &str = "run `poetry export -o requirements.txt`";
-const LIST_HINT: &str =
-    "list the dependencies in requirements.txt, which can be empty or include files with `-r`";
-/// Files that declare dependencies in a form that the build does not read.
-const OTHER_FILES: [(&str, &str); 6] = [
-    ("Pipfile", "run `pipenv requirements > requirements.txt`"),
-    ("environment.yml", LIST_HINT),
-    ("requirements", LIST_HINT),
-    ("requirements.in", LIST_HINT),
-    ("setup.cfg", LIST_HINT),
-    ("setup.py", LIST_HINT),
-];
+/// Uvicorn and what it needs for HTTP and WebSockets.
+const UVICORN: [&str; 4] = ["click", "h11", "uvicorn", "wsproto"];
 
-/// Returns the layer, which is built again whenever the list of dependencies changes.
-pub(super) async fn layer(interpreter: &Interpreter, dir: &Path, work: &Path) -> Result<PathBuf> {
-    let state = create_dir(work.join("dependencies"))?;
-    let mut file = dir.join(REQUIREMENTS);
-    if read_optional(&file)?.is_none() {
-        file = generate(&state, REQUIREMENTS, &of_project(dir)?)?;
-    }
-    let listed = expand(&file, INCLUDE_DEPTH_MAX)?;
-    let inputs = listed.as_ref().map(|listed| format!("{}\n{listed}", interpreter.dir.display()));
-    let layer = state.join("layer.tar.gz");
-    if inputs.is_none() || read_optional(&state.join("inputs"))? != inputs {
-        generate(&state, "inputs", "")?;
-        let root = temporary_dir(work)?;
-        let packages = create_dir(root.path().join("usr/lib/python/site-packages"))?;
-        if listed.as_deref() != Some("") {
-            let install = host_python(dir).args([generate(&state, "install.py", INSTALL_SCRIPT)?]);
-            let install = install.args([interpreter.version()?]).option("--target", &packages);
-            install
-                .option("--requirement", &file)
-                .run()
-                .await
-                .context("failed to install the dependencies")?;
-        }
-        interpreter.run(&["dependencies"], &state, root.path()).await?;
-        write_layer(root.path(), &layer)?;
-        generate(&state, "inputs", &inputs.unwrap_or_default())?;
-    }
-    if let Some(names) = read_optional(&state.join("native"))?.filter(|names| !names.is_empty()) {
-        report::warning(format!(
-            "these dependencies need a native extension and cannot be imported: {names}"
-        ));
-    }
-    Ok(layer)
+/// The installed dependencies.
+pub(super) struct Dependencies {
+    pub(super) layer: Layer,
+    /// The directory with the extensions to link.
+    pub(super) libraries: PathBuf,
+    pub(super) installed: Installed,
 }
 
-/// Returns the lines of a requirements file and of those that it includes, or `None` if they refer to local packages,
-/// which may have changed.
-fn expand(file: &Path, depth: usize) -> Result<Option<String>> {
-    let Some(text) = read_optional(file)?.filter(|_| depth > 0) else { return Ok(None) };
-    let mut lines = String::new();
-    for line in text.lines().map(|line| line.split(" #").next().unwrap_or(line).trim()) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        if let Some(name) =
-            ["--requirement", "--constraint", "-r", "-c"].iter().find_map(|flag| line.strip_prefix(flag))
-        {
-            let included = file.with_file_name(name.trim_start_matches([' ', '=']));
-            let Some(included) = expand(&included, depth - 1)? else { return Ok(None) };
-            lines.push_str(&included);
-        } else if is_local(line) {
-            return Ok(None);
-        }
-        lines.extend([line, "\n"]);
-    }
-    Ok(Some(lines))
+/// What later builds need to know about the layer.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Installed {
+    /// The distributions that cannot work, by normalized name.
+    pub(super) unavailable: BTreeMap<String, Unavailable>,
+    /// The modules that cannot be imported, each with the distribution at fault.
+    pub(super) broken: BTreeMap<String, String>,
+    /// The names of the console scripts.
+    pub(super) scripts: Vec<String>,
+    notes: Vec<String>,
+    /// What the layer was built from. `None` never matches.
+    inputs: Option<String>,
 }
 
-fn is_local(line: &str) -> bool {
-    let is_path = line.contains('/')
-        || [".whl", ".tar.gz", ".zip"].iter().any(|extension| line.contains(extension))
-        || [".", "-e", "--editable", "-f", "--find-links"].iter().any(|prefix| line.starts_with(prefix));
-    line.contains("file:") || (is_path && !line.contains("://"))
+#[derive(Serialize, Deserialize)]
+pub(super) struct Unavailable {
+    pub(super) obstacle: Obstacle,
+    /// Whether the project lists it, as opposed to another dependency.
+    pub(super) is_listed: bool,
+    /// Whether it matters only if the project imports it.
+    pub(super) is_quiet: bool,
 }
 
-/// Converts `project.dependencies` of pyproject.toml to a requirements file. Fails if they are declared elsewhere.
-fn of_project(dir: &Path) -> Result<String> {
-    let text = read_optional(&dir.join("pyproject.toml"))?.unwrap_or_default();
-    let pyproject = toml::Value::Table(toml::from_str(&text).context("failed to parse pyproject.toml")?);
-    let get = |key: &str| key.split('.').try_fold(&pyproject, |value, name| value.get(name));
-    let unsupported = |source: &str, hint: &'static str| -> Result<String> {
-        Err(anyhow!("unsupported source of dependencies: {source}").hint(hint))
-    };
-    // pip would install unrelated public packages that have the same names.
-    for (key, hint) in
-        [("tool.uv.sources", UV_HINT), ("tool.uv.index", UV_HINT), ("tool.poetry.source", POETRY_HINT)]
-    {
-        if get(key).is_some() {
-            return unsupported(key, hint);
+/// An item of the result of `survey` in `build.py`.
+#[derive(Deserialize)]
+struct Distribution {
+    name: String,
+    version: String,
+    files: Vec<String>,
+    extensions: Vec<String>,
+    needs_extension: bool,
+}
+
+impl Dependencies {
+    /// Installs them again only if their list has changed.
+    pub(super) async fn install(
+        interpreter: &Interpreter,
+        dir: &Path,
+        work: &Path,
+        needs_uvicorn: bool,
+    ) -> Result<Self> {
+        let requirements = Requirements::read(dir).await?;
+        let tools = format!("{}\n{INSTALL_SCRIPT}\n{needs_uvicorn}", interpreter.dir.display());
+        let inputs = requirements.fingerprint().map(|lines| format!("{tools}\n{lines}"));
+        let state = work.join("dependencies");
+        let layer = Layer::in_dir(&state);
+        let libraries = state.join("libraries");
+
+        // A file that an interrupted build left incomplete counts as missing.
+        let recorded = read_optional(&state.join("installed.json"))?.unwrap_or_default();
+        let mut installed: Installed = serde_json::from_str(&recorded).unwrap_or_default();
+        if inputs.is_none() || installed.inputs != inputs {
+            remove_dir(&state)?;
+            let installer = Installer {
+                interpreter,
+                project: dir,
+                state: &state,
+                requirements: &requirements,
+                packages: create_dir(layer.root.join("usr/lib/python/site-packages"))?,
+                root: &layer.root,
+                libraries: &create_dir(libraries.clone())?,
+                installed: Installed::default(),
+            };
+            installed = Installed { inputs, ..installer.run(needs_uvicorn).await? };
+            layer.write()?;
+            generate(&state, "installed.json", &serde_json::to_string(&installed)?)?;
         }
+        installed.notes.iter().for_each(report::note);
+        Ok(Self { layer, libraries, installed })
     }
-    let poetry = get("tool.poetry.dependencies").and_then(toml::Value::as_table);
-    if poetry.is_some_and(|table| table.keys().any(|name| name != "python")) {
-        return unsupported("tool.poetry.dependencies", POETRY_HINT);
+}
+
+struct Installer<'a> {
+    interpreter: &'a Interpreter,
+    project: &'a Path,
+    state: &'a Path,
+    requirements: &'a Requirements,
+    root: &'a Path,
+    packages: PathBuf,
+    libraries: &'a Path,
+    installed: Installed,
+}
+
+impl Installer<'_> {
+    async fn run(mut self, needs_uvicorn: bool) -> Result<Installed> {
+        self.install_listed().await.context("failed to install the dependencies")?;
+        let distributions: Vec<Distribution> = self.interpreter.run("survey", json!({}), &[("/out", self.root)]).await?;
+        for distribution in &distributions {
+            self.adapt(distribution).await?;
+        }
+
+        let names: BTreeSet<_> = distributions.iter().map(|distribution| name_of(&distribution.name)).collect();
+        let mut supplements = if needs_uvicorn { UVICORN.to_vec() } else { Vec::new() };
+        if self.installed.broken.contains_key("psycopg2") && !names.contains("psycopg") {
+            supplements.push("psycopg");
+            let note = "psycopg 3 replaces psycopg2, which has no WebAssembly wheel; Django selects it automatically, \
+                        and SQLAlchemy before 2.1 needs a postgresql+psycopg:// URL";
+            self.installed.notes.push(note.to_owned());
+        }
+        supplements.retain(|name| !names.contains(*name));
+        if !supplements.is_empty() {
+            let install = self.pip(&self.packages, &self.with_options(&supplements))?.args(["--no-deps"]);
+            install.run().await.with_context(|| format!("failed to install {}", supplements.join(", ")))?;
+        }
+
+        let arguments = json!({"unavailable": self.installed.broken});
+        let compiled: Installed = self.interpreter.run("dependencies", arguments, &[("/out", self.root)]).await?;
+        Ok(Installed { broken: compiled.broken, scripts: compiled.scripts, ..self.installed })
     }
-    let dynamic = get("project.dynamic").and_then(toml::Value::as_array);
-    if dynamic.is_some_and(|keys| keys.iter().any(|key| key.as_str() == Some("dependencies"))) {
-        return unsupported("project.dynamic", LIST_HINT);
+
+    async fn install_listed(&mut self) -> Result<()> {
+        let mut lines = Vec::new();
+        for line in &self.requirements.lines {
+            let name = name_of(line);
+            match alternatives::omitted_module(&name) {
+                Some(module) => self.set_unavailable(&name, &name, "needs a native library".to_owned(), &[module]),
+                // The runtime provides psycopg's driver.
+                None if name == "psycopg" => lines.push(line.replace("[c]", "")),
+                None => lines.push(line.clone()),
+            }
+        }
+
+        // pip requires hashes of all requirements or of none, and a lock has none for a repository or a directory.
+        let is_locked = self.requirements.is_locked;
+        let (hashed, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| is_locked && line.contains("--hash="));
+        for lines in [hashed, others].iter().filter(|lines| !lines.is_empty()) {
+            // Without --no-deps, pip would look for the omitted distributions.
+            self.pip(&self.packages, lines)?.args(is_locked.then_some("--no-deps")).run().await?;
+        }
+        Ok(())
     }
-    let Some(list) = get("project.dependencies") else {
-        return match OTHER_FILES.into_iter().find(|(name, _)| dir.join(name).exists()) {
-            Some((name, hint)) => unsupported(name, hint),
-            None => Ok(String::new()),
+
+    /// Links a distribution's extensions, or records that they are unavailable.
+    async fn adapt(&mut self, distribution: &Distribution) -> Result<()> {
+        let name = name_of(&distribution.name);
+        let subject = format!("{name} {}", distribution.version);
+        let mut reason = "needs a native extension, and has no WebAssembly wheel for Python 3.14".to_owned();
+        if let Some(module) = alternatives::omitted_module(&name) {
+            self.set_unavailable(&name, &subject, reason, &[module]);
+            return self.uninstall(distribution);
+        }
+
+        let wheel = temporary_dir(self.state)?;
+        let is_wanted = distribution.needs_extension && !alternatives::is_optional(&name);
+        if is_wanted && self.download(distribution, wheel.path()).await? {
+            match extensions::convert(wheel.path(), self.libraries) {
+                Ok(()) => {
+                    self.installed.notes.push(format!("linking the WebAssembly wheel of {subject}"));
+                    self.uninstall(distribution)?;
+                    let names = extensions::files(wheel.path())?.into_iter();
+                    let files = names.map(|name| (name.clone(), wheel.path().join(name))).collect();
+                    return copy_files(&files, &self.packages, |_| true);
+                }
+                Err(extensions::Error::Unsupported(cause)) => reason = cause,
+                Err(error) => return Err(error).with_context(|| format!("failed to convert {subject}")),
+            }
+        }
+        if !distribution.extensions.is_empty() {
+            let modules: Vec<_> = distribution.extensions.iter().map(String::as_str).collect();
+            self.set_unavailable(&name, &subject, reason, &modules);
+        }
+        if let Some(unavailable) = self.installed.unavailable.get_mut(&name) {
+            unavailable.is_quiet |= !distribution.needs_extension;
+        }
+        Ok(())
+    }
+
+    /// Unpacks the WebAssembly wheel of a distribution. Returns whether there is one.
+    async fn download(&self, distribution: &Distribution, target: &Path) -> Result<bool> {
+        let name = name_of(&distribution.name);
+        // The project's line has the hashes to verify.
+        let hashed = self.requirements.lines.iter().find(|line| name_of(line) == name && line.contains("--hash="));
+        let pinned = format!("{name}=={}", distribution.version);
+        let lines = self.with_options(&[hashed.unwrap_or(&pinned)]);
+        let platforms = extensions::PLATFORMS.iter().flat_map(|platform| ["--platform", platform]);
+        let mut pip = self.pip(target, &lines)?.args(["--no-deps", "--only-binary", ":all:"]).args(platforms);
+
+        let log = self.state.join("pip.log");
+        pip.command.stderr(File::create(&log).with_context(|| format!("failed to create {}", log.display()))?);
+        let Err(error) = pip.run().await else { return Ok(true) };
+        // pip has the same exit code for all failures, and also finds no version if it cannot reach the index.
+        let log = read_optional(&log)?.unwrap_or_default();
+        if log.contains("No matching distribution found") && !log.contains("Retrying") {
+            return Ok(false);
+        }
+        eprint!("{log}");
+        Err(error.context(format!("failed to download the WebAssembly wheel of {name}")))
+    }
+
+    fn uninstall(&self, distribution: &Distribution) -> Result<()> {
+        for file in &distribution.files {
+            let path = self.packages.join(file);
+            fs::remove_file(&path).with_context(|| format!("failed to remove {}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    fn set_unavailable(&mut self, name: &str, subject: &str, reason: String, modules: &[&str]) {
+        let alternative = alternatives::alternative(name).to_owned();
+        let unavailable = Unavailable {
+            obstacle: Obstacle { subject: subject.to_owned(), reason, alternative },
+            is_listed: self.requirements.lines.iter().any(|line| name_of(line) == name),
+            is_quiet: alternatives::is_optional(name),
         };
-    };
-    for lock in ["uv.lock", "poetry.lock", "pdm.lock", "pylock.toml"] {
-        if dir.join(lock).exists() {
-            report::warning(format!("{lock} is ignored: to use its versions, export it to {REQUIREMENTS}"));
-        }
+        self.installed.unavailable.insert(name.to_owned(), unavailable);
+        self.installed.broken.extend(modules.iter().map(|module| ((*module).to_owned(), name.to_owned())));
     }
-    let list = list.clone().try_into::<Vec<String>>();
-    Ok(list.context("invalid project.dependencies in pyproject.toml")?.join("\n"))
+
+    /// Adds the project's options that select package indexes.
+    fn with_options(&self, requirements: &[&str]) -> Vec<String> {
+        let prefixes = ["-i", "--index-url", "--extra-index-url", "--no-index", "-f", "--find-links", "--trusted-host"];
+        let lines = self.requirements.lines.iter().map(String::as_str);
+        let options = lines.filter(|line| prefixes.iter().any(|prefix| line.starts_with(prefix)));
+        options.chain(requirements.iter().copied()).map(str::to_owned).collect()
+    }
+
+    fn pip(&self, target: &Path, lines: &[String]) -> Result<Tool> {
+        let script = generate(self.state, "install.py", INSTALL_SCRIPT)?;
+        let file = generate(self.state, "requirements.txt", &lines.join("\n"))?;
+        let pip = host_python(self.project).args([script]).args([self.interpreter.version()?]);
+        Ok(pip.option("--target", target).option("--requirement", &file))
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reads_dependencies_from_pyproject() {
-        let dir = tempfile::tempdir().unwrap();
-        let of_pyproject = |text: &str| {
-            generate(dir.path(), "pyproject.toml", text).unwrap();
-            of_project(dir.path())
-        };
-        let listed = of_pyproject("[project]\ndependencies = ['flask>=3', 'idna']").unwrap();
-        assert_eq!(listed, "flask>=3\nidna");
-        assert_eq!(of_pyproject("[tool.ruff]").unwrap(), "");
-        assert!(of_pyproject("[project]\ndependencies = 1").is_err());
-        generate(dir.path(), "Pipfile", "").unwrap();
-        for (text, source) in [
-            ("", "Pipfile"),
-            ("project.dynamic = ['dependencies']", "project.dynamic"),
-            ("tool.poetry.dependencies.flask = '^3'", "tool.poetry.dependencies"),
-            ("project.dependencies = ['own']\ntool.uv.sources.own.path = 'own'", "tool.uv.sources"),
-        ] {
-            assert!(format!("{:#}", of_pyproject(text).unwrap_err()).contains(source), "{source}");
-        }
-    }
-
-    #[test]
-    fn follows_included_requirements() {
-        let dir = tempfile::tempdir().unwrap();
-        generate(dir.path(), "base.txt", "flask # a/b").unwrap();
-        for (text, expected) in [
-            ("# nothing\n", Some("")),
-            ("-r base.txt", Some("flask\n-r base.txt\n")),
-            ("idna \\\n  --hash=sha256:0", Some("idna \\\n--hash=sha256:0\n")),
-            ("libs/own", None),
-            ("own-1.0.tar.gz", None),
-            ("--find-links wheels", None),
-            ("own @ file:///own", None),
-            ("-r requirements.txt", None),
-        ] {
-            let file = generate(dir.path(), REQUIREMENTS, text).unwrap();
-            assert_eq!(expand(&file, INCLUDE_DEPTH_MAX).unwrap().as_deref(), expected, "{text}");
-        }
+fn remove_dir(dir: &Path) -> Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("failed to remove {}", dir.display())),
     }
 }

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_hint::WithHint as _;
 use coracle_wasi::BuildTool;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use super::extensions;
 use super::world::World;
-use super::{create_dir, temporary_dir};
-use crate::artifact::write_layer;
+use super::{Layer, create_dir, temporary_dir};
+use crate::artifact;
 use crate::cache;
 use crate::report;
 use crate::tool::{Tool, generate};
@@ -21,8 +23,7 @@ macro_rules! sources {
 
 const SOURCES: &[(&str, &str)] = sources![
     "coracle_runtime/__init__.py",
-    "coracle_runtime/asgi.py",
-    "coracle_runtime/channels.py",
+    "coracle_runtime/asgi_server.py",
     "coracle_runtime/command.py",
     "coracle_runtime/entry_point.py",
     "coracle_runtime/event_loop.py",
@@ -31,20 +32,45 @@ const SOURCES: &[(&str, &str)] = sources![
     "coracle_runtime/frameworks.py",
     "coracle_runtime/hashing.py",
     "coracle_runtime/hooks.py",
-    "coracle_runtime/http_client.py",
-    "coracle_runtime/http_core.py",
-    "coracle_runtime/http_socket.py",
     "coracle_runtime/importer.py",
+    "coracle_runtime/libpq/__init__.py",
+    "coracle_runtime/libpq/authentication.py",
+    "coracle_runtime/libpq/cancel.py",
+    "coracle_runtime/libpq/connection.py",
+    "coracle_runtime/libpq/conninfo.py",
+    "coracle_runtime/libpq/driver.py",
+    "coracle_runtime/libpq/errors.py",
+    "coracle_runtime/libpq/escaping.py",
+    "coracle_runtime/libpq/pool.py",
+    "coracle_runtime/libpq/protocol.py",
+    "coracle_runtime/libpq/result.py",
+    "coracle_runtime/libpq/scram.py",
+    "coracle_runtime/libpq/session.py",
+    "coracle_runtime/libpq/settings.py",
+    "coracle_runtime/libpq/startup.py",
+    "coracle_runtime/libpq/transport.py",
     "coracle_runtime/network.py",
+    "coracle_runtime/servers.py",
+    "coracle_runtime/signals.py",
     "coracle_runtime/sockets.py",
     "coracle_runtime/startup.py",
     "coracle_runtime/threads.py",
     "coracle_runtime/tls.py",
+    "coracle_runtime/tls_connection.py",
+    "coracle_runtime/tls_errors.py",
+    "coracle_runtime/unavailable.py",
     "coracle_runtime/wasi.py",
     "coracle_runtime/wsgi.py",
     "snapshot.py",
 ];
-const BUILD_SCRIPT: &str = include_str!("../../../../../languages/python/build.py");
+const BUILD_SCRIPTS: &[(&str, &str)] = sources![
+    "build.py",
+    "coracle_build/__init__.py",
+    "coracle_build/imports.py",
+    "coracle_build/sources.py",
+    "coracle_build/start.py",
+    "coracle_build/static_files.py",
+];
 const EXTENSION: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/send.wasm"));
 /// componentize-py links only files with the suffix of its Python version.
 const EXTENSION_FILE: &str = "_coracle_send.cpython-314-wasm32-wasi.so";
@@ -52,11 +78,12 @@ const EXTENSION_FILE: &str = "_coracle_send.cpython-314-wasm32-wasi.so";
 const TZDATA: &str = "tzdata==2026.6";
 const INSTALL_HINT: &str = "run `pip install componentize-py==0.25.1`";
 const MODULE: &str = "python.wasm";
-const STDLIB_LAYER: &str = "stdlib.tar.gz";
 
 pub(super) struct Interpreter {
-    /// A cache entry with the module, `build.py`, and the standard library's sources. Its name identifies its inputs.
+    /// A cache entry with the module and the standard library's sources. Its name identifies its inputs.
     pub(super) dir: PathBuf,
+    /// A directory with `build.py` and its modules.
+    scripts: PathBuf,
     world: World,
     tool: BuildTool,
 }
@@ -66,7 +93,7 @@ impl Interpreter {
         let version = componentize(project).args(["--version"]).output().await?;
         check_version(version.trim())?;
         let world = World::of_project(project, work)?;
-        let mut inputs = vec![version.as_bytes(), world.text.as_bytes(), BUILD_SCRIPT.as_bytes(), EXTENSION];
+        let mut inputs = vec![version.as_bytes(), world.text.as_bytes(), EXTENSION];
         inputs.extend(SOURCES.iter().map(|(_, content)| content.as_bytes()));
         let fill = async |dir: &Path| {
             report::note("Preparing the Python interpreter, which later builds reuse");
@@ -76,7 +103,14 @@ impl Interpreter {
         let module = dir.join(MODULE);
         let wasm = fs::read(&module).with_context(|| format!("failed to read {}", module.display()))?;
         let tool = BuildTool::load(coracle_images::local::open_images(None)?, wasm).await;
-        Ok(Self { dir, world, tool: tool.context("failed to load the Python interpreter")? })
+        let tool = tool.context("failed to load the Python interpreter")?;
+
+        let scripts = work.join("scripts");
+        create_dir(scripts.join("coracle_build"))?;
+        for (name, content) in BUILD_SCRIPTS {
+            generate(&scripts, name, content)?;
+        }
+        Ok(Self { dir, scripts, world, tool })
     }
 
     pub(super) fn module(&self) -> PathBuf {
@@ -114,11 +148,13 @@ impl Interpreter {
         fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
     }
 
-    pub(super) async fn stdlib_layer(&self, project: &Path) -> Result<PathBuf> {
-        let inputs = [self.dir.as_os_str().as_encoded_bytes(), TZDATA.as_bytes()];
+    /// Returns the standard library as it is in an image.
+    pub(super) async fn stdlib(&self, project: &Path) -> Result<Layer> {
+        let mut inputs = vec![self.dir.as_os_str().as_encoded_bytes(), TZDATA.as_bytes()];
+        inputs.extend(BUILD_SCRIPTS.iter().map(|(_, content)| content.as_bytes()));
         let fill = async |dir: &Path| {
             let wheels = temporary_dir(dir)?;
-            let root = temporary_dir(dir)?;
+            let layer = Layer::in_dir(dir);
             let pip = host_python(project).args([
                 "-m",
                 "pip",
@@ -127,23 +163,32 @@ impl Interpreter {
                 "--disable-pip-version-check",
             ]);
             pip.args(["--only-binary", ":all:", TZDATA]).option("--dest", wheels.path()).run().await?;
-            self.run(&["stdlib"], wheels.path(), root.path()).await?;
-            write_layer(root.path(), &dir.join(STDLIB_LAYER))
+            let mounts = [("/in", wheels.path()), ("/out", &create_dir(layer.root.clone())?)];
+            self.run::<()>("stdlib", json!({}), &mounts).await?;
+            layer.write()
         };
-        Ok(cache::directory("python-stdlib", &inputs, fill).await?.join(STDLIB_LAYER))
+        Ok(Layer::in_dir(&cache::directory("python-stdlib", &inputs, fill).await?))
     }
 
-    /// Runs a step of `build.py`, which prints the cause if it fails.
-    pub(super) async fn run(&self, step: &[&str], input: &Path, output: &Path) -> Result<()> {
-        let output = create_dir(output.to_owned())?;
-        let arguments = [&["python", "/build.py"][..], step].concat();
-        let succeeded =
-            self.tool.run(&arguments, &self.dir, &[("/in", input), ("/out", output.as_path())]).await;
+    /// Calls a step of `build.py` with keyword arguments, and returns its result. The step prints the cause of a failure.
+    pub(super) async fn run<T: DeserializeOwned>(
+        &self,
+        step: &str,
+        arguments: Value,
+        mounts: &[(&str, &Path)],
+    ) -> Result<T> {
+        let exchange = tempfile::tempdir().context("failed to create a temporary directory")?;
+        generate(exchange.path(), "request", &arguments.to_string())?;
+        let stdlib = self.dir.join("stdlib");
+        let mounts = [mounts, &[("/stdlib", &stdlib), ("/step", exchange.path())]].concat();
+
+        let succeeded = self.tool.run(&["python", "/build.py", step], &self.scripts, &mounts).await;
         ensure!(
             succeeded.context("failed to run the Python interpreter")?,
             "failed to prepare the Python sources"
         );
-        Ok(())
+        let response = artifact::read(&exchange.path().join("response"))?;
+        serde_json::from_slice(&response).with_context(|| format!("invalid result of the step {step}"))
     }
 }
 
@@ -167,7 +212,7 @@ fn check_version(printed: &str) -> Result<()> {
 async fn snapshot(project: &Path, world: &World, libraries: Option<&Path>, dir: &Path) -> Result<()> {
     let sources = temporary_dir(dir)?;
     let environment = temporary_dir(dir)?;
-    create_dir(sources.path().join("coracle_runtime"))?;
+    create_dir(sources.path().join("coracle_runtime/libpq"))?;
     for (name, content) in SOURCES {
         generate(sources.path(), name, content)?;
     }
@@ -175,7 +220,6 @@ async fn snapshot(project: &Path, world: &World, libraries: Option<&Path>, dir: 
     for (name, wasm) in [(EXTENSION_FILE, EXTENSION)].iter().chain(shims) {
         fs::write(sources.path().join(name), wasm).with_context(|| format!("failed to write {name}"))?;
     }
-    generate(dir, "build.py", BUILD_SCRIPT)?;
 
     let mut tool = componentize(project).args(["--quiet", "--world", "coracle:python/interpreter"]);
     // Without an empty environment, componentize-py adds the worlds and libraries of all installed packages.

@@ -10,7 +10,19 @@ use crate::tool::generate;
 const TEMPLATE: &str = include_str!("../../../../../languages/python/world.wit.in");
 const DEFAULT: &str = include_str!("../../../../../languages/python/http.wit");
 /// The packages that the template needs in addition to `wasi:http`.
-const PACKAGES: [(&str, &str, &str); 2] = [
+const PACKAGES: [(&str, &str, &str); 6] = [
+    ("coracle:lifecycle@0.1.0", "lifecycle.wit", include_str!("../../../../runtime/wasi/wit/lifecycle.wit")),
+    (
+        "coracle:permissions@0.1.0",
+        "permissions.wit",
+        include_str!("../../../../runtime/wasi/wit/permissions/permissions.wit"),
+    ),
+    ("coracle:process@0.1.0", "process.wit", include_str!("../../../../runtime/wasi/wit/process/process.wit")),
+    (
+        "coracle:tls@0.1.0",
+        "tls.wit",
+        include_str!("../../../../runtime/host-interfaces/wit/coracle-tls-0.1.0.wit"),
+    ),
     ("wasi:cli@0.2.12", "cli.wit", include_str!("../../../../../languages/python/cli.wit")),
     (
         "coracle:crypto@0.1.0",
@@ -41,7 +53,7 @@ impl World {
                 "invalid world in the wit directory: expected an export of wasi:http/incoming-handler",
             )?;
         let name = resolve.id_of_name(package, &world.name);
-        let extended = TEMPLATE.replace("{{world}}", &name).replace("{{version}}", &version);
+        let extended = TEMPLATE.replace("{{world}}", &name);
 
         let mut paths = vec![base];
         let mut text = extended.clone();
@@ -52,8 +64,10 @@ impl World {
         }
         for (package, file, content) in PACKAGES {
             if !resolve.package_names.keys().any(|name| name.to_string() == package) {
-                paths.push(generate(work, file, content)?);
-                text.push_str(content);
+                // The world has only its own version of `wasi:io`.
+                let content = content.replace("@0.2.0.", &format!("@{version}."));
+                paths.push(generate(work, file, &content)?);
+                text.push_str(&content);
             }
         }
         paths.push(generate(work, "world.wit", &extended)?);
@@ -82,7 +96,7 @@ mod tests {
         let packages: Vec<_> = extended.paths.iter().map(|path| resolve.push_path(path).unwrap().0).collect();
         let world =
             &resolve.worlds[resolve.select_world(&packages, Some("coracle:python/interpreter")).unwrap()];
-        for import in ["extra", "wasi:http/outgoing-handler@0.2.3"] {
+        for import in ["extra", "coracle:tls/sessions@0.1.0"] {
             assert!(world.imports.keys().any(|key| resolve.name_world_key(key) == import), "{import}");
         }
     }

@@ -22,8 +22,8 @@ pub(super) struct ProjectFile {
     pub(super) name: String,
     pub(super) namespace: Option<String>,
     pub(super) source: Option<String>,
-    /// The `module:attribute` of a Python application.
-    pub(super) entry_point: Option<String>,
+    /// Start commands by process type.
+    pub(super) processes: BTreeMap<String, String>,
     pub(super) files: Vec<String>,
     pub(super) exclude: Vec<String>,
     /// The other keys. A list replaces the application's, and a table is merged by name.
@@ -75,7 +75,7 @@ impl ProjectFile {
             "name" => self.name = scalar(value).with_context(context)?,
             "namespace" => self.namespace = Some(scalar(value).with_context(context)?),
             "source" => self.source = Some(scalar(value).with_context(context)?),
-            "entry-point" => self.entry_point = Some(scalar(value).with_context(context)?),
+            "processes" => self.processes = table(value).with_context(context)?,
             "files" => self.files = list(value, scalar).with_context(context)?,
             "exclude" => self.exclude = list(value, scalar).with_context(context)?,
             _ => {
@@ -113,6 +113,13 @@ impl ProjectFile {
     }
 }
 
+/// The variables that a change sets.
+pub(super) fn variables(change: &Change) -> BTreeMap<String, String> {
+    let pairs = change.set.iter().filter(|(setting, _)| setting.field == "env");
+    let pairs = pairs.filter_map(|(_, text)| text.split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 fn setting_with_key(key: &str) -> Result<&'static Setting> {
     match settings::find(key) {
         Some(setting) if setting.key() == key => Ok(setting),
@@ -129,9 +136,9 @@ fn texts(setting: &Setting, value: &Value) -> Result<Vec<String>> {
         Shape::Schedules => list(value, schedule),
         Shape::Map => {
             let mut pairs = Vec::new();
-            for (name, value) in value.as_table().context("expected a table")? {
+            for (name, text) in table(value)? {
                 ensure!(!name.contains('='), "expected a name without `=` instead of {name:?}");
-                pairs.push(format!("{name}={}", scalar(value).with_context(|| name.clone())?));
+                pairs.push(format!("{name}={text}"));
             }
             Ok(pairs)
         }
@@ -150,6 +157,11 @@ fn scalar(value: &Value) -> Result<String> {
 
 fn list(value: &Value, item: fn(&Value) -> Result<String>) -> Result<Vec<String>> {
     value.as_array().context("expected a list")?.iter().map(item).collect()
+}
+
+fn table(value: &Value) -> Result<BTreeMap<String, String>> {
+    let entry = |(name, value): (&String, &Value)| Ok((name.clone(), scalar(value).with_context(|| name.clone())?));
+    value.as_table().context("expected a table")?.iter().map(entry).collect()
 }
 
 fn schedule(value: &Value) -> Result<String> {

@@ -62,7 +62,7 @@ async fn request(arguments: &RunArgs) -> Result<Start> {
     }
     let base = source.dir().unwrap_or(Path::new(".")).to_owned();
     let module =
-        source.body(&Selection { base, files: Vec::new(), exclude: Vec::new(), entry_point: None }).await?;
+        source.body(&Selection { base, ..Selection::default() }).await?;
     start.set_module(module);
     Ok(start)
 }

@@ -22,7 +22,7 @@ pub(in crate::commands) struct UserChange {
 }
 
 impl UserChange {
-    pub(super) fn from_flags(change: Change) -> Self {
+    pub(in crate::commands) fn from_flags(change: Change) -> Self {
         Self { change, from_file: Vec::new() }
     }
 

@@ -10,7 +10,7 @@ use coracle_build::project::{self, Project};
 use coracle_build::{Language, go, spin};
 use coracle_images::Bundle;
 
-use super::project_file::ProjectFile;
+use super::project_file::{self, ProjectFile};
 use crate::cli::{BuildArgs, GoArgs};
 
 pub(super) async fn run(
@@ -28,7 +28,7 @@ pub(super) async fn run(
     }
     let absolute = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
     let mut selection =
-        Selection { base: absolute.clone(), files: Vec::new(), exclude: Vec::new(), entry_point: None };
+        Selection { base: absolute.clone(), ..Selection::default() };
     let mut source = absolute.clone();
     if let Some(file) = ProjectFile::nearest(&absolute)?.filter(|file| file.describes(&absolute)) {
         let migrations = file.migrations().map(|path| path.trim_start_matches('/').to_owned());
@@ -37,7 +37,8 @@ pub(super) async fn run(
             base: file.dir,
             files: file.files,
             exclude: file.exclude,
-            entry_point: file.entry_point,
+            processes: file.processes,
+            variables: project_file::variables(&file.settings),
         };
         selection.files.extend(migrations);
     }

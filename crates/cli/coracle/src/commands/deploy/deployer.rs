@@ -1,14 +1,19 @@
 //! Sends the requests of `coracle deploy`.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_apps_api::{AppId, Application, reason};
+use coracle_apps_types::settings::Change;
 use coracle_apps_types::{AppSpec, names};
+use coracle_build::processes::RELEASE;
 use coracle_hint::WithHint as _;
 use coracle_http_client::full;
 use http::Method;
 
 use super::plan::{Plan, Preview};
+use super::processes;
+use super::source::to_name;
 use crate::cli::AppOutput;
+use crate::commands::app::change::UserChange;
 use crate::commands::app::client::{AppClient, decode, escape};
 use crate::commands::app::{change, rollout};
 use crate::commands::connection::{Connection, status_of};
@@ -48,23 +53,53 @@ impl Deployer {
     }
 
     async fn deploy(&self, body: Vec<u8>) -> Result<()> {
+        let formation = self.plan.formation()?;
+        let before = self.current_options().await?;
+        let mut change = self.plan.settings.change.clone();
+        let defaults = AppSpec::default();
+        formation.complete(&mut change, if self.plan.replaces { &defaults } else { &before });
         if let Some(preview) = &self.plan.preview {
-            return self.deploy_preview(preview, body).await.context("failed to deploy the preview");
+            return self.deploy_preview(preview, &change, body).await.context("failed to deploy the preview");
         }
+
         let context = || format!("failed to deploy {}", self.client.id.name());
-        let can_surprise = self.plan.replaces || self.plan.project_file.is_some();
-        let before = if can_surprise { self.current_options().await? } else { AppSpec::default() };
-        let accepted = self.upload(body).await.with_context(context)?;
-        self.report_settings(&before, &accepted.options);
-        rollout::finish(&self.client, &accepted, self.plan.timeout, AppOutput::Text)
-            .await
-            .with_context(context)
+        let worker_body = if formation.workers.is_empty() { Vec::new() } else { body.clone() };
+        let accepted = self.upload(&change, body).await.with_context(context)?;
+        if self.plan.replaces || self.plan.project_file.is_some() {
+            self.report_settings(&before, &accepted.options, &change);
+        }
+        rollout::finish(&self.client, &accepted, self.plan.timeout, AppOutput::Text).await.with_context(context)?;
+
+        // Workers follow the release command, which might change the database's schema.
+        for process in &formation.workers {
+            let deployed = self.deploy_worker(process, &accepted.options, worker_body.clone()).await;
+            deployed.with_context(|| format!("failed to deploy the {process} process"))?;
+        }
+        Ok(())
     }
 
-    async fn deploy_preview(&self, preview: &Preview, body: Vec<u8>) -> Result<()> {
+    async fn deploy_worker(&self, process: &str, main: &AppSpec, body: Vec<u8>) -> Result<()> {
+        let name = format!("{}-{}", self.client.id.name(), to_name(process));
+        let id = AppId::new(self.client.id.namespace(), &name)?;
+        let client = AppClient { connection: self.client.connection.clone(), id };
+        if let Some(existing) = options_of(&client).await?
+            && existing.template.args != [process]
+        {
+            let hint = format!("delete it, or set `{process} = \"\"` under [processes] in coracle.toml");
+            bail!(anyhow!("the application {name} exists and runs something else").hint(hint));
+        }
+
+        let spinner = terminal::spinner(format!("Deploying {name}"));
+        let query = change::query(&processes::worker_change(process, main), None)?;
+        let accepted = decode(client.send(Method::PATCH, &query, full(body)).await?).await?;
+        drop(spinner);
+        rollout::finish(&client, &accepted, self.plan.timeout, AppOutput::Text).await
+    }
+
+    async fn deploy_preview(&self, preview: &Preview, change: &Change, body: Vec<u8>) -> Result<()> {
         let original = &self.client.id;
         let id = AppId::new(original.namespace(), &names::preview(original.name(), &preview.suffix))?;
-        let mut query = change::query(&self.plan.settings.change, self.plan.source.image())?;
+        let mut query = change::query(change, self.plan.source.image())?;
         query += &format!("&copySecrets={}", preview.copies_secrets);
         query.extend(preview.expires_in.as_deref().map(|time| format!("&expiresIn={}", escape(time))));
 
@@ -85,25 +120,21 @@ impl Deployer {
 
     /// The options that a change builds on; empty for a new application.
     async fn current_options(&self) -> Result<AppSpec> {
-        match self.client.app().await {
-            Ok(app) => Ok(app.options),
-            Err(error) if status_of(&error).is_some_and(|status| status.code == 404) => {
-                Ok(AppSpec::default())
-            }
-            Err(error) => Err(error.context(format!("failed to read application {}", self.client.id.name()))),
-        }
+        Ok(options_of(&self.client).await?.unwrap_or_default())
     }
 
-    async fn upload(&self, body: Vec<u8>) -> Result<Application> {
+    async fn upload(&self, change: &Change, body: Vec<u8>) -> Result<Application> {
         let _spinner = terminal::spinner(format!("Deploying {}", self.client.id.name()));
         let method = if self.plan.replaces { Method::PUT } else { Method::PATCH };
-        let query = change::query(&self.plan.settings.change, self.plan.source.image())?;
+        let query = change::query(change, self.plan.source.image())?;
         let response = self.client.send(method, &query, full(body)).await;
         decode(response.map_err(|error| self.explain(error))?).await
     }
 
-    fn report_settings(&self, before: &AppSpec, after: &AppSpec) {
-        let (kept, removed) = self.plan.settings.kept_and_removed(before, after);
+    fn report_settings(&self, before: &AppSpec, after: &AppSpec, change: &Change) {
+        let (mut kept, removed) = UserChange::from_flags(change.clone()).kept_and_removed(before, after);
+        // This one is from the Procfile.
+        kept.retain(|name| name != "release-command" || after.template.release_command != [RELEASE]);
         if !removed.is_empty() {
             terminal::note(format_args!("removing settings: {}", removed.join(", ")));
         }
@@ -127,5 +158,14 @@ impl Deployer {
         }
         let or_file = if self.plan.project_file.is_some() { " or in coracle.toml" } else { "" };
         message.hint(format!("choose another name with --name{or_file}")).into_error()
+    }
+}
+
+/// The settings of an application, or `None` if it does not exist.
+async fn options_of(client: &AppClient) -> Result<Option<AppSpec>> {
+    match client.app().await {
+        Ok(app) => Ok(Some(app.options)),
+        Err(error) if status_of(&error).is_some_and(|status| status.code == 404) => Ok(None),
+        Err(error) => Err(error.context(format!("failed to read application {}", client.id.name()))),
     }
 }

@@ -4,6 +4,7 @@
 
 mod deployer;
 mod plan;
+mod processes;
 pub(super) mod source;
 
 use std::io::Write as _;
@@ -80,7 +81,10 @@ async fn watch(
 /// Prints the App of a new application, without contacting a cluster.
 async fn print_app(plan: &Plan, output: Output) -> Result<()> {
     let id = plan.id("default")?;
-    let mut app = App { spec: plan.settings.apply(&AppSpec::default())?, ..App::default() };
+    plan.settings.apply(&AppSpec::default())?;
+    let mut change = plan.settings.change.clone();
+    plan.formation()?.complete(&mut change, &AppSpec::default());
+    let mut app = App { spec: change.apply(&AppSpec::default())?, ..App::default() };
     app.metadata.name = Some(id.name().to_owned());
     app.metadata.namespace = Some(id.namespace().to_owned());
     app.spec.template.image = match plan.source.image() {

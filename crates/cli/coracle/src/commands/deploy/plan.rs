@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_apps_api::AppId;
+use coracle_build::processes::{RELEASE, WEB};
 use coracle_hint::WithHint as _;
 
+use super::processes::Formation;
 use super::source::{Selection, Source};
 use crate::cli::DeployArgs;
 use crate::commands::app::change::UserChange;
-use crate::commands::project_file::{FILE_NAME, ProjectFile};
+use crate::commands::project_file::{self, FILE_NAME, ProjectFile};
 use crate::terminal;
 
 pub(super) struct Plan {
@@ -66,7 +68,8 @@ impl Plan {
             base: base.to_owned(),
             files: file.iter().flat_map(|file| &file.files).chain(&arguments.files).cloned().collect(),
             exclude: file.iter().flat_map(|file| &file.exclude).chain(&arguments.exclude).cloned().collect(),
-            entry_point: file.and_then(|file| file.entry_point.clone()),
+            processes: file.map(|file| file.processes.clone()).unwrap_or_default(),
+            variables: project_file::variables(&settings.change),
         };
         let migrations = migrations.into_iter().map(|dir| dir.trim_start_matches('/').to_owned());
         // A module can have the directory among its embedded files, which the server checks.
@@ -97,6 +100,15 @@ impl Plan {
         id.map_err(|error| {
             anyhow!("{error}").hint("set a name with --name, and a namespace with --namespace")
         })
+    }
+
+    /// Reads the start commands, which only a project has. They can change between the builds of `--watch`.
+    pub(super) fn formation(&self) -> Result<Formation> {
+        let processes = match &self.source {
+            Source::Project(project) => project.processes(&self.selection)?,
+            _ => return Ok(Formation::unknown()),
+        };
+        Ok(Formation::new(processes.contains(WEB), processes.contains(RELEASE), processes.workers()))
     }
 
     /// Packages the application's current migrations directory, if that setting is kept and the project has it.

@@ -15,6 +15,7 @@ type Environment<'a> = &'a [(&'a str, &'a str)];
 #[test]
 fn applications_serve_requests() {
     let (Some(componentize), Some(_)) = (tool("componentize-py"), tool("curl")) else { return };
+    let (Some(_), Some(_)) = (tool("openssl"), tool("uv")) else { return };
     let Ok(wheels) = std::env::var("CORACLE_WHEELS") else {
         return skip("wheels", "CORACLE_WHEELS is not set");
     };
@@ -34,9 +35,10 @@ fn applications_serve_requests() {
     }
     check_commands(&project);
     check_build_messages(&project, env);
+    check_uv_lock(&project, env);
     check_flask_tutorial(&project, env, &wheels);
     check_django_admin(&project, env, &wheels);
-    super::python_http::check(&project, env);
+    super::python_asgi::check(&project, env);
     super::load::check(&project, &url);
     // This is more than the memory limit, which only works if the adapter frees what it sends.
     assert_eq!(
@@ -85,13 +87,29 @@ fn check_build_messages(project: &Project, env: Environment) {
         ("main.py", "def app(:", 1, "SyntaxError"),
         ("main.py", "", 1, "failed to find the application"),
         ("src/shop/__init__.py", "def create_app(): pass", 0, ""),
-        ("requirements.txt", "bcrypt\nmarkupsafe", 0, "cannot be imported: bcrypt\n"),
-        ("coracle.toml", "name = 'a'\nentry-point = 'shop:create_app(x)'", 1, "invalid entry point"),
+        ("requirements.txt", "bcrypt\nmarkupsafe\nmysqlclient", 0, "warning: bcrypt "),
+        ("src/shop/__init__.py", "import bcrypt\napp = 1", 1, "(src/shop/__init__.py imports bcrypt): needs a"),
+        ("Procfile", "web: gunicorn shop\nrelease: npm test\nworker: a | b", 1, "release process: npm is not"),
+        ("Procfile", "web: gunicorn shop\nrelease: npm test\nworker: a | b", 1, "worker process: `|` needs"),
+        ("Procfile", "web: gunicorn shop\nrelease: npm test", 1, "alternative: use PyMySQL"),
+        ("coracle.toml", "name = 'a'\nprocesses.web = 'gunicorn \"shop:f(x)\"'", 1, "invalid entry point"),
     ] {
         app.write(file, content);
         let printed = expect_exit(status, app.coracle("build").envs(env.iter().copied())).1;
         assert!(printed.contains(expected), "{printed}");
     }
+}
+
+/// The lock pins an older release than the project allows.
+fn check_uv_lock(project: &Project, env: Environment) {
+    let app = App::new(project, "locked", "processes.web = 'cd web && gunicorn -e NAME=idna -w 3 \"shop:build()\"'");
+    app.write("pyproject.toml", "[project]\nname = 'locked'\nversion = '1'\ndependencies = ['idna']");
+    app.write("web/shop.py", include_str!("python/locked.py"));
+    let wheels = env.iter().find(|(name, _)| *name == "PIP_FIND_LINKS").unwrap().1;
+    let mut lock = Command::new("uv");
+    lock.args(["lock", "--no-index", "--no-cache", "--find-links", wheels, "--upgrade-package", "idna==3.7"]);
+    stdout(lock.current_dir(&app.dir));
+    assert_eq!(app.deploy(env)("", &[]), "3.7");
 }
 
 fn check_flask_tutorial(project: &Project, env: Environment, wheels: &str) {
@@ -111,14 +129,12 @@ fn check_flask_tutorial(project: &Project, env: Environment, wheels: &str) {
 }
 
 fn check_django_admin(project: &Project, env: Environment, wheels: &str) {
-    let settings =
-        "release-command = ['python', 'manage.py', 'migrate']\nenv.DJANGO_SUPERUSER_PASSWORD = 'secret'";
-    let app = App::new(project, "mysite", settings);
+    let app = App::new(project, "mysite", "env.DJANGO_SUPERUSER_PASSWORD = 'secret'");
+    app.write("Procfile", "release: ./manage.py migrate\nweb: gunicorn mysite.wsgi --log-file -");
     let mut start = Command::new("python3");
     start.env("PATH", &project.path).args(["-c", include_str!("python/start_django.py")]);
     stdout(start.arg(find(Path::new(wheels), "django-*.whl")).current_dir(&app.dir));
     app.write("requirements.txt", "django");
-    app.write("collected/a.0123.css", "a {}");
     let visit = app.deploy(env);
     stdout(&mut app.coracle(
         "app exec -- python manage.py createsuperuser --noinput --username a --email a@example.com",
@@ -129,7 +145,7 @@ fn check_django_admin(project: &Project, env: Environment, wheels: &str) {
     assert!(visit("admin/login/?next=/admin/", &["-d", &form]).contains("Site administration"));
     visit("admin/auth/user/1/change/", &[]);
     visit("static/admin/css/base.css", &[]);
-    visit("static/a.0123.css", &[]);
+    stdout(&mut app.coracle("app exec -- python -c open('/collected/admin/css/base.css')"));
 }
 
 fn find(dir: &Path, pattern: &str) -> PathBuf {

@@ -1,0 +1,275 @@
+//! The start commands of a project, from its Procfile or `render.yaml`, and from `coracle.toml`.
+//!
+//! They become files of the image, which the runtime interprets. See `decisions/0068-start-commands.md`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_wasi::spec::is_process_type;
+use coracle_wasi::spec::start_command::{self, DEFAULT_PROCESS, DIRECTORY, Step};
+use serde_json::Value;
+
+use crate::artifact::{self, write_layer};
+use crate::obstacle::Obstacle;
+use crate::report;
+use crate::tool::{generate, read_optional};
+
+/// The process type that serves HTTP.
+pub const WEB: &str = DEFAULT_PROCESS;
+/// The process type that runs once before each release.
+pub const RELEASE: &str = "release";
+const WORKER: &str = "worker";
+/// The alternative to a command that cannot run.
+pub(crate) const OVERRIDE: &str = "set another command under [processes] in coracle.toml";
+
+/// The process types of a project that are deployed.
+#[derive(Debug, Default)]
+pub struct Processes {
+    by_name: BTreeMap<String, Process>,
+    /// Other types in the Procfile, such as `console`.
+    skipped: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Process {
+    command: String,
+    /// The file that the command is from.
+    origin: &'static str,
+}
+
+impl Processes {
+    /// Reads the files in `dir`. `overrides` take precedence, and an empty one removes its process type.
+    pub(crate) fn read(dir: &Path, overrides: &BTreeMap<String, String>) -> Result<Self> {
+        let (origin, commands) = if let Some(text) = read_optional(&dir.join("Procfile"))? {
+            ("Procfile", parse_procfile(&text))
+        } else if let Some(text) = read_optional(&dir.join("render.yaml"))? {
+            ("render.yaml", parse_blueprint(&text).context("failed to parse render.yaml")?)
+        } else {
+            ("", BTreeMap::new())
+        };
+
+        let mut processes = Self::default();
+        for (name, command) in commands.into_iter().filter(|(name, _)| !overrides.contains_key(name)) {
+            if [WEB, WORKER, RELEASE].contains(&name.as_str()) {
+                processes.set(&name, command, origin);
+            } else {
+                processes.skipped.push(name);
+            }
+        }
+        for (name, command) in overrides.iter().filter(|(_, command)| !command.is_empty()) {
+            ensure!(is_process_type(name), "invalid process type {name:?}: expected letters, digits, `-` and `_`");
+            processes.set(name, command.clone(), "coracle.toml");
+        }
+        Ok(processes)
+    }
+
+    /// Whether the project has this process type.
+    #[must_use]
+    pub fn contains(&self, name: &str) -> bool {
+        self.by_name.contains_key(name)
+    }
+
+    /// The process types that keep running without serving HTTP.
+    #[must_use]
+    pub fn workers(&self) -> Vec<String> {
+        self.by_name.keys().filter(|name| ![WEB, RELEASE].contains(&name.as_str())).cloned().collect()
+    }
+
+    pub(crate) fn set(&mut self, name: &str, command: String, origin: &'static str) {
+        self.by_name.insert(name.to_owned(), Process { command, origin });
+    }
+
+    /// Replaces the part of a command that starts at a byte offset.
+    pub(crate) fn edit(&mut self, name: &str, offset: usize, edit: impl FnOnce(&str) -> String) {
+        if let Some(Process { command, .. }) = self.by_name.get_mut(name) {
+            let edited = edit(&command[offset..]);
+            command.replace_range(offset.., &edited);
+        }
+    }
+
+    /// Prints what was found.
+    pub(crate) fn report(&self) {
+        for (name, Process { command, origin }) in &self.by_name {
+            report::note(format_args!("{name} process, from {origin}: {command}"));
+        }
+        for name in &self.skipped {
+            report::note(format_args!("skipping the {name} process, unless coracle.toml has it under [processes]"));
+        }
+    }
+
+    /// Returns the programs of each valid command, and adds an obstacle for each other one.
+    pub(crate) fn steps(
+        &self,
+        variables: &BTreeMap<String, String>,
+        obstacles: &mut Vec<Obstacle>,
+    ) -> BTreeMap<String, Vec<Step>> {
+        let mut environment = Vec::from_iter(variables.clone());
+        environment.push(("PORT".to_owned(), "8080".to_owned()));
+
+        let mut steps = BTreeMap::new();
+        for (name, process) in &self.by_name {
+            match start_command::parse(&process.command, &environment) {
+                Ok(parsed) => drop(steps.insert(name.clone(), parsed)),
+                Err(error) => obstacles.push(obstacle(name, error.to_string(), OVERRIDE)),
+            }
+        }
+        steps
+    }
+
+    /// Returns the layer with the commands.
+    pub(crate) fn layer(&self) -> Result<Vec<u8>> {
+        let temporary = tempfile::tempdir().context("failed to create a temporary directory")?;
+        let root = temporary.path().join("root");
+        let dir = root.join(DIRECTORY.trim_start_matches('/'));
+        std::fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
+        for (name, process) in &self.by_name {
+            generate(&dir, name, &process.command)?;
+        }
+        let layer = temporary.path().join("layer");
+        write_layer(&root, &layer)?;
+        artifact::read(&layer)
+    }
+
+    /// Adapts the commands of a Go or Rust project, whose image has one module. Returns the name of its program, or
+    /// the argument of `go run`.
+    pub(crate) fn for_one_program(
+        &mut self,
+        variables: &BTreeMap<String, String>,
+        obstacles: &mut Vec<Obstacle>,
+    ) -> Option<String> {
+        let all_steps = self.steps(variables, obstacles);
+        let main = all_steps.get(WEB).or(all_steps.values().next())?.last().map(program_of)?.0;
+        for (name, steps) in &all_steps {
+            for step in steps.iter().rev() {
+                let (program, words) = program_of(step);
+                if ["bash", "sh"].contains(&file_name(&program)) || program.ends_with(".sh") {
+                    obstacles.push(obstacle(name, format!("{program} needs a shell"), OVERRIDE));
+                } else if file_name(&program) != file_name(&main) {
+                    let reason = format!("{program} is another program than {main}, and a build has one module");
+                    let alternative = format!(
+                        "set `{name} = \"\"` under [processes] in coracle.toml, and deploy that program's directory"
+                    );
+                    obstacles.push(obstacle(name, reason, &alternative));
+                } else if words > 1 {
+                    self.edit(name, step.offset, |rest| format!("{} {}", file_name(&main), skip_words(rest, words)));
+                }
+            }
+        }
+        Some(main)
+    }
+
+    /// Whether a module without start commands would run in the same way.
+    pub(crate) fn are_implied(&self) -> bool {
+        let is_plain = |command: &str| !command.contains([' ', ';', '&', '\n']);
+        self.by_name.iter().all(|(name, process)| name == WEB && is_plain(&process.command))
+    }
+}
+
+fn obstacle(process: &str, reason: String, alternative: &str) -> Obstacle {
+    Obstacle { subject: format!("{process} process"), reason, alternative: alternative.to_owned() }
+}
+
+/// Returns the program that a step runs, and the number of words that select it.
+fn program_of(step: &Step) -> (String, usize) {
+    let words: Vec<&str> = step.args.iter().map(String::as_str).collect();
+    let (program, count) = match words[..] {
+        ["go", "run", package, ..] => (package, 3),
+        ["cargo", "run", ..] => {
+            ("app", words.iter().position(|word| *word == "--").map_or(words.len(), |index| index + 1))
+        }
+        _ => (words.first().copied().unwrap_or_default(), 1),
+    };
+    (program.to_owned(), count)
+}
+
+/// The last part of a path, or `app` for the project's directory.
+pub(crate) fn file_name(path: &str) -> &str {
+    Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or("app")
+}
+
+fn skip_words(mut text: &str, count: usize) -> &str {
+    for _ in 0..count {
+        text = text.trim_start().trim_start_matches(|character: char| !" \t\n;&".contains(character));
+    }
+    text.trim_start_matches(' ')
+}
+
+/// As on Heroku, a line that does not start with a process type and a colon is ignored.
+fn parse_procfile(text: &str) -> BTreeMap<String, String> {
+    let entries = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split_once(':'));
+    let entries = entries.map(|(name, command)| (name.trim().to_owned(), command.trim().to_owned()));
+    entries.filter(|(name, command)| is_process_type(name) && !command.is_empty()).collect()
+}
+
+/// Reads the first web service and the first worker that Render builds from this directory.
+fn parse_blueprint(text: &str) -> Result<BTreeMap<String, String>> {
+    let blueprint = coracle_json::yaml::parse(text)?;
+    let is_built_here = |service: &&Value| {
+        let runtime = service["runtime"].as_str().or(service["env"].as_str());
+        matches!(runtime, Some("go" | "python" | "rust")) && matches!(service["rootDir"].as_str(), None | Some("." | "./"))
+    };
+    let services: Vec<_> = blueprint["services"].as_array().into_iter().flatten().filter(is_built_here).collect();
+
+    let mut commands = BTreeMap::new();
+    for (name, kind, key) in
+        [(WEB, "web", "startCommand"), (RELEASE, "web", "preDeployCommand"), (WORKER, "worker", "startCommand")]
+    {
+        let service = services.iter().find(|service| service["type"] == kind);
+        let command = service.and_then(|service| service[key].as_str());
+        commands.extend(command.map(|command| (name.to_owned(), command.trim().to_owned())));
+    }
+    Ok(commands)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(file: &str, text: &str, overrides: &[(&str, &str)]) -> Processes {
+        let dir = tempfile::tempdir().unwrap();
+        generate(dir.path(), file, text).unwrap();
+        let overrides = overrides.iter().map(|(name, command)| ((*name).to_owned(), (*command).to_owned()));
+        Processes::read(dir.path(), &overrides.collect()).unwrap()
+    }
+
+    fn list(processes: &Processes) -> Vec<String> {
+        processes.by_name.iter().map(|(name, process)| format!("{name}={}", process.command)).collect()
+    }
+
+    #[test]
+    fn overrides_replace_and_remove_the_entries_of_a_procfile() {
+        let procfile = "# release: a\r\nweb: gunicorn a:b\r\nworker:work\nconsole: python\nrelease: migrate";
+        let processes = read("Procfile", procfile, &[("release", ""), ("clock", "tick")]);
+        assert_eq!(list(&processes), ["clock=tick", "web=gunicorn a:b", "worker=work"]);
+        assert_eq!(processes.workers(), ["clock", "worker"]);
+        assert_eq!(processes.skipped, ["console"]);
+    }
+
+    #[test]
+    fn reads_the_services_of_a_render_blueprint() {
+        let blueprint = "services:
+            - {type: web, runtime: node, startCommand: npm start}
+            - {type: web, runtime: python, rootDir: admin, startCommand: other}
+            - {type: web, env: python, startCommand: serve, preDeployCommand: migrate}
+            - {type: worker, runtime: python, startCommand: work}";
+        assert_eq!(list(&read("render.yaml", blueprint, &[])), ["release=migrate", "web=serve", "worker=work"]);
+    }
+
+    #[test]
+    fn compiled_project_runs_one_program() {
+        for (procfile, program, commands, obstacles) in [
+            ("web: bin/shop", "bin/shop", "web=bin/shop", 0),
+            ("web: go run ./cmd/shop -p $PORT\nrelease: bin/shop migrate", "./cmd/shop", "release=bin/shop migrate web=shop -p $PORT", 0),
+            ("web: cargo run --release -- -a; cargo run", "app", "web=app -a; app ", 0),
+            ("web: bin/a\nworker: bin/b\nrelease: a | b", "bin/a", "release=a | b web=bin/a worker=bin/b", 2),
+            ("web: ./start.sh", "./start.sh", "web=./start.sh", 1),
+        ] {
+            let mut processes = read("Procfile", procfile, &[]);
+            let mut found = Vec::new();
+            assert_eq!(processes.for_one_program(&BTreeMap::new(), &mut found).as_deref(), Some(program));
+            assert_eq!(list(&processes).join(" "), commands);
+            assert_eq!(found.len(), obstacles, "{procfile}");
+        }
+    }
+}

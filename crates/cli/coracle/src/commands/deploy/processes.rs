@@ -1,0 +1,119 @@
+//! Converts a project's process types to the settings of applications. This module does no I/O.
+//!
+//! The image has the start commands, and a container selects one by its name. The `web` process is the application
+//! itself, `release` is its release command, and each other type is a worker with the same image.
+
+use coracle_apps_types::AppSpec;
+use coracle_apps_types::settings::{self, Change};
+use coracle_build::processes::RELEASE;
+
+/// The settings that workers have in common with their application.
+const SHARED: [&str; 7] = ["configMaps", "cpu", "env", "memory", "runtimeConfig", "secrets", "serviceAccount"];
+
+/// Which process types a project has.
+pub(super) struct Formation {
+    /// `None` for a module or an image, whose process types the CLI does not read.
+    has_release: Option<bool>,
+    /// The worker that the application itself runs, if there is no `web` process.
+    main_worker: Option<String>,
+    /// The workers that are separate applications.
+    pub(super) workers: Vec<String>,
+}
+
+impl Formation {
+    pub(super) fn new(has_web: bool, has_release: bool, mut workers: Vec<String>) -> Self {
+        let main_worker = (!has_web && !workers.is_empty()).then(|| workers.remove(0));
+        Self { has_release: Some(has_release), main_worker, workers }
+    }
+
+    pub(super) fn unknown() -> Self {
+        Self { has_release: None, main_worker: None, workers: Vec::new() }
+    }
+
+    /// Adds what the user has not specified to the change of the application, whose settings are `current`.
+    pub(super) fn complete(&self, change: &mut Change, current: &AppSpec) {
+        let release_command = &current.template.release_command;
+        if self.has_release == Some(true) && release_command.is_empty() {
+            set_default(change, "releaseCommand", RELEASE);
+        } else if self.has_release == Some(false) && *release_command == [RELEASE] {
+            change.unset.extend(settings::find("releaseCommand").map(|setting| (setting, None)));
+        }
+        if let Some(worker) = &self.main_worker {
+            set_default(change, "args", worker);
+            if current.template.type_.is_none() {
+                set_default(change, "type", "worker");
+            }
+        }
+    }
+}
+
+/// The change that makes an application run `process` with the configuration of `main`. Its other settings remain.
+pub(super) fn worker_change(process: &str, main: &AppSpec) -> Change {
+    let mut change = Change::default();
+    set_default(&mut change, "type", "worker");
+    set_default(&mut change, "args", process);
+    change.unset.extend(SHARED.into_iter().filter_map(settings::find).map(|setting| (setting, None)));
+    change.set.extend(settings::list(main).into_iter().filter(|(setting, _)| SHARED.contains(&setting.field)));
+    change.set.extend(settings::find("secrets").zip(main.template.secret_variables.clone()));
+    change
+}
+
+fn set_default(change: &mut Change, field: &str, text: &str) {
+    if let Some(setting) = settings::find(field)
+        && !change.sets(setting)
+        && !change.unsets(field)
+    {
+        change.set.push((setting, text.to_owned()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_apps_types::AppType;
+
+    use super::*;
+
+    fn complete(formation: &Formation, current: &AppSpec) -> AppSpec {
+        let mut change = Change::default();
+        formation.complete(&mut change, current);
+        change.apply(current).unwrap()
+    }
+
+    #[test]
+    fn release_command_follows_the_procfile_unless_the_user_set_one() {
+        let with_release = Formation::new(true, true, Vec::new());
+        let without_release = Formation::new(true, false, Vec::new());
+        let mut spec = complete(&with_release, &AppSpec::default());
+        assert_eq!(spec.template.release_command, ["release"]);
+        assert!(complete(&without_release, &spec).template.release_command.is_empty());
+
+        spec.template.release_command = vec!["own".to_owned()];
+        for formation in [with_release, without_release] {
+            assert_eq!(complete(&formation, &spec).template.release_command, ["own"]);
+        }
+    }
+
+    #[test]
+    fn project_without_a_web_process_is_a_worker() {
+        let formation = Formation::new(false, false, vec!["bot".to_owned(), "clock".to_owned()]);
+        let spec = complete(&formation, &AppSpec::default());
+        assert_eq!(spec.template.type_, Some(AppType::Worker));
+        assert_eq!(spec.template.args, ["bot"]);
+        assert_eq!(formation.workers, ["clock"]);
+    }
+
+    #[test]
+    fn worker_gets_the_configuration_but_not_the_hosts() {
+        let mut main = AppSpec { hosts: vec!["shop.test".to_owned()], ..AppSpec::default() };
+        main.template.env.insert("MODE".to_owned(), "live".to_owned());
+        main.template.secret_variables = Some("shop-2".to_owned());
+        let mut earlier = AppSpec { replicas: Some(3), ..AppSpec::default() };
+        earlier.template.secrets.push("shop-1".to_owned());
+
+        let worker = worker_change("worker", &main).apply(&earlier).unwrap();
+        assert_eq!(worker.template.env, main.template.env);
+        assert_eq!(worker.template.secrets, ["shop-2"]);
+        assert_eq!(worker.replicas, Some(3));
+        assert!(worker.hosts.is_empty());
+    }
+}
