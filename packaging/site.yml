@@ -128,6 +128,7 @@ nav:
       - Annotations: reference/annotations.md
       - Ports: reference/ports.md
       - JavaScript APIs: reference/javascript.md
+      - Python packages: reference/python-packages.md
       - Limits: reference/limits.md
       - Known issues: reference/known-issues.md
       - Metrics: reference/metrics.md
