@@ -275,6 +275,9 @@ fn config(slots: Option<u32>) -> Config {
     config
         .epoch_interruption(true)
         .concurrency_support(has_wasi_p3())
+        // WASI 0.3.1 requires both.
+        .wasm_component_model_map(true)
+        .wasm_component_model_implements(true)
         .cranelift_opt_level(OptLevel::Speed)
         .max_wasm_stack(STACK_BYTES)
         .native_unwind_info(false)

@@ -64,6 +64,41 @@ async fn candidate_links_alongside_the_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn wasi_0_3_1_components_can_use_map_and_implements() {
+    let status = run_text(
+        r#"(component
+          (import "wasi:random/random@0.3.1" (instance $random (export "get-random-u64" (func (result u64)))))
+          (component $inner
+            (import "primary" (implements "wasi:random/random@0.3.1")
+              (instance $primary (export "get-random-u64" (func (result u64)))))
+            (core func $random (canon lower (func $primary "get-random-u64")))
+            (core module $m
+              (import "" "random" (func $random (result i64)))
+              (memory (export "memory") 1)
+              (func (export "realloc") (param i32 i32 i32 i32) (result i32) (i32.const 8))
+              (func (export "count") (param i32 i32) (result i32) (drop (call $random)) (local.get 1)))
+            (core instance $i (instantiate $m (with "" (instance (export "random" (func $random))))))
+            (func (export "count") (param "entries" (map u32 u32)) (result u32)
+              (canon lift (core func $i "count") (memory (core memory $i "memory")) (realloc (core func $i "realloc")))))
+          (instance $counter (instantiate $inner (with "primary" (instance $random))))
+          (component $outer
+            (import "count" (func $count (param "entries" (map u32 u32)) (result u32)))
+            (core module $heap (memory (export "memory") 1))
+            (core instance $heap (instantiate $heap))
+            (core func $count (canon lower (func $count) (memory (core memory $heap "memory"))))
+            (core module $m
+              (import "" "count" (func $count (param i32 i32) (result i32)))
+              (func (export "run") (result i32) (i32.ne (call $count (i32.const 0) (i32.const 1)) (i32.const 1))))
+            (core instance $i (instantiate $m (with "" (instance (export "count" (func $count))))))
+            (func (export "run") async (result (result)) (canon lift (core func $i "run"))))
+          (instance $cli (instantiate $outer (with "count" (func $counter "count"))))
+          (export "wasi:cli/run@0.3.1" (instance $cli)))"#,
+    );
+    let status = status.await;
+    assert_eq!(status.exit_code, 0, "{}", status.message);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn modules_that_exceed_the_pool_are_allocated_on_demand() {
     let imports = r#"(import "wasi_snapshot_preview1" "sched_yield" (func (result i32)))"#.repeat(40_000);
     for large in [imports, "(table 500000 funcref)".to_owned()] {
