@@ -2,7 +2,7 @@
 
 /// The core module imports that return an errno, with their parameters: WASI 0.1's, and Coracle's own
 /// prefixed with their module.
-pub const FUNCTIONS: [(&str, &str); 62] = [
+pub const FUNCTIONS: [(&str, &str); 64] = [
     ("args_get", "i32 i32"),
     ("args_sizes_get", "i32 i32"),
     ("environ_get", "i32 i32"),
@@ -64,6 +64,8 @@ pub const FUNCTIONS: [(&str, &str); 62] = [
     ("coracle_permissions.identity", "i32 i32 i32"),
     ("coracle_permissions.path_permissions_get", "i32 i32 i32 i32"),
     ("coracle_permissions.path_mode_set", "i32 i32 i32"),
+    ("coracle_files.fd_lock", "i32 i32"),
+    ("coracle_files.path_space_get", "i32 i32 i32"),
     ("coracle_math.montgomery_multiply", "i32 i32 i32 i32 i32 i64 i32"),
 ];
 

@@ -47,6 +47,14 @@ impl DatabaseLock {
         self.set(DATA, self.kind)
     }
 
+    /// Lets a backup that holds the gate lock the data too. Writers in other processes remain excluded.
+    ///
+    /// # Errors
+    /// If the file system does not support locks, or the file is not open for reading.
+    pub fn share_data(&self) -> io::Result<()> {
+        self.set(DATA, libc::F_RDLCK as c_short).map(drop)
+    }
+
     /// Lets a backup queue for the data.
     ///
     /// # Errors

@@ -56,7 +56,7 @@ fn capability(import: &str) -> Option<&'static str> {
         _ if is_unimplemented(import) => return None,
         ("wasi:filesystem" | "coracle:permissions", _) => "files",
         ("wasi:sockets", _) => "sockets",
-        ("wasi:http", "types") | ("fermyon:spin", "rdbms-types") | ("coracle:crypto", _) => "basics",
+        ("wasi:http", "types") | ("fermyon:spin", "rdbms-types") | ("coracle:crypto" | "coracle:tls", _) => "basics",
         ("wasi:http", _) => "http",
         ("wasi:cli", "environment")
         | ("wasi:config" | "spin:variables", _)
@@ -78,7 +78,7 @@ fn core_capability(import: &str) -> Option<&'static str> {
     Some(match module {
         preview1::MODULE_SOCKETS => "sockets",
         preview1::MODULE_PROCESS => "processes",
-        preview1::MODULE_PERMISSIONS => "files",
+        preview1::MODULE_PERMISSIONS | preview1::MODULE_FILES => "files",
         preview1::MODULE_MATH => "basics",
         preview1::MODULE | preview1::MODULE_PREVIEW0 => match function.split_once('_')? {
             ("path", _) | ("fd", "readdir") => "files",

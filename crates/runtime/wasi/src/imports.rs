@@ -77,6 +77,7 @@ pub(crate) fn check_core(module: &str, name: &str) -> Result<(), UnsupportedImpo
         | preview1::MODULE_SOCKETS
         | preview1::MODULE_PROCESS
         | preview1::MODULE_PERMISSIONS
+        | preview1::MODULE_FILES
         | preview1::MODULE_MATH => return Ok(()),
         _ if module.contains(':') || module == "$root" || module == "[export]$root" => {
             "only components can use this import; convert the module with `wasm-tools component new`, \
@@ -213,6 +214,10 @@ pub(crate) fn check_interface(import: &str) -> Result<(), UnsupportedImport> {
         "wasmcloud:messaging" | "wasi:messaging" => "messaging is not supported",
         "wasi:nn" | "wasi:webgpu" => "accelerators are not available to guests",
         "wasi:tls" => "link a TLS library into the guest",
+        _ if !import.contains(':') => {
+            "the runtime provides no imports with plain names; import the interface by its own name, or \
+             compose the component with one that exports it"
+        }
         _ => "compose the component with one that exports this interface",
     };
     Err(UnsupportedImport { import: import.to_owned(), advice })

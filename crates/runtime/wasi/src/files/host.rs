@@ -25,6 +25,7 @@ use super::node::{FileId, FileNode, Link, NewTimes, Result, stat_of};
 use super::ownership::Ownership;
 use super::permissions::{Credentials, Permissions};
 use super::private::{self, check_not_reserved};
+use super::space::Space;
 use super::tree::MODE_BITS;
 use super::{node, system, tree};
 
@@ -306,6 +307,12 @@ impl Directory {
 
     pub(super) fn identity(&self) -> Result<FileId> {
         Ok(identity(&self.fd.metadata()?))
+    }
+
+    pub(super) fn space(&self) -> Result<Space> {
+        let disk = rustix::fs::fstatvfs(&*self.fd).map_err(error_code)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        Ok(Space { total: bytes(disk.f_blocks), free: bytes(disk.f_bfree), available: bytes(disk.f_bavail) })
     }
 
     /// Reopens the directory for reading; `fd` is only good for lookups.

@@ -39,6 +39,7 @@ mod private;
 mod proc;
 mod quota;
 mod restrictions;
+mod space;
 mod sqlite_locks;
 mod store_quota;
 mod stream;
@@ -86,7 +87,7 @@ pub use private::is_private;
 use proc::MountTable;
 pub use proc::SYSCTLS;
 pub use restrictions::Restrictions;
-pub(crate) use sqlite_locks::SqliteLocks;
+pub(crate) use sqlite_locks::{LockMode, SqliteLocks};
 use store_quota::StoreQuota;
 pub use system::path_of_open;
 use tree::{Backing, Tree};
@@ -366,10 +367,10 @@ impl ContainerFs {
             read_all(&file, bytes_max)
         };
         read().map_err(|code| {
-            let kind = if code == types::ErrorCode::NoEntry {
-                io::ErrorKind::NotFound
-            } else {
-                io::ErrorKind::Other
+            let kind = match code {
+                types::ErrorCode::NoEntry => io::ErrorKind::NotFound,
+                types::ErrorCode::NotDirectory => io::ErrorKind::NotADirectory,
+                _ => io::ErrorKind::Other,
             };
             io::Error::new(kind, format!("{path}: {code}"))
         })

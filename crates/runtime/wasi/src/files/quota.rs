@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
 use super::node::Result;
+use super::space::Space;
 
 /// Maximum directory entries beyond the image's. Further ones fail with `InsufficientSpace`.
 const ENTRIES_MAX: i64 = 65_536;
@@ -39,6 +40,11 @@ impl Quota {
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn space(&self) -> Space {
+        let free = self.bytes_max.saturating_sub(self.bytes());
+        Space { total: self.bytes_max, free, available: free }
     }
 
     /// Charges additional content. Holes in sparse files count in full.

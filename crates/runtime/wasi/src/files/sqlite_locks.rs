@@ -6,6 +6,8 @@
 //!
 //! Instances of one process queue for a database in order. A [`DatabaseLock`] excludes other processes and backups.
 //! Other guests still create the directory, so the directory and the lock exclude each other.
+//!
+//! A core module can also take the same lock through a descriptor, as with `flock`. Go programs do.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -14,7 +16,7 @@ use std::time::Duration;
 use coracle_file_broker::DatabaseLock;
 use coracle_util::budget::Resource;
 use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 use tokio::time::{Instant, sleep, timeout};
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorFlags, DescriptorType, ErrorCode, OpenFlags};
 
@@ -33,7 +35,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-type Queue = tokio::sync::Mutex<()>;
+type Queue = tokio::sync::RwLock<()>;
 
 /// The queue of each locked database.
 static QUEUES: Mutex<BTreeMap<FileId, Weak<Queue>>> = Mutex::new(BTreeMap::new());
@@ -42,13 +44,22 @@ static QUEUES: Mutex<BTreeMap<FileId, Weak<Queue>>> = Mutex::new(BTreeMap::new()
 #[derive(Clone, Default)]
 pub(crate) struct SqliteLocks(Option<Arc<Mutex<State>>>);
 
-/// Each entry holds a permit, so the limit on open files bounds both collections.
+/// Each entry holds a permit, so the limit on open files bounds the collections.
 #[derive(Default)]
 struct State {
     /// With their descriptors and paths, oldest first.
     open: Vec<(u32, String, Database)>,
     /// By the path of the database.
     held: BTreeMap<String, Lock>,
+    /// By the descriptor that was locked.
+    descriptors: BTreeMap<u32, Lock>,
+}
+
+/// Whether a lock excludes all others, or only exclusive ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LockMode {
+    Shared,
+    Exclusive,
 }
 
 /// An open file that may be a database.
@@ -61,9 +72,17 @@ struct Database {
 
 struct Lock {
     /// Must be dropped before the next instance gets its turn.
-    _host: Option<DatabaseLock>,
-    _turn: OwnedMutexGuard<()>,
+    host: Option<DatabaseLock>,
+    _turn: Turn,
     _permit: OpenPermit,
+    file: FileId,
+    mode: LockMode,
+}
+
+/// Excludes the other locks of this process.
+enum Turn {
+    Shared { _guard: OwnedRwLockReadGuard<()> },
+    Exclusive { _guard: OwnedRwLockWriteGuard<()> },
 }
 
 impl SqliteLocks {
@@ -86,10 +105,53 @@ impl SqliteLocks {
         }
     }
 
-    /// Does not release the file's lock, which may belong to another connection.
+    /// Releases the descriptor's own lock, but not that of a directory, which may belong to another connection.
     pub(crate) fn unregister(&self, descriptor: u32) {
         if let Some(state) = &self.0 {
             state.lock().open.retain(|(open, ..)| *open != descriptor);
+        }
+        self.unlock_descriptor(descriptor);
+    }
+
+    /// Locks a file until its descriptor is unlocked or closed. As with `flock`, a change of mode first releases the
+    /// lock. A request for the current mode yields to a waiting backup.
+    ///
+    /// # Errors
+    /// `Exist` if there is a conflicting lock, and `Busy` during a backup.
+    pub(crate) async fn lock_descriptor(
+        &mut self,
+        descriptor: u32,
+        opened: FileDescription,
+        mode: LockMode,
+        permit: OpenPermit,
+    ) -> Result<()> {
+        let FileDescription::File { file, read, write } = opened else { return Err(ErrorCode::Unsupported) };
+        let identity = file.identity()?;
+        let state = self.0.get_or_insert_default();
+
+        let is_own_conflict = {
+            let mut state = state.lock();
+            if let Some(lock) = state.descriptors.get(&descriptor)
+                && lock.mode == mode
+            {
+                return lock.yield_to_backup();
+            }
+            state.descriptors.remove(&descriptor);
+            state.descriptors.values().any(|lock| lock.file == identity)
+        };
+        // The instance cannot release its other lock during this call.
+        let patience = if is_own_conflict { Duration::ZERO } else { QUEUE_TIMEOUT };
+
+        // The host's lock must match the access mode of the file.
+        let is_writable = write && (mode == LockMode::Exclusive || !read);
+        let lock = Database { file, is_writable, permit }.try_lock(mode, patience).await?;
+        state.lock().descriptors.insert(descriptor, lock);
+        Ok(())
+    }
+
+    pub(crate) fn unlock_descriptor(&self, descriptor: u32) {
+        if let Some(state) = &self.0 {
+            state.lock().descriptors.remove(&descriptor);
         }
     }
 
@@ -202,26 +264,56 @@ impl State {
 
 impl Database {
     async fn lock(self) -> Result<Lock> {
-        let queue = queue(self.file.identity()?);
         let give_up = Instant::now() + BACKUP_TIMEOUT;
         while Instant::now() < give_up {
-            let Ok(turn) = timeout(QUEUE_TIMEOUT, Arc::clone(&queue).lock_owned()).await else { break };
-            let OpenFile::Host(file) = &self.file else {
-                return Ok(Lock { _host: None, _turn: turn, _permit: self.permit });
-            };
-            let host = DatabaseLock::new(Arc::clone(file), self.is_writable);
-            if host.try_lock_gate()? {
-                if !host.try_lock_data()? {
-                    break;
-                }
-                host.unlock_gate()?;
-                return Ok(Lock { _host: Some(host), _turn: turn, _permit: self.permit });
+            match self.try_lock(LockMode::Exclusive, QUEUE_TIMEOUT).await {
+                // The other instances must also wait here, where their busy timeouts do not run.
+                Err(ErrorCode::Busy) => sleep(BACKUP_POLL_INTERVAL).await,
+                result => return result,
             }
-            // The other instances must also wait here, where their busy timeouts do not run.
-            drop((host, turn));
-            sleep(BACKUP_POLL_INTERVAL).await;
         }
         Err(ErrorCode::Exist)
+    }
+
+    /// Waits up to `patience` for other instances. Fails with `Exist` on a conflict, and with `Busy` during a backup.
+    async fn try_lock(&self, mode: LockMode, patience: Duration) -> Result<Lock> {
+        let file = self.file.identity()?;
+        let queue = queue(file);
+        let wait = async {
+            match mode {
+                LockMode::Shared => Turn::Shared { _guard: queue.read_owned().await },
+                LockMode::Exclusive => Turn::Exclusive { _guard: queue.write_owned().await },
+            }
+        };
+        let turn = timeout(patience, wait).await.map_err(|_| ErrorCode::Exist)?;
+
+        let mut lock = Lock { host: None, _turn: turn, _permit: self.permit.clone(), file, mode };
+        if let OpenFile::Host(file) = &self.file {
+            let host = lock.host.insert(DatabaseLock::new(Arc::clone(file), self.is_writable));
+            if !host.try_lock_gate()? {
+                return Err(ErrorCode::Busy);
+            }
+            if !host.try_lock_data()? {
+                return Err(ErrorCode::Exist);
+            }
+            host.unlock_gate()?;
+        }
+        Ok(lock)
+    }
+}
+
+impl Lock {
+    /// Shares the data with a backup that holds the gate, and fails with `Busy` until it has finished.
+    fn yield_to_backup(&self) -> Result<()> {
+        let Some(host) = &self.host else { return Ok(()) };
+        if !host.try_lock_gate()? {
+            host.share_data()?;
+            return Err(ErrorCode::Busy);
+        }
+
+        let is_locked = host.try_lock_data()?;
+        host.unlock_gate()?;
+        if is_locked { Ok(()) } else { Err(ErrorCode::Busy) }
     }
 }
 
@@ -302,5 +394,55 @@ mod tests {
         assert!(backup.try_lock_data().unwrap());
         drop(backup);
         assert_eq!(next.await, Ok(true));
+    }
+
+    /// Opens `file` as `descriptor` and locks it.
+    async fn flock(
+        locks: &mut SqliteLocks,
+        descriptor: u32,
+        file: &NamedTempFile,
+        mode: LockMode,
+    ) -> Result<()> {
+        let permit = OpenPermit::acquire(&Arc::new(Semaphore::new(1)), &Budget::default()).unwrap();
+        let file = OpenFile::Host(Arc::new(file.reopen().unwrap()));
+        locks
+            .lock_descriptor(
+                descriptor,
+                FileDescription::File { file, read: true, write: true },
+                mode,
+                permit,
+            )
+            .await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn descriptor_locks_conflict_with_each_other_and_with_directories() {
+        let file = NamedTempFile::new().unwrap();
+        let python = instance(&file);
+        let mut go = SqliteLocks::default();
+        assert_eq!(flock(&mut go, 1, &file, LockMode::Shared).await, Ok(()));
+        assert_eq!(flock(&mut go, 2, &file, LockMode::Shared).await, Ok(()));
+        assert_eq!(flock(&mut go, 2, &file, LockMode::Exclusive).await, Err(ErrorCode::Exist));
+        assert_eq!(python.lock("db.lock").await, Err(ErrorCode::Exist));
+
+        go.unregister(1);
+        assert_eq!(python.lock("db.lock").await, Ok(true));
+        assert_eq!(flock(&mut go, 2, &file, LockMode::Shared).await, Err(ErrorCode::Exist));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn descriptor_lock_yields_only_to_backups() {
+        let file = NamedTempFile::new().unwrap();
+        let mut guest = SqliteLocks::default();
+        let backup = DatabaseLock::new(Arc::new(file.reopen().unwrap()), false);
+        let other_process = DatabaseLock::new(Arc::new(file.reopen().unwrap()), true);
+        assert_eq!(flock(&mut guest, 1, &file, LockMode::Exclusive).await, Ok(()));
+        assert!(backup.try_lock_gate().unwrap() && !backup.try_lock_data().unwrap());
+
+        assert_eq!(flock(&mut guest, 1, &file, LockMode::Exclusive).await, Err(ErrorCode::Busy));
+        assert!(backup.try_lock_data().unwrap());
+        drop(backup);
+        assert!(!other_process.try_lock_data().unwrap());
+        assert_eq!(flock(&mut guest, 1, &file, LockMode::Exclusive).await, Ok(()));
     }
 }

@@ -30,6 +30,7 @@ use super::host::{self, Mount, error_code};
 use super::node::{FileId, Link, NewTimes, Result, stat, stat_of};
 use super::permissions::{Credentials, Permissions};
 use super::quota::Quota;
+use super::space::Space;
 use crate::thread_usage::blocked_count;
 
 /// The next tree's device number. Starts above those of real devices, to keep file ids unique.
@@ -243,6 +244,10 @@ impl Directory {
     /// Bytes that guests have written anywhere in the tree and not removed.
     pub(super) fn used_bytes(&self) -> u64 {
         self.tree.quota.bytes()
+    }
+
+    pub(super) fn space(&self) -> Space {
+        self.tree.quota.space()
     }
 
     fn lock_loaded(&self) -> Result<MutexGuard<'_, DirectoryState>> {

@@ -256,9 +256,16 @@ pub(super) fn fd_allocate(call: &mut Call<'_>, fd: u32, _: u64, _: u64) -> Resul
     Err(Errno::Notsup.into())
 }
 
+/// Unlike the wasmtime CLI, this accepts a directory. Databases sync one to make a new file durable.
 pub(super) async fn fd_sync(call: &mut Call<'_>, fd: u32) -> Result<()> {
-    let open = call.descriptors().file_mut(fd)?.open.clone();
-    blocking(move || open.sync()).await
+    let opened = match call.descriptors().get(fd)? {
+        Descriptor::Directory(directory) => FileDescription::Directory(directory.base.clone()),
+        Descriptor::File(file) => {
+            FileDescription::File { file: file.open.clone(), read: file.read, write: file.write }
+        }
+        _ => return Err(Errno::Badf.into()),
+    };
+    blocking(move || opened.sync()).await
 }
 
 pub(super) fn fd_fdstat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> Result<()> {

@@ -14,6 +14,7 @@ mod connect;
 mod datagrams;
 mod descriptors;
 mod directory;
+mod files;
 mod io;
 mod math;
 mod memory;
@@ -49,6 +50,8 @@ pub(crate) const MODULE_SOCKETS: &str = "coracle_sockets";
 pub(crate) const MODULE_PROCESS: &str = "coracle_process";
 /// The module of Coracle's own functions for modes, owners and users.
 pub(crate) const MODULE_PERMISSIONS: &str = "coracle_permissions";
+/// The module of Coracle's own functions for file locks and free space.
+pub(crate) const MODULE_FILES: &str = "coracle_files";
 /// The module of Coracle's own functions for arithmetic.
 pub(crate) const MODULE_MATH: &str = "coracle_math";
 /// The import that marks a module as able to serve on preopened sockets.
@@ -203,6 +206,10 @@ pub(crate) fn add_to_linker<T: View + 'static>(linker: &mut Linker<T>) -> wasmti
         later path_permissions_get: permissions::path_permissions_get,
             (path: u32, length: u32, lookup: u32, permissions: u32);
         later path_mode_set: permissions::path_mode_set, (path: u32, length: u32, mode: u32);
+    }
+    define! { linker, MODULE_FILES, Version::Preview1;
+        later fd_lock: files::fd_lock, (fd: u32, operation: u32);
+        later path_space_get: files::path_space_get, (path: u32, length: u32, space: u32);
     }
     define! { linker, MODULE_MATH, Version::Preview1;
         now montgomery_multiply: math::montgomery_multiply,
