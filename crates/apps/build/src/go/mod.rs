@@ -3,12 +3,13 @@
 //! `go build -overlay` supplies what Go's port and common dependencies lack, from the files in `languages/go`.
 //! The project, the module cache and the Go installation are not modified. See decisions 33 and 59.
 
+mod obstacles;
 mod overlay;
 mod packages;
 mod replacements;
+mod sqlite;
 mod toolchain;
 
-use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
@@ -48,16 +49,13 @@ pub(super) async fn build(dir: &Path, options: &Options) -> Result<Vec<u8>> {
     let overlay = overlay::write(&go, &packages, temporary.path()).await?;
 
     let module = temporary.path().join("module");
-    let log = temporary.path().join("log");
     // `-trimpath` also keeps the temporary paths out of the keys of Go's build cache.
     let build = go.command("build").args(["-trimpath"]).option("-overlay", &overlay).option("-o", &module);
     let ldflags = options.ldflags.as_ref().map(|flags| format!("-ldflags={flags}"));
-    let mut build = build.args(ldflags).args(["--", main.as_str()]);
-    build.command.stderr(File::create(&log).context("failed to create a temporary file")?);
-    let result = build.run().await;
-    let log = std::fs::read(log).context("failed to read the output of `go build`")?;
-    let log = String::from_utf8_lossy(&log);
-    eprint!("{log}");
-    result.map_err(|error| packages::explain_failure(&packages, &log).unwrap_or(error))?;
+    if let Err(error) = build.args(ldflags).args(["--", main.as_str()]).run().await {
+        // `go build` compiles nothing if a package fails to load, so it may have reported only some obstacles.
+        let Ok(compiled) = packages::compile(&go, &overlay, &main).await else { return Err(error) };
+        return Err(obstacles::explain(&compiled, obstacles::uses_cgo).unwrap_or(error));
+    }
     artifact::read(&module)
 }

@@ -7,59 +7,138 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use super::packages::Package;
-use super::replacements::{PACKAGES, STANDARD_LIBRARY, WRAPPERS};
+use super::packages::{self, Package};
+use super::replacements::{self, Change, NCRUCES_LOCKS, NCRUCES_VFS, PACKAGES, STANDARD_LIBRARY, WRAPPERS};
+use super::sqlite;
 use super::toolchain::Toolchain;
 use crate::cache;
 use crate::tool::generate;
 
+/// The files that Go reads in place of others.
+pub(super) struct Overlay<'a> {
+    temporary: &'a Path,
+    /// Go reads each value in place of its key. An empty value hides the file.
+    files: BTreeMap<PathBuf, PathBuf>,
+    stored: usize,
+}
+
 /// Returns the argument for `-overlay`.
 pub(super) async fn write(go: &Toolchain, packages: &[Package], temporary: &Path) -> Result<PathBuf> {
-    let store = |name: &str, content: &str| generate(temporary, &name.replace('/', "-"), content);
-    // Go reads each value in place of its key. An empty value hides the file.
-    let mut files = BTreeMap::new();
-    for &(path, content) in STANDARD_LIBRARY {
-        files.insert(go.goroot.join("src").join(path), store(path, content)?);
+    let mut overlay = Overlay { temporary, files: BTreeMap::new(), stored: 0 };
+    overlay.patch_standard_library(go)?;
+    overlay.patch_dependencies(go, packages).await?;
+    sqlite::provide(go, packages, &mut overlay).await?;
+
+    let content = serde_json::to_string(&BTreeMap::from([("Replace", overlay.files)]))?;
+    generate(temporary, "overlay.json", &content)
+}
+
+/// Returns the name and the new content of each file of a package. A hidden file has no content.
+pub(super) fn changed_files(package: &Package, changes: &[Change]) -> Result<Vec<(String, Option<String>)>> {
+    // Some of these packages have hundreds of megabytes for other platforms, so nothing is read.
+    if replacements::hides_all(changes) {
+        let hidden = package.go_files.iter().map(|name| (name.clone(), None));
+        return Ok(hidden.chain(added_files(changes)).collect());
     }
-    for &(name, declaration, content) in WRAPPERS {
-        let path = go.goroot.join("src").join(name);
-        let Some(renamed) = rename_function(&path, declaration)? else { continue };
-        files.insert(path.with_file_name("coracle.go"), store(&format!("{name}.wrapper"), content)?);
-        files.insert(path, store(name, &renamed)?);
+
+    let mut files = Vec::new();
+    let names = package.go_files.iter().chain(&package.ignored_go_files);
+    for name in names.filter(|name| !name.ends_with("_test.go")) {
+        let path = package.dir.join(name);
+        let source =
+            std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+        files.push((name.clone(), replacements::apply(changes, name, source)));
     }
-    let mut edits = Vec::new();
-    let mut directives = Vec::new();
-    for &(path, change, content) in PACKAGES {
-        let found = packages.iter().find(|package| package.import_path == path && package.dir.is_absolute());
-        let Some(package) = found.filter(|package| change.applies_to(&package.go_files)) else { continue };
-        let mut dir = package.dir.clone();
-        let module = &package.module;
-        // Go rejects overlays for its module cache, so the module is replaced with itself, under another path.
-        if let Ok(module_dir) = module.dir.strip_prefix(&go.gomodcache)
-            && !module.version.is_empty()
-        {
-            let alias = link(&go.gomodcache).await?.join(module_dir);
-            dir = alias.components().chain(package.dir.strip_prefix(&module.dir)?.components()).collect();
-            // Old modules have no go.mod in their directory.
-            files.insert(alias.join("go.mod"), module.go_mod.clone());
-            // `go work edit -replace` would mistake the `@` in the directory's name for a version.
-            let name = &module.path;
-            let version = &module.version;
-            let quoted = serde_json::to_string(&alias)?;
-            edits.push(format!("-dropreplace={name}@{version}"));
-            directives.push(format!("replace {name} {version} => {quoted}\n"));
+    files.extend(added_files(changes));
+    Ok(files)
+}
+
+fn added_files(changes: &[Change]) -> impl Iterator<Item = (String, Option<String>)> {
+    changes.iter().enumerate().filter_map(|(index, change)| {
+        let content = match change {
+            Change::Add(content) => (*content).to_owned(),
+            Change::AddRelocated(content) => sqlite::relocate(content),
+            _ => return None,
+        };
+        Some((format!("coracle{index}.go"), Some(content)))
+    })
+}
+
+impl Overlay<'_> {
+    pub(super) fn add(&mut self, path: PathBuf, content: &str) -> Result<()> {
+        self.stored += 1;
+        let stored = generate(self.temporary, &format!("overlay-{}", self.stored), content)?;
+        self.redirect(path, stored);
+        Ok(())
+    }
+
+    pub(super) fn redirect(&mut self, path: PathBuf, source: PathBuf) {
+        self.files.insert(path, source);
+    }
+
+    fn patch_standard_library(&mut self, go: &Toolchain) -> Result<()> {
+        for &(path, content) in STANDARD_LIBRARY {
+            self.add(go.goroot.join("src").join(path), content)?;
         }
-        let hidden = package.go_files.iter().filter(|name| change.hides(name));
-        files.extend(hidden.map(|name| (dir.join(name), PathBuf::new())));
-        files.insert(dir.join("coracle.go"), store(path, content)?);
+        for &(name, declaration, content) in WRAPPERS {
+            let path = go.goroot.join("src").join(name);
+            let Some(renamed) = rename_function(&path, declaration)? else { continue };
+            self.add(path.with_file_name("coracle.go"), content)?;
+            self.add(path, &renamed)?;
+        }
+        Ok(())
     }
-    // The table is sorted, so packages of one module are adjacent.
-    directives.dedup();
-    if !edits.is_empty() {
-        let (path, content) = go.edited_manifest(&edits).await?;
-        files.insert(path, store("manifest", &[content, directives.concat()].concat())?);
+
+    async fn patch_dependencies(&mut self, go: &Toolchain, packages: &[Package]) -> Result<()> {
+        // The changes to this package make it import another.
+        let mut implied = Vec::new();
+        if packages.iter().any(|package| package.import_path == NCRUCES_VFS) {
+            implied = packages::list(go, "-find", NCRUCES_LOCKS).await?;
+        }
+
+        let mut edits = Vec::new();
+        let mut directives = Vec::new();
+        for &(path, changes) in PACKAGES {
+            let mut candidates = packages.iter().chain(&implied);
+            let found = candidates.find(|package| package.import_path == path && package.dir.is_absolute());
+            let Some(package) = found.filter(|package| replacements::applies(changes, &package.go_files))
+            else {
+                continue;
+            };
+
+            let mut dir = package.dir.clone();
+            let module = &package.module;
+            // Go rejects overlays for its module cache, so the module is replaced with itself, under another path.
+            if let Ok(module_dir) = module.dir.strip_prefix(&go.gomodcache)
+                && !module.version.is_empty()
+            {
+                let alias = link(&go.gomodcache).await?.join(module_dir);
+                dir = alias.components().chain(package.dir.strip_prefix(&module.dir)?.components()).collect();
+                // Old modules have no go.mod in their directory.
+                self.redirect(alias.join("go.mod"), module.go_mod.clone());
+                // `go work edit -replace` would mistake the `@` in the directory's name for a version.
+                let name = &module.path;
+                let version = &module.version;
+                let quoted = serde_json::to_string(&alias)?;
+                edits.push(format!("-dropreplace={name}@{version}"));
+                directives.push(format!("replace {name} {version} => {quoted}\n"));
+            }
+
+            for (name, content) in changed_files(package, changes)? {
+                match content {
+                    Some(content) => self.add(dir.join(name), &content)?,
+                    None => self.redirect(dir.join(name), PathBuf::new()),
+                }
+            }
+        }
+
+        directives.dedup();
+        if !edits.is_empty() {
+            let (path, content) = go.edited_manifest(&edits).await?;
+            self.add(path, &[content, directives.concat()].concat())?;
+        }
+        Ok(())
     }
-    store("overlay.json", &serde_json::to_string(&BTreeMap::from([("Replace", files)]))?)
 }
 
 /// Returns a file's content with `Original` appended to a function's name, or `None` if this Go release lacks it.

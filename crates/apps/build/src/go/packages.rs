@@ -1,13 +1,16 @@
-//! Reads the package graph from `go list`, to find the main package and to explain why a package is needed.
+//! Reads the package graph from `go list`, and finds the main package.
 
-use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
-use anyhow::{Context as _, Error, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow};
 use coracle_hint::WithHint as _;
 use serde::Deserialize;
 
 use super::toolchain::Toolchain;
+use crate::tool::Tool;
+
+const FIELDS: &str = "-json=ImportPath,Dir,GoFiles,IgnoredGoFiles,Module,Name,Imports,Error";
 
 /// Directories whose commands support development, and are built only on request.
 const AUXILIARY: [&str; 13] = [
@@ -34,9 +37,21 @@ pub(super) struct Package {
     pub(super) dir: PathBuf,
     /// The files that build constraints select, without tests.
     pub(super) go_files: Vec<String>,
+    /// The files that build constraints exclude.
+    pub(super) ignored_go_files: Vec<String>,
+    /// Listed only on request, because the files may not exist yet.
+    pub(super) embed_files: Vec<String>,
     pub(super) module: Module,
+    pub(super) imports: Vec<String>,
+    pub(super) error: Option<PackageError>,
     name: String,
-    imports: Vec<String>,
+}
+
+/// Why a package failed to load or to compile.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct PackageError {
+    pub(super) err: String,
 }
 
 /// The paths are those of the replacement if there is one, and empty for a vendored module.
@@ -58,8 +73,21 @@ impl Package {
 
 /// With the mode `-deps`, the matching package comes last.
 pub(super) async fn list(go: &Toolchain, mode: &str, pattern: &str) -> Result<Vec<Package>> {
-    let arguments = ["-e", "-json=ImportPath,Dir,GoFiles,Module,Name,Imports", mode, "--", pattern];
-    let output = go.command("list").args(arguments).output().await?;
+    read(go.command("list").args(["-e", mode]), &[pattern]).await
+}
+
+/// Compiles as many packages as possible, and returns each with its error. The main package comes last.
+pub(super) async fn compile(go: &Toolchain, overlay: &Path, main: &str) -> Result<Vec<Package>> {
+    let mut list =
+        go.command("list").args(["-e", "-deps", "-export", "-trimpath"]).option("-overlay", overlay);
+    // The failed build has printed the same messages.
+    list.command.stderr(Stdio::null());
+    read(list, &[main]).await
+}
+
+/// Runs a `go list` command for `patterns`.
+pub(super) async fn read(list: Tool, patterns: &[&str]) -> Result<Vec<Package>> {
+    let output = list.args([FIELDS, "--"]).args(patterns).output().await?;
     let packages = serde_json::Deserializer::from_str(&output).into_iter::<Package>();
     packages.collect::<Result<Vec<_>, _>>().context("invalid output of `go list`")
 }
@@ -90,32 +118,6 @@ fn choose_main(commands: &[String]) -> Result<String> {
     ))
 }
 
-/// Names the packages that failed to compile according to `log`, each with its shortest import chain. Go itself prints
-/// chains only for packages that fail to load.
-pub(super) fn explain_failure(packages: &[Package], log: &str) -> Option<Error> {
-    let failed: Vec<_> = log.lines().filter_map(|line| line.strip_prefix("# ")).collect();
-    let (main, dependencies) = packages.split_last()?;
-    let mut unvisited: HashMap<_, _> =
-        dependencies.iter().map(|package| (&package.import_path, package)).collect();
-    let mut queue = VecDeque::from([(main, main.import_path.clone())]);
-    let mut reports = Vec::new();
-    let mut has_external = false;
-    while let Some((importer, chain)) = queue.pop_front() {
-        for package in importer.imports.iter().filter_map(|path| unvisited.remove(path)) {
-            let path = package.import_path.as_str();
-            let chain = format!("{chain}\n    imports {path}");
-            if failed.contains(&path) {
-                reports.push(format!("package {path} does not compile for WASI:\n  {chain}"));
-                has_external |= !package.module.version.is_empty();
-            }
-            queue.push_back((package, chain));
-        }
-    }
-    let error = (!reports.is_empty()).then(|| Error::msg(reports.join("\n")))?;
-    let hint = "update the dependency, or move the import to a file with the constraint `//go:build !wasip1`";
-    Some(if has_external { error.hint(hint) } else { error })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -132,20 +134,5 @@ mod tests {
             let commands: Vec<_> = commands.split_whitespace().map(str::to_owned).collect();
             assert_eq!(choose_main(&commands).unwrap_or_else(|error| error.to_string()), expected);
         }
-    }
-
-    #[test]
-    fn reports_the_shortest_import_chain() {
-        let packages = [("c", ""), ("b", "c"), ("a", "b"), ("main", "a b")].map(|(path, imports)| Package {
-            import_path: path.to_owned(),
-            imports: imports.split_whitespace().map(str::to_owned).collect(),
-            ..Package::default()
-        });
-        let error = explain_failure(&packages, "# c\nc.go:1:1: undefined: syscall.Flock\n").unwrap();
-        assert_eq!(
-            error.to_string(),
-            "package c does not compile for WASI:\n  main\n    imports b\n    imports c"
-        );
-        assert!(explain_failure(&packages, "# main\n").is_none());
     }
 }

@@ -5,12 +5,12 @@ import (
 	"bytes"
 	"crypto/rand"
 	"crypto/rsa"
-	"errors"
 	"math/big"
 	"os"
 	"os/user"
 	"runtime"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/fsnotify/fsnotify"
@@ -69,24 +69,18 @@ func signatures() {
 	must(0, rsa.VerifyPKCS1v15(&key.PublicKey, 0, message, must(rsa.SignPKCS1v15(nil, key, 0, message))))
 }
 
-// What flux_locks.go needs from its package.
-type File = *os.File
-
-var ErrNotSupported = errors.ErrUnsupported
-
 func fileLocks() {
 	first := must(os.CreateTemp("", ""))
 	second := must(os.Open(first.Name()))
-	must(0, lock(first, writeLock))
-	// The host holds the lock, so it cannot outlive the process.
-	expect(os.IsExist(os.Mkdir(first.Name()+".lock", 0o700)))
-	_, err := os.Stat(first.Name() + ".lock")
-	expect(os.IsNotExist(err), err)
+	flock := func(file *os.File, how int) error { return syscall.Flock(int(file.Fd()), how) }
+	must(0, flock(first, syscall.LOCK_SH))
+	must(0, flock(second, syscall.LOCK_SH))
+	expect(flock(second, syscall.LOCK_EX|syscall.LOCK_NB) == syscall.EWOULDBLOCK, "locked twice")
 
 	locked := make(chan error, 1)
-	go func() { locked <- lock(second, writeLock) }()
+	go func() { locked <- flock(second, syscall.LOCK_EX) }()
 	runtime.Gosched()
 	expect(len(locked) == 0, "locked twice")
-	must(0, unlock(first))
+	must(0, first.Close())
 	must(0, <-locked)
 }

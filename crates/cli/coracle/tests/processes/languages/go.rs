@@ -21,8 +21,6 @@ async fn standard_library_has_sockets_and_sigterm() -> Result<()> {
     let project = Project::new("go", Path::new("/"));
     std::fs::write(project.file("checks.go"), include_str!("checks.go"))?;
     std::fs::write(project.file("controller.go"), include_str!("controller.go"))?;
-    let locks = include_str!("../../../../../../languages/go/overlay/packages/flux_locks.go");
-    std::fs::write(project.file("locks.go"), locks.replace("package filelock", "package main"))?;
     // Go rejects an overlay for any directory in its module cache, so this stands in for a downloaded module.
     let modules = project.root.path().join("modules").display().to_string();
     let dependency = format!("{modules}/fsnotify@v1.9.0");

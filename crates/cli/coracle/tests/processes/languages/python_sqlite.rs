@@ -79,7 +79,7 @@ fn command(project: &Project, action: &str) -> Command {
 }
 
 /// Checks a backup, and returns the number of transactions in it.
-fn back_up(project: &Project) -> i64 {
+pub(super) fn back_up(project: &Project) -> i64 {
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("data.tgz");
     stdout(project.coracle(&["volume", "save", "hello-data"]).arg(&archive));
