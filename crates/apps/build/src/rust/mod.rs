@@ -1,5 +1,9 @@
 //! Builds a Cargo package for WASI 0.2.
 
+mod dependencies;
+mod flags;
+mod obstacles;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -11,8 +15,8 @@ use wasm_encoder::{
 };
 use wasmparser::{Validator, WasmFeatures};
 
-use crate::artifact;
 use crate::tool::Tool;
+use crate::{artifact, report};
 
 const TARGET: &str = "wasm32-wasip2";
 const INSTALL: &str = "install Rust from https://rustup.rs";
@@ -27,8 +31,24 @@ pub(crate) async fn build(dir: &Path) -> Result<Vec<u8>> {
         anyhow!("the Rust target {TARGET} is not installed")
             .hint(format!("run `rustup target add {TARGET}`"))
     );
+
+    let dependencies = dependencies::list(dir).await?;
+    let mut findings = obstacles::find(dir, &dependencies)?;
+    findings.warnings.into_iter().for_each(report::warning);
+    let c_libraries = obstacles::c_libraries(&dependencies);
+    if !findings.obstacles.is_empty() {
+        findings.obstacles.extend(c_libraries);
+        return Err(obstacles::report("the project cannot run on WASI", &findings.obstacles));
+    }
+
     let arguments = ["build", "--release", "--target", TARGET, "--message-format", "json-render-diagnostics"];
-    let messages = Tool::new("cargo", dir, INSTALL).args(arguments).output().await?;
+    let cargo = Tool::new("cargo", dir, INSTALL).args(arguments).args(["--keep-going"]);
+    let messages = match flags::enable_tokio(cargo, dir, &dependencies)?.output().await {
+        Err(error) if !c_libraries.is_empty() => {
+            return Err(obstacles::report(&error.to_string(), &c_libraries));
+        }
+        result => result?,
+    };
     let path = module(&messages, &dir.join("Cargo.toml"))?;
     mark_reusable(artifact::read(&path)?).with_context(|| format!("invalid component {}", path.display()))
 }
