@@ -16,7 +16,7 @@ use coracle_hint::Message;
 use crate::{cargo_command, compiler, failures, time_limit};
 
 /// Test targets and name filters for tests that take minutes on two cores. They run only with `--slow`.
-pub const SLOW_TESTS: [(&str, &str); 11] = [
+pub const SLOW_TESTS: [(&str, &str); 12] = [
     ("store", "a_large_store_stays_small_in_memory_and_on_disk"),
     ("processes", "bench::soak_"),
     ("processes", "host_functions::component_calls_"),
@@ -27,6 +27,7 @@ pub const SLOW_TESTS: [(&str, &str); 11] = [
     ("processes", "languages::javascript::"),
     ("processes", "languages::load::"),
     ("processes", "languages::python::"),
+    ("processes", "languages::python_postgres::"),
     ("cri", "toolchains::go_"),
 ];
 
