@@ -16,7 +16,7 @@ use coracle_hint::Message;
 use crate::{cargo_command, compiler, failures, time_limit};
 
 /// Test targets and name filters for tests that take minutes on two cores. They run only with `--slow`.
-pub const SLOW_TESTS: [(&str, &str); 12] = [
+pub const SLOW_TESTS: [(&str, &str); 13] = [
     ("store", "a_large_store_stays_small_in_memory_and_on_disk"),
     ("processes", "bench::soak_"),
     ("processes", "host_functions::component_calls_"),
@@ -24,6 +24,7 @@ pub const SLOW_TESTS: [(&str, &str); 12] = [
     ("processes", "inflation::schema_fields_"),
     ("e2e", "kubectl::a_long_session_"),
     ("processes", "languages::go::"),
+    ("processes", "languages::go_dependencies::"),
     ("processes", "languages::javascript::"),
     ("processes", "languages::load::"),
     ("processes", "languages::python::"),
@@ -119,9 +120,7 @@ fn install_hint(tool: &str) -> String {
     match tool {
         "actionlint" => "install actionlint from https://github.com/rhysd/actionlint/releases".into(),
         "biome" => "run `npm ci` in languages/javascript".into(),
-        "client-go" => {
-            "run `go mod download` in sdk/go and crates/control-plane/api-semantics/tests/go".into()
-        }
+        "client-go" => "run the `go mod download` commands in docs/contributing/testing.md".into(),
         "componentize-py" => "run `pip install componentize-py==0.25.1`".into(),
         "console" => "run `npm ci && npm run build` in ui/".into(),
         "node" | "npm" => "install Node.js 20.19 or later with npm".into(),

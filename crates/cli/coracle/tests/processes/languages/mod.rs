@@ -2,6 +2,7 @@
 //! `docs/guides/applications/languages.md`. Rust's toolchain is simulated, since the tests need no WebAssembly target.
 
 mod go;
+mod go_dependencies;
 mod javascript;
 mod javascript_apis;
 mod load;
@@ -9,6 +10,7 @@ mod python;
 mod python_http;
 mod python_postgres;
 mod python_sqlite;
+mod rust;
 
 use std::ffi::OsString;
 use std::fs;
