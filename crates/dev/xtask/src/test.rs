@@ -28,6 +28,7 @@ pub const SLOW_TESTS: [(&str, &str); 13] = [
     ("processes", "languages::javascript::"),
     ("processes", "languages::load::"),
     ("processes", "languages::python::"),
+    ("processes", "languages::python_extensions::"),
     ("processes", "languages::python_postgres::"),
     ("cri", "toolchains::go_"),
 ];

@@ -7,6 +7,7 @@ mod javascript;
 mod javascript_apis;
 mod load;
 mod python;
+mod python_extensions;
 mod python_http;
 mod python_postgres;
 mod python_sqlite;
