@@ -28,7 +28,7 @@ INPUT, OUTPUT, STEP = Path("/in"), Path("/out"), Path("/step")
 # The flags of a .pyc file that is checked against the hash of its source (PEP 552). A mount can replace the source.
 CHECKED_HASH = (3).to_bytes(4, "little")
 # The modules that Django loads by name.
-DJANGO_MODULES = re.compile(r"(^|/)(admin|apps|models|settings|urls)(/|\.py$)")
+DJANGO_MODULES = re.compile(r"(^|/)(admin|apps|models|settings|urls)(/__init__)?\.py$")
 
 
 def stdlib():

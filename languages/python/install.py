@@ -1,4 +1,7 @@
-"""Runs on the host. Installs dependencies for the embedded Python: `install.py VERSION PIP_ARGUMENT...`.
+"""Runs on the host. Installs dependencies for the embedded Python: `install.py VERSION OMITTED PIP_ARGUMENT...`.
+
+OMITTED lists distributions, separated by commas, that others may depend on but that are not installed. Those that one
+does depend on are printed.
 
 Without `--platform`, this accepts the Linux wheels of any Python version, since the build uses only their Python files.
 Projects often pin releases that have no wheel for the embedded version. pip has no option for that, and evaluates
@@ -15,7 +18,7 @@ PYTHON_MINOR_MIN = 7
 
 # The project's modules must not replace pip's.
 del sys.path[0]
-version, *arguments = sys.argv[1:]
+version, omitted, *arguments = sys.argv[1:]
 numbers = tuple(map(int, version.split(".")))
 platform.python_version = lambda: version
 platform.python_version_tuple = lambda: tuple(version.split("."))
@@ -33,8 +36,26 @@ def linux_tags(*args, get_supported=compatibility_tags.get_supported, **kwargs):
 if "--platform" not in arguments:
     compatibility_tags.get_supported = linux_tags
 
+import pip  # noqa: E402
 from pip._internal.cli import cmdoptions  # noqa: E402
+from pip._internal.resolution.resolvelib.provider import PipProvider  # noqa: E402
 
+# Old releases also check Requires-Python against the running interpreter.
+if int(pip.__version__.split(".")[0]) < 25:
+    from pip._internal.resolution.resolvelib.candidates import RequiresPythonCandidate as Python
+
+    Python.__init__ = lambda self, _, initialize=Python.__init__: initialize(self, numbers)
+
+
+def get_dependencies(provider, candidate, get_all=PipProvider.get_dependencies):
+    dependencies = list(get_all(provider, candidate))
+    skipped = [dependency for dependency in dependencies if dependency.project_name in omitted.split(",")]
+    for dependency in skipped:
+        print(dependency.project_name)
+    return [dependency for dependency in dependencies if dependency not in skipped]
+
+
+PipProvider.get_dependencies = get_dependencies
 # pip would otherwise reject source distributions, most of which contain only Python.
 cmdoptions.check_dist_restriction = lambda *args, **kwargs: None
 sys.argv[1:] = ["install", "--quiet", "--disable-pip-version-check", "--no-compile", "--no-warn-conflicts"]

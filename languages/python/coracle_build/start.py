@@ -1,9 +1,11 @@
 """Decides how the start commands run. A step is a dictionary with the `args` and the `directory` of one program."""
 
 import os
+import shlex
 
 from coracle_runtime import entry_point, servers
 
+RUNSERVER_FLAGS = {"--insecure", "--ipv6", "--noreload", "--nostatic", "--nothreading", "--skip-checks"}
 OVERRIDE = "set another command under [processes] in coracle.toml"
 
 
@@ -22,8 +24,9 @@ def plan_web(sources, step):
             plan["obstacles"].append(obstacle("web process", f"failed to find the application: {error}", alternative))
             return plan
         if step:
+            plan["command"] += runserver_options(step["args"])
             plan["notes"].append(f"Django's development server needs threads, so `{plan['command']}` replaces it")
-        step = {"args": plan["command"].split(), "directory": None}
+        step = {"args": shlex.split(plan["command"]), "directory": None}
 
     try:
         server = parse_server(sources, step)
@@ -42,6 +45,14 @@ def plan_web(sources, step):
             f"{replacement} replaces {server.name}" + (ignored and f", without these settings: {ignored}")
         )
     return plan
+
+
+def runserver_options(arguments):
+    """Converts the options that select Django's settings to those of Gunicorn."""
+    settings, _ = servers.split_options("runserver", [word for word in arguments if word not in RUNSERVER_FLAGS])
+    options = [f"--env=DJANGO_SETTINGS_MODULE={module}" for module in settings.get("settings", ())]
+    options += [f"--pythonpath={path}" for path in settings.get("pythonpath", ())]
+    return "".join(f" {shlex.quote(option)}" for option in options)
 
 
 def parse_server(sources, step):

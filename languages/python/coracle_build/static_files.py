@@ -9,19 +9,21 @@ from coracle_runtime import startup
 PROJECT = "/app"
 
 
-def collect(variables):
+def collect(script, variables):
     """Returns the relative `root` of the collected files, or an `error`, or neither if there are no such files."""
-    os.environ.update(variables, PWD=PROJECT)
+    script = f"{PROJECT}/{script}"
+    directory = os.path.dirname(script)
+    os.environ.update(variables, PWD=directory)
     startup.prepare.cache_clear()
     startup.prepare()
-    sys.path[:1] = [PROJECT, f"{PROJECT}/src"]
+    sys.path[:1] = [directory, PROJECT, f"{PROJECT}/src"]
     result = {}
     try:
         from django.core import management
 
         # `manage.py` selects the settings, and then calls this function.
         management.execute_from_command_line = lambda *_: result.update(root=run_command())
-        runpy.run_path(f"{PROJECT}/manage.py", run_name="__main__")
+        runpy.run_path(script, run_name="__main__")
     except (Exception, SystemExit) as error:
         is_django = getattr(error, "name", None) != "django"
         return {"error": f"{type(error).__name__}: {error}".splitlines()[0]} if is_django else {}

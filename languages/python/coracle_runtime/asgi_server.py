@@ -1,6 +1,7 @@
 """Runs Uvicorn. Its workers are processes of the container, which share the listening socket of their parent."""
 
 import asyncio
+import functools
 import os
 import signal
 import sys
@@ -46,6 +47,9 @@ def command_line(arguments, server):
         arguments = ["uvicorn", server.application.removesuffix("()")]
         arguments += ["--factory"] if server.application.endswith("()") else []
         arguments += ["--workers", server.get("workers")] if server.get("workers") else []
+    for option, native, replacement in (("loop", "uvloop", "asyncio"), ("http", "httptools", "h11")):
+        if server.get(option) == native:
+            arguments = [*arguments, f"--{option}", replacement]
     # The last value of an option applies. Commands often have the address of another platform, or only the default.
     if port := os.environ.get("PORT"):
         arguments = [*arguments, "--host", "0.0.0.0", "--port", port]
@@ -75,8 +79,7 @@ class Supervisor:
 
         if config.workers > 1:
             asyncio.EventLoop.shares_listeners = True
-            config.load()
-            config.loaded_app = closing_connections(config.loaded_app)
+            config.load = functools.partial(load_for_worker, config, config.load)
         else:
             print("warning: --reload has no effect, because a release's files do not change", file=sys.stderr)
         self.server.run(self.sockets)
@@ -118,6 +121,11 @@ def terminate(worker):
     except Err:
         # It has just exited.
         return
+
+
+def load_for_worker(config, load):
+    load()
+    config.loaded_app = closing_connections(config.loaded_app)
 
 
 def closing_connections(app):

@@ -11,6 +11,7 @@ import sys
 import traceback
 
 from . import asgi_server, entry_point, hooks, servers, signals
+from .wasi import processes
 
 # Makes the node's terminal hide the next line of input.
 ECHO_OFF = "\x1b[12h"
@@ -24,6 +25,8 @@ def main():
     """Runs `sys.argv` and returns the exit status."""
     if sys.stdin.isatty() and sys.stderr.isatty():
         hooks.after_import("getpass", hide_passwords)
+    pid = processes.own_id()
+    os.getpid = lambda: pid
     signals.install()
     asgi_server.install()
     try:

@@ -8,6 +8,7 @@ import ast
 import dataclasses
 import os
 import re
+import shlex
 
 PYTHON = re.compile(r"python[\d.]*|.*\.wasm")
 # Programs that run a command in the project's environment.
@@ -16,7 +17,7 @@ WSGI_SERVERS = {"gunicorn", "waitress", "waitress-serve"}
 ASGI_SERVERS = {"daphne", "hypercorn", "uvicorn"}
 # The options of those servers that have no value.
 FLAGS = re.compile(
-    r"-[DR]|--(no-.*|access-log|call|capture-output|daemon|debug|enable-stdio-inheritance|factory|initgroups"
+    r"-[DR]|--(no-.*|call|capture-output|daemon|debug|enable-stdio-inheritance|factory|initgroups"
     r"|log-syslog|preload|proxy-headers|proxy-protocol|reload|reuse-port|spew|use-colors)"
 )
 SHORT_OPTIONS = {"-b": "--bind", "-c": "--config", "-e": "--env", "-k": "--worker-class", "-w": "--workers"}
@@ -37,7 +38,7 @@ class Server:
         return self.settings.get(name, [default])[-1]
 
     def ignored_settings(self):
-        handled = HANDLED | {"workers"} if self.is_asgi else HANDLED
+        handled = HANDLED | {"workers"} if self.is_asgi and self.get("workers") else HANDLED
         return sorted(self.settings.keys() - handled)
 
 
@@ -64,7 +65,9 @@ def parse(arguments, read_file):
     name, *rest = arguments
     if name not in WSGI_SERVERS | ASGI_SERVERS:
         return None
-    settings, positional = split_options(rest, name.startswith("waitress"))
+    if name == "gunicorn":
+        rest[:0] = shlex.split(os.environ.get("GUNICORN_CMD_ARGS", ""))
+    settings, positional = split_options(name, rest)
     server = Server(name, name in ASGI_SERVERS, positional[0] if positional else "", settings)
     if name == "gunicorn":
         server.settings = read_config(server.get("config"), read_file)
@@ -77,7 +80,7 @@ def parse(arguments, read_file):
     return server
 
 
-def split_options(arguments, has_only_flags):
+def split_options(server, arguments):
     settings, positional = {}, []
     while arguments:
         word = arguments.pop(0)
@@ -85,8 +88,10 @@ def split_options(arguments, has_only_flags):
             positional.append(word)
             continue
         option, has_value, value = word.partition("=") if word.startswith("--") else (word[:2], word[2:], word[2:])
+        is_flag = FLAGS.fullmatch(option) or (server, option) == ("uvicorn", "--access-log")
         # The last argument of Waitress is the application.
-        if not (has_value or FLAGS.fullmatch(option)) and len(arguments) > has_only_flags:
+        is_last = server.startswith("waitress") and len(arguments) == 1
+        if arguments and not (has_value or is_flag or is_last):
             value = arguments.pop(0)
         settings.setdefault(SHORT_OPTIONS.get(option, option).lstrip("-"), []).append(value)
     return settings, positional
@@ -102,16 +107,25 @@ def read_config(location, read_file):
         raise ValueError(f"failed to read Gunicorn's configuration: {path} does not exist")
 
     settings = {}
-    for node in ast.parse(source or "").body:
+    statements = ast.parse(source or "").body
+    for node in statements:
         if isinstance(node, ast.FunctionDef):
             settings[node.name] = [""]
-        elif isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):
-            name = node.targets[0].id.replace("raw_env", "env").replace("_", "-")
-            try:
-                value = ast.literal_eval(node.value)
-            except ValueError:
-                if name in ("chdir", "env", "pythonpath", "worker-class", "wsgi-app"):
-                    raise ValueError(f"invalid {node.targets[0].id} in {path}: expected a literal") from None
-                value = ""
-            settings[name] = [str(item) for item in value] if isinstance(value, list) else [str(value or "")]
+            continue
+        for assignment in (child for child in ast.walk(node) if isinstance(child, ast.Assign)):
+            variable = getattr(assignment.targets[0], "id", "env")
+            # The option `--env` has another name in the file.
+            if variable != "env":
+                values = literal_values(assignment.value) if assignment is node else None
+                if values is None and variable in ("chdir", "pythonpath", "raw_env", "worker_class", "wsgi_app"):
+                    raise ValueError(f"invalid {variable} in {path}: expected a literal, outside any condition")
+                settings[variable.removeprefix("raw_").replace("_", "-")] = [""] if values is None else values
     return {name: values for name, values in settings.items() if values}
+
+
+def literal_values(node):
+    try:
+        value = ast.literal_eval(node)
+    except ValueError:
+        return None
+    return [str(item) for item in value] if isinstance(value, list) else [str(value or "")]

@@ -5,6 +5,7 @@ Blocking reads also let the handler for SIGTERM run.
 """
 
 import errno
+import os
 import select
 import weakref
 
@@ -47,6 +48,7 @@ def patch_socket(socket):
 
         return call
 
+    socket.gethostname = lambda: os.environ.get("HOSTNAME", "localhost")
     socket.socket.connect, socket.socket.connect_ex = connect, connect_ex
     for name in ("_accept", "recv", "recv_into"):
         setattr(socket.socket, name, interruptible(getattr(native, name)))

@@ -67,13 +67,17 @@ def patch_threading(threading):
             raise RuntimeError("cannot wait on un-acquired lock")
         started, waiter = time.monotonic(), threading.Lock()
         waiter.acquire()
-        self._waiters.append(waiter)
+        # Waiters are nested on the stack, where only the latest one can continue.
+        self._waiters.appendleft(waiter)
         state = self._release_save()
         try:
             if loop := resumable_loop():
                 loop.run_until(lambda: not waiter.locked(), timeout)
             # Only a signal handler can still notify the condition.
-            while waiter.locked() and (signals.stop if timeout is None else time.monotonic() < started + timeout):
+            awaits_signal = not (paused_loops or asyncio._get_running_loop())
+            while waiter.locked() and (
+                awaits_signal and signals.stop if timeout is None else time.monotonic() < started + timeout
+            ):
                 remaining = signals.CHECK_SECONDS if timeout is None else started + timeout - time.monotonic()
                 time.sleep(max(0, min(remaining, signals.CHECK_SECONDS) if signals.stop else remaining))
         finally:

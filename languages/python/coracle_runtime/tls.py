@@ -95,12 +95,13 @@ class _SSLContext:
             self._trust(cadata if isinstance(cadata, str) else der_to_pem(bytes(cadata)), "cadata")
         if capath is not None and os.path.isdir(capath):
             paths = sorted(entry.path for entry in os.scandir(capath) if entry.is_file())
-            self._trusted += tuple(pem for pem in map(read_pem, paths) if CERTIFICATE.search(pem))
+            for pem in filter(CERTIFICATE.search, map(read_pem, paths)):
+                self._trust(pem, capath)
 
     def set_default_verify_paths(self):
         path = os.environ.get("SSL_CERT_FILE") or SYSTEM_BUNDLE
-        if os.path.isfile(path):
-            self._trusted += (read_pem(path),)
+        if os.path.isfile(path) and CERTIFICATE.search(read_pem(path)):
+            self._trust(read_pem(path), path)
         if directory := os.environ.get("SSL_CERT_DIR"):
             self.load_verify_locations(capath=directory)
 

@@ -5,6 +5,7 @@ because libraries often discard the exception.
 """
 
 import _thread
+import asyncio
 import dis
 import errno
 import importlib.util
@@ -29,15 +30,25 @@ def install():
     os.getuid = os.geteuid = lambda: permissions.own_identity().user
     os.getgid = os.getegid = lambda: permissions.own_identity().group
     os.getgroups = lambda: permissions.own_identity().groups
+    os.getlogin = user_name
+    # As for the first process of a container.
+    os.getppid = lambda: 0
     os.kill = signals.kill
+    hooks.after_import("getpass", lambda module: setattr(module, "getuser", user_name))
     # Libraries test for these functions, so they must stay undefined.
     os.__getattr__ = missing_os_function
     threading.Thread.start = failing("thread", RuntimeError, "can't start new thread")
     _thread.start_new_thread = threading.Thread.start
     start_process = failing("process", OSError, errno.ENOTSUP, "WebAssembly does not support processes")
-    subprocess.Popen.__init__ = start_process
+    subprocess.Popen.__init__ = asyncio.EventLoop._make_subprocess_transport = start_process
+    for name in ("execl", "execle", "execlp", "execlpe", "execvp", "execvpe"):
+        setattr(os, name, start_process)
     hooks.after_import("multiprocessing.process", lambda module: setattr(module.BaseProcess, "start", start_process))
     sys.meta_path.insert(0, Finder)
+
+
+def user_name():
+    return os.environ.get("LOGNAME") or os.environ.get("USER") or ("nonroot" if os.getuid() else "root")
 
 
 def failing(kind, error, *arguments):

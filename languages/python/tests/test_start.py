@@ -30,7 +30,7 @@ def step(command):
         ("gunicorn -w4 --preload -b :80 'shop:create()'", "shop:create()", False, ["preload", "workers"]),
         ("uv run --frozen python -m gunicorn -k uvicorn.workers.UvicornWorker -w 2 a:b", "a:b", True, []),
         (".venv/bin/waitress-serve --port=80 --call shop:create", "shop:create()", False, []),
-        ("daphne -b 0.0.0.0 shop.asgi:application", "shop.asgi:application", True, []),
+        ("daphne -b 0.0.0.0 --access-log - shop.asgi:app", "shop.asgi:app", True, ["access-log"]),
         ("uvicorn --reload main:app", "main:app", True, ["reload"]),
     ],
 )
@@ -40,7 +40,7 @@ def test_reads_the_command_of_a_server(command, application, is_asgi, ignored):
 
 
 def test_reads_the_configuration_of_gunicorn_without_running_it():
-    config = "import os\nwsgi_app = 'a:b'\nworkers = os.cpu_count()\nraw_env = ['A=1']\ndef post_fork(): pass"
+    config = "env = f()\nwsgi_app = 'a:b'\nworkers = os.cpu_count()\nraw_env = ['A=1']\ndef post_fork(): pass"
     server = servers.parse(["gunicorn", "-e", "B=2"], {"gunicorn.conf.py": config}.get)
     assert (server.application, server.ignored_settings()) == ("a:b", ["post_fork", "workers"])
     assert server.settings["env"] == ["A=1", "B=2"]
@@ -67,6 +67,12 @@ def test_reads_the_configuration_of_gunicorn_without_running_it():
 def test_detects_the_application(project, files, command):
     plan = start.plan_web(project(files), None)
     assert (plan["command"], plan["is_served"]) == (command, command.startswith("gunicorn"))
+
+
+def test_development_server_is_replaced_with_its_settings(project):
+    sources = project({"manage.py": "x('DJANGO_SETTINGS_MODULE', 'a.dev')", "a/wsgi.py": "application = 1"})
+    plan = start.plan_web(sources, step("python manage.py runserver --noreload --settings a.live 0:80"))
+    assert plan["command"] == "gunicorn a.wsgi:application --env=DJANGO_SETTINGS_MODULE=a.live"
 
 
 def test_reports_programs_that_do_not_exist(project):

@@ -8,7 +8,7 @@ use coracle_hint::Message;
 use coracle_images::{Bundle, Selector};
 use futures::future::LocalBoxFuture;
 
-use crate::report;
+use crate::{Language, report};
 
 /// Files that configure or result from a deployment, in `.gitignore` syntax.
 const NEVER_DATA: [&str; 4] = ["coracle.toml", "/app.tar", "/app.tar.gz", "/app.tgz"];
@@ -27,6 +27,8 @@ pub struct Selection {
     pub files: Vec<String>,
     /// Patterns to leave out, in `.gitignore` syntax.
     pub exclude: Vec<String>,
+    /// Replaces the detected language.
+    pub language: Option<Language>,
     /// Start commands by process type, which override the Procfile's. An empty one removes its process type.
     pub processes: BTreeMap<String, String>,
     /// The application's variables that are not secret, for the steps of a build that load its settings.

@@ -23,7 +23,8 @@ pub mod template;
 mod tool;
 
 /// A language that has a template and a supported toolchain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Language {
     /// Built with Cargo.
     Rust,

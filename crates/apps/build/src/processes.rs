@@ -20,6 +20,9 @@ pub const WEB: &str = DEFAULT_PROCESS;
 /// The process type that runs once before each release.
 pub const RELEASE: &str = "release";
 const WORKER: &str = "worker";
+const BLUEPRINT: &str = "render.yaml";
+const PYTHON_PROGRAMS: [&str; 9] =
+    ["daphne", "fastapi", "flask", "gunicorn", "hypercorn", "python", "python3", "uv", "uvicorn"];
 /// The alternative to a command that cannot run.
 pub(crate) const OVERRIDE: &str = "set another command under [processes] in coracle.toml";
 
@@ -43,8 +46,8 @@ impl Processes {
     pub(crate) fn read(dir: &Path, overrides: &BTreeMap<String, String>) -> Result<Self> {
         let (origin, commands) = if let Some(text) = read_optional(&dir.join("Procfile"))? {
             ("Procfile", parse_procfile(&text))
-        } else if let Some(text) = read_optional(&dir.join("render.yaml"))? {
-            ("render.yaml", parse_blueprint(&text).context("failed to parse render.yaml")?)
+        } else if let Some(text) = read_optional(&dir.join(BLUEPRINT))? {
+            (BLUEPRINT, parse_blueprint(&text).context("failed to parse render.yaml")?)
         } else {
             ("", BTreeMap::new())
         };
@@ -58,7 +61,10 @@ impl Processes {
             }
         }
         for (name, command) in overrides.iter().filter(|(_, command)| !command.is_empty()) {
-            ensure!(is_process_type(name), "invalid process type {name:?}: expected letters, digits, `-` and `_`");
+            ensure!(
+                is_process_type(name),
+                "invalid process type {name:?}: expected letters, digits, `-` and `_`"
+            );
             processes.set(name, command.clone(), "coracle.toml");
         }
         Ok(processes)
@@ -74,6 +80,13 @@ impl Processes {
     #[must_use]
     pub fn workers(&self) -> Vec<String> {
         self.by_name.keys().filter(|name| ![WEB, RELEASE].contains(&name.as_str())).cloned().collect()
+    }
+
+    /// Whether the `web` process is a Python program, whatever other files the project has.
+    pub(crate) fn runs_python(&self) -> bool {
+        let steps = self.steps(&BTreeMap::new(), &mut Vec::new());
+        let program = steps.get(WEB).and_then(|steps| steps.last()?.args.first());
+        program.is_some_and(|program| PYTHON_PROGRAMS.contains(&file_name(program)))
     }
 
     pub(crate) fn set(&mut self, name: &str, command: String, origin: &'static str) {
@@ -93,8 +106,13 @@ impl Processes {
         for (name, Process { command, origin }) in &self.by_name {
             report::note(format_args!("{name} process, from {origin}: {command}"));
         }
+        if self.by_name.values().any(|process| process.origin == BLUEPRINT) {
+            report::note("render.yaml's build command, variables and other services do not apply");
+        }
         for name in &self.skipped {
-            report::note(format_args!("skipping the {name} process, unless coracle.toml has it under [processes]"));
+            report::note(format_args!(
+                "skipping the {name} process, unless coracle.toml has it under [processes]"
+            ));
         }
     }
 
@@ -146,13 +164,16 @@ impl Processes {
                 if ["bash", "sh"].contains(&file_name(&program)) || program.ends_with(".sh") {
                     obstacles.push(obstacle(name, format!("{program} needs a shell"), OVERRIDE));
                 } else if file_name(&program) != file_name(&main) {
-                    let reason = format!("{program} is another program than {main}, and a build has one module");
+                    let reason =
+                        format!("{program} is another program than {main}, and a build has one module");
                     let alternative = format!(
                         "set `{name} = \"\"` under [processes] in coracle.toml, and deploy that program's directory"
                     );
                     obstacles.push(obstacle(name, reason, &alternative));
                 } else if words > 1 {
-                    self.edit(name, step.offset, |rest| format!("{} {}", file_name(&main), skip_words(rest, words)));
+                    self.edit(name, step.offset, |rest| {
+                        format!("{} {}", file_name(&main), skip_words(rest, words))
+                    });
                 }
             }
         }
@@ -207,14 +228,18 @@ fn parse_blueprint(text: &str) -> Result<BTreeMap<String, String>> {
     let blueprint = coracle_json::yaml::parse(text)?;
     let is_built_here = |service: &&Value| {
         let runtime = service["runtime"].as_str().or(service["env"].as_str());
-        matches!(runtime, Some("go" | "python" | "rust")) && matches!(service["rootDir"].as_str(), None | Some("." | "./"))
+        matches!(runtime, Some("go" | "python" | "rust"))
+            && matches!(service["rootDir"].as_str(), None | Some("." | "./"))
     };
-    let services: Vec<_> = blueprint["services"].as_array().into_iter().flatten().filter(is_built_here).collect();
+    let services: Vec<_> =
+        blueprint["services"].as_array().into_iter().flatten().filter(is_built_here).collect();
 
     let mut commands = BTreeMap::new();
-    for (name, kind, key) in
-        [(WEB, "web", "startCommand"), (RELEASE, "web", "preDeployCommand"), (WORKER, "worker", "startCommand")]
-    {
+    for (name, kind, key) in [
+        (WEB, "web", "startCommand"),
+        (RELEASE, "web", "preDeployCommand"),
+        (WORKER, "worker", "startCommand"),
+    ] {
         let service = services.iter().find(|service| service["type"] == kind);
         let command = service.and_then(|service| service[key].as_str());
         commands.extend(command.map(|command| (name.to_owned(), command.trim().to_owned())));
@@ -253,14 +278,22 @@ mod tests {
             - {type: web, runtime: python, rootDir: admin, startCommand: other}
             - {type: web, env: python, startCommand: serve, preDeployCommand: migrate}
             - {type: worker, runtime: python, startCommand: work}";
-        assert_eq!(list(&read("render.yaml", blueprint, &[])), ["release=migrate", "web=serve", "worker=work"]);
+        assert_eq!(
+            list(&read("render.yaml", blueprint, &[])),
+            ["release=migrate", "web=serve", "worker=work"]
+        );
     }
 
     #[test]
     fn compiled_project_runs_one_program() {
         for (procfile, program, commands, obstacles) in [
             ("web: bin/shop", "bin/shop", "web=bin/shop", 0),
-            ("web: go run ./cmd/shop -p $PORT\nrelease: bin/shop migrate", "./cmd/shop", "release=bin/shop migrate web=shop -p $PORT", 0),
+            (
+                "web: go run ./cmd/shop -p $PORT\nrelease: bin/shop migrate",
+                "./cmd/shop",
+                "release=bin/shop migrate web=shop -p $PORT",
+                0,
+            ),
             ("web: cargo run --release -- -a; cargo run", "app", "web=app -a; app ", 0),
             ("web: bin/a\nworker: bin/b\nrelease: a | b", "bin/a", "release=a | b web=bin/a worker=bin/b", 2),
             ("web: ./start.sh", "./start.sh", "web=./start.sh", 1),

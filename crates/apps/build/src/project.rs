@@ -1,5 +1,6 @@
 //! A directory with source code. Generated files go to its `.coracle` subdirectory, which can be deleted at any time.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -28,17 +29,18 @@ pub struct Project {
 impl Project {
     /// Detects the language of `dir`.
     pub fn open(dir: &Path) -> Result<Self> {
-        Self::open_for(dir, None)
+        Self::open_for(dir, None, None)
     }
 
-    /// The directory of a Go `package` selects Go, even in a repository whose root has another language or none.
-    pub fn open_for(dir: &Path, package: Option<&str>) -> Result<Self> {
+    /// Unless `language` is set, the directory of a Go `package` selects Go, even in a repository whose root has another
+    /// language or none.
+    pub fn open_for(dir: &Path, language: Option<Language>, package: Option<&str>) -> Result<Self> {
         let dir = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
         let expected =
             "expected Cargo.toml, go.mod, package.json, pyproject.toml, requirements.txt or app.py";
-        let language = package
-            .and_then(|path| detect(&dir.join(path)))
-            .filter(|language| *language == Language::Go)
+        let of_package = package.and_then(|path| detect(&dir.join(path)));
+        let language = language
+            .or(of_package.filter(|language| *language == Language::Go))
             .or_else(|| detect(&dir))
             .with_context(|| format!("failed to detect the language of {}: {expected}", dir.display()))
             .hint(
@@ -77,7 +79,10 @@ impl Project {
     /// Reads the project's start commands.
     pub fn processes(&self, selection: &Selection) -> Result<Processes> {
         if self.language == Language::JavaScript {
-            ensure!(selection.processes.is_empty(), "invalid coracle.toml: JavaScript projects have no [processes]");
+            ensure!(
+                selection.processes.is_empty(),
+                "invalid coracle.toml: JavaScript projects have no [processes]"
+            );
             return Ok(Processes::default());
         }
         Processes::read(&self.dir, &selection.processes)
@@ -120,7 +125,7 @@ impl Project {
     }
 
     async fn build(&self, selection: &Selection) -> Result<Vec<u8>> {
-        report::note(format_args!("Building {}", self.name()));
+        report::note(format_args!("Building {} as a {:?} project", self.name(), self.language));
         self.compile(selection).await.with_context(|| format!("failed to build {}", self.name()))
     }
 
@@ -131,7 +136,9 @@ impl Project {
         let mut module = match self.language {
             Language::Rust | Language::Go => self.compile_program(&mut processes, selection).await?,
             Language::JavaScript => javascript::build(dir, &self.work_dir()?).await?.read()?,
-            Language::Python => python::build(dir, &self.work_dir()?, selection, &mut processes).await?.read()?,
+            Language::Python => {
+                python::build(dir, &self.work_dir()?, selection, &mut processes).await?.read()?
+            }
         };
         ensure!(
             module.starts_with(b"\0asm"),
@@ -152,11 +159,20 @@ impl Project {
             return rust::build(&self.dir).await;
         }
 
-        // `go install` names a program after its directory.
-        let directory = program.map(|program| format!("cmd/{}", processes::file_name(&program)));
         let mut options = self.go.clone();
-        options.package = options.package.or(directory.filter(|directory| self.dir.join(directory).is_dir()));
+        options.package = options.package.or_else(|| self.go_package(&program?));
         go::build(&self.dir, &options).await
+    }
+
+    /// The directory of the main package that a start command names, by its source or by its program.
+    fn go_package(&self, program: &str) -> Option<String> {
+        let source = match program.rsplit_once('/') {
+            Some((directory, file)) if file.ends_with(".go") => directory,
+            _ => program,
+        };
+        // `go install` names a program after its directory.
+        let candidates = [source.to_owned(), format!("cmd/{}", processes::file_name(program))];
+        candidates.into_iter().find(|directory| detect(&self.dir.join(directory)) == Some(Language::Go))
     }
 }
 
@@ -188,7 +204,13 @@ fn detect(dir: &Path) -> Option<Language> {
         ("main.py", Language::Python),
         ("pyproject.toml", Language::Python),
         ("requirements.txt", Language::Python),
+        ("Pipfile", Language::Python),
+        ("setup.py", Language::Python),
     ];
+    // The build reports a file that cannot be read.
+    if Processes::read(dir, &BTreeMap::new()).is_ok_and(|processes| processes.runs_python()) {
+        return Some(Language::Python);
+    }
     let marked = markers.into_iter().find(|(file, _)| dir.join(file).is_file());
     marked.map(|(_, language)| language).or_else(|| {
         // The files of a Go command can have any name.
@@ -202,6 +224,24 @@ fn detect(dir: &Path) -> Option<Language> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn start_command_selects_the_go_package() {
+        let dir = tempfile::tempdir().unwrap();
+        for package in ["", "cmd/shop", "services/api"] {
+            std::fs::create_dir_all(dir.path().join(package)).unwrap();
+            std::fs::write(dir.path().join(package).join("main.go"), "").unwrap();
+        }
+        let project = Project::open(dir.path()).unwrap();
+        for (program, package) in [
+            ("bin/shop", Some("cmd/shop")),
+            ("services/api", Some("services/api")),
+            ("cmd/shop/main.go", Some("cmd/shop")),
+            ("bin/other", None),
+        ] {
+            assert_eq!(project.go_package(program).as_deref(), package, "{program}");
+        }
+    }
 
     #[test]
     fn detects_the_language_of_mixed_projects() {
@@ -219,6 +259,9 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             names.split(' ').for_each(|name| std::fs::write(dir.path().join(name), "").unwrap());
             assert_eq!(detect(dir.path()), language, "{names}");
+
+            std::fs::write(dir.path().join("Procfile"), "web: cd src && gunicorn shop").unwrap();
+            assert_eq!(detect(dir.path()), Some(Language::Python), "{names}");
         }
     }
 }

@@ -3,7 +3,10 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, WantsClientCert, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::{
+    ResolvesClientCert, WantsClientCert, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor,
+    verify_server_name,
+};
 use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use rustls::server::danger::ClientCertVerifier;
@@ -403,7 +406,11 @@ enum TrustPolicy {
     /// Servers whose certificate was issued by the CA with this fingerprint.
     Fingerprint([u8; 32]),
     /// Servers whose certificate chains to `roots`, or is one of `certificates`.
-    Bundle { roots: RootCertStore, certificates: Vec<CertificateDer<'static>>, checks_name: bool },
+    Bundle {
+        roots: RootCertStore,
+        certificates: Vec<CertificateDer<'static>>,
+        checks_name: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -429,7 +436,13 @@ impl ServerCertVerifier for PolicyVerifier {
                     verify_validity(end_entity, now)?;
                 } else {
                     let algorithms = self.provider.signature_verification_algorithms.all;
-                    verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
+                    verify_server_cert_signed_by_trust_anchor(
+                        &parsed,
+                        roots,
+                        intermediates,
+                        now,
+                        algorithms,
+                    )?;
                 }
                 if *checks_name {
                     verify_server_name(&parsed, server_name)?;

@@ -292,7 +292,12 @@ impl Guest {
     }
 
     fn sockets(&mut self) -> Sockets<'_> {
-        Sockets { net: &self.capabilities.net, budget: self.capabilities.budget(), spawner: self.capabilities.spawner.as_ref(), table: &mut self.table }
+        Sockets {
+            net: &self.capabilities.net,
+            budget: self.capabilities.budget(),
+            spawner: self.capabilities.spawner.as_ref(),
+            table: &mut self.table,
+        }
     }
 
     fn files(&mut self) -> Files<'_> {

@@ -1,4 +1,6 @@
-//! What to do about well-known distributions that need native code. Names are normalized as in PEP 503.
+//! What to do about well-known distributions that need native code or threads. Names are normalized as in PEP 503.
+
+use crate::obstacle::Obstacle;
 
 /// Distributions that have no wheel to take Python files from, or whose wheel has none, and their modules. pip would
 /// fail to compile them, before the build could report other obstacles.
@@ -42,9 +44,37 @@ const ALTERNATIVES: [(&[&str], &str); 13] = [
     (&["python-ldap"], "use ldap3"),
 ];
 
+/// Distributions that can be imported, but whose usual use needs a thread or a process.
+const CONCURRENT: [(&str, &str, &str); 5] = [
+    (
+        "apscheduler",
+        "BackgroundScheduler needs a thread",
+        "use AsyncIOScheduler, or `schedules` in coracle.toml",
+    ),
+    ("celery", "its worker needs processes and threads", "run a worker that reads the queue in a loop"),
+    ("pymongo", "MongoClient needs threads", "use PostgreSQL or SQLite"),
+    ("rq", "its default worker needs processes", "run a worker that reads the queue in a loop"),
+    ("sentry-sdk", "it sends events from a thread", "log the errors, or pass a transport that sends at once"),
+];
+
+/// The reason why a distribution might not work although it has no native code.
+pub(super) fn concurrency_obstacle(name: &str) -> Option<Obstacle> {
+    let (name, reason, alternative) = CONCURRENT.into_iter().find(|(known, ..)| *known == name)?;
+    Some(Obstacle {
+        subject: name.to_owned(),
+        reason: reason.to_owned(),
+        alternative: alternative.to_owned(),
+    })
+}
+
 /// The module of a distribution that the build leaves out.
 pub(super) fn omitted_module(name: &str) -> Option<&'static str> {
     NOT_INSTALLED.iter().find(|(omitted, _)| *omitted == name).map(|(_, module)| *module)
+}
+
+/// The argument of `install.py`.
+pub(super) fn omitted_names() -> String {
+    NOT_INSTALLED.map(|(name, _)| name).join(",")
 }
 
 pub(super) fn is_optional(name: &str) -> bool {
@@ -53,5 +83,7 @@ pub(super) fn is_optional(name: &str) -> bool {
 
 pub(super) fn alternative(name: &str) -> &'static str {
     let known = ALTERNATIVES.iter().find(|(names, _)| names.contains(&name));
-    known.map_or("use a release that has a WebAssembly wheel, or a package written in Python", |(_, text)| text)
+    known.map_or("use a release that has a WebAssembly wheel, or a package written in Python", |(_, text)| {
+        text
+    })
 }

@@ -118,12 +118,20 @@ struct Installer<'a> {
 impl Installer<'_> {
     async fn run(mut self, needs_uvicorn: bool) -> Result<Installed> {
         self.install_listed().await.context("failed to install the dependencies")?;
-        let distributions: Vec<Distribution> = self.interpreter.run("survey", json!({}), &[("/out", self.root)]).await?;
+        let distributions: Vec<Distribution> =
+            self.interpreter.run("survey", json!({}), &[("/out", self.root)]).await?;
         for distribution in &distributions {
             self.adapt(distribution).await?;
         }
 
-        let names: BTreeSet<_> = distributions.iter().map(|distribution| name_of(&distribution.name)).collect();
+        let names: BTreeSet<_> =
+            distributions.iter().map(|distribution| name_of(&distribution.name)).collect();
+        for obstacle in names.iter().filter_map(|name| alternatives::concurrency_obstacle(name)) {
+            let is_listed = self.is_listed(&obstacle.subject);
+            let unavailable = Unavailable { is_listed, is_quiet: !is_listed, obstacle };
+            self.installed.unavailable.entry(unavailable.obstacle.subject.clone()).or_insert(unavailable);
+        }
+
         let mut supplements = if needs_uvicorn { UVICORN.to_vec() } else { Vec::new() };
         if self.installed.broken.contains_key("psycopg2") && !names.contains("psycopg") {
             supplements.push("psycopg");
@@ -133,35 +141,40 @@ impl Installer<'_> {
         }
         supplements.retain(|name| !names.contains(*name));
         if !supplements.is_empty() {
+            // pip would warn about the scripts that it has installed before, which the layer omits.
+            remove_dir(&self.packages.join("bin"))?;
             let install = self.pip(&self.packages, &self.with_options(&supplements))?.args(["--no-deps"]);
             install.run().await.with_context(|| format!("failed to install {}", supplements.join(", ")))?;
         }
 
         let arguments = json!({"unavailable": self.installed.broken});
-        let compiled: Installed = self.interpreter.run("dependencies", arguments, &[("/out", self.root)]).await?;
+        let compiled: Installed =
+            self.interpreter.run("dependencies", arguments, &[("/out", self.root)]).await?;
         Ok(Installed { broken: compiled.broken, scripts: compiled.scripts, ..self.installed })
     }
 
     async fn install_listed(&mut self) -> Result<()> {
-        let mut lines = Vec::new();
-        for line in &self.requirements.lines {
-            let name = name_of(line);
-            match alternatives::omitted_module(&name) {
-                Some(module) => self.set_unavailable(&name, &name, "needs a native library".to_owned(), &[module]),
-                // The runtime provides psycopg's driver.
-                None if name == "psycopg" => lines.push(line.replace("[c]", "")),
-                None => lines.push(line.clone()),
-            }
-        }
+        let mut lines = self.requirements.lines.clone();
+        lines.retain(|line| !self.omit(&name_of(line)));
 
         // pip requires hashes of all requirements or of none, and a lock has none for a repository or a directory.
         let is_locked = self.requirements.is_locked;
-        let (hashed, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| is_locked && line.contains("--hash="));
+        let (hashed, others): (Vec<_>, Vec<_>) =
+            lines.into_iter().partition(|line| is_locked && line.contains("--hash="));
         for lines in [hashed, others].iter().filter(|lines| !lines.is_empty()) {
-            // Without --no-deps, pip would look for the omitted distributions.
-            self.pip(&self.packages, lines)?.args(is_locked.then_some("--no-deps")).run().await?;
+            let pip = self.pip(&self.packages, lines)?.args(is_locked.then_some("--no-deps"));
+            for name in pip.output().await?.lines() {
+                self.omit(name);
+            }
         }
         Ok(())
+    }
+
+    /// Records a distribution as unavailable if it is one that the build leaves out. Returns whether it is.
+    fn omit(&mut self, name: &str) -> bool {
+        let Some(module) = alternatives::omitted_module(name) else { return false };
+        self.set_unavailable(name, name, "needs a native library".to_owned(), &[module]);
+        true
     }
 
     /// Links a distribution's extensions, or records that they are unavailable.
@@ -169,11 +182,6 @@ impl Installer<'_> {
         let name = name_of(&distribution.name);
         let subject = format!("{name} {}", distribution.version);
         let mut reason = "needs a native extension, and has no WebAssembly wheel for Python 3.14".to_owned();
-        if let Some(module) = alternatives::omitted_module(&name) {
-            self.set_unavailable(&name, &subject, reason, &[module]);
-            return self.uninstall(distribution);
-        }
-
         let wheel = temporary_dir(self.state)?;
         let is_wanted = distribution.needs_extension && !alternatives::is_optional(&name);
         if is_wanted && self.download(distribution, wheel.path()).await? {
@@ -202,15 +210,20 @@ impl Installer<'_> {
     /// Unpacks the WebAssembly wheel of a distribution. Returns whether there is one.
     async fn download(&self, distribution: &Distribution, target: &Path) -> Result<bool> {
         let name = name_of(&distribution.name);
-        // The project's line has the hashes to verify.
-        let hashed = self.requirements.lines.iter().find(|line| name_of(line) == name && line.contains("--hash="));
         let pinned = format!("{name}=={}", distribution.version);
+        // The project's line has the hashes to verify. A lock can also have lines for other versions of Python.
+        let is_hashed = |line: &&String| {
+            let version = line.split_once("==").and_then(|(_, rest)| rest.split([' ', ';']).next());
+            name_of(line) == name && version == Some(&distribution.version) && line.contains("--hash=")
+        };
+        let hashed = self.requirements.lines.iter().find(is_hashed);
         let lines = self.with_options(&[hashed.unwrap_or(&pinned)]);
         let platforms = extensions::PLATFORMS.iter().flat_map(|platform| ["--platform", platform]);
         let mut pip = self.pip(target, &lines)?.args(["--no-deps", "--only-binary", ":all:"]).args(platforms);
 
         let log = self.state.join("pip.log");
-        pip.command.stderr(File::create(&log).with_context(|| format!("failed to create {}", log.display()))?);
+        pip.command
+            .stderr(File::create(&log).with_context(|| format!("failed to create {}", log.display()))?);
         let Err(error) = pip.run().await else { return Ok(true) };
         // pip has the same exit code for all failures, and also finds no version if it cannot reach the index.
         let log = read_optional(&log)?.unwrap_or_default();
@@ -233,16 +246,22 @@ impl Installer<'_> {
         let alternative = alternatives::alternative(name).to_owned();
         let unavailable = Unavailable {
             obstacle: Obstacle { subject: subject.to_owned(), reason, alternative },
-            is_listed: self.requirements.lines.iter().any(|line| name_of(line) == name),
+            is_listed: self.is_listed(name),
             is_quiet: alternatives::is_optional(name),
         };
         self.installed.unavailable.insert(name.to_owned(), unavailable);
         self.installed.broken.extend(modules.iter().map(|module| ((*module).to_owned(), name.to_owned())));
     }
 
+    /// A lock lists indirect dependencies too.
+    fn is_listed(&self, name: &str) -> bool {
+        self.requirements.lines.iter().any(|line| name_of(line) == name)
+    }
+
     /// Adds the project's options that select package indexes.
     fn with_options(&self, requirements: &[&str]) -> Vec<String> {
-        let prefixes = ["-i", "--index-url", "--extra-index-url", "--no-index", "-f", "--find-links", "--trusted-host"];
+        let prefixes =
+            ["-i", "--index-url", "--extra-index-url", "--no-index", "-f", "--find-links", "--trusted-host"];
         let lines = self.requirements.lines.iter().map(String::as_str);
         let options = lines.filter(|line| prefixes.iter().any(|prefix| line.starts_with(prefix)));
         options.chain(requirements.iter().copied()).map(str::to_owned).collect()
@@ -251,7 +270,9 @@ impl Installer<'_> {
     fn pip(&self, target: &Path, lines: &[String]) -> Result<Tool> {
         let script = generate(self.state, "install.py", INSTALL_SCRIPT)?;
         let file = generate(self.state, "requirements.txt", &lines.join("\n"))?;
-        let pip = host_python(self.project).args([script]).args([self.interpreter.version()?]);
+        let pip = host_python(self.project)
+            .args([script])
+            .args([self.interpreter.version()?, alternatives::omitted_names()]);
         Ok(pip.option("--target", target).option("--requirement", &file))
     }
 }

@@ -25,6 +25,7 @@ use crate::files::{self, Files, Selection};
 use crate::obstacle::{self, Obstacle};
 use crate::processes::{Processes, WEB};
 use crate::report;
+use crate::tool::read_optional;
 
 /// Also adapts `processes` to the servers that run them.
 pub(super) async fn build(
@@ -34,6 +35,7 @@ pub(super) async fn build(
     processes: &mut Processes,
 ) -> Result<Artifact> {
     let interpreter = Interpreter::for_project(dir, work).await?;
+    check_version(dir, &interpreter.version()?)?;
     let files = files::selected(dir, selection, &[])?;
     let sources = temporary_dir(work)?;
     copy_files(&files, sources.path(), |name| name.ends_with(".py"))?;
@@ -46,7 +48,8 @@ pub(super) async fn build(
     let bytecode = Layer::in_dir(&work.join("bytecode"));
     let mounts = [("/in", sources.path()), ("/out", &create_dir(bytecode.root.clone())?)];
     let arguments = json!({"needs_web": needs_web, "web": last_step.map(describe)});
-    let web = interpreter.run::<Option<WebPlan>>("application", arguments, &mounts).await?.unwrap_or_default();
+    let web =
+        interpreter.run::<Option<WebPlan>>("application", arguments, &mounts).await?.unwrap_or_default();
     bytecode.write()?;
     web.apply(processes, last_step);
     obstacles.extend(web.obstacles);
@@ -60,6 +63,23 @@ pub(super) async fn build(
     let libraries = [&stdlib, &dependencies.layer];
     layers.extend(static_files::collect(&interpreter, work, &files, selection, libraries, processes).await?);
     Ok(Artifact { module: interpreter.linked_module(dir, &dependencies.libraries).await?, layers })
+}
+
+/// Warns if the project selects another minor version of Python, as Heroku and Render let it.
+fn check_version(dir: &Path, embedded: &str) -> Result<()> {
+    let minor = |version: &str| version.split('.').take(2).collect::<Vec<_>>().join(".");
+    for name in [".python-version", "runtime.txt"] {
+        let text = read_optional(&dir.join(name))?.unwrap_or_default();
+        let selected = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+        if let Some(selected) = selected.map(|line| minor(line.trim_start_matches("python-")))
+            && selected != minor(embedded)
+        {
+            report::warning(format!(
+                "{name} selects Python {selected}, but the application runs on {embedded}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// What the last program of the `web` process needs: see `plan_web` in `start.py`.
@@ -143,7 +163,9 @@ async fn check(
     }
     if !indirect.is_empty() {
         let names = indirect.join(", ");
-        report::warning(format!("these indirect dependencies need a native extension and cannot be imported: {names}"));
+        report::warning(format!(
+            "these indirect dependencies need a native extension and cannot be imported: {names}"
+        ));
     }
     obstacle::ensure_none(&obstacles)
 }

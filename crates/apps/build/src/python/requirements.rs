@@ -40,15 +40,17 @@ pub(super) struct Requirements {
 impl Requirements {
     /// Reads requirements.txt, or else uv.lock, or else pyproject.toml.
     pub(super) async fn read(dir: &Path) -> Result<Self> {
-        let exists = |name: &str| dir.join(name).try_exists().with_context(|| format!("failed to read {name}"));
+        let exists =
+            |name: &str| dir.join(name).try_exists().with_context(|| format!("failed to read {name}"));
         let mut requirements = Self { lines: Vec::new(), is_locked: false, constraints: Vec::new() };
         if exists(REQUIREMENTS)? {
             report::note(format_args!("dependencies, from {REQUIREMENTS}"));
             requirements.include(&dir.join(REQUIREMENTS), INCLUDE_DEPTH_MAX)?;
-        } else if exists(UV_LOCK)? {
+        } else if exists(UV_LOCK)? || is_workspace_member(dir)? {
             report::note(format_args!("dependencies, from {UV_LOCK}"));
             let uv = Tool::new("uv", dir, "run `pip install uv`");
-            let export = uv.args(["export", "--frozen", "--no-default-groups", "--no-emit-project", "--no-editable"]);
+            let export =
+                uv.args(["export", "--frozen", "--no-default-groups", "--no-emit-project", "--no-editable"]);
             requirements.lines = logical_lines(&export.output().await.context("failed to read uv.lock")?);
             requirements.is_locked = true;
         } else {
@@ -70,7 +72,8 @@ impl Requirements {
         ensure!(depth > 0, "failed to read {}: the requirements files include each other", file.display());
         for line in logical_lines(&decode(&artifact::read(file)?)) {
             let local_argument = |flags: [&str; 2]| {
-                let name = flags.iter().find_map(|flag| line.strip_prefix(flag))?.trim_start_matches([' ', '=']);
+                let name =
+                    flags.iter().find_map(|flag| line.strip_prefix(flag))?.trim_start_matches([' ', '=']);
                 (!name.contains("://")).then(|| file.with_file_name(name))
             };
             if let Some(included) = local_argument(["--requirement", "-r"]) {
@@ -86,11 +89,29 @@ impl Requirements {
     }
 }
 
+/// Whether an enclosing directory is a uv workspace with a lock that has this project.
+fn is_workspace_member(dir: &Path) -> Result<bool> {
+    for root in dir.ancestors().skip(1) {
+        let Some(lock) = read_optional(&root.join(UV_LOCK))? else { continue };
+        let lock = toml::Value::Table(toml::from_str(&lock).context("failed to parse uv.lock")?);
+        let packages = lock.get("package").and_then(toml::Value::as_array).into_iter().flatten();
+        let sources = packages.filter_map(|package| package.get("source"));
+        let mut paths =
+            sources.filter_map(|source| source.get("editable").or(source.get("virtual"))?.as_str());
+        return Ok(paths.any(|path| root.join(path) == dir));
+    }
+    Ok(false)
+}
+
 /// The normalized name of the distribution that a line requires (PEP 503). It is empty for an option or a path.
 pub(super) fn name_of(line: &str) -> String {
     let is_in_name = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
     let name = line.split(|character| !is_in_name(character)).next().unwrap_or_default();
-    if name.starts_with(['-', '.']) { String::new() } else { name.to_ascii_lowercase().replace(['_', '.'], "-") }
+    if name.starts_with(['-', '.']) {
+        String::new()
+    } else {
+        name.to_ascii_lowercase().replace(['_', '.'], "-")
+    }
 }
 
 /// `pip freeze` writes UTF-16 in Windows PowerShell.
@@ -200,15 +221,29 @@ mod tests {
             ("own @ file:///own", None),
         ] {
             generate(dir.path(), REQUIREMENTS, text).unwrap();
-            assert_eq!(Requirements::read(dir.path()).await.unwrap().fingerprint().as_deref(), expected, "{text}");
+            assert_eq!(
+                Requirements::read(dir.path()).await.unwrap().fingerprint().as_deref(),
+                expected,
+                "{text}"
+            );
         }
         generate(dir.path(), REQUIREMENTS, "-r requirements.txt").unwrap();
         assert!(Requirements::read(dir.path()).await.is_err());
     }
 
     #[test]
+    fn finds_the_lock_of_a_workspace() {
+        let root = tempfile::tempdir().unwrap();
+        generate(root.path(), UV_LOCK, "[[package]]\nsource.editable = 'backend'").unwrap();
+        assert!(is_workspace_member(&root.path().join("backend")).unwrap());
+        assert!(!is_workspace_member(&root.path().join("examples")).unwrap());
+    }
+
+    #[test]
     fn normalizes_names() {
-        for (line, name) in [("Pydantic_Core==2", "pydantic-core"), ("psycopg[c] ; a", "psycopg"), ("-i a", "")] {
+        for (line, name) in
+            [("Pydantic_Core==2", "pydantic-core"), ("psycopg[c] ; a", "psycopg"), ("-i a", "")]
+        {
             assert_eq!(name_of(line), name);
         }
     }

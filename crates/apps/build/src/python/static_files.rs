@@ -39,12 +39,16 @@ pub(super) async fn collect(
     processes: &mut Processes,
 ) -> Result<Option<PathBuf>> {
     let is_disabled = selection.variables.get(DISABLE).is_some_and(|value| value != "0");
-    if is_disabled || !files.contains_key("manage.py") || !processes.contains(WEB) {
+    let scripts = files.keys().filter(|name| *name == "manage.py" || name.ends_with("/manage.py"));
+    let Some(script) = scripts.min_by_key(|name| name.matches('/').count()) else { return Ok(None) };
+    if is_disabled || !processes.contains(WEB) {
         return Ok(None);
     }
     let scratch = temporary_dir(work)?;
     let project = scratch.path().join("app");
     copy_files(files, &project, |_| true)?;
+    // In a pod, the volume is in the project's directory, and settings can expect that.
+    create_dir(project.join("data"))?;
 
     let mut mounts = vec![("/tmp".to_owned(), create_dir(scratch.path().join("tmp"))?)];
     for layer in libraries {
@@ -57,7 +61,7 @@ pub(super) async fn collect(
     let mut mounts: Vec<_> = mounts.iter().map(|(target, path)| (target.as_str(), path.as_path())).collect();
     mounts.push(("/app", &project));
 
-    let arguments = json!({"variables": selection.variables});
+    let arguments = json!({"script": script, "variables": selection.variables});
     let Collected { root, error } = interpreter.run("collect", arguments, &mounts).await?;
     if let Some(cause) = error {
         let text = format!("failed to run collectstatic, so each pod will try it when it starts: {cause}");
@@ -65,7 +69,7 @@ pub(super) async fn collect(
             "the build has the variables under [env] in coracle.toml, but no secrets",
             "to skip the command, set DISABLE_COLLECTSTATIC = 1 there",
         ]));
-        processes.edit(WEB, 0, |command| format!("python manage.py collectstatic --noinput; {command}"));
+        processes.edit(WEB, 0, |command| format!("python '{script}' collectstatic --noinput; {command}"));
         return Ok(None);
     }
 

@@ -17,7 +17,11 @@ const PACKAGES: [(&str, &str, &str); 6] = [
         "permissions.wit",
         include_str!("../../../../runtime/wasi/wit/permissions/permissions.wit"),
     ),
-    ("coracle:process@0.1.0", "process.wit", include_str!("../../../../runtime/wasi/wit/process/process.wit")),
+    (
+        "coracle:process@0.1.0",
+        "process.wit",
+        include_str!("../../../../runtime/wasi/wit/process/process.wit"),
+    ),
     (
         "coracle:tls@0.1.0",
         "tls.wit",

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_apps_api::AppId;
 use coracle_apps_types::settings::{self, Change, Setting, Shape};
+use coracle_build::Language;
 use serde::Deserialize;
 use toml::{Spanned, Value};
 
@@ -22,6 +23,7 @@ pub(super) struct ProjectFile {
     pub(super) name: String,
     pub(super) namespace: Option<String>,
     pub(super) source: Option<String>,
+    pub(super) language: Option<Language>,
     /// Start commands by process type.
     pub(super) processes: BTreeMap<String, String>,
     pub(super) files: Vec<String>,
@@ -75,6 +77,11 @@ impl ProjectFile {
             "name" => self.name = scalar(value).with_context(context)?,
             "namespace" => self.namespace = Some(scalar(value).with_context(context)?),
             "source" => self.source = Some(scalar(value).with_context(context)?),
+            "language" => {
+                let language =
+                    Language::deserialize(value.clone()).map_err(|error| anyhow!("{}", error.message()));
+                self.language = Some(language.with_context(context)?);
+            }
             "processes" => self.processes = table(value).with_context(context)?,
             "files" => self.files = list(value, scalar).with_context(context)?,
             "exclude" => self.exclude = list(value, scalar).with_context(context)?,
@@ -160,7 +167,8 @@ fn list(value: &Value, item: fn(&Value) -> Result<String>) -> Result<Vec<String>
 }
 
 fn table(value: &Value) -> Result<BTreeMap<String, String>> {
-    let entry = |(name, value): (&String, &Value)| Ok((name.clone(), scalar(value).with_context(|| name.clone())?));
+    let entry =
+        |(name, value): (&String, &Value)| Ok((name.clone(), scalar(value).with_context(|| name.clone())?));
     value.as_table().context("expected a table")?.iter().map(entry).collect()
 }
 

@@ -61,8 +61,7 @@ async fn request(arguments: &RunArgs) -> Result<Start> {
         return Ok(start);
     }
     let base = source.dir().unwrap_or(Path::new(".")).to_owned();
-    let module =
-        source.body(&Selection { base, ..Selection::default() }).await?;
+    let module = source.body(&Selection { base, ..Selection::default() }).await?;
     start.set_module(module);
     Ok(start)
 }

@@ -105,7 +105,8 @@ fn server(options: &Options, identity: Option<Arc<Identity>>) -> Result<ServerCo
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(options.trusted.as_bytes()).flatten());
         let is_mandatory = !matches!(options.verification, Verification::Optional);
-        builder.with_client_cert_verifier(tls::client_verifier(Arc::new(roots), is_mandatory).map_err(invalid)?)
+        builder
+            .with_client_cert_verifier(tls::client_verifier(Arc::new(roots), is_mandatory).map_err(invalid)?)
     };
     let mut config = builder.with_cert_resolver(identity);
     config.alpn_protocols = protocols(options);

@@ -157,7 +157,9 @@ impl Session {
 
 fn server_name(name: Option<String>, is_verified: bool) -> Result<ServerName<'static>, Error> {
     match name {
-        Some(name) => ServerName::try_from(name).map_err(|error| invalid(format!("invalid server name: {error}"))),
+        Some(name) => {
+            ServerName::try_from(name).map_err(|error| invalid(format!("invalid server name: {error}")))
+        }
         None if is_verified => Err(invalid("failed to verify the server's name: none was specified")),
         // rustls requires a name, and does not send an IP address.
         None => Ok(ServerName::from(Ipv4Addr::UNSPECIFIED)),

@@ -89,7 +89,8 @@ fn server_can_require_a_client_certificate() {
 
 #[test]
 fn transfers_data_until_it_is_closed() {
-    let [mut client, mut server] = connect(&options(Verification::None, ""), &serving(&peer("a")), None).unwrap();
+    let [mut client, mut server] =
+        connect(&options(Verification::None, ""), &serving(&peer("a")), None).unwrap();
     client.send(&vec![7; 60_000]);
     client.close();
     server.receive(&client.process().unwrap().ciphertext);
@@ -100,7 +101,8 @@ fn transfers_data_until_it_is_closed() {
 
 #[test]
 fn failed_session_returns_its_alert_and_stays_failed() {
-    let [mut client, mut server] = connect(&options(Verification::None, ""), &serving(&peer("a")), None).unwrap();
+    let [mut client, mut server] =
+        connect(&options(Verification::None, ""), &serving(&peer("a")), None).unwrap();
     client.send(b"data");
     let mut record = client.process().unwrap().ciphertext;
     record[6] ^= 1;
@@ -114,7 +116,8 @@ fn failed_session_returns_its_alert_and_stays_failed() {
 
 #[test]
 fn bounds_queues_and_sessions() {
-    let [mut client, mut server] = connect(&options(Verification::None, ""), &serving(&peer("a")), None).unwrap();
+    let [mut client, mut server] =
+        connect(&options(Verification::None, ""), &serving(&peer("a")), None).unwrap();
     for _ in 0..1000 {
         client.send(b"a");
         server.receive(&[0; 100]);

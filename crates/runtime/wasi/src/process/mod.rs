@@ -60,7 +60,18 @@ impl Process {
         let started_at = SystemTime::now();
         let child_oom_killed = AtomicBool::new(false);
         let listeners = Listeners::default();
-        Arc::new(Self { id, parent, args, started_at, signals, account, cpu, child_oom_killed, listeners, memory_bytes })
+        Arc::new(Self {
+            id,
+            parent,
+            args,
+            started_at,
+            signals,
+            account,
+            cpu,
+            child_oom_killed,
+            listeners,
+            memory_bytes,
+        })
     }
 
     /// Registers a handler for stop requests, and returns a future that completes when the handler should run. A server

@@ -31,7 +31,9 @@ impl GuestSpec {
         let invalid = |problem: String| SpecError::StartCommand { name: name.clone(), problem };
         let command = match files.read(&format!("{DIRECTORY}/{name}"), BYTES_MAX as u64) {
             Ok(command) => String::from_utf8(command).map_err(|error| invalid(error.to_string()))?,
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                return Ok(());
+            }
             Err(error) => return Err(invalid(error.to_string())),
         };
         let steps = start_command::parse(&command, &self.env).map_err(|error| invalid(error.to_string()))?;

@@ -35,7 +35,9 @@ pub enum Error {
     #[error("expected a program to run")]
     Empty,
     /// It is too long, before or after its variables are expanded.
-    #[error("expected at most {BYTES_MAX} bytes and {STEPS_MAX} programs, and {EXPANDED_BYTES_MAX} bytes of values")]
+    #[error(
+        "expected at most {BYTES_MAX} bytes and {STEPS_MAX} programs, and {EXPANDED_BYTES_MAX} bytes of values"
+    )]
     TooLarge,
 }
 
@@ -236,7 +238,8 @@ impl Parser<'_> {
     }
 
     fn word(&mut self, offset: usize) -> Result<Word, Error> {
-        let mut word = Word { offset, assigns: None, text: String::new(), fields: Vec::new(), is_field_open: false };
+        let mut word =
+            Word { offset, assigns: None, text: String::new(), fields: Vec::new(), is_field_open: false };
         let name = self.name();
         if !name.is_empty() {
             word.push(&name);
@@ -253,7 +256,9 @@ impl Parser<'_> {
                     Some((_, '\n')) => {}
                     escaped => word.push(&escaped.map_or('\\', |(_, next)| next).to_string()),
                 },
-                '|' | '<' | '>' | '(' | ')' | '`' => return Err(Error::Unsupported(format!("`{character}`"))),
+                '|' | '<' | '>' | '(' | ')' | '`' => {
+                    return Err(Error::Unsupported(format!("`{character}`")));
+                }
                 other => word.push(other.encode_utf8(&mut [0; 4])),
             }
         }
@@ -309,7 +314,9 @@ impl Parser<'_> {
             return Err(Error::TooLarge);
         }
         if !has_braces || self.skip('}') {
-            return Ok(value.unwrap_or_default());
+            // Heroku always sets this variable, so commands rely on it.
+            let default = if name == "WEB_CONCURRENCY" { "1" } else { "" };
+            return Ok(value.unwrap_or_else(|| default.to_owned()));
         }
 
         let replaces_empty = self.skip(':');
@@ -360,6 +367,7 @@ mod tests {
             ("app ${PORT}x ${UNSET:-1} ${EMPTY:-2} ${EMPTY-3} ${UNSET:-$PORT}", "app|80x|1|2|80"),
             (r#"app $FLAGS "$FLAGS" $EMPTY "" '$PORT' \$PORT a#b"#, "app|-a|-b|-a  -b||$PORT|$PORT|a#b"),
             (r#"app 'shop:create("a")' "a\"b\n""#, r#"app|shop:create("a")|a"b\n"#),
+            ("app -w $WEB_CONCURRENCY ${WEB_CONCURRENCY:-4}", "app|-w|1|4"),
             ("one; two && three;", "one ; two && three"),
             ("one &&\n  two \\\n -x\nthree", "one && two|-x ; three"),
             ("A=$FLAGS one B=2; two", "[A=-a  -b] one|B=2 ; two"),
@@ -374,7 +382,8 @@ mod tests {
 
     #[test]
     fn rejects_what_needs_a_shell() {
-        let unsupported = ["a | b", "a || b", "a & b", "a > log", "a $(b)", "a `b`", "a \"`b`\"", "a ${A%b}", "a $1"];
+        let unsupported =
+            ["a | b", "a || b", "a & b", "a > log", "a $(b)", "a `b`", "a \"`b`\"", "a ${A%b}", "a $1"];
         for command in unsupported.into_iter().chain(["if a; then b; fi", "a ${A:-${B}}", "cd; a"]) {
             assert!(matches!(describe(command), Err(Error::Unsupported(_))), "{command}");
         }

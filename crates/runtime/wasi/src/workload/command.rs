@@ -76,7 +76,8 @@ impl Workload {
         for Prelude { args, env, working_dir, is_required } in &self.spec.preludes {
             if failure.is_none() {
                 let working_dir = working_dir.as_deref();
-                let call = Invocation { args, variables: env, working_dir, ..self.main_invocation(program, stdio) };
+                let call =
+                    Invocation { args, variables: env, working_dir, ..self.main_invocation(program, stdio) };
                 let exit = Box::pin(self.run_command(&call, Vec::new())).await;
 
                 // The next program has its own handler, or none.

@@ -27,8 +27,7 @@ pub(super) async fn run(
         return spin::build(&manifest).await;
     }
     let absolute = dir.canonicalize().with_context(|| format!("failed to open {}", dir.display()))?;
-    let mut selection =
-        Selection { base: absolute.clone(), ..Selection::default() };
+    let mut selection = Selection { base: absolute.clone(), ..Selection::default() };
     let mut source = absolute.clone();
     if let Some(file) = ProjectFile::nearest(&absolute)?.filter(|file| file.describes(&absolute)) {
         let migrations = file.migrations().map(|path| path.trim_start_matches('/').to_owned());
@@ -37,6 +36,7 @@ pub(super) async fn run(
             base: file.dir,
             files: file.files,
             exclude: file.exclude,
+            language: file.language,
             processes: file.processes,
             variables: project_file::variables(&file.settings),
         };
@@ -53,7 +53,7 @@ pub(super) async fn run(
     let content = if is_archive {
         bundle(&source, &selection, go, false).await?.into_archive(is_compressed)?
     } else {
-        open(&dir, go)?.module(&selection).await?
+        open(&dir, &selection, go)?.module(&selection).await?
     };
     std::fs::write(&output, content).with_context(|| format!("failed to write {}", output.display()))?;
     println!("{}", output.display());
@@ -72,7 +72,7 @@ async fn bundle(dir: &Path, selection: &Selection, go: GoArgs, is_image: bool) -
         spin::build(&manifest).await?;
         return files::of_spin(&manifest, selection).await;
     }
-    let project = open(&dir, go)?;
+    let project = open(&dir, selection, go)?;
     if is_image && project.language == Language::Go {
         // The image of a Go program usually has only the binary, and the repository may hold test keys and manifests.
         return files::of_module(project.module(selection).await?, selection);
@@ -80,8 +80,8 @@ async fn bundle(dir: &Path, selection: &Selection, go: GoArgs, is_image: bool) -
     project.bundle(selection).await
 }
 
-fn open(dir: &Path, go: GoArgs) -> Result<Project> {
-    let mut project = Project::open_for(dir, go.package.as_deref())?;
+fn open(dir: &Path, selection: &Selection, go: GoArgs) -> Result<Project> {
+    let mut project = Project::open_for(dir, selection.language, go.package.as_deref())?;
     project.go = go_options(go, Some(project.language))?;
     Ok(project)
 }

@@ -4,7 +4,6 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_apps_api::{AppId, Application, reason};
 use coracle_apps_types::settings::Change;
 use coracle_apps_types::{AppSpec, names};
-use coracle_build::processes::RELEASE;
 use coracle_hint::WithHint as _;
 use coracle_http_client::full;
 use http::Method;
@@ -68,7 +67,9 @@ impl Deployer {
         if self.plan.replaces || self.plan.project_file.is_some() {
             self.report_settings(&before, &accepted.options, &change);
         }
-        rollout::finish(&self.client, &accepted, self.plan.timeout, AppOutput::Text).await.with_context(context)?;
+        rollout::finish(&self.client, &accepted, self.plan.timeout, AppOutput::Text)
+            .await
+            .with_context(context)?;
 
         // Workers follow the release command, which might change the database's schema.
         for process in &formation.workers {
@@ -132,9 +133,7 @@ impl Deployer {
     }
 
     fn report_settings(&self, before: &AppSpec, after: &AppSpec, change: &Change) {
-        let (mut kept, removed) = UserChange::from_flags(change.clone()).kept_and_removed(before, after);
-        // This one is from the Procfile.
-        kept.retain(|name| name != "release-command" || after.template.release_command != [RELEASE]);
+        let (kept, removed) = UserChange::from_flags(change.clone()).kept_and_removed(before, after);
         if !removed.is_empty() {
             terminal::note(format_args!("removing settings: {}", removed.join(", ")));
         }

@@ -39,7 +39,11 @@ pub(super) struct Preview {
 impl Plan {
     /// Validates the settings, so that a mistake is reported before a long build.
     pub(super) fn read(arguments: &DeployArgs) -> Result<Self> {
-        let (source, file) = locate(arguments)?;
+        let (mut source, file) = locate(arguments)?;
+        let language = file.as_ref().and_then(|file| file.language);
+        if let (Source::Project(project), Some(language)) = (&mut source, language) {
+            project.language = language;
+        }
         let flags = &arguments.settings;
         let file = file.as_ref();
         let mut from_file = file.map(|file| file.settings.clone()).unwrap_or_default();
@@ -68,6 +72,7 @@ impl Plan {
             base: base.to_owned(),
             files: file.iter().flat_map(|file| &file.files).chain(&arguments.files).cloned().collect(),
             exclude: file.iter().flat_map(|file| &file.exclude).chain(&arguments.exclude).cloned().collect(),
+            language,
             processes: file.map(|file| file.processes.clone()).unwrap_or_default(),
             variables: project_file::variables(&settings.change),
         };

@@ -3,17 +3,22 @@
 //! The image has the start commands, and a container selects one by its name. The `web` process is the application
 //! itself, `release` is its release command, and each other type is a worker with the same image.
 
-use coracle_apps_types::AppSpec;
 use coracle_apps_types::settings::{self, Change};
+use coracle_apps_types::{AppSpec, AppType};
 use coracle_build::processes::RELEASE;
 
 /// The settings that workers have in common with their application.
-const SHARED: [&str; 7] = ["configMaps", "cpu", "env", "memory", "runtimeConfig", "secrets", "serviceAccount"];
+const SHARED: [&str; 7] =
+    ["configMaps", "cpu", "env", "memory", "runtimeConfig", "secrets", "serviceAccount"];
+
+/// How long Heroku lets a `web` process start, which can include commands such as a migration.
+const BOOT_TIMEOUT: &str = "60s";
 
 /// Which process types a project has.
 pub(super) struct Formation {
     /// `None` for a module or an image, whose process types the CLI does not read.
     has_release: Option<bool>,
+    has_web: bool,
     /// The worker that the application itself runs, if there is no `web` process.
     main_worker: Option<String>,
     /// The workers that are separate applications.
@@ -23,26 +28,43 @@ pub(super) struct Formation {
 impl Formation {
     pub(super) fn new(has_web: bool, has_release: bool, mut workers: Vec<String>) -> Self {
         let main_worker = (!has_web && !workers.is_empty()).then(|| workers.remove(0));
-        Self { has_release: Some(has_release), main_worker, workers }
+        Self { has_release: Some(has_release), has_web, main_worker, workers }
     }
 
     pub(super) fn unknown() -> Self {
-        Self { has_release: None, main_worker: None, workers: Vec::new() }
+        Self { has_release: None, has_web: false, main_worker: None, workers: Vec::new() }
     }
 
     /// Adds what the user has not specified to the change of the application, whose settings are `current`.
     pub(super) fn complete(&self, change: &mut Change, current: &AppSpec) {
         let release_command = &current.template.release_command;
-        if self.has_release == Some(true) && release_command.is_empty() {
+        let is_from_procfile = *release_command == [RELEASE];
+        if self.has_release == Some(true) && (release_command.is_empty() || is_from_procfile) {
             set_default(change, "releaseCommand", RELEASE);
-        } else if self.has_release == Some(false) && *release_command == [RELEASE] {
+        } else if self.has_release == Some(false) && is_from_procfile {
             change.unset.extend(settings::find("releaseCommand").map(|setting| (setting, None)));
+        }
+        // The project has gained a `web` process, so its worker moves to a separate application.
+        if matches!(&current.template.args[..], [only] if self.workers.contains(only))
+            && self.main_worker.is_none()
+        {
+            change.unset.extend(
+                ["args", "type"].into_iter().filter_map(settings::find).map(|setting| (setting, None)),
+            );
         }
         if let Some(worker) = &self.main_worker {
             set_default(change, "args", worker);
             if current.template.type_.is_none() {
                 set_default(change, "type", "worker");
             }
+        }
+        let is_service = change
+            .apply(current)
+            .is_ok_and(|spec| spec.template.type_.unwrap_or_default() == AppType::Service);
+        let has_own_timeout =
+            current.template.health_timeout.as_ref().is_some_and(|time| time != BOOT_TIMEOUT);
+        if self.has_web && is_service && !has_own_timeout {
+            set_default(change, "healthTimeout", BOOT_TIMEOUT);
         }
     }
 }
@@ -53,7 +75,9 @@ pub(super) fn worker_change(process: &str, main: &AppSpec) -> Change {
     set_default(&mut change, "type", "worker");
     set_default(&mut change, "args", process);
     change.unset.extend(SHARED.into_iter().filter_map(settings::find).map(|setting| (setting, None)));
-    change.set.extend(settings::list(main).into_iter().filter(|(setting, _)| SHARED.contains(&setting.field)));
+    change
+        .set
+        .extend(settings::list(main).into_iter().filter(|(setting, _)| SHARED.contains(&setting.field)));
     change.set.extend(settings::find("secrets").zip(main.template.secret_variables.clone()));
     change
 }
@@ -69,8 +93,6 @@ fn set_default(change: &mut Change, field: &str, text: &str) {
 
 #[cfg(test)]
 mod tests {
-    use coracle_apps_types::AppType;
-
     use super::*;
 
     fn complete(formation: &Formation, current: &AppSpec) -> AppSpec {
@@ -100,6 +122,11 @@ mod tests {
         assert_eq!(spec.template.type_, Some(AppType::Worker));
         assert_eq!(spec.template.args, ["bot"]);
         assert_eq!(formation.workers, ["clock"]);
+
+        let with_web = complete(&Formation::new(true, false, vec!["bot".to_owned()]), &spec);
+        assert_eq!(with_web.template.type_, None);
+        assert!(with_web.template.args.is_empty());
+        assert_eq!(with_web.template.health_timeout.as_deref(), Some("60s"));
     }
 
     #[test]

@@ -88,8 +88,18 @@ fn check_build_messages(project: &Project, env: Environment) {
         ("main.py", "", 1, "failed to find the application"),
         ("src/shop/__init__.py", "def create_app(): pass", 0, ""),
         ("requirements.txt", "bcrypt\nmarkupsafe\nmysqlclient", 0, "warning: bcrypt "),
-        ("src/shop/__init__.py", "import bcrypt\napp = 1", 1, "(src/shop/__init__.py imports bcrypt): needs a"),
-        ("Procfile", "web: gunicorn shop\nrelease: npm test\nworker: a | b", 1, "release process: npm is not"),
+        (
+            "src/shop/__init__.py",
+            "import bcrypt\napp = 1",
+            1,
+            "(src/shop/__init__.py imports bcrypt): needs a",
+        ),
+        (
+            "Procfile",
+            "web: gunicorn shop\nrelease: npm test\nworker: a | b",
+            1,
+            "release process: npm is not",
+        ),
         ("Procfile", "web: gunicorn shop\nrelease: npm test\nworker: a | b", 1, "worker process: `|` needs"),
         ("Procfile", "web: gunicorn shop\nrelease: npm test", 1, "alternative: use PyMySQL"),
         ("coracle.toml", "name = 'a'\nprocesses.web = 'gunicorn \"shop:f(x)\"'", 1, "invalid entry point"),
@@ -102,7 +112,11 @@ fn check_build_messages(project: &Project, env: Environment) {
 
 /// The lock pins an older release than the project allows.
 fn check_uv_lock(project: &Project, env: Environment) {
-    let app = App::new(project, "locked", "processes.web = 'cd web && gunicorn -e NAME=idna -w 3 \"shop:build()\"'");
+    let app = App::new(
+        project,
+        "locked",
+        "processes.web = 'cd web && gunicorn -e NAME=idna -w 3 \"shop:build()\"'",
+    );
     app.write("pyproject.toml", "[project]\nname = 'locked'\nversion = '1'\ndependencies = ['idna']");
     app.write("web/shop.py", include_str!("python/locked.py"));
     let wheels = env.iter().find(|(name, _)| *name == "PIP_FIND_LINKS").unwrap().1;

@@ -5,6 +5,7 @@ import concurrent.futures
 import contextlib
 import io
 import os
+import queue
 import smtplib
 import socket
 import ssl
@@ -120,8 +121,10 @@ def check_tls_sockets(host):
 
     raises(ssl.SSLCertVerificationError, "other.test", connect, client_context(), "other.test")
     raises(ssl.SSLCertVerificationError, "verify failed", connect, ssl.create_default_context())
-    with connect(ssl.create_default_context(cafile="tls.crt")) as anonymous:
-        raises(OSError, "", anonymous.read, 1)
+    # With TLS 1.3, the server rejects a client only after the client's handshake is complete.
+    with connect(ssl.create_default_context(cafile="tls.crt")) as anonymous, contextlib.suppress(OSError):
+        anonymous.sendall(b"a")
+        assert anonymous.recv(1) == b""
     old = client_context()
     old.maximum_version = ssl.TLSVersion.TLSv1_2
     with connect(old) as peer:
@@ -192,6 +195,20 @@ def check_threads():
         raises(ZeroDivisionError, "", pool.submit(divmod, 1, 0).result)
     raises(RuntimeError, "deadlock", asyncio.run, asyncio.to_thread(threading.Event().wait))
     asyncio.run(check_waiting_workers())
+    asyncio.run(check_connection_pool())
+
+
+async def check_connection_pool():
+    """Handlers take a connection in one job and return it in another, so those that wait are nested."""
+
+    async def handle():
+        connection = await asyncio.to_thread(pool.get, timeout=10)
+        await asyncio.to_thread(pool.put, connection)
+
+    pool = queue.Queue()
+    for connection in range(15):
+        pool.put(connection)
+    await asyncio.gather(*(handle() for _ in range(40)))
 
 
 async def check_waiting_workers():
