@@ -16,7 +16,7 @@ use coracle_hint::Message;
 use crate::{cargo_command, compiler, failures, time_limit};
 
 /// Test targets and name filters for tests that take minutes on two cores. They run only with `--slow`.
-pub const SLOW_TESTS: [(&str, &str); 13] = [
+pub const SLOW_TESTS: [(&str, &str); 14] = [
     ("store", "a_large_store_stays_small_in_memory_and_on_disk"),
     ("processes", "bench::soak_"),
     ("processes", "host_functions::component_calls_"),

@@ -252,9 +252,12 @@ mod tests {
     #[test]
     fn embedded_files_are_current() {
         let runtime = Path::new(concat!(env!("CORACLE_ROOT"), "/languages/python"));
-        for entry in fs::read_dir(runtime.join("coracle_runtime")).unwrap() {
-            let name = format!("coracle_runtime/{}", entry.unwrap().file_name().to_string_lossy());
-            assert!(!name.ends_with(".py") || SOURCES.iter().any(|(source, _)| *source == name), "{name}");
+        for package in ["coracle_build", "coracle_runtime"] {
+            for file in extensions::files(&runtime.join(package)).unwrap() {
+                let name = format!("{package}/{file}");
+                let is_embedded = SOURCES.iter().chain(BUILD_SCRIPTS).any(|(source, _)| *source == name);
+                assert!(is_embedded || !name.ends_with(".py"), "{name}");
+            }
         }
     }
 }
