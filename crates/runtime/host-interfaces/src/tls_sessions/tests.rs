@@ -14,7 +14,7 @@ struct Peer {
 fn peer(name: &str) -> Peer {
     let generated = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     let certificate = generated.cert.pem();
-    Peer { identity: certificate.clone() + &generated.signing_key.serialize_pem(), certificate }
+    Peer { identity: format!("{certificate}{}", generated.signing_key.serialize_pem()), certificate }
 }
 
 fn options(verification: Verification, trusted: &str) -> Options {
