@@ -5,6 +5,7 @@ mod alternatives;
 mod dependencies;
 mod extensions;
 mod interpreter;
+mod locks;
 mod requirements;
 mod static_files;
 mod world;

@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
 
+use super::locks::{self, POETRY_HINT};
 use crate::artifact;
 use crate::report;
 use crate::tool::{Tool, read_optional};
@@ -14,12 +15,11 @@ const UV_LOCK: &str = "uv.lock";
 /// Levels of `-r` to follow. More, or a cycle, are an error.
 const INCLUDE_DEPTH_MAX: usize = 8;
 const UV_HINT: &str = "create uv.lock with `uv lock`";
-const POETRY_HINT: &str = "run `poetry export -o requirements.txt`";
 const LIST_HINT: &str =
     "list the dependencies in requirements.txt, which can be empty or include files with `-r`";
 /// Files that declare dependencies in a form that the build does not read.
 const OTHER_FILES: [(&str, &str); 6] = [
-    ("Pipfile", "run `pipenv requirements > requirements.txt`"),
+    ("Pipfile", "create Pipfile.lock with `pipenv lock`"),
     ("environment.yml", LIST_HINT),
     ("requirements", LIST_HINT),
     ("requirements.in", LIST_HINT),
@@ -38,7 +38,7 @@ pub(super) struct Requirements {
 }
 
 impl Requirements {
-    /// Reads requirements.txt, or else uv.lock, or else pyproject.toml.
+    /// Reads requirements.txt, or else a lock file, or else pyproject.toml.
     pub(super) async fn read(dir: &Path) -> Result<Self> {
         let exists =
             |name: &str| dir.join(name).try_exists().with_context(|| format!("failed to read {name}"));
@@ -52,6 +52,14 @@ impl Requirements {
             let export =
                 uv.args(["export", "--frozen", "--no-default-groups", "--no-emit-project", "--no-editable"]);
             requirements.lines = logical_lines(&export.output().await.context("failed to read uv.lock")?);
+            requirements.is_locked = true;
+        } else if let Some(text) = read_optional(&dir.join("poetry.lock"))? {
+            report::note("dependencies, from poetry.lock");
+            requirements.lines = locks::poetry(&text)?;
+            requirements.is_locked = true;
+        } else if let Some(text) = read_optional(&dir.join("Pipfile.lock"))? {
+            report::note("dependencies, from Pipfile.lock");
+            requirements.lines = locks::pipenv(&text)?;
             requirements.is_locked = true;
         } else {
             requirements.lines = logical_lines(&of_project(dir)?);
@@ -157,7 +165,7 @@ fn of_project(dir: &Path) -> Result<String> {
     }
     let poetry = get("tool.poetry.dependencies").and_then(toml::Value::as_table);
     if poetry.is_some_and(|table| table.keys().any(|name| name != "python")) {
-        return unsupported("tool.poetry.dependencies", POETRY_HINT);
+        return unsupported("tool.poetry.dependencies", "create poetry.lock with `poetry lock`");
     }
     let dynamic = get("project.dynamic").and_then(toml::Value::as_array);
     if dynamic.is_some_and(|keys| keys.iter().any(|key| key.as_str() == Some("dependencies"))) {
@@ -169,7 +177,7 @@ fn of_project(dir: &Path) -> Result<String> {
             None => Ok(String::new()),
         };
     };
-    for lock in ["poetry.lock", "pdm.lock", "pylock.toml"] {
+    for lock in ["pdm.lock", "pylock.toml"] {
         if dir.join(lock).exists() {
             report::warning(format!("{lock} is ignored: to use its versions, export it to {REQUIREMENTS}"));
         }
