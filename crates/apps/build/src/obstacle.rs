@@ -8,11 +8,17 @@ use serde::{Deserialize, Serialize};
 /// One reason why a project cannot run, or might not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Obstacle {
-    /// The package or the process.
+    /// The package, the process or the line of source code.
     pub(crate) subject: String,
     pub(crate) reason: String,
     /// What the user can do instead.
     pub(crate) alternative: String,
+}
+
+impl Obstacle {
+    pub(crate) fn new(subject: &str, reason: &str, alternative: &str) -> Self {
+        Self { subject: subject.to_owned(), reason: reason.to_owned(), alternative: alternative.to_owned() }
+    }
 }
 
 impl fmt::Display for Obstacle {

@@ -15,7 +15,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 
 use self::toolchain::Toolchain;
-use super::artifact;
+use crate::{artifact, obstacle};
 
 /// What to build. As with `go build`, `ldflags` and `tags` override the same flags in `GOFLAGS`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,8 @@ pub(super) async fn build(dir: &Path, options: &Options) -> Result<Vec<u8>> {
     if let Err(error) = build.args(ldflags).args(["--", main.as_str()]).run().await {
         // `go build` compiles nothing if a package fails to load, so it may have reported only some obstacles.
         let Ok(compiled) = packages::compile(&go, &overlay, &main).await else { return Err(error) };
-        return Err(obstacles::explain(&compiled, obstacles::uses_cgo).unwrap_or(error));
+        obstacle::ensure_none(&obstacles::find(&compiled, obstacles::uses_cgo))?;
+        return Err(error);
     }
     artifact::read(&module)
 }

@@ -2,10 +2,8 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use anyhow::Error;
-use coracle_hint::WithHint as _;
-
 use super::packages::Package;
+use crate::obstacle::Obstacle;
 
 const KAFKA: &str = "github.com/twmb/franz-go";
 const IMAGES: &str = "the standard library's image packages and golang.org/x/image";
@@ -29,19 +27,18 @@ const ALTERNATIVES: [(&str, &str); 14] = [
     ("modernc.org/libc", SQLITE),
 ];
 
-/// Reports the packages that have an error, each with its shortest import chain. The main package comes last in
+/// Returns the packages that have an error, each with its shortest import chain. The main package comes last in
 /// `packages`. `uses_cgo` inspects a package's files.
-pub(super) fn explain(packages: &[Package], uses_cgo: impl Fn(&Package) -> bool) -> Option<Error> {
-    let (main, dependencies) = packages.split_last()?;
+pub(super) fn find(packages: &[Package], uses_cgo: impl Fn(&Package) -> bool) -> Vec<Obstacle> {
+    let Some((main, dependencies)) = packages.split_last() else { return Vec::new() };
     let mut unvisited: HashMap<_, _> =
         dependencies.iter().map(|package| (&package.import_path, package)).collect();
     let mut queue = VecDeque::from([(main, main.import_path.clone())]);
     let mut modules = HashSet::new();
-    let mut reports = Vec::new();
-    let mut hints = Vec::new();
+    let mut obstacles = Vec::new();
     while let Some((package, chain)) = queue.pop_front() {
         for imported in package.imports.iter().filter_map(|path| unvisited.remove(path)) {
-            queue.push_back((imported, format!("{chain}\n    imports {}", imported.import_path)));
+            queue.push_back((imported, format!("{chain}\n      imports {}", imported.import_path)));
         }
 
         // Go's own output explains a package that was not found.
@@ -58,14 +55,10 @@ pub(super) fn explain(packages: &[Package], uses_cgo: impl Fn(&Package) -> bool)
 
         let path = &package.import_path;
         let reason = if needs_cgo { "requires cgo" } else { reason(package, &error.err) };
-        reports.push(format!("package {path} does not compile for WASI: {reason}\n  {chain}"));
-        if is_external || needs_cgo {
-            hints.push(alternative(path, needs_cgo));
-        }
+        let reason = format!("{reason}\n    {chain}");
+        obstacles.push(Obstacle::new(&format!("package {path}"), &reason, &alternative(package, needs_cgo)));
     }
-
-    let error = (!reports.is_empty()).then(|| Error::msg(reports.join("\n")))?;
-    Some(hints.into_iter().fold(error, |error, hint| error.hint(hint)))
+    obstacles
 }
 
 /// Whether a package has a file that was excluded because cgo is disabled.
@@ -86,12 +79,13 @@ fn reason<'a>(package: &Package, output: &'a str) -> &'a str {
     first.split_once(": ").map_or(first, |(_, message)| message)
 }
 
-fn alternative(path: &str, needs_cgo: bool) -> String {
+fn alternative(package: &Package, needs_cgo: bool) -> String {
     const EXCLUDE: &str = "or move its import to a file with the constraint `//go:build !wasip1`";
-    match ALTERNATIVES.iter().find(|(prefix, _)| path.starts_with(prefix)) {
-        Some((_, alternative)) => format!("instead of {path}, use {alternative}"),
-        None if needs_cgo => format!("replace {path} with a package that is written only in Go, {EXCLUDE}"),
-        None => format!("update {path}, {EXCLUDE}"),
+    match ALTERNATIVES.iter().find(|(prefix, _)| package.import_path.starts_with(prefix)) {
+        Some((_, alternative)) => format!("use {alternative}"),
+        None if needs_cgo => format!("use a package that is written only in Go, {EXCLUDE}"),
+        None if package.module.version.is_empty() => format!("add a source file for wasip1, {EXCLUDE}"),
+        None => format!("update the package, {EXCLUDE}"),
     }
 }
 
@@ -119,14 +113,16 @@ mod tests {
         ]);
         let packages: Vec<Package> = serde_json::from_value(packages).unwrap();
 
-        let error = explain(&packages, |package| package.module.path == "bimg").unwrap();
+        let obstacles = find(&packages, |package| package.module.path == "bimg");
+        let problems = obstacles.iter().map(|obstacle| format!("{}: {}", obstacle.subject, obstacle.reason));
         assert_eq!(
-            error.to_string(),
-            "package github.com/h2non/bimg does not compile for WASI: requires cgo\n  main\n    \
-             imports github.com/h2non/bimg\n\
-             package c does not compile for WASI: undefined: syscall.Mount\n  main\n    imports b\n    imports c"
+            problems.collect::<Vec<_>>(),
+            [
+                "package github.com/h2non/bimg: requires cgo\n    main\n      imports github.com/h2non/bimg",
+                "package c: undefined: syscall.Mount\n    main\n      imports b\n      imports c",
+            ]
         );
-        assert_eq!(coracle_hint::hints(error.as_ref()).len(), 2);
-        assert!(explain(&packages[3..], |_| false).is_none());
+        assert_eq!(obstacles[0].alternative, format!("use {IMAGES}"));
+        assert_eq!(find(&packages[3..], |_| false), []);
     }
 }

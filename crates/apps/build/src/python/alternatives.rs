@@ -60,11 +60,7 @@ const CONCURRENT: [(&str, &str, &str); 5] = [
 /// The reason why a distribution might not work although it has no native code.
 pub(super) fn concurrency_obstacle(name: &str) -> Option<Obstacle> {
     let (name, reason, alternative) = CONCURRENT.into_iter().find(|(known, ..)| *known == name)?;
-    Some(Obstacle {
-        subject: name.to_owned(),
-        reason: reason.to_owned(),
-        alternative: alternative.to_owned(),
-    })
+    Some(Obstacle::new(name, reason, alternative))
 }
 
 /// The module of a distribution that the build leaves out.

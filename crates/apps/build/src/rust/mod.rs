@@ -16,7 +16,7 @@ use wasm_encoder::{
 use wasmparser::{Validator, WasmFeatures};
 
 use crate::tool::Tool;
-use crate::{artifact, report};
+use crate::{artifact, obstacle, report};
 
 const TARGET: &str = "wasm32-wasip2";
 const INSTALL: &str = "install Rust from https://rustup.rs";
@@ -34,20 +34,22 @@ pub(crate) async fn build(dir: &Path) -> Result<Vec<u8>> {
 
     let dependencies = dependencies::list(dir).await?;
     let mut findings = obstacles::find(dir, &dependencies)?;
-    findings.warnings.into_iter().for_each(report::warning);
+    findings.warnings.iter().for_each(|warning| report::warning(warning.to_string()));
     let c_libraries = obstacles::c_libraries(&dependencies);
     if !findings.obstacles.is_empty() {
-        findings.obstacles.extend(c_libraries);
-        return Err(obstacles::report("the project cannot run on WASI", &findings.obstacles));
+        findings.obstacles.extend_from_slice(&c_libraries);
+        obstacle::ensure_none(&findings.obstacles)?;
     }
 
     let arguments = ["build", "--release", "--target", TARGET, "--message-format", "json-render-diagnostics"];
     let cargo = Tool::new("cargo", dir, INSTALL).args(arguments).args(["--keep-going"]);
     let messages = match flags::enable_tokio(cargo, dir, &dependencies)?.output().await {
-        Err(error) if !c_libraries.is_empty() => {
-            return Err(obstacles::report(&error.to_string(), &c_libraries));
+        Ok(messages) => messages,
+        Err(error) => {
+            // A C library is only a likely cause, so Cargo's error stands.
+            c_libraries.iter().for_each(|library| report::warning(library.to_string()));
+            return Err(error);
         }
-        result => result?,
     };
     let path = module(&messages, &dir.join("Cargo.toml"))?;
     mark_reusable(artifact::read(&path)?).with_context(|| format!("invalid component {}", path.display()))

@@ -5,10 +5,10 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Error, Result};
-use coracle_hint::{Message, WithHint as _};
+use anyhow::{Context as _, Result};
 
 use super::dependencies::Dependency;
+use crate::obstacle::Obstacle;
 
 /// The first release of tokio that can create sockets on WASI.
 const TOKIO_WITH_SOCKETS: (u64, u64) = (1, 51);
@@ -18,7 +18,7 @@ struct Rule {
     feature: &'static str,
     patterns: &'static [&'static str],
     reason: &'static str,
-    remedy: &'static str,
+    alternative: &'static str,
 }
 
 const RULES: [Rule; 6] = [
@@ -26,41 +26,41 @@ const RULES: [Rule; 6] = [
         feature: "rt-multi-thread",
         patterns: &["#[tokio::main"],
         reason: "the default runtime requires threads",
-        remedy: "change the attribute to `#[tokio::main(flavor = \"current_thread\")]`",
+        alternative: "change the attribute to `#[tokio::main(flavor = \"current_thread\")]`",
     },
     Rule {
         feature: "rt-multi-thread",
         patterns: &["new_multi_thread(", "runtime::Runtime::new(", " Runtime::new("],
         reason: "the multi-thread runtime requires threads",
-        remedy: "create the runtime with `Builder::new_current_thread().enable_all().build()`",
+        alternative: "create the runtime with `Builder::new_current_thread().enable_all().build()`",
     },
     Rule {
         feature: "fs",
         patterns: &["tokio::fs"],
         reason: "tokio::fs requires threads",
-        remedy: "replace `tokio::fs` with `std::fs`",
+        alternative: "replace `tokio::fs` with `std::fs`",
     },
     Rule {
         feature: "io-std",
         patterns: &["tokio::io::stdin", "tokio::io::stdout", "tokio::io::stderr"],
         reason: "tokio's standard streams require threads",
-        remedy: "use the standard streams of `std::io`",
+        alternative: "use the standard streams of `std::io`",
     },
     Rule {
         feature: "signal",
         patterns: &["tokio::signal", "signal::ctrl_c("],
         reason: "WASI has no signals",
-        remedy: "remove the signal handler; Coracle drains connections before it stops a program",
+        alternative: "remove the signal handler; Coracle drains connections before it stops a program",
     },
     Rule {
         feature: "process",
         patterns: &["tokio::process"],
         reason: "WASI cannot start processes",
-        remedy: "replace the command with a library, or run it as a separate application",
+        alternative: "replace the command with a library, or run it as a separate application",
     },
 ];
 
-/// Packages that need threads: the name, the feature if any, and the remedy.
+/// Packages that need threads: the name, the feature if any, and the alternative.
 const NEEDS_THREADS: [(&str, Option<&str>, &str); 3] = [
     ("actix-server", None, "use axum instead of Actix Web"),
     ("rocket", None, "use axum instead of Rocket"),
@@ -71,7 +71,7 @@ const NEEDS_THREADS: [(&str, Option<&str>, &str); 3] = [
     ),
 ];
 
-/// Packages that compile only if their C library was built for WASI, and the remedy.
+/// Packages that compile only if their C library was built for WASI, and the alternative.
 const NEEDS_C_LIBRARY: [(&str, &str); 6] = [
     ("aws-lc-sys", "select the `ring` provider of rustls instead of aws-lc"),
     ("libsqlite3-sys", "enable the `bundled` feature of libsqlite3-sys, and set CC to the WASI SDK's clang"),
@@ -81,18 +81,12 @@ const NEEDS_C_LIBRARY: [(&str, &str); 6] = [
     ("ring", "set CC to the WASI SDK's clang, which ring needs for its C code"),
 ];
 
-/// Something that prevents a project from running.
-pub(super) struct Obstacle {
-    problem: String,
-    remedy: &'static str,
-}
-
 /// What an inspection found.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) obstacles: Vec<Obstacle>,
     /// Lines that fail only if they run.
-    pub(super) warnings: Vec<Message>,
+    pub(super) warnings: Vec<Obstacle>,
 }
 
 /// Inspects the dependencies, and the sources of the project's own packages. Paths are reported relative to `project`.
@@ -122,25 +116,8 @@ pub(super) fn find(project: &Path, dependencies: &[Dependency]) -> Result<Findin
 pub(super) fn c_libraries(dependencies: &[Dependency]) -> Vec<Obstacle> {
     let is_used = |name: &str| dependencies.iter().any(|package| package.name == name);
     let used = NEEDS_C_LIBRARY.into_iter().filter(|(name, _)| is_used(name));
-    used.map(|(name, remedy)| Obstacle {
-        problem: format!("package {name} requires C code built for WASI"),
-        remedy,
-    })
-    .collect()
-}
-
-/// Lists the obstacles below `summary`, with one hint for each remedy.
-pub(super) fn report(summary: &str, obstacles: &[Obstacle]) -> Error {
-    let problems: Vec<_> = obstacles.iter().map(|obstacle| obstacle.problem.as_str()).collect();
-    let mut error = Error::msg(format!("{summary}:\n  {}", problems.join("\n  ")));
-    let mut remedies = Vec::new();
-    for obstacle in obstacles {
-        if !remedies.contains(&obstacle.remedy) {
-            remedies.push(obstacle.remedy);
-            error = error.hint(obstacle.remedy);
-        }
-    }
-    error
+    let reason = "requires C code built for WASI";
+    used.map(|(name, alternative)| Obstacle::new(&format!("package {name}"), reason, alternative)).collect()
 }
 
 fn in_packages(dependencies: &[Dependency]) -> Vec<Obstacle> {
@@ -148,12 +125,12 @@ fn in_packages(dependencies: &[Dependency]) -> Vec<Obstacle> {
     for package in dependencies {
         if package.name == "tokio" && package.has_feature("net") && package.version < TOKIO_WITH_SOCKETS {
             let (major, minor) = TOKIO_WITH_SOCKETS;
-            let problem = format!("package tokio has no sockets on WASI before version {major}.{minor}");
-            obstacles.push(Obstacle { problem, remedy: "run `cargo update tokio`" });
+            let reason = format!("has no sockets on WASI before version {major}.{minor}");
+            obstacles.push(Obstacle::new("package tokio", &reason, "run `cargo update tokio`"));
         }
-        for (name, feature, remedy) in NEEDS_THREADS {
+        for (name, feature, alternative) in NEEDS_THREADS {
             if package.name == name && feature.is_none_or(|feature| package.has_feature(feature)) {
-                obstacles.push(Obstacle { problem: format!("package {name} requires threads"), remedy });
+                obstacles.push(Obstacle::new(&format!("package {name}"), "requires threads", alternative));
             }
         }
     }
@@ -175,13 +152,12 @@ impl Findings {
 
             let matches = |rule: &&Rule| rule.patterns.iter().any(|pattern| line.contains(pattern));
             for rule in RULES.iter().filter(matches).filter(|rule| tokio.has_feature(rule.feature)) {
-                let problem =
-                    format!("{place}: {} (tokio feature `{}`)\n      {line}", rule.reason, rule.feature);
-                self.obstacles.push(Obstacle { problem, remedy: rule.remedy });
+                let reason = format!("{} (tokio feature `{}`)\n      {line}", rule.reason, rule.feature);
+                self.obstacles.push(Obstacle::new(&place, &reason, rule.alternative));
             }
             if line.contains("spawn_blocking(") {
-                let text = format!("{place}: spawn_blocking panics on WASI, which has no threads");
-                self.warnings.push(Message::new(text).hint("call the function directly"));
+                let reason = "spawn_blocking panics on WASI, which has no threads";
+                self.warnings.push(Obstacle::new(&place, reason, "call the function directly"));
             }
         }
     }

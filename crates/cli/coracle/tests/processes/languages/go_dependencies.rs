@@ -62,9 +62,9 @@ fn build_reports_all_packages_that_do_not_compile() {
 
     let printed = expect_exit(1, project.coracle(&["build"]).envs(go.environment)).1;
     for expected in [
-        "package hello/a does not compile for WASI: requires cgo",
-        "package hello/b does not compile for WASI: undefined: syscall.Mount",
-        "hint: replace hello/a with a package that is written only in Go",
+        "package hello/a: requires cgo",
+        "package hello/b: undefined: syscall.Mount",
+        "alternative: use a package that is written only in Go",
     ] {
         assert!(printed.contains(expected), "{printed}");
     }
