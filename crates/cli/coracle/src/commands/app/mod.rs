@@ -16,6 +16,7 @@ mod settings;
 mod status;
 mod traffic;
 mod wait;
+pub(super) mod workers;
 
 use std::io::ErrorKind;
 
@@ -149,6 +150,7 @@ async fn delete(client: &AppClient, delete_data: bool, format: AppOutput) -> Res
     let name = client.id.name();
     let status = client.call::<Value>(Method::DELETE, &format!("?deleteData={delete_data}")).await;
     let status = status.with_context(|| format!("failed to delete {name}"))?;
+    workers::warn_about_others(client, &[]).await;
     if delete_data || coracle_apps_types::names::original_of(name).is_some() {
         return output::print(format, &status, &format!("deleted {name} and its data"));
     }

@@ -10,11 +10,10 @@ use http::Method;
 
 use super::plan::{Plan, Preview};
 use super::processes;
-use super::source::to_name;
 use crate::cli::AppOutput;
 use crate::commands::app::change::UserChange;
 use crate::commands::app::client::{AppClient, decode, escape};
-use crate::commands::app::{change, rollout};
+use crate::commands::app::{change, rollout, workers};
 use crate::commands::connection::{Connection, status_of};
 use crate::commands::output;
 use crate::terminal;
@@ -76,11 +75,14 @@ impl Deployer {
             let deployed = self.deploy_worker(process, &accepted.options, worker_body.clone()).await;
             deployed.with_context(|| format!("failed to deploy the {process} process"))?;
         }
+        if formation.has_web {
+            workers::warn_about_others(&self.client, &formation.workers).await;
+        }
         Ok(())
     }
 
     async fn deploy_worker(&self, process: &str, main: &AppSpec, body: Vec<u8>) -> Result<()> {
-        let name = format!("{}-{}", self.client.id.name(), to_name(process));
+        let name = workers::name(self.client.id.name(), process);
         let id = AppId::new(self.client.id.namespace(), &name)?;
         let client = AppClient { connection: self.client.connection.clone(), id };
         if let Some(existing) = options_of(&client).await?

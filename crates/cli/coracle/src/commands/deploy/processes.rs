@@ -18,7 +18,7 @@ const BOOT_TIMEOUT: &str = "60s";
 pub(super) struct Formation {
     /// `None` for a module or an image, whose process types the CLI does not read.
     has_release: Option<bool>,
-    has_web: bool,
+    pub(super) has_web: bool,
     /// The worker that the application itself runs, if there is no `web` process.
     main_worker: Option<String>,
     /// The workers that are separate applications.

@@ -175,7 +175,7 @@ fn is_image(argument: &str) -> bool {
 }
 
 /// The last part of a path or of an image's name, without its extension, tag or digest, as a DNS label.
-pub(super) fn to_name(source: &str) -> String {
+fn to_name(source: &str) -> String {
     let last = source.rsplit('/').next().unwrap_or_default().trim_start_matches('.');
     let stem = last.split(['.', ':', '@']).next().unwrap_or_default();
     let letter = |character: char| {

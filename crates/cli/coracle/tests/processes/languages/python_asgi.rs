@@ -50,6 +50,9 @@ pub(super) fn check(project: &Project, env: &[(&str, &str)]) {
     fixture.check_shutdown(url);
     fixture.check_worker();
     fixture.check_several_workers(url);
+
+    let warning = expect_exit(0, &mut fixture.coracle("app delete")).1;
+    assert!(warning.contains("the worker process remains deployed as asgi-worker"), "{warning}");
 }
 
 fn get(url: &str, path: &str, flags: &[&str]) -> String {
