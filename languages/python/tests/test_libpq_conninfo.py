@@ -77,3 +77,8 @@ def test_the_string_overrides_the_environment():
 )
 def test_default_sslmode(environment, expected):
     assert Settings("host=db user=app", environment)["sslmode"] == expected
+
+
+@pytest.mark.parametrize("value, expected", [("5", 5), ("5.0", 5), ("2.5", 2)])
+def test_connect_timeout_can_have_a_fraction(value, expected):
+    assert Settings(f"host=db user=app connect_timeout={value}", {}).integer("connect_timeout") == expected

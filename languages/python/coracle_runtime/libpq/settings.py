@@ -46,7 +46,7 @@ class Settings:
         return self.options.get(keyword, "")
 
     def integer(self, keyword, default=0):
-        return int(self[keyword] or default)
+        return int(float(self[keyword] or default))
 
     @property
     def requires_tls(self):
@@ -61,6 +61,9 @@ class Settings:
                 raise Error(f'connection option "{keyword}" is not supported in Coracle')
             if option.choices and value not in option.choices:
                 raise Error(f'invalid {keyword} value "{value}": expected one of {", ".join(option.choices)}')
+            if keyword == "connect_timeout":
+                # psycopg applies this option itself, and ignores a fraction.
+                value = re.sub(r"\.[0-9]*\Z", "", value)
             if keyword in INTEGER_OPTIONS and not re.fullmatch(r"\s*[-+]?[0-9]{1,9}\s*", value):
                 raise Error(f'invalid {keyword} value "{value}": expected an integer')
 
