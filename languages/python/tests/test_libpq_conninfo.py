@@ -48,6 +48,7 @@ def test_parses(text, expected):
         ("host=db sslmode=required", "invalid sslmode"),
         ("host=db sslmode=require sslrootcert=system", "requires verify-full"),
         ("host=db sslnegotiation=direct", "requires TLS"),
+        ("host=db ssl_min_protocol_version=TLSv1.3 ssl_max_protocol_version=TLSv1.2", "version range"),
         ("host=db require_auth=md5,!password", "invalid require_auth"),
         ("host=db gssencmode=require", "invalid gssencmode"),
         ("host=db service=a", '"service" is not supported'),

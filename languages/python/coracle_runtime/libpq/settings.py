@@ -71,6 +71,9 @@ class Settings:
             raise Error(f'invalid sslmode value "{self["sslmode"]}": sslrootcert=system requires verify-full')
         if self["sslnegotiation"] == "direct" and not self.requires_tls:
             raise Error(f'invalid sslmode value "{self["sslmode"]}": sslnegotiation=direct requires TLS')
+        # Otherwise the handshake would fail, and sslmode=prefer would continue without TLS.
+        if self["ssl_min_protocol_version"] == "TLSv1.3" and self["ssl_max_protocol_version"] == "TLSv1.2":
+            raise Error("invalid SSL protocol version range: the minimum is above the maximum")
         if self["sslsni"] == "0" and self["sslmode"] == "verify-full":
             raise Error("sslsni=0 with sslmode=verify-full is not supported in Coracle")
 
