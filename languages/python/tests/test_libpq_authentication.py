@@ -126,3 +126,8 @@ def test_rejects_downgrades(options, requests, expected):
         client.respond(accepted)
     with pytest.raises(Error, match=expected):
         client.respond(requests[-1])
+
+
+def test_detects_a_proxy_that_removes_tls():
+    with pytest.raises(Error, match="non-SSL connection"):
+        authentication().respond(request(SASL, WITH_PLUS))

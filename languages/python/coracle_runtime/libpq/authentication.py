@@ -63,6 +63,10 @@ class Authentication:
             raise Error(f'channel binding is required, but the server chose authentication method "{method}"')
 
     def start_scram(self, mechanisms):
+        # The server offers this only over TLS, so a proxy has removed the encryption.
+        if SCRAM_PLUS in mechanisms and not self.certificate:
+            raise Error("server offered SCRAM-SHA-256-PLUS authentication over a non-SSL connection")
+
         can_bind = self.certificate and self.settings["channel_binding"] != "disable"
         if can_bind and SCRAM_PLUS in mechanisms:
             mechanism = SCRAM_PLUS
