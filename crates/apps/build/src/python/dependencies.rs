@@ -74,7 +74,8 @@ impl Dependencies {
         needs_uvicorn: bool,
     ) -> Result<Self> {
         let requirements = Requirements::read(dir).await?;
-        let tools = format!("{}\n{INSTALL_SCRIPT}\n{needs_uvicorn}", interpreter.dir.display());
+        let conversion = extensions::fingerprint();
+        let tools = format!("{}\n{INSTALL_SCRIPT}\n{conversion}\n{needs_uvicorn}", interpreter.dir.display());
         let inputs = requirements.fingerprint().map(|lines| format!("{tools}\n{lines}"));
         let state = work.join("dependencies");
         let layer = Layer::in_dir(&state);

@@ -14,9 +14,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use coracle_images::Digest;
 use walkdir::WalkDir;
 
-use self::allow_list::AllowList;
+use self::allow_list::{AllowList, TABLES};
 use self::library::Library;
 
 /// The platform tags of the wheels that can be converted, in order of preference.
@@ -116,6 +117,18 @@ pub(super) fn convert(wheel: &Path, output: &Path) -> Result<(), Error> {
         fs::write(&path, wasm).map_err(|error| Error::Write(path, error))?;
     }
     Ok(())
+}
+
+/// Identifies the rules of [`convert`]. Libraries and rejections that were cached under other rules are stale.
+pub(super) fn fingerprint() -> String {
+    let mut rules = env!("CARGO_PKG_VERSION").as_bytes().to_vec();
+    for table in TABLES {
+        rules.extend_from_slice(table.as_bytes());
+    }
+    for (_, wasm) in SHIMS {
+        rules.extend_from_slice(wasm);
+    }
+    Digest::of(&rules).to_hex()
 }
 
 /// Returns the relative paths of all files in `root`, in a stable order and with forward slashes.
