@@ -32,8 +32,12 @@ type Dialect struct {
 	// BindsByNumber gives each statement of a script all arguments, and binds $2 to the second. Otherwise, parameters
 	// consume arguments in order.
 	BindsByNumber bool
-	// StepsEagerly runs a query before its first row is requested.
-	StepsEagerly bool
+	// PreparesOneStatement makes Prepare ignore the rest of a script.
+	PreparesOneStatement bool
+	// DiscardsInterrupted closes a connection that returns to the pool with an interrupted transaction.
+	DiscardsInterrupted bool
+	// UppercasesTypes applies to the declared types that rows report.
+	UppercasesTypes bool
 }
 
 // Failure is an error that SQLite reported.
@@ -50,6 +54,8 @@ type Conn struct {
 	Raw     *sqlite3.Conn
 	dialect Dialect
 	begin   string
+	// Whether the program may be unaware of an open transaction.
+	isSuspect bool
 }
 
 // Connector opens one data source.
@@ -126,6 +132,10 @@ func (c *Conn) Translate(err error) error {
 		return err
 	}
 	if canceled := c.interruption(code); canceled != nil {
+		// Closing a connection would delete a database in its memory.
+		if c.dialect.DiscardsInterrupted && c.Raw.Filename("main").String() != "" {
+			c.isSuspect = true
+		}
 		return canceled
 	}
 
@@ -167,6 +177,16 @@ func (c *Conn) Close() error {
 
 func (c *Conn) Ping(ctx context.Context) error { return ctx.Err() }
 
+// IsValid is called when the connection returns to its pool. Writes in an abandoned transaction would never be committed.
+func (c *Conn) IsValid() bool {
+	c.isSuspect = c.isSuspect && !c.Raw.GetAutocommit()
+	return !c.isSuspect
+}
+
+// ResetSession has nothing to do. Without it and IsValid, database/sql would close the connection of a canceled
+// transaction, and lose its pragmas and its databases in memory.
+func (c *Conn) ResetSession(context.Context) error { return nil }
+
 func (c *Conn) Begin() (driver.Tx, error) {
 	return c.BeginTx(context.Background(), driver.TxOptions{})
 }
@@ -196,4 +216,8 @@ func (t Tx) Commit() error {
 	return err
 }
 
-func (t Tx) Rollback() error { return t.conn.Translate(t.conn.Raw.Exec("ROLLBACK")) }
+func (t Tx) Rollback() error {
+	err := t.conn.Raw.Exec("ROLLBACK")
+	t.conn.isSuspect = err != nil
+	return t.conn.Translate(err)
+}

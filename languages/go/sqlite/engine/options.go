@@ -118,7 +118,7 @@ func (o *Options) filename() (string, error) {
 		return o.path, nil
 	}
 
-	// This build has no shared cache. For files, that affects only memory use.
+	// This build has no shared cache. Connections to a file lock each other out as they do without one.
 	isInMemory := path == ":memory:" || o.query.Get("mode") == "memory"
 	if isInMemory && o.query.Get("cache") == "shared" {
 		return "file:/" + strings.TrimLeft(path, "/") + "?vfs=memdb", nil

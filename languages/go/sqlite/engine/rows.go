@@ -28,14 +28,13 @@ type Rows struct {
 	declared []string
 }
 
+// ready runs a query up to its first row, so that it takes effect even if no row is requested.
 func (r *Rows) ready() (driver.Rows, error) {
-	if r.conn.dialect.StepsEagerly {
-		if err := r.step(); err != nil && err != io.EOF {
-			r.Close()
-			return nil, err
-		}
-		r.isPending = !r.isDone
+	if err := r.step(); err != nil && err != io.EOF {
+		r.Close()
+		return nil, err
 	}
+	r.isPending = !r.isDone
 	return r, nil
 }
 
@@ -121,6 +120,9 @@ func (r *Rows) Columns() []string {
 }
 
 func (r *Rows) ColumnTypeDatabaseTypeName(index int) string {
+	if r.conn.dialect.UppercasesTypes {
+		return r.declaredType(index)
+	}
 	return r.statement.ColumnDeclType(index)
 }
 

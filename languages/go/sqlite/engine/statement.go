@@ -38,6 +38,9 @@ func (c *Conn) PrepareContext(ctx context.Context, script string) (driver.Stmt, 
 	if err != nil {
 		return nil, err
 	}
+	if c.dialect.PreparesOneStatement {
+		statement.rest = ""
+	}
 	return statement, nil
 }
 

@@ -109,6 +109,8 @@ func newDialect(options *engine.Options) (engine.Dialect, error) {
 		EncodeTime:  func(value time.Time) any { return value.Format(SQLiteTimestampFormats[0]) },
 		Decode:      func(declared string, value any) any { return decode(declared, value, location) },
 		NewError:    newError,
+
+		PreparesOneStatement: true,
 	}, nil
 }
 
@@ -127,7 +129,7 @@ func decode(declared string, value any, location *time.Location) any {
 	if number, isInteger := value.(int64); isInteger && declared == "BOOLEAN" {
 		return number > 0
 	}
-	if !engine.IsTime(declared) {
+	if !engine.IsTime(declared) && declared != "TIMESTAMP WITH TIME ZONE" {
 		return value
 	}
 

@@ -72,7 +72,10 @@ func (d *Driver) Open(dsn string) (driver.Conn, error) {
 		Decode:        times.decode,
 		NewError:      newError,
 		BindsByNumber: true,
-		StepsEagerly:  true,
+		// This build's default is lower in WAL mode, where a power loss would undo commits.
+		Synchronous:         "full",
+		DiscardsInterrupted: true,
+		UppercasesTypes:     true,
 	})
 	if err != nil {
 		return nil, err

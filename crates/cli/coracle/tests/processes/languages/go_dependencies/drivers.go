@@ -15,6 +15,8 @@ import (
 	codes "modernc.org/sqlite/lib"
 )
 
+const endlessQuery = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
+
 var moment = time.Date(2020, 1, 2, 3, 4, 5, 0, time.UTC)
 
 func value(db *sql.DB, query string, args ...any) (result any) {
@@ -42,11 +44,27 @@ func common(db *sql.DB) error {
 
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
 	defer cancel()
-	_, err := db.ExecContext(ctx, "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n")
+	_, err := db.ExecContext(ctx, endlessQuery)
 	equal(err, context.DeadlineExceeded)
+
+	// A query runs even if no row is requested.
+	must(0, must(db.Query("INSERT INTO boxes VALUES (1, 0, 1)")).Close())
+	equal(value(db, "SELECT count(*) FROM boxes"), int64(1))
 
 	_, err = db.Exec("INSERT INTO t (name) VALUES ('a')")
 	return err
+}
+
+// canceledTransaction checks that the connection, and so a database in its memory, outlives a canceled transaction.
+func canceledTransaction(driver string) {
+	db := must(sql.Open(driver, ":memory:"))
+	db.SetMaxOpenConns(1)
+	must(db.Exec("CREATE TABLE t (i); INSERT INTO t VALUES (1)"))
+
+	ctx, cancel := context.WithCancel(context.Background())
+	must(must(db.BeginTx(ctx, nil)).Exec("DELETE FROM t"))
+	cancel()
+	equal(value(db, "SELECT count(*) FROM t"), int64(1))
 }
 
 type product struct{ total int64 }
@@ -73,6 +91,12 @@ func mattn() {
 	must(db.Exec("INSERT INTO t (name) VALUES (?); INSERT INTO t (name) VALUES (?)", "c", "d"))
 	must(0, rows.Close())
 	equal(value(db, "SELECT max(name) FROM t"), "d")
+
+	// Only the first statement of a prepared script runs.
+	must(must(db.Prepare("CREATE TABLE zoned (at timestamp with time zone); DROP TABLE zoned")).Exec())
+	must(db.Exec("INSERT INTO zoned VALUES (?)", moment))
+	equal(value(db, "SELECT at FROM zoned").(time.Time).Equal(moment), true)
+	canceledTransaction("sqlite3")
 
 	var connections []*sqlite3.SQLiteConn
 	sql.Register("hooked", &sqlite3.SQLiteDriver{ConnectHook: func(conn *sqlite3.SQLiteConn) error {
@@ -101,7 +125,8 @@ func modernc() {
 	sqlite.MustRegisterScalarFunction("twice", 1, func(_ *sqlite.FunctionContext, args []driver.Value) (driver.Value, error) {
 		return 2 * args[0].(int64), nil
 	})
-	db := must(sql.Open("sqlite", must(os.MkdirTemp("", ""))+"/a.db?_pragma=foreign_keys(1)"))
+	path := must(os.MkdirTemp("", "")) + "/a.db"
+	db := must(sql.Open("sqlite", path+"?_pragma=foreign_keys(1)"))
 	failure := common(db).(*sqlite.Error)
 	equal(failure.Code(), codes.SQLITE_CONSTRAINT_UNIQUE)
 	equal(failure.Error(), "constraint failed: UNIQUE constraint failed: t.name (2067)")
@@ -110,6 +135,22 @@ func modernc() {
 	equal(value(db, "SELECT twice($2) - $1", 1, 10), int64(19))
 	must(db.Exec("CREATE VIRTUAL TABLE words USING fts5(text); INSERT INTO words VALUES ('one two')"))
 	equal(value(db, "SELECT count(*) FROM words('two')"), int64(1))
+	canceledTransaction("sqlite")
+
+	// An interrupted script does not leave its transaction open, where later writes would never be committed.
+	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+	defer cancel()
+	_, err := db.ExecContext(ctx, "BEGIN; "+endlessQuery+"; COMMIT")
+	equal(err, context.DeadlineExceeded)
+	must(db.Exec("CREATE TABLE later (name varchar(9))"))
+	must(0, db.Close())
+
+	db = must(sql.Open("sqlite", path+"?_pragma=journal_mode(wal)"))
+	rows := must(db.Query("SELECT name FROM later"))
+	equal(must(rows.ColumnTypes())[0].DatabaseTypeName(), "VARCHAR(9)")
+	must(0, rows.Close())
+	// In WAL mode, each commit is still synced.
+	equal(value(db, "PRAGMA synchronous"), int64(2))
 }
 
 func unsupportedOptions() {
