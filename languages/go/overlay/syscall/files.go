@@ -73,7 +73,7 @@ func sleep(nanoseconds int64)
 // Flock locks a regular file. The lock ends when the descriptor is closed or the process exits.
 func Flock(fd, how int) error {
 	for {
-		err := CoracleLock(fd, how&^LOCK_NB)
+		err := CoracleLock(fd, how|LOCK_NB)
 		switch {
 		case err == ENOTSUP:
 			return ENOSYS
@@ -86,7 +86,8 @@ func Flock(fd, how int) error {
 	}
 }
 
-// CoracleLock makes one attempt to lock a file. It returns EBUSY while a backup copies the file.
+// CoracleLock makes one attempt to lock a file. It returns EBUSY while a backup copies the file. Without LOCK_NB, it
+// briefly queues behind other processes, which blocks all goroutines.
 func CoracleLock(fd, how int) error { return errnoErr(hostLock(int32(fd), uint32(how))) }
 
 func Statfs(path string, stat *Statfs_t) error {

@@ -114,7 +114,8 @@ impl SqliteLocks {
     }
 
     /// Locks a file until its descriptor is unlocked or closed. As with `flock`, a change of mode first releases the
-    /// lock. A request for the current mode yields to a waiting backup.
+    /// lock. A request for the current mode yields to a waiting backup. With `may_queue`, this waits up to
+    /// [`QUEUE_TIMEOUT`] for other instances.
     ///
     /// # Errors
     /// `Exist` if there is a conflicting lock, and `Busy` during a backup.
@@ -123,6 +124,7 @@ impl SqliteLocks {
         descriptor: u32,
         opened: FileDescription,
         mode: LockMode,
+        may_queue: bool,
         permit: OpenPermit,
     ) -> Result<()> {
         let FileDescription::File { file, read, write } = opened else { return Err(ErrorCode::Unsupported) };
@@ -140,7 +142,7 @@ impl SqliteLocks {
             state.descriptors.values().any(|lock| lock.file == identity)
         };
         // The instance cannot release its other lock during this call.
-        let patience = if is_own_conflict { Duration::ZERO } else { QUEUE_TIMEOUT };
+        let patience = if may_queue && !is_own_conflict { QUEUE_TIMEOUT } else { Duration::ZERO };
 
         // The host's lock must match the access mode of the file.
         let is_writable = write && (mode == LockMode::Exclusive || !read);
@@ -396,7 +398,7 @@ mod tests {
         assert_eq!(next.await, Ok(true));
     }
 
-    /// Opens `file` as `descriptor` and locks it.
+    /// Opens `file` as `descriptor` and locks it, without queuing.
     async fn flock(
         locks: &mut SqliteLocks,
         descriptor: u32,
@@ -410,6 +412,7 @@ mod tests {
                 descriptor,
                 FileDescription::File { file, read: true, write: true },
                 mode,
+                false,
                 permit,
             )
             .await
@@ -428,6 +431,18 @@ mod tests {
         go.unregister(1);
         assert_eq!(python.lock("db.lock").await, Ok(true));
         assert_eq!(flock(&mut go, 2, &file, LockMode::Shared).await, Err(ErrorCode::Exist));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nonblocking_lock_does_not_wait_for_other_instances() {
+        let file = NamedTempFile::new().unwrap();
+        let mut first = SqliteLocks::default();
+        let mut second = SqliteLocks::default();
+        assert_eq!(flock(&mut first, 1, &file, LockMode::Exclusive).await, Ok(()));
+
+        let start = Instant::now();
+        assert_eq!(flock(&mut second, 1, &file, LockMode::Exclusive).await, Err(ErrorCode::Exist));
+        assert!(start.elapsed() < QUEUE_TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,6 +8,8 @@
 //! `fd_lock` is like `flock` with `LOCK_NB`. It fails with `AGAIN` if another descriptor has a conflicting lock, and
 //! with `BUSY` while a backup copies the file. The holder of a lock lets a waiting backup proceed by requesting the same
 //! lock again, and must then not write until a request succeeds.
+//!
+//! A request queues for up to 100 ms, so that processes take turns at a database. Adding 4 to `operation` disables that.
 
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorType, ErrorCode};
 
@@ -19,6 +21,7 @@ use crate::permissions::with_path;
 
 const LOCK_SHARED: u32 = 1;
 const LOCK_EXCLUSIVE: u32 = 2;
+const NO_QUEUE: u32 = 4;
 const UNLOCK: u32 = 8;
 
 pub(super) async fn fd_lock(call: &mut Call<'_>, fd: u32, operation: u32) -> Result<()> {
@@ -29,7 +32,8 @@ pub(super) async fn fd_lock(call: &mut Call<'_>, fd: u32, operation: u32) -> Res
     let opened = FileDescription::File { file: file.open.clone(), read: file.read, write: file.write };
     let permit = file.permit.clone();
 
-    let mode = match operation {
+    let may_queue = operation & NO_QUEUE == 0;
+    let mode = match operation & !NO_QUEUE {
         LOCK_SHARED => LockMode::Shared,
         LOCK_EXCLUSIVE => LockMode::Exclusive,
         UNLOCK => {
@@ -38,7 +42,7 @@ pub(super) async fn fd_lock(call: &mut Call<'_>, fd: u32, operation: u32) -> Res
         }
         _ => return Err(Errno::Inval.into()),
     };
-    match call.sqlite_locks().lock_descriptor(fd, opened, mode, permit).await {
+    match call.sqlite_locks().lock_descriptor(fd, opened, mode, may_queue, permit).await {
         Err(ErrorCode::Exist) => Err(Errno::Again.into()),
         result => Ok(result?),
     }
