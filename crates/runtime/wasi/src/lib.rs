@@ -55,6 +55,7 @@ mod p3;
 mod permissions;
 mod preview1;
 pub mod process;
+mod process_type;
 pub mod profile;
 pub mod program;
 mod sockets;

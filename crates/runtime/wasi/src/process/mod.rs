@@ -3,6 +3,7 @@
 //! Each `Process` is listed in its container's `ProcessTable` while it runs.
 
 mod limiter;
+mod listeners;
 mod signals;
 
 use std::collections::BTreeMap;
@@ -16,9 +17,9 @@ use parking_lot::Mutex;
 
 use crate::account::Account;
 use crate::cpu::CpuTime;
-use crate::sockets::Listeners;
 
 pub(crate) use limiter::{MemoryLimiter, Overhead, PageMeter, SharedImage};
+pub(crate) use listeners::{Incoming, Listeners};
 pub use signals::Signals;
 
 /// Maximum concurrent processes per container, besides the main one.

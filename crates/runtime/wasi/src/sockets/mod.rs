@@ -25,7 +25,6 @@ use crate::handles::{retag, retag_owned};
 use crate::spawn::Spawner;
 
 pub(crate) use stream::{Reader, Writer, split};
-pub(crate) use tcp::Listeners;
 
 /// Host state for the `wasi:sockets` bindings.
 pub(crate) struct Sockets<'a> {

@@ -3,7 +3,6 @@
 
 mod command;
 mod http;
-mod process_type;
 pub mod start_command;
 mod triggers;
 
@@ -14,8 +13,6 @@ use std::collections::HashMap;
 pub use command::has_network;
 pub(crate) use command::{CommandSettings, Input};
 pub(crate) use http::HttpSettings;
-pub(crate) use process_type::Prelude;
-pub use process_type::is_process_type;
 use triggers::TriggerSettings;
 
 /// Annotation in which kubelets pass a container's ports.
@@ -136,6 +133,16 @@ pub(crate) enum EntryPoint {
     Command,
     /// For each request, at `wasi:http/incoming-handler`.
     Http,
+}
+
+/// What a start command runs before its last program.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Prelude {
+    pub(crate) args: Vec<String>,
+    pub(crate) env: Vec<(String, String)>,
+    pub(crate) working_dir: Option<String>,
+    /// Whether the next program is skipped if this one has failed or was skipped.
+    pub(crate) is_required: bool,
 }
 
 impl GuestSpec {

@@ -21,6 +21,8 @@ const EXPANDED_BYTES_MAX: usize = 64 << 10;
 const STEPS_MAX: usize = 16;
 /// Words that start a compound command, or that need a real shell.
 const RESERVED: [&str; 10] = ["!", ".", "case", "eval", "for", "if", "source", "until", "while", "{"];
+/// The length of a process type, which is part of an application's name.
+const NAME_BYTES_MAX: usize = 63;
 
 /// A start command cannot be run.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -54,6 +56,13 @@ pub struct Step {
     pub needs_success: bool,
     /// The byte offset of the program's name in the command.
     pub offset: usize,
+}
+
+/// Whether `name` is valid as a process type.
+#[must_use]
+pub fn is_process_type(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
 /// Returns the programs that `command` runs, of which there is at least one. `environment` supplies the variables.

@@ -4,7 +4,6 @@
 //! completes WASI's protocol. Buffer sizes and keep-alive do not apply to in-memory connections: the values
 //! are stored and returned, but have no effect.
 
-mod incoming;
 mod p3;
 
 use std::future::{Future, poll_fn};
@@ -22,10 +21,9 @@ use wasmtime_wasi::p2::bindings::sockets::tcp::{Host, HostTcpSocket, ShutdownTyp
 use wasmtime_wasi::p2::bindings::sockets::tcp_create_socket;
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, Pollable, SocketResult, TcpSocket};
 
-use self::incoming::Incoming;
-pub(crate) use self::incoming::Listeners;
 use super::stream::{Reader, Writer, split};
 use super::{Sockets, check_address, check_nonzero, error_code, retag, retag_owned};
+use crate::process::Incoming;
 
 /// The default `receive-buffer-size` and `send-buffer-size`.
 const BUFFER_BYTES_DEFAULT: u64 = 64 << 10;

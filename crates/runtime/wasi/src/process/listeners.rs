@@ -17,19 +17,19 @@ use parking_lot::Mutex;
 pub(crate) struct Listeners(Mutex<Vec<Weak<Incoming>>>);
 
 impl Listeners {
-    pub(super) fn add(&self, incoming: &Arc<Incoming>) {
+    pub(crate) fn add(&self, incoming: &Arc<Incoming>) {
         let mut listeners = self.0.lock();
         listeners.retain(|listener| listener.strong_count() > 0);
         listeners.push(Arc::downgrade(incoming));
     }
 
-    pub(super) fn find(&self, address: SocketAddr) -> Option<Arc<Incoming>> {
+    pub(crate) fn find(&self, address: SocketAddr) -> Option<Arc<Incoming>> {
         self.0.lock().iter().filter_map(Weak::upgrade).find(|incoming| incoming.address == address)
     }
 }
 
-pub(super) struct Incoming {
-    pub(super) address: SocketAddr,
+pub(crate) struct Incoming {
+    pub(crate) address: SocketAddr,
     /// The listener wakes only the task that polled it last, so the processes take turns.
     listener: tokio::sync::Mutex<Listener>,
     /// A connection that a poll found, for the next `accept`.
@@ -37,13 +37,13 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    pub(super) fn new(listener: Listener) -> Arc<Self> {
+    pub(crate) fn new(listener: Listener) -> Arc<Self> {
         let address = listener.local_addr();
         Arc::new(Self { address, listener: listener.into(), waiting: Mutex::default() })
     }
 
     /// Waits for a connection, which another process may then accept first. Cancel safe.
-    pub(super) async fn ready(&self) {
+    pub(crate) async fn ready(&self) {
         if self.waiting.lock().is_none() {
             let mut listener = self.listener.lock().await;
             poll_fn(|cx| self.poll(&mut listener, cx)).await;
@@ -51,7 +51,7 @@ impl Incoming {
     }
 
     /// Returns `None` if no connection is waiting.
-    pub(super) fn accept(&self) -> Option<Result<Box<Stream>, Error>> {
+    pub(crate) fn accept(&self) -> Option<Result<Box<Stream>, Error>> {
         if let Ok(mut listener) = self.listener.try_lock() {
             let _ = self.poll(&mut listener, &mut Context::from_waker(Waker::noop()));
         }

@@ -4,22 +4,9 @@
 
 use std::io::ErrorKind;
 
-use super::start_command::{self, BYTES_MAX, DEFAULT_PROCESS, DIRECTORY, SERVE, Step};
-use super::{ARGUMENT_BYTES_MAX, EntryPoint, GuestSpec, SpecError};
 use crate::files::ContainerFs;
-
-/// The length of a process type, which is part of an application's name.
-const NAME_BYTES_MAX: usize = 63;
-
-/// What a start command runs before its last program.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Prelude {
-    pub(crate) args: Vec<String>,
-    pub(crate) env: Vec<(String, String)>,
-    pub(crate) working_dir: Option<String>,
-    /// Whether the next program is skipped if this one has failed or was skipped.
-    pub(crate) is_required: bool,
-}
+use crate::spec::start_command::{self, BYTES_MAX, DEFAULT_PROCESS, DIRECTORY, SERVE, Step, is_process_type};
+use crate::spec::{ARGUMENT_BYTES_MAX, EntryPoint, GuestSpec, Prelude, SpecError};
 
 impl GuestSpec {
     /// Applies the start command of the process type that the arguments select, if the image has it. Blocking.
@@ -90,13 +77,6 @@ fn process_type(args: &[String]) -> Option<&str> {
         _ => return None,
     };
     is_process_type(name).then_some(name)
-}
-
-/// Whether `name` is valid as a process type.
-#[must_use]
-pub fn is_process_type(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
 #[cfg(test)]
