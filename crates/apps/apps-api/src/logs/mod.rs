@@ -8,6 +8,8 @@
 
 mod lines;
 mod sources;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
@@ -112,7 +114,7 @@ pub(crate) async fn open(caller: &Caller, app: App, request: &LogRequest) -> Res
         session.write_history(logs).await;
         if session.request.follows {
             tokio::select! {
-                () = session.follow() => {}
+                () = session.follow(&pods) => {}
                 () = user.revoked() => {}
             }
         }
@@ -205,15 +207,18 @@ impl Session {
         }
     }
 
-    /// Continues each pod's log whenever the pod changes, until the application is deleted.
-    async fn follow(&mut self) {
+    /// Continues the logs of the `listed` pods, and each pod's log whenever the pod changes, until the application is
+    /// deleted.
+    async fn follow(&mut self, listed: &[Arc<Pod>]) {
         let client = self.sources.privileged.client();
         let id = self.sources.id.clone();
         let config = Config::default().labels(&id.selector()).page_size(PAGE_OBJECTS);
         let mut events = watch_objects::<Pod>(client.clone(), &id.namespace, config);
         let key = ObjectKey::new(id.namespace, id.name);
         let mut deleted = await_condition::<App>(client, key, |found| found.is_none()).boxed();
-        let mut waiting = BTreeMap::<String, String>::new();
+        // The watch does not report the pods that were deleted while the history was being written.
+        let mut waiting: BTreeMap<String, String> =
+            listed.iter().filter_map(|pod| self.locate(pod)).take(WAITING_MAX).collect();
         let mut active = HashSet::<String>::new();
         let mut logs = SelectAll::<BoxStream<'static, Followed>>::new();
         // Counts down, to differ from the sources of the history.
