@@ -5,14 +5,16 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use coracle_pod_network::Stream;
 use coracle_util::budget::{Budget, Resource};
+use futures::FutureExt;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
+use tokio::sync::oneshot;
 use wasmtime_wasi::async_trait;
 use wasmtime_wasi::p2::{InputStream, OutputStream, Pollable, StreamError, StreamResult};
 
@@ -32,11 +34,7 @@ pub(crate) fn split(stream: Stream) -> (Reader, Writer) {
         buffered: Bytes::new(),
         budget: budget.clone(),
     })));
-    let writer = Writer(Arc::new(Mutex::new(Output::Open(SendHalf {
-        half: Some(writing),
-        pending: Bytes::new(),
-        budget,
-    }))));
+    let writer = Writer(Arc::new(Mutex::new(Output::Idle(SendHalf { half: Some(writing), budget }))));
     (reader, writer)
 }
 
@@ -136,16 +134,18 @@ impl InputStream for Reader {
 pub(crate) struct Writer(Arc<Mutex<Output>>);
 
 enum Output {
-    Open(SendHalf),
+    Idle(SendHalf),
+    /// A task sends the rest of a write, and then returns the half.
+    Sending(oneshot::Receiver<io::Result<SendHalf>>),
     /// Reported on the guest's next write.
     Failed(io::Error),
     Closed,
 }
 
-/// The sending half. Dropping it flushes pending data, then half-closes the connection.
+/// The sending half. Dropping it half-closes the connection.
 struct SendHalf {
+    /// Present until it is dropped.
     half: Option<WriteHalf<Stream>>,
-    pending: Bytes,
     budget: Budget,
 }
 
@@ -159,43 +159,50 @@ impl Writer {
 impl Output {
     /// Ready once pending data is flushed or the stream has failed.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Self::Open(SendHalf { half: Some(half), pending, .. }) = self else {
-            return Poll::Ready(());
-        };
-        while !pending.is_empty() {
-            match Pin::new(&mut *half).poll_write(cx, pending) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(count)) => pending.advance(count),
-                Poll::Ready(Err(error)) => {
-                    *self = Self::Failed(error);
-                    return Poll::Ready(());
-                }
-            }
+        if let Self::Sending(sent) = self {
+            *self = match ready!(sent.poll_unpin(cx)) {
+                Ok(Ok(half)) => Self::Idle(half),
+                Ok(Err(error)) => Self::Failed(error),
+                // The runtime is shutting down.
+                Err(_) => Self::Closed,
+            };
         }
-        // Release the buffer and its charge.
-        *pending = Bytes::new();
         Poll::Ready(())
+    }
+}
+
+impl SendHalf {
+    /// Sends what the connection accepts now, and leaves the rest to a task. The guest considers all of it sent, and
+    /// might never poll this stream again.
+    fn send(mut self, mut bytes: Bytes) -> io::Result<Output> {
+        if let Some(result) = self.write_all(&mut bytes).now_or_never() {
+            return result.map(|()| Output::Idle(self));
+        }
+        // The rest is copied, since a short slice could keep a much larger buffer alive.
+        let mut rest = charge(&self.budget, Bytes::copy_from_slice(&bytes))?;
+        let (mut sender, receiver) = oneshot::channel();
+        tokio::spawn(async move {
+            let result = tokio::select! {
+                result = self.write_all(&mut rest) => result,
+                () = sender.closed().then(|()| tokio::time::sleep(LINGER_TIMEOUT)) => return,
+            };
+            let _ = sender.send(result.map(|()| self));
+        });
+        Ok(Output::Sending(receiver))
+    }
+
+    async fn write_all(&mut self, bytes: &mut Bytes) -> io::Result<()> {
+        self.half.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all_buf(bytes).await
     }
 }
 
 impl Drop for SendHalf {
     fn drop(&mut self) {
-        let Some(mut half) = self.half.take() else {
-            return;
-        };
-        let mut pending = std::mem::take(&mut self.pending);
-        if pending.is_empty() {
-            let _ = Pin::new(&mut half).poll_shutdown(&mut Context::from_waker(Waker::noop()));
-            return;
-        }
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move {
-                let _ = tokio::time::timeout(LINGER_TIMEOUT, async {
-                    half.write_all_buf(&mut pending).await?;
-                    half.shutdown().await
-                })
-                .await;
-            });
+        if let Some(mut half) = self.half.take()
+            && half.shutdown().now_or_never().is_none()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(async move { tokio::time::timeout(LINGER_TIMEOUT, half.shutdown()).await });
         }
     }
 }
@@ -211,24 +218,20 @@ impl Pollable for Writer {
 impl OutputStream for Writer {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
         let mut output = self.0.lock();
-        match &mut *output {
-            Output::Open(sending) if sending.pending.is_empty() && bytes.len() <= CHUNK_BYTES => {
-                sending.pending = bytes;
-                let _ = output.poll_drain(&mut Context::from_waker(Waker::noop()));
-                if let Output::Open(SendHalf { pending, budget, .. }) = &mut *output {
-                    // The rest is copied, since a short slice could keep a much larger buffer alive.
-                    match charge(budget, Bytes::copy_from_slice(&std::mem::take(pending))) {
-                        Ok(rest) => *pending = rest,
-                        Err(error) => *output = Output::Failed(error),
-                    }
-                }
-                Ok(())
+        match &*output {
+            Output::Idle(_) if bytes.len() <= CHUNK_BYTES => {}
+            Output::Sending(_) if bytes.is_empty() => return Ok(()),
+            Output::Idle(_) | Output::Sending(_) => {
+                return Err(StreamError::trap(
+                    "the module wrote more bytes than the stream's check-write call permitted",
+                ));
             }
-            Output::Open(_) => Err(StreamError::trap(
-                "the module wrote more bytes than the stream's check-write call permitted",
-            )),
-            _ => Err(StreamError::Closed),
+            Output::Failed(_) | Output::Closed => return Err(StreamError::Closed),
         }
+        if let Output::Idle(half) = std::mem::replace(&mut *output, Output::Closed) {
+            *output = half.send(bytes).unwrap_or_else(Output::Failed);
+        }
+        Ok(())
     }
 
     fn flush(&mut self) -> StreamResult<()> {
@@ -237,15 +240,53 @@ impl OutputStream for Writer {
 
     fn check_write(&mut self) -> StreamResult<usize> {
         let mut output = self.0.lock();
-        let drained = output.poll_drain(&mut Context::from_waker(Waker::noop()));
+        let _ = output.poll_drain(&mut Context::from_waker(Waker::noop()));
         match &mut *output {
-            Output::Open(sending) if drained.is_ready() => Ok(chunk_bytes(&sending.budget)),
-            Output::Open(_) => Ok(0),
+            Output::Idle(half) => Ok(chunk_bytes(&half.budget)),
+            Output::Sending(_) => Ok(0),
             Output::Closed => Err(StreamError::Closed),
             Output::Failed(_) => match std::mem::replace(&mut *output, Output::Closed) {
                 Output::Failed(error) => Err(stream_error(error)),
                 _ => Err(StreamError::Closed),
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_pod_network::{AttachSpec, Config, Fabric};
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn sends_accepted_data_without_further_calls() {
+        let fabric = Fabric::new(Config::new("node", [127, 0, 0, 1].into())).unwrap();
+        fabric.set_pod_cidr("10.128.0.0/18".parse().unwrap());
+        let pod = fabric.attach(AttachSpec { sandbox_id: "a".into(), ..AttachSpec::default() }).unwrap();
+        let mut listener = pod.listen(None, 8080).unwrap();
+        let mut peer = fabric.dial_sandbox("a", 8080).await.unwrap();
+        let (_reader, mut writer) = split(listener.accept().await.unwrap());
+
+        let mut received = vec![0; fill(&mut writer)];
+        tokio::time::sleep(2 * LINGER_TIMEOUT).await;
+        let read = tokio::time::timeout(LINGER_TIMEOUT, peer.read_exact(&mut received));
+        read.await.expect("the end of the last write is missing").unwrap();
+
+        writer.ready().await;
+        let written = fill(&mut writer);
+        writer.shut_down();
+        assert_eq!(peer.read_to_end(&mut received).await.unwrap(), written);
+    }
+
+    /// Writes until the stream would block, and returns the number of bytes.
+    fn fill(writer: &mut Writer) -> usize {
+        let mut written = 0;
+        while let count @ 1.. = writer.check_write().unwrap() {
+            writer.write(vec![0; count].into()).unwrap();
+            written += count;
+        }
+        written
     }
 }
