@@ -93,8 +93,13 @@ pub fn select<'a>(steps: &'a [Step], prefixes: &[String]) -> Result<Vec<&'a Step
             "no step name starts with {prefix:?}"
         );
     }
+    let selects = |prefix: &String, step: &Step| {
+        // A complete name does not select the longer names that start with it.
+        let is_name = steps.iter().any(|step| step.name == *prefix);
+        if is_name { step.name == *prefix } else { step.name.starts_with(prefix) }
+    };
     let is_selected =
-        |step: &&Step| prefixes.is_empty() || prefixes.iter().any(|prefix| step.name.starts_with(prefix));
+        |step: &&Step| prefixes.is_empty() || prefixes.iter().any(|prefix| selects(prefix, step));
     Ok(steps.iter().filter(is_selected).collect())
 }
 
