@@ -60,6 +60,7 @@ fn follows_http_conventions() {
 fn rejected_uploads_get_their_status() {
     let Some(cluster) = Cluster::local(&["--agents", "0"], &[]) else { return };
     std::fs::write(cluster.path("large.wasm"), vec![0; 4 << 20]).unwrap();
+    std::fs::write(cluster.path("medium.json"), vec![b' '; 1 << 20]).unwrap();
     let viewer = cluster.rest("viewer --role view");
     let mut stranger = cluster.rest("stranger --role view");
     stranger.token.push('x');
@@ -67,5 +68,6 @@ fn rejected_uploads_get_their_status() {
         stranger.expect(401, "PUT apps/a", "-T large.wasm");
         stranger.expect(401, "POST /v2/default/a/blobs/uploads/", "--data-binary @large.wasm");
         viewer.expect(403, "POST runs", "-F module=@large.wasm");
+        viewer.expect(403, "POST /api/v1/namespaces/default/secrets", "--data-binary @medium.json");
     }
 }

@@ -243,6 +243,7 @@ impl HandlerChain {
             parts.extensions.insert(audit.new_context(audit_id.to_str().unwrap_or_default()));
         }
         let recipient = responses::Recipient::attach(&mut parts);
+        let (body, unread) = unread::Unread::track(&parts, body);
 
         // The classification is an output parameter, so that error responses also get its headers.
         let mut classification = None;
@@ -286,6 +287,10 @@ impl HandlerChain {
         }
 
         let response = self.record_request(&parts, &info, row, elapsed, response);
+        if let Some(unread) = unread.filter(|_| response.status().as_u16() >= 400) {
+            let is_upload = self.mount(&info.path).is_some();
+            unread.discard(if is_upload { unread::UPLOAD_TIMEOUT } else { unread::OBJECT_TIMEOUT }).await;
+        }
         if info.method == Method::HEAD {
             return head::without_body(response);
         }

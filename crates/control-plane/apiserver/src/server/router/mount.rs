@@ -16,7 +16,6 @@ use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use tokio_util::sync::CancellationToken;
 
-use super::unread::Unread;
 use super::{HandlerChain, Router, Routes, audit_received};
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Mount;
@@ -99,21 +98,6 @@ impl Access for ChainAccess {
 /// # Errors
 /// 429 if the user has too many requests in flight.
 pub(super) async fn serve(
-    chain: &Arc<HandlerChain>,
-    mount: &dyn Mount,
-    parts: &Parts,
-    info: &RequestInfo,
-    body: Body,
-) -> Result<Response<Body>, Status> {
-    let (body, unread) = Unread::track(parts, body);
-    let response = respond(chain, mount, parts, info, body).await;
-    if !response.as_ref().is_ok_and(|response| response.status().as_u16() < 400) {
-        unread.discard().await;
-    }
-    response
-}
-
-async fn respond(
     chain: &Arc<HandlerChain>,
     mount: &dyn Mount,
     parts: &Parts,

@@ -17,9 +17,12 @@ use tokio::sync::oneshot;
 
 use crate::request::Peer;
 
-/// How much of a body is discarded, and for how long. The response is sent after that in any case.
+/// How much of a body is discarded. The response is sent after that in any case.
 const DISCARDED_BYTES_MAX: usize = 1 << 30;
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an upload to a mount, such as a module or an image layer, is discarded.
+pub(super) const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same for other requests. Their bodies are small, and their errors include timeouts.
+pub(super) const OBJECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Receives a request body if its handler drops it early.
 pub(super) struct Unread(oneshot::Receiver<Body>);
@@ -33,22 +36,22 @@ struct TrackedBody {
 }
 
 impl Unread {
-    /// Returns the body to pass to the handler.
-    pub(super) fn track(parts: &Parts, body: Body) -> (Body, Self) {
-        let (sender, receiver) = oneshot::channel();
+    /// Returns the body to pass to the handler. There is nothing to track if it is empty or from this process.
+    pub(super) fn track(parts: &Parts, body: Body) -> (Body, Option<Self>) {
         if body.is_end_stream() || parts.extensions.get::<Peer>().is_none() {
-            return (body, Self(receiver));
+            return (body, None);
         }
+        let (sender, receiver) = oneshot::channel();
         let awaits_continue = parts.headers.contains_key(EXPECT);
-        (Body::new(TrackedBody { body, awaits_continue, unread: Some(sender) }), Self(receiver))
+        (Body::new(TrackedBody { body, awaits_continue, unread: Some(sender) }), Some(Self(receiver)))
     }
 
     /// Discards what the handler has not read.
-    pub(super) async fn discard(mut self) {
+    pub(super) async fn discard(mut self, timeout: Duration) {
         let Ok(body) = self.0.try_recv() else { return };
         let mut body = Limited::new(body, DISCARDED_BYTES_MAX);
         let read_all = async { while let Some(Ok(_)) = body.frame().await {} };
-        let _ = tokio::time::timeout(DISCARD_TIMEOUT, read_all).await;
+        let _ = tokio::time::timeout(timeout, read_all).await;
     }
 }
 
