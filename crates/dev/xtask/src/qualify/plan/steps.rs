@@ -82,7 +82,7 @@ pub fn all(slow_tests: &[(&'static str, &'static str)]) -> Vec<Step> {
     steps
 }
 
-/// Returns the steps whose names start with one of `prefixes`, or all steps if there are no prefixes.
+/// Returns the steps whose names are or start with one of `prefixes`, or all steps if there are no prefixes.
 ///
 /// # Errors
 /// If a prefix matches no step.
