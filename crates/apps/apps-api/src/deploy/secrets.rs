@@ -135,7 +135,7 @@ pub(super) async fn prepare(
     spec.template.secret_variables = match same {
         None if !data.is_empty() => {
             check_count(&privileged, &id).await?;
-            let name = format!("{}-secrets-{:08x}", id.name, rand::random::<u32>());
+            let name = format!("{}{}{:08x}", id.name, names::VARIABLES_INFIX, rand::random::<u32>());
             let mut metadata = names::owned_metadata(app, name.clone());
             metadata
                 .labels

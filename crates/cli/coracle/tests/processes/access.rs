@@ -78,6 +78,22 @@ async fn tokens_have_only_their_role() {
     shop.expect(401, "GET apps/shop", "");
 }
 
+#[test]
+fn secret_variables_are_shared_only_by_those_who_may_change_their_app() {
+    let Some(cluster) = Cluster::local(&["--agents", "0"], &[]) else { return };
+    let job = "coracle.local/samples/cli --type job";
+    cluster.run(&format!("coracle deploy --name shop {job} && coracle deploy --name worker {job}"));
+    cluster.run("coracle app secret set -a shop KEY=a");
+    cluster.run("kubectl create secret generic shop-secrets-other --from-literal KEY=b");
+    let secret = cluster.run("kubectl get app shop -o jsonpath={.spec.secretVariables}");
+
+    let share = format!("PATCH apps/worker?secret={secret}");
+    cluster.rest("worker --role deploy --app worker").expect(403, &share, "");
+    let deployer = cluster.rest("ci --role deploy");
+    deployer.expect(403, "PATCH apps/worker?secret=shop-secrets-other", "");
+    deployer.expect(200, &share, "");
+}
+
 #[tokio::test]
 async fn previews_are_isolated_copies() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };

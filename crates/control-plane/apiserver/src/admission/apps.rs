@@ -183,7 +183,12 @@ impl Request<'_> {
     async fn check_sources(&self, new: &Template, old: &Template) -> Result<(), Status> {
         // A program sees all of a Secret in `secrets`, but only some results of its runtime configuration.
         for name in added(&new.secrets, &old.secrets).chain(added(&new.runtime_config, &old.runtime_config)) {
-            self.require("get", ("", "secrets"), Some(name), &format!("adding Secret {name:?}")).await?;
+            if let Err(denial) =
+                self.require("get", ("", "secrets"), Some(name), &format!("adding Secret {name:?}")).await
+                && !self.may_change_owner(name).await?
+            {
+                return Err(denial);
+            }
         }
         for name in added(&new.config_maps, &old.config_maps) {
             self.require("get", ("", "configmaps"), Some(name), &format!("adding ConfigMap {name:?}"))
@@ -191,17 +196,32 @@ impl Request<'_> {
         }
 
         let Some(name) = added(&new.secret_variables, &old.secret_variables).next() else { return Ok(()) };
-        let secret =
-            self.handles.lister.get_cached_or_latest("", "secrets", self.attributes.namespace, name).await?;
-        let is_own = secret.and_then(|secret| secret.value()).is_some_and(|secret| {
-            secret["metadata"]["labels"][names::VARIABLES_LABEL] == "true"
-                && self.attributes.old.is_some_and(|app| controller_uid(&secret) == Some(meta::uid(app)))
-        });
-        if is_own {
+        let owner = self.owner_of_variables(name).await?;
+        if owner.is_some_and(|uid| self.attributes.old.is_some_and(|app| meta::uid(app) == uid)) {
             return Ok(());
         }
         let expected = "a Secret that the REST API has created for this App";
         Err(invalid(self.app, &InvalidSetting::new("secretVariables", name, expected)))
+    }
+
+    /// The UID of the App whose secret variables are in a Secret; `None` for any other Secret.
+    async fn owner_of_variables(&self, name: &str) -> Result<Option<String>, Status> {
+        let stored = self.handles.lister.get_cached_or_latest("", "secrets", self.attributes.namespace, name);
+        let secret = stored.await?.and_then(|secret| secret.value());
+        let secret = secret.filter(|secret| secret["metadata"]["labels"][names::VARIABLES_LABEL] == "true");
+        Ok(secret.as_ref().and_then(controller_uid).map(str::to_owned))
+    }
+
+    /// Whether a Secret has the secret variables of an App that the user may change, and can therefore read through it.
+    /// The workers of a `Procfile` use the secret variables of their application.
+    async fn may_change_owner(&self, secret: &str) -> Result<bool, Status> {
+        let Some((name, _)) = secret.rsplit_once(names::VARIABLES_INFIX) else { return Ok(false) };
+        if !self.is_allowed("patch", (GROUP, "apps"), Some(name)).await {
+            return Ok(false);
+        }
+        let Some(uid) = self.owner_of_variables(secret).await? else { return Ok(false) };
+        let stored = self.handles.lister.get_cached_or_latest(GROUP, "apps", self.attributes.namespace, name);
+        Ok(stored.await?.and_then(|app| app.value()).is_some_and(|app| meta::uid(&app) == uid))
     }
 
     async fn check_image(&self, new: &Template, old: &Template) -> Result<(), Status> {
