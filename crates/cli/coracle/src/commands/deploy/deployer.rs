@@ -93,7 +93,8 @@ impl Deployer {
         }
 
         let spinner = terminal::spinner(format!("Deploying {name}"));
-        let query = change::query(&processes::worker_change(process, main), None)?;
+        let secret_variables = self.client.secret_variables().await?;
+        let query = change::query(&processes::worker_change(process, main, secret_variables), None)?;
         let accepted = decode(client.send(Method::PATCH, &query, full(body)).await?).await?;
         drop(spinner);
         rollout::finish(&client, &accepted, self.plan.timeout, AppOutput::Text).await

@@ -69,8 +69,9 @@ impl Formation {
     }
 }
 
-/// The change that makes an application run `process` with the configuration of `main`. Its other settings remain.
-pub(super) fn worker_change(process: &str, main: &AppSpec) -> Change {
+/// The change that makes an application run `process` with the settings and secret variables of `main`. Its other
+/// settings remain.
+pub(super) fn worker_change(process: &str, main: &AppSpec, secret_variables: Option<String>) -> Change {
     let mut change = Change::default();
     set_default(&mut change, "type", "worker");
     set_default(&mut change, "args", process);
@@ -78,7 +79,7 @@ pub(super) fn worker_change(process: &str, main: &AppSpec) -> Change {
     change
         .set
         .extend(settings::list(main).into_iter().filter(|(setting, _)| SHARED.contains(&setting.field)));
-    change.set.extend(settings::find("secrets").zip(main.template.secret_variables.clone()));
+    change.set.extend(settings::find("secrets").zip(secret_variables));
     change
 }
 
@@ -133,11 +134,10 @@ mod tests {
     fn worker_gets_the_configuration_but_not_the_hosts() {
         let mut main = AppSpec { hosts: vec!["shop.test".to_owned()], ..AppSpec::default() };
         main.template.env.insert("MODE".to_owned(), "live".to_owned());
-        main.template.secret_variables = Some("shop-2".to_owned());
         let mut earlier = AppSpec { replicas: Some(3), ..AppSpec::default() };
         earlier.template.secrets.push("shop-1".to_owned());
 
-        let worker = worker_change("worker", &main).apply(&earlier).unwrap();
+        let worker = worker_change("worker", &main, Some("shop-2".to_owned())).apply(&earlier).unwrap();
         assert_eq!(worker.template.env, main.template.env);
         assert_eq!(worker.template.secrets, ["shop-2"]);
         assert_eq!(worker.replicas, Some(3));

@@ -2,7 +2,6 @@
 //! calls this, so that both share a cluster and a compiled interpreter.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::Command;
 
@@ -67,9 +66,8 @@ impl Fixture<'_> {
     }
 
     fn wait_for_log(&self, app: &str, text: &str) {
-        let mut logs = Process::spawn_piped(&mut self.coracle(&format!("app logs --follow -a {app}")));
-        let mut lines = BufReader::new(logs.child.stdout.take().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap().contains(text)), "{text}");
+        let logs = Process::spawn(&mut self.coracle(&format!("app logs --follow -a {app}")));
+        logs.wait_for_output(text).unwrap();
     }
 
     fn check_requests(&self, url: &str) {
