@@ -103,8 +103,13 @@ impl Fixture<'_> {
     /// Each handler blocks its interpreter until the other one runs. The first request wakes the application.
     fn check_several_workers(&self, url: &str) {
         stdout(&mut self.coracle("app scale --max-replicas 1"));
-        self.wait_for_log("asgi", "Finished server process");
-        let flags = ["--parallel", "--parallel-immediate", "--no-progress-meter"];
-        assert_eq!(get(url, "meet?name={a,b}", &flags), "metmet");
+        // Earlier releases had only process 1.
+        self.wait_for_log("asgi", "Finished server process [2]");
+        std::thread::scope(|scope| {
+            let first = scope.spawn(|| get(url, "meet?name=a", &[]));
+            self.wait_for_log("asgi", "waiting for another request");
+            assert_eq!(get(url, "meet?name=b", &[]), "met");
+            assert_eq!(first.join().unwrap(), "met");
+        });
     }
 }

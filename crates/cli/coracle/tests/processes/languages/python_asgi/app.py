@@ -42,6 +42,7 @@ async def scheme(request):
 def meet(request):
     """Blocks its interpreter until another request has arrived."""
     Path(f"/tmp/meet-{request.query_params['name']}").touch()
+    print("waiting for another request")
     while len(list(Path("/tmp").glob("meet-*"))) < 2:
         time.sleep(0.02)
     return PlainTextResponse("met")
