@@ -158,7 +158,8 @@ impl Registry {
                 TxnOutcome::Conflict(newer) => return Ok(Err(newer)),
             }
         }
-        match delete_if_unchanged(self, row, key, expected, before).await? {
+        let stored = if writes_last_state { last } else { before };
+        match delete_if_unchanged(self, row, key, expected, stored).await? {
             // A kubelet saw the update and deleted the object first.
             TxnOutcome::Conflict(None) if writes_last_state => {
                 Ok(TxnOutcome::Committed(expected).into_deleted(encoded, true))

@@ -172,11 +172,11 @@ fn scoped_usage(
     object.map(|object| usage(group, plural, object, now)).unwrap_or_default()
 }
 
-/// Whether an object's usage has dropped since it was written, so that quotas must be recomputed. True for a
-/// pod that is stuck terminating.
+/// Whether an object's usage has dropped since it was written, so that quotas must be recomputed. True for an
+/// unfinished pod that is stuck terminating.
 #[must_use]
 pub fn is_usage_stale(plural: &str, object: &Value, now: Timestamp) -> bool {
-    plural == "pods" && usage::is_stuck_terminating(object, now)
+    plural == "pods" && !usage::is_terminal(object) && usage::is_stuck_terminating(object, now)
 }
 
 /// Returns a quota's status after an object changes from `old` to `new`; `None` if its usage is unchanged.

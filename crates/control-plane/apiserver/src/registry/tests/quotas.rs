@@ -90,3 +90,33 @@ async fn quota_counts_objects_from_writers_unaware_of_it() {
         assert_eq!(quota["status"]["used"], json!({"configmaps": used}));
     }
 }
+
+/// Such a deletion has two writes, and a recalculation between them already excludes the pod.
+#[tokio::test]
+async fn forced_deletion_releases_a_pod_once() {
+    const PODS: &str = "/api/v1/namespaces/ns/pods";
+    let (registry, _shutdown) = registry().await;
+    let account = json!({"metadata": {"name": "default"}, "automountServiceAccountToken": false});
+    send(&registry, Method::POST, "/api/v1/namespaces/ns/serviceaccounts", account).await.unwrap();
+    let uri = "/api/v1/namespaces/ns/resourcequotas";
+    send(&registry, Method::POST, uri, quota(json!({"pods": "2"}))).await.unwrap();
+    let spec = json!({"nodeName": "node", "containers": [{"name": "c", "image": "i"}]});
+    let pod = |name: &str| json!({"metadata": {"name": name}, "spec": spec});
+    send(&registry, Method::POST, PODS, pod("kept")).await.unwrap();
+
+    let uri = format!("{PODS}/deleted?gracePeriodSeconds=0");
+    for _ in 0..20 {
+        send(&registry, Method::POST, PODS, pod("deleted")).await.unwrap();
+        let recalculate = async {
+            loop {
+                sync_quota(&registry, "ns", "q", true).await.unwrap();
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            deleted = send(&registry, Method::DELETE, &uri, Value::Null) => assert!(deleted.is_ok()),
+            () = recalculate => {}
+        }
+        assert_eq!(get(&registry, QUOTA).await.unwrap()["status"]["used"]["pods"], "1");
+    }
+}

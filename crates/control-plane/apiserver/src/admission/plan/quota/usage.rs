@@ -38,7 +38,7 @@ pub(super) fn usage(group: &str, plural: &str, object: &Value, now: Timestamp) -
     amounts
 }
 
-fn is_terminal(pod: &Value) -> bool {
+pub(super) fn is_terminal(pod: &Value) -> bool {
     matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
 }
 
