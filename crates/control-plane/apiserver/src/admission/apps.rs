@@ -156,11 +156,7 @@ impl Request<'_> {
     async fn granted(&self, new: &Template, old: &Template) -> Result<Template, Status> {
         let mut granted = old.clone();
         let Some(name) = names::original_of(meta::name(self.app)) else { return Ok(granted) };
-        if !self.is_allowed("patch", (GROUP, "apps"), Some(name)).await {
-            return Ok(granted);
-        }
-        let stored = self.handles.lister.get_cached_or_latest(GROUP, "apps", self.attributes.namespace, name);
-        let Some(original) = stored.await?.and_then(|original| original.value()) else { return Ok(granted) };
+        let Some(original) = self.changeable_app(name).await? else { return Ok(granted) };
 
         let original = spec_of(&original)?.template;
         // A preview shares the repository of its original.
@@ -216,12 +212,18 @@ impl Request<'_> {
     /// The workers of a `Procfile` use the secret variables of their application.
     async fn may_change_owner(&self, secret: &str) -> Result<bool, Status> {
         let Some((name, _)) = secret.rsplit_once(names::VARIABLES_INFIX) else { return Ok(false) };
+        let Some(app) = self.changeable_app(name).await? else { return Ok(false) };
+        let owner = self.owner_of_variables(secret).await?;
+        Ok(owner.as_deref() == Some(meta::uid(&app)))
+    }
+
+    /// Reads an App of this namespace; `None` if the user may not change it, or if it does not exist.
+    async fn changeable_app(&self, name: &str) -> Result<Option<Value>, Status> {
         if !self.is_allowed("patch", (GROUP, "apps"), Some(name)).await {
-            return Ok(false);
+            return Ok(None);
         }
-        let Some(uid) = self.owner_of_variables(secret).await? else { return Ok(false) };
         let stored = self.handles.lister.get_cached_or_latest(GROUP, "apps", self.attributes.namespace, name);
-        Ok(stored.await?.and_then(|app| app.value()).is_some_and(|app| meta::uid(&app) == uid))
+        Ok(stored.await?.and_then(|app| app.value()))
     }
 
     async fn check_image(&self, new: &Template, old: &Template) -> Result<(), Status> {

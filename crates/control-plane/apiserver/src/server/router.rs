@@ -287,9 +287,11 @@ impl HandlerChain {
         }
 
         let response = self.record_request(&parts, &info, row, elapsed, response);
-        if let Some(unread) = unread.filter(|_| response.status().as_u16() >= 400) {
+        let is_rejected = response.status().as_u16() >= 400;
+        if is_rejected && let Some(unread) = unread {
             let is_upload = self.mount(&info.path).is_some();
-            unread.discard(if is_upload { unread::UPLOAD_TIMEOUT } else { unread::OBJECT_TIMEOUT }).await;
+            let timeout = if is_upload { unread::UPLOAD_TIMEOUT } else { unread::OBJECT_TIMEOUT };
+            unread.discard(timeout).await;
         }
         if info.method == Method::HEAD {
             return head::without_body(response);
