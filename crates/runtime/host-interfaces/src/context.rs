@@ -7,11 +7,15 @@ use coracle_telemetry::InstanceTracer;
 use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
 use http::Extensions;
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use wasmtime::component::{self, Accessor, HasData, ResourceTable};
 
 use crate::config::{ConfigError, RuntimeConfig};
 use crate::{Container, Variables};
+
+/// How many jobs that cannot be interrupted, such as password hashes, a container runs at once. Others wait. This
+/// bounds how far it can run ahead of its CPU quota, and leaves blocking threads for its files.
+pub(crate) const SLOW_JOBS_MAX: usize = 2;
 
 /// The configuration and the open back ends of one container.
 pub struct Context {
@@ -60,6 +64,19 @@ impl Context {
     /// Charges `bytes` to the container's memory limit.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation, Exhausted> {
         self.budget().reserve(Resource::Memory, bytes as u64)
+    }
+
+    /// Waits until the container may start a job that can take seconds. The job must hold the permit.
+    pub(crate) async fn admit_slow_job(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.state::<SlowJobs>().0).acquire_owned().await.ok()
+    }
+}
+
+pub(crate) struct SlowJobs(pub(crate) Arc<Semaphore>);
+
+impl Default for SlowJobs {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(SLOW_JOBS_MAX)))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Host capabilities for components: key-value stores, blobs, databases, MQTT, cryptography, TLS, configuration,
-//! logging and telemetry.
+//! Host capabilities for components: key-value stores, blobs, databases, MQTT, cryptography, TLS, compression,
+//! configuration, logging and telemetry.
 //!
 //! Each capability is one module, with a thin adapter for each version of its interface. They reach files and the
 //! network only through the [`Container`] that the runtime provides.
@@ -15,6 +15,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod blobstore;
+mod compression;
 mod config;
 mod container;
 mod context;
@@ -47,6 +48,7 @@ pub use variables::Variables;
 
 /// The interfaces that [`add_to_linker`] defines, besides `wasi:config` and `wasi:logging`.
 pub const INTERFACES: &[&str] = &[
+    "coracle:compression/codecs@0.1.0",
     "coracle:crypto/primitives@0.1.0",
     "coracle:tls/sessions@0.1.0",
     "fermyon:spin/key-value@2.0.0",
@@ -95,6 +97,7 @@ pub fn implements(interface: &str) -> bool {
 /// If `linker` already defines one.
 pub fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
     blobstore::add_to_linker(linker)?;
+    compression::add_to_linker(linker)?;
     crypto::add_to_linker(linker)?;
     keyvalue::add_to_linker(linker)?;
     logging::add_to_linker(linker)?;

@@ -56,9 +56,9 @@ fn capability(import: &str) -> Option<&'static str> {
         _ if is_unimplemented(import) => return None,
         ("wasi:filesystem" | "coracle:permissions", _) => "files",
         ("wasi:sockets", _) => "sockets",
-        ("wasi:http", "types") | ("fermyon:spin", "rdbms-types") | ("coracle:crypto" | "coracle:tls", _) => {
-            "basics"
-        }
+        ("wasi:http", "types")
+        | ("fermyon:spin", "rdbms-types")
+        | ("coracle:compression" | "coracle:crypto" | "coracle:tls", _) => "basics",
         ("wasi:http", _) => "http",
         ("wasi:cli", "environment")
         | ("wasi:config" | "spin:variables", _)

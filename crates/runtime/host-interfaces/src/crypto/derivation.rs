@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use ring::{hkdf, pbkdf2};
 
-use super::wit::{Error, Hash, Result, check_limit};
+use super::wit::{Argon2Kind, Argon2Options, Error, Hash, Result, check_limit};
 
 /// Bounds the output, and the salt or info that is hashed again for each of its blocks.
 const BYTES_MAX: usize = 16 << 10;
@@ -14,6 +14,10 @@ const PBKDF2_WORK_MAX: usize = 5_000_000;
 const SCRYPT_WORK_MAX: usize = 1 << 22;
 /// `r * p`, which determines the work of scrypt's two PBKDF2 steps.
 const SCRYPT_BLOCKS_MAX: usize = 1024;
+/// KiB of memory times passes, which take a few seconds. This is twice the costliest option of RFC 9106.
+const ARGON2_WORK_MAX: usize = 1 << 22;
+/// Each lane starts with two long hashes.
+const ARGON2_LANES_MAX: usize = 1024;
 
 pub(super) fn hkdf(hash: Hash, secret: &[u8], salt: &[u8], info: &[u8], length: u32) -> Result<Vec<u8>> {
     let algorithm = match hash {
@@ -80,6 +84,48 @@ pub(super) fn scrypt(
     scrypt::scrypt(password, salt, parameters, &mut output)
         .map_err(|error| Error::Invalid(error.to_string()))?;
     Ok(output)
+}
+
+/// Returns the parameters and the bytes that Argon2 allocates with them.
+pub(super) fn argon2_parameters(options: &Argon2Options) -> Result<(argon2::Params, usize)> {
+    let memory_kib = options.memory_kib as usize;
+    let work = memory_kib.saturating_mul(options.passes as usize);
+    check_limit("Argon2's memory in KiB * passes", work, ARGON2_WORK_MAX)?;
+    check_limit("Argon2's parallelism", options.lanes as usize, ARGON2_LANES_MAX)?;
+    let associated_bytes = options.associated_data.len();
+    check_limit("Argon2's associated data in bytes", associated_bytes, argon2::Params::MAX_DATA_LEN)?;
+
+    let parameters = argon2::ParamsBuilder::new()
+        .m_cost(options.memory_kib)
+        .t_cost(options.passes)
+        .p_cost(options.lanes)
+        .data(argon2::AssociatedData::new(&options.associated_data).map_err(invalid_argon2)?)
+        .build()
+        .map_err(invalid_argon2)?;
+    Ok((parameters, memory_kib << 10))
+}
+
+pub(super) fn argon2(
+    password: &[u8],
+    salt: &[u8],
+    options: &Argon2Options,
+    parameters: argon2::Params,
+    length: u32,
+) -> Result<Vec<u8>> {
+    let algorithm = match options.kind {
+        Argon2Kind::Argon2d => argon2::Algorithm::Argon2d,
+        Argon2Kind::Argon2i => argon2::Algorithm::Argon2i,
+        Argon2Kind::Argon2id => argon2::Algorithm::Argon2id,
+    };
+    let mut output = allocate_output(salt, length)?;
+    argon2::Argon2::new_with_secret(&options.secret, algorithm, argon2::Version::V0x13, parameters)
+        .and_then(|hasher| hasher.hash_password_into(password, salt, &mut output))
+        .map_err(invalid_argon2)?;
+    Ok(output)
+}
+
+fn invalid_argon2(cause: argon2::Error) -> Error {
+    Error::Invalid(format!("invalid Argon2 parameters: {cause}"))
 }
 
 fn allocate_output(salt: &[u8], length: u32) -> Result<Vec<u8>> {

@@ -1,8 +1,7 @@
 //! Generates asymmetric keys, and converts between their numbers and their DER encodings.
 
 use ring::rand::SystemRandom;
-use ring::signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair as _};
-use rsa::Generate as _;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use rsa::pkcs1::{self, RsaPrivateKeyRef, RsaPublicKeyRef};
 use rsa::pkcs8::der::asn1::{AnyRef, BitStringRef, OctetStringRef, UintRef};
 use rsa::pkcs8::der::{Decode as _, Encode as _};
@@ -10,21 +9,26 @@ use rsa::pkcs8::{
     AlgorithmIdentifierRef, EncodePrivateKey as _, ObjectIdentifier, PrivateKeyInfoRef,
     SubjectPublicKeyInfoRef,
 };
-use sec1::EcPrivateKey;
+use sec1::{EcParameters, EcPrivateKey};
+use x509_parser::parse_x509_certificate;
 
-use super::signatures::{ecdsa_algorithm, validate_private, validate_public};
+use super::curves;
 use super::wit::{Error, Key, KeyFormat, KeyKind, Result, check_limit, invalid_key};
 
 /// Larger keys are rejected before they are parsed or copied. A 4096-bit RSA key has about 2,400 bytes.
 const KEY_BYTES_MAX: usize = 8 << 10;
+/// Larger certificates are rejected too. This is the limit of a TLS handshake message.
+const CERTIFICATE_BYTES_MAX: usize = 64 << 10;
 
 const EC: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
 const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
+const X25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.110");
 static P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
 static P384: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.34");
 static P521: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.35");
 
-const KINDS: [KeyKind; 5] = [KeyKind::Rsa, KeyKind::P256, KeyKind::P384, KeyKind::P521, KeyKind::Ed25519];
+const KINDS: [KeyKind; 6] =
+    [KeyKind::Rsa, KeyKind::P256, KeyKind::P384, KeyKind::P521, KeyKind::Ed25519, KeyKind::X25519];
 
 /// Returns the size in bytes, or an error if it exceeds the limit.
 pub(super) fn size(key: &Key) -> Result<usize> {
@@ -41,125 +45,198 @@ pub(super) fn generate(kind: KeyKind, modulus_bits: u32) -> Result<Key> {
         }
         KeyKind::Rsa => {
             let key = rsa::PrivateKey::new(&mut rand::rng(), modulus_bits as usize).map_err(invalid_key)?;
-            decode_private(key.to_pkcs8_der().map_err(invalid_key)?.as_bytes())
+            decode(KeyFormat::Pkcs8, key.to_pkcs8_der().map_err(invalid_key)?.as_bytes())
         }
-        KeyKind::P256 | KeyKind::P384 => decode_private(
-            EcdsaKeyPair::generate_pkcs8(ecdsa_algorithm(kind), &SystemRandom::new())?.as_ref(),
-        ),
-        KeyKind::P521 => {
-            let key = p521::ecdsa::SigningKey::generate_from_rng(&mut rand::rng());
-            decode_private(key.to_pkcs8_der().map_err(invalid_key)?.as_bytes())
+        KeyKind::P256 | KeyKind::P384 | KeyKind::P521 => {
+            complete(from_private(kind, &curves::generate(kind)?))
         }
-        KeyKind::Ed25519 => from_seed(&ring::rand::generate::<[u8; 32]>(&SystemRandom::new())?.expose()),
+        KeyKind::Ed25519 | KeyKind::X25519 => {
+            let secret = ring::rand::generate::<[u8; 32]>(&SystemRandom::new())?.expose();
+            complete(from_private(kind, &secret))
+        }
     }
+}
+
+/// Validates a key, and brings its numbers into the form that the interface specifies.
+pub(super) fn complete(mut key: Key) -> Result<Key> {
+    if key.d.is_empty() {
+        match key.kind {
+            KeyKind::Rsa => drop(super::rsa::public(&key)?),
+            KeyKind::Ed25519 | KeyKind::X25519 => drop(curves::bytes32(&key.public_key)?),
+            kind => key.public_key = curves::decompress(kind, &key.public_key)?,
+        }
+        return Ok(key);
+    }
+
+    let public_key = match key.kind {
+        KeyKind::Rsa => {
+            super::rsa::pair(&key)?;
+            return Ok(key);
+        }
+        KeyKind::Ed25519 => {
+            Ed25519KeyPair::from_seed_unchecked(&key.d).map_err(invalid_key)?.public_key().as_ref().to_vec()
+        }
+        KeyKind::X25519 => {
+            x25519_dalek::x25519(curves::bytes32(&key.d)?, x25519_dalek::X25519_BASEPOINT_BYTES).to_vec()
+        }
+        kind => {
+            key.d = curves::pad_scalar(kind, &key.d)?;
+            if !key.public_key.is_empty() {
+                key.public_key = curves::decompress(kind, &key.public_key)?;
+            }
+            curves::public_point(kind, &key.d)?
+        }
+    };
+    if !key.public_key.is_empty() && key.public_key != public_key {
+        return Err(invalid_key("the private and public keys do not match"));
+    }
+    Ok(Key { public_key, ..key })
 }
 
 pub(super) fn decode(format: KeyFormat, der: &[u8]) -> Result<Key> {
-    check_limit("the key size in bytes", der.len(), KEY_BYTES_MAX)?;
-    match format {
-        KeyFormat::Pkcs8 => decode_private(der),
-        KeyFormat::Spki => decode_public(der),
-    }
-}
-
-pub(super) fn encode(format: KeyFormat, key: &Key) -> Result<Vec<u8>> {
-    match format {
-        KeyFormat::Pkcs8 => encode_private(key),
-        KeyFormat::Spki => encode_public(key),
-    }
-}
-
-fn decode_private(der: &[u8]) -> Result<Key> {
-    let info = PrivateKeyInfoRef::from_der(der).map_err(invalid_key)?;
-    let kind = kind_of(&info.algorithm)?;
-    let inner = info.private_key.as_bytes();
-    let key = match kind {
-        KeyKind::Rsa => {
-            let key = RsaPrivateKeyRef::from_der(inner)?;
-            Key {
-                kind,
-                public_key: key.modulus.as_bytes().to_vec(),
-                e: key.public_exponent.as_bytes().to_vec(),
-                d: key.private_exponent.as_bytes().to_vec(),
-                p: key.prime1.as_bytes().to_vec(),
-                q: key.prime2.as_bytes().to_vec(),
-                dp: key.exponent1.as_bytes().to_vec(),
-                dq: key.exponent2.as_bytes().to_vec(),
-                qi: key.coefficient.as_bytes().to_vec(),
-            }
-        }
-        KeyKind::Ed25519 => from_seed(<&OctetStringRef>::from_der(inner)?.as_bytes())?,
-        KeyKind::P256 | KeyKind::P384 | KeyKind::P521 => {
-            let key = EcPrivateKey::from_der(inner)?;
-            let point = key
-                .public_key
-                .ok_or_else(|| Error::Unsupported("EC private keys must include their public key".into()))?;
-            Key { d: key.private_key.to_vec(), ..from_public(kind, point) }
+    let bytes_max = if format == KeyFormat::Certificate { CERTIFICATE_BYTES_MAX } else { KEY_BYTES_MAX };
+    check_limit("the key size in bytes", der.len(), bytes_max)?;
+    let key = match format {
+        KeyFormat::Pkcs8 => decode_pkcs8(der)?,
+        KeyFormat::Pkcs1Private => decode_rsa_private(der)?,
+        KeyFormat::Sec1 => decode_sec1(None, der)?,
+        KeyFormat::Spki => decode_spki(der)?,
+        KeyFormat::Pkcs1Public => decode_rsa_public(der)?,
+        KeyFormat::Certificate => {
+            let (_, certificate) = parse_x509_certificate(der).map_err(invalid_key)?;
+            decode_spki(certificate.public_key().raw)?
         }
     };
-    validate_private(&key)?;
-    Ok(key)
+    if is_private(format) && key.d.is_empty() {
+        return Err(invalid_key("expected a private key"));
+    }
+    complete(key)
 }
 
-fn decode_public(der: &[u8]) -> Result<Key> {
+pub(super) fn encode(format: KeyFormat, key: Key) -> Result<Vec<u8>> {
+    if is_private(format) && key.d.is_empty() {
+        return Err(invalid_key("expected a private key"));
+    }
+    let key = complete(key)?;
+    match (format, key.kind) {
+        (KeyFormat::Pkcs8, _) => encode_pkcs8(&key),
+        (KeyFormat::Pkcs1Private, KeyKind::Rsa) => encode_rsa_private(&key),
+        (KeyFormat::Sec1, KeyKind::P256 | KeyKind::P384 | KeyKind::P521) => {
+            encode_sec1(Some(identifier(key.kind).parameters_oid().map_err(invalid_key)?), &key)
+        }
+        (KeyFormat::Spki, _) => encode_spki(&key),
+        (KeyFormat::Pkcs1Public, KeyKind::Rsa) => encode_rsa_public(&key),
+        _ => Err(invalid_key("the format does not apply to this kind of key")),
+    }
+}
+
+fn is_private(format: KeyFormat) -> bool {
+    matches!(format, KeyFormat::Pkcs8 | KeyFormat::Pkcs1Private | KeyFormat::Sec1)
+}
+
+fn decode_pkcs8(der: &[u8]) -> Result<Key> {
+    let info = PrivateKeyInfoRef::from_der(der).map_err(invalid_key)?;
+    let inner = info.private_key.as_bytes();
+    match kind_of(&info.algorithm)? {
+        KeyKind::Rsa => decode_rsa_private(inner),
+        kind @ (KeyKind::Ed25519 | KeyKind::X25519) => {
+            Ok(from_private(kind, <&OctetStringRef>::from_der(inner)?.as_bytes()))
+        }
+        kind => decode_sec1(Some(kind), inner),
+    }
+}
+
+fn decode_rsa_private(der: &[u8]) -> Result<Key> {
+    let key = RsaPrivateKeyRef::from_der(der)?;
+    Ok(Key {
+        kind: KeyKind::Rsa,
+        public_key: key.modulus.as_bytes().to_vec(),
+        e: key.public_exponent.as_bytes().to_vec(),
+        d: key.private_exponent.as_bytes().to_vec(),
+        p: key.prime1.as_bytes().to_vec(),
+        q: key.prime2.as_bytes().to_vec(),
+        dp: key.exponent1.as_bytes().to_vec(),
+        dq: key.exponent2.as_bytes().to_vec(),
+        qi: key.coefficient.as_bytes().to_vec(),
+    })
+}
+
+/// Inside PKCS #8, the enclosing structure names the curve.
+fn decode_sec1(kind: Option<KeyKind>, der: &[u8]) -> Result<Key> {
+    let key = EcPrivateKey::from_der(der)?;
+    let kind = match (kind, key.parameters.and_then(EcParameters::named_curve)) {
+        (Some(kind), _) => kind,
+        (None, Some(curve)) => {
+            kind_of(&AlgorithmIdentifierRef { oid: EC, parameters: Some((&curve).into()) })?
+        }
+        (None, None) => return Err(invalid_key("expected a named curve")),
+    };
+    Ok(Key { d: key.private_key.to_vec(), ..from_public(kind, key.public_key.unwrap_or_default()) })
+}
+
+fn decode_spki(der: &[u8]) -> Result<Key> {
     let info = SubjectPublicKeyInfoRef::from_der(der).map_err(invalid_key)?;
     let inner = info.subject_public_key.as_bytes().ok_or_else(|| invalid_key("expected whole bytes"))?;
-    let key = match kind_of(&info.algorithm)? {
-        KeyKind::Rsa => {
-            let key = RsaPublicKeyRef::from_der(inner)?;
-            Key {
-                e: key.public_exponent.as_bytes().to_vec(),
-                ..from_public(KeyKind::Rsa, key.modulus.as_bytes())
-            }
-        }
-        kind => from_public(kind, inner),
-    };
-    validate_public(&key)?;
-    Ok(key)
+    match kind_of(&info.algorithm)? {
+        KeyKind::Rsa => decode_rsa_public(inner),
+        kind => Ok(from_public(kind, inner)),
+    }
 }
 
-fn encode_private(key: &Key) -> Result<Vec<u8>> {
-    validate_private(key)?;
+fn decode_rsa_public(der: &[u8]) -> Result<Key> {
+    let key = RsaPublicKeyRef::from_der(der)?;
+    Ok(Key {
+        e: key.public_exponent.as_bytes().to_vec(),
+        ..from_public(KeyKind::Rsa, key.modulus.as_bytes())
+    })
+}
+
+fn encode_pkcs8(key: &Key) -> Result<Vec<u8>> {
     let inner = match key.kind {
-        KeyKind::Rsa => RsaPrivateKeyRef {
-            modulus: UintRef::new(&key.public_key)?,
-            public_exponent: UintRef::new(&key.e)?,
-            private_exponent: UintRef::new(&key.d)?,
-            prime1: UintRef::new(&key.p)?,
-            prime2: UintRef::new(&key.q)?,
-            exponent1: UintRef::new(&key.dp)?,
-            exponent2: UintRef::new(&key.dq)?,
-            coefficient: UintRef::new(&key.qi)?,
-            other_prime_infos: None,
-        }
-        .to_der()?,
-        KeyKind::Ed25519 => OctetStringRef::new(&key.d)?.to_der()?,
-        KeyKind::P256 | KeyKind::P384 | KeyKind::P521 => {
-            EcPrivateKey { private_key: &key.d, parameters: None, public_key: Some(&key.public_key) }
-                .to_der()?
-        }
+        KeyKind::Rsa => encode_rsa_private(key)?,
+        KeyKind::Ed25519 | KeyKind::X25519 => OctetStringRef::new(&key.d)?.to_der()?,
+        KeyKind::P256 | KeyKind::P384 | KeyKind::P521 => encode_sec1(None, key)?,
     };
     Ok(PrivateKeyInfoRef::new(identifier(key.kind), OctetStringRef::new(&inner)?).to_der()?)
 }
 
-fn encode_public(key: &Key) -> Result<Vec<u8>> {
-    validate_public(key)?;
-    let inner = match key.kind {
-        KeyKind::Rsa => RsaPublicKeyRef {
-            modulus: UintRef::new(&key.public_key)?,
-            public_exponent: UintRef::new(&key.e)?,
-        }
-        .to_der()?,
-        _ => key.public_key.clone(),
+fn encode_rsa_private(key: &Key) -> Result<Vec<u8>> {
+    let numbers = RsaPrivateKeyRef {
+        modulus: UintRef::new(&key.public_key)?,
+        public_exponent: UintRef::new(&key.e)?,
+        private_exponent: UintRef::new(&key.d)?,
+        prime1: UintRef::new(&key.p)?,
+        prime2: UintRef::new(&key.q)?,
+        exponent1: UintRef::new(&key.dp)?,
+        exponent2: UintRef::new(&key.dq)?,
+        coefficient: UintRef::new(&key.qi)?,
+        other_prime_infos: None,
     };
+    Ok(numbers.to_der()?)
+}
+
+fn encode_sec1(curve: Option<ObjectIdentifier>, key: &Key) -> Result<Vec<u8>> {
+    let parameters = curve.map(EcParameters::NamedCurve);
+    Ok(EcPrivateKey { private_key: &key.d, parameters, public_key: Some(&key.public_key) }.to_der()?)
+}
+
+fn encode_spki(key: &Key) -> Result<Vec<u8>> {
+    let inner = if key.kind == KeyKind::Rsa { encode_rsa_public(key)? } else { key.public_key.clone() };
     let subject_public_key = BitStringRef::from_bytes(&inner)?;
     Ok(SubjectPublicKeyInfoRef { algorithm: identifier(key.kind), subject_public_key }.to_der()?)
+}
+
+fn encode_rsa_public(key: &Key) -> Result<Vec<u8>> {
+    let modulus = UintRef::new(&key.public_key)?;
+    Ok(RsaPublicKeyRef { modulus, public_exponent: UintRef::new(&key.e)? }.to_der()?)
 }
 
 fn kind_of(algorithm: &AlgorithmIdentifierRef<'_>) -> Result<KeyKind> {
     let oids = Some(algorithm.oids()?);
     let kind = KINDS.into_iter().find(|kind| identifier(*kind).oids().ok() == oids);
-    kind.ok_or_else(|| invalid_key("expected RSA, P-256, P-384, P-521, or Ed25519"))
+    kind.ok_or_else(|| {
+        Error::Unsupported("unsupported key: expected RSA, P-256, P-384, P-521, Ed25519, or X25519".into())
+    })
 }
 
 fn identifier(kind: KeyKind) -> AlgorithmIdentifierRef<'static> {
@@ -169,13 +246,13 @@ fn identifier(kind: KeyKind) -> AlgorithmIdentifierRef<'static> {
         KeyKind::P384 => (EC, Some(&P384)),
         KeyKind::P521 => (EC, Some(&P521)),
         KeyKind::Ed25519 => (ED25519, None),
+        KeyKind::X25519 => (X25519, None),
     };
     AlgorithmIdentifierRef { oid, parameters: curve.map(AnyRef::from) }
 }
 
-fn from_seed(seed: &[u8]) -> Result<Key> {
-    let pair = Ed25519KeyPair::from_seed_unchecked(seed).map_err(invalid_key)?;
-    Ok(Key { d: seed.to_vec(), ..from_public(KeyKind::Ed25519, pair.public_key().as_ref()) })
+fn from_private(kind: KeyKind, d: &[u8]) -> Key {
+    Key { d: d.to_vec(), ..from_public(kind, &[]) }
 }
 
 fn from_public(kind: KeyKind, public_key: &[u8]) -> Key {

@@ -1,24 +1,28 @@
-//! `coracle:crypto`: stateless cryptography for the Python and JavaScript interpreters.
+//! `coracle:crypto`: cryptography for the Python and JavaScript interpreters.
 //!
 //! The libraries cannot be interrupted, so the work of each call is bounded. A job keeps its memory reservation and
-//! its permit until it finishes, even if its guest is killed.
+//! its permit until it finishes, even if its guest is killed. Only hashers and ciphers have state, which is charged
+//! to the container.
 
+mod aes;
+mod authenticated;
+mod ciphers;
+mod curves;
 mod derivation;
+mod hashes;
 mod keys;
+mod resources;
+mod rsa;
 mod signatures;
-mod symmetric;
 #[cfg(test)]
 mod tests;
 mod wit;
 
-use std::sync::Arc;
-
 use coracle_util::budget::Reservation;
 use subtle::ConstantTimeEq as _;
-use tokio::sync::Semaphore;
 use wasmtime::component::Linker;
 
-use self::wit::{Error, Hash, Key, KeyFormat, KeyKind, Result, Scheme};
+use self::wit::{Argon2Options, Error, Hash, Key, KeyFormat, KeyKind, Result, Scheme};
 use crate::context::HasView;
 use crate::{CapabilitiesView, Context, View};
 
@@ -26,18 +30,15 @@ use crate::{CapabilitiesView, Context, View};
 const INPUT_BYTES_MAX: usize = 128 << 20;
 /// Up to this size, symmetric operations are about as fast as a switch to a blocking thread.
 const INLINE_BYTES_MAX: usize = 8 << 10;
-/// How many password hashes and keys a container computes at once. Others wait. This bounds how far it can run ahead
-/// of its CPU quota, and leaves blocking threads for its files.
-const SLOW_JOBS_MAX: usize = 2;
 
 pub(crate) fn add_to_linker<T: CapabilitiesView>(linker: &mut Linker<T>) -> wasmtime::Result<()> {
     wit::add_to_linker::<T, HasView>(linker, T::capabilities)
 }
 
 impl wit::Host for View<'_> {
-    async fn hmac(&mut self, hash: Hash, secret: Vec<u8>, data: Vec<u8>) -> Result<Vec<u8>> {
-        let input = secret.len() + data.len();
-        let job = move || Ok(symmetric::hmac(hash, &secret, &data));
+    async fn digest(&mut self, algorithm: String, secret: Option<Vec<u8>>, data: Vec<u8>) -> Result<Vec<u8>> {
+        let input = algorithm.len() + secret.as_ref().map_or(0, Vec::len) + data.len();
+        let job = move || hashes::digest(&algorithm, secret.as_deref(), &data);
         run(self.context, Cost::Linear, input, Box::new(job)).await
     }
 
@@ -88,29 +89,17 @@ impl wit::Host for View<'_> {
         run(self.context, Cost::Slow { scratch_bytes }, input, Box::new(job)).await
     }
 
-    async fn aes_gcm_encrypt(
+    async fn argon2(
         &mut self,
-        secret: Vec<u8>,
-        nonce: Vec<u8>,
-        aad: Vec<u8>,
-        data: Vec<u8>,
+        password: Vec<u8>,
+        salt: Vec<u8>,
+        options: Argon2Options,
+        length: u32,
     ) -> Result<Vec<u8>> {
-        // Appending the tag can copy the data.
-        let input = secret.len() + nonce.len() + aad.len() + 2 * data.len();
-        let job = move || symmetric::encrypt(&secret, &nonce, &aad, data);
-        run(self.context, Cost::Linear, input, Box::new(job)).await
-    }
-
-    async fn aes_gcm_decrypt(
-        &mut self,
-        secret: Vec<u8>,
-        nonce: Vec<u8>,
-        aad: Vec<u8>,
-        data: Vec<u8>,
-    ) -> Result<Vec<u8>> {
-        let input = secret.len() + nonce.len() + aad.len() + data.len();
-        let job = move || symmetric::decrypt(&secret, &nonce, &aad, data);
-        run(self.context, Cost::Linear, input, Box::new(job)).await
+        let input = password.len() + salt.len() + options.secret.len();
+        let (parameters, scratch_bytes) = derivation::argon2_parameters(&options)?;
+        let job = move || derivation::argon2(&password, &salt, &options, parameters, length);
+        run(self.context, Cost::Slow { scratch_bytes }, input, Box::new(job)).await
     }
 
     async fn generate_key(&mut self, kind: KeyKind, modulus_bits: u32) -> Result<Key> {
@@ -123,9 +112,14 @@ impl wit::Host for View<'_> {
         run(self.context, Cost::Moderate, input, Box::new(move || keys::decode(format, &der))).await
     }
 
+    async fn complete_key(&mut self, key: Key) -> Result<Key> {
+        let input = keys::size(&key)?;
+        run(self.context, Cost::Moderate, input, Box::new(move || keys::complete(key))).await
+    }
+
     async fn encode_key(&mut self, format: KeyFormat, key: Key) -> Result<Vec<u8>> {
         let input = keys::size(&key)?;
-        run(self.context, Cost::Moderate, input, Box::new(move || keys::encode(format, &key))).await
+        run(self.context, Cost::Moderate, input, Box::new(move || keys::encode(format, key))).await
     }
 
     async fn sign(&mut self, scheme: Scheme, hash: Hash, key: Key, data: Vec<u8>) -> Result<Vec<u8>> {
@@ -146,6 +140,24 @@ impl wit::Host for View<'_> {
         let job = move || signatures::verify(scheme, hash, &key, &data, &signature);
         run(self.context, Cost::Moderate, input, Box::new(job)).await
     }
+
+    async fn agree(&mut self, private_key: Key, public_key: Key) -> Result<Vec<u8>> {
+        let input = keys::size(&private_key)? + keys::size(&public_key)?;
+        let job = move || curves::agree(&private_key, &public_key);
+        run(self.context, Cost::Moderate, input, Box::new(job)).await
+    }
+
+    async fn rsa_oaep_encrypt(
+        &mut self,
+        hash: Hash,
+        key: Key,
+        label: Vec<u8>,
+        data: Vec<u8>,
+    ) -> Result<Vec<u8>> {
+        let input = keys::size(&key)? + label.len() + data.len();
+        let job = move || rsa::encrypt(hash, &key, label, &data);
+        run(self.context, Cost::Moderate, input, Box::new(job)).await
+    }
 }
 
 /// How long a job takes.
@@ -158,14 +170,6 @@ enum Cost {
     Slow { scratch_bytes: usize },
 }
 
-struct SlowJobs(Arc<Semaphore>);
-
-impl Default for SlowJobs {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(SLOW_JOBS_MAX)))
-    }
-}
-
 type Job<T> = Box<dyn FnOnce() -> Result<T> + Send>;
 
 /// Runs a job within the container's limits.
@@ -176,8 +180,7 @@ async fn run<T: Send + 'static>(context: &Context, cost: Cost, input_bytes: usiz
     }
     let input = reserve(context, input_bytes)?;
     let slow = if let Cost::Slow { scratch_bytes } = cost {
-        let permits = Arc::clone(&context.state::<SlowJobs>().0);
-        let permit = permits.acquire_owned().await.ok();
+        let permit = context.admit_slow_job().await;
         Some((reserve(context, scratch_bytes)?, permit))
     } else {
         None

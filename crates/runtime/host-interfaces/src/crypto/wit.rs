@@ -1,7 +1,8 @@
 //! The generated types of `coracle:crypto`, and conversions to its error.
 
 pub(super) use self::generated::coracle::crypto::primitives::{
-    Error, Hash, Host, Key, KeyFormat, KeyKind, Scheme, add_to_linker,
+    Argon2Kind, Argon2Options, CipherMode, Error, Hash, Host, HostCipher, HostHasher, Key, KeyFormat,
+    KeyKind, Scheme, add_to_linker,
 };
 
 mod generated {
@@ -9,6 +10,10 @@ mod generated {
         path: "wit/coracle-crypto-0.1.0.wit",
         world: "imports",
         imports: { default: async },
+        with: {
+            "coracle:crypto/primitives.cipher": crate::crypto::ciphers::Cipher,
+            "coracle:crypto/primitives.hasher": crate::crypto::hashes::Hasher,
+        },
     });
 }
 
@@ -34,5 +39,11 @@ impl From<rsa::pkcs8::der::Error> for Error {
 impl From<ring::error::Unspecified> for Error {
     fn from(_: ring::error::Unspecified) -> Self {
         Self::Invalid("the cryptographic operation failed".into())
+    }
+}
+
+impl From<wasmtime::component::ResourceTableError> for Error {
+    fn from(error: wasmtime::component::ResourceTableError) -> Self {
+        Self::Limit(error.to_string())
     }
 }
