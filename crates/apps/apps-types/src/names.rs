@@ -24,8 +24,6 @@ pub const RELEASE_LABEL: &str = "apps.coracle.dev/release";
 pub const REPLICA_LABEL: &str = "apps.coracle.dev/replica-of";
 /// Label of a Secret with secret variables, with the value `true`. Only such a Secret can be `secretVariables`.
 pub const VARIABLES_LABEL: &str = "apps.coracle.dev/secret-variables";
-/// Separates the App's name from a random suffix in the name of such a Secret.
-pub const VARIABLES_INFIX: &str = "-secrets-";
 /// Label of a preview that the REST API has created: the name of its original.
 pub const PREVIEW_OF: &str = "apps.coracle.dev/preview-of";
 const PREVIEW_SEPARATOR: &str = "--";

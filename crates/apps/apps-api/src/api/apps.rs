@@ -163,6 +163,14 @@ struct UnsetOption {
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+struct CopySecretsOption {
+    /// Replaces the secret variables with a copy of those of this application, which the caller must be allowed to
+    /// change.
+    copy_secrets_from: Option<String>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct ReleaseOption {
     /// The number of a release. The default is the latest one, or for a rollback, the previous healthy one.
@@ -296,6 +304,7 @@ async fn update(
     id: AppId,
     Settings(change): Settings,
     Parameters(UnsetOption { unset }): Parameters<UnsetOption>,
+    Parameters(CopySecretsOption { copy_secrets_from }): Parameters<CopySecretsOption>,
     Parameters(ImageOption { image }): Parameters<ImageOption>,
     Parameters(dry_run): Parameters<DryRunOption>,
     Wait(timeout): Wait,
@@ -306,6 +315,13 @@ async fn update(
     let options = WriteOptions { precondition, is_dry_run: dry_run.is_set(timeout)? };
     let mut update = Update { image, change: with_unset(change, &unset)?, ..Update::default() };
     caller.may_change(&id).await?;
+    if let Some(name) = copy_secrets_from {
+        // A caller who may change an application can read its secrets by deploying code.
+        let source = AppId::new(&id.namespace, &name)?;
+        caller.may_change(&source).await?;
+        let source = application::get(&caller.privileged(), &source).await?;
+        update.secrets = Some(SecretChanges::replacement_from(&caller, &source).await?);
+    }
     if [MERGE_PATCH, JSON].contains(&content.media_type().as_str()) {
         merge_patch::apply(&mut update, &read_body(&mut std::mem::take(&mut content.body)).await?)?;
     }

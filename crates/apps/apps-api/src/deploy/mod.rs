@@ -142,7 +142,17 @@ async fn attempt(
     let mut warnings = Vec::new();
     let spec = match edit {
         Edit::Update(update) => {
-            update.prepare(caller, id, current.as_ref(), is_dry_run, &mut warnings).await?
+            let mut spec = update.prepare(caller, id, current.as_ref(), is_dry_run, &mut warnings).await?;
+            if let Some(changes) = update.secrets.as_mut().filter(|_| !is_dry_run) {
+                // The Secret needs an owner.
+                if current.is_none() && !changes.is_empty() {
+                    current = Some(save(caller, id, None, AppSpec::default(), false).await?);
+                }
+                if let Some(app) = &current {
+                    secrets::apply(caller, app, changes, &mut spec, &mut warnings).await?;
+                }
+            }
+            spec
         }
         Edit::Secrets(changes) => {
             // The Secret needs an owner, so secrets that are set before the first deployment create the App.

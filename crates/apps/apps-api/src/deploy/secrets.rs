@@ -28,6 +28,8 @@ const BLANK_BYTES_MAX: usize = 256;
 pub(crate) struct SecretChanges {
     /// `None` removes a variable.
     values: BTreeMap<String, Option<String>>,
+    /// Whether all other variables are removed.
+    replaces: bool,
     /// The Secret from an earlier attempt, which lost a race for the App.
     created: Option<Box<Secret>>,
 }
@@ -84,6 +86,17 @@ impl SecretChanges {
         Self::new(data.into_iter().map(|(name, value)| (name, text(value))).collect()).map(Some)
     }
 
+    /// Replaces all secret variables with those that `app` has now.
+    pub(crate) async fn replacement_from(caller: &Client, app: &App) -> Result<Self, Status> {
+        let template = application::base_spec(caller, app).await?.template;
+        let copy = Self::copy_of(&caller.privileged(), app, &template).await?;
+        Ok(Self { values: copy.map(|copy| copy.values).unwrap_or_default(), replaces: true, created: None })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
     fn new(values: BTreeMap<String, Option<String>>) -> Result<Self, Status> {
         if let Some(name) = values.keys().find(|name| !is_variable_name(name)) {
             return Err(invalid("variable name", name, "letters, digits, underscores, dashes and dots"));
@@ -92,7 +105,7 @@ impl SecretChanges {
         if let Some((name, _)) = values.iter().find(|(_, value)| has_nul(value)) {
             return Err(Status::bad_request(format!("invalid value of {name}: expected no NUL character")));
         }
-        Ok(Self { values, created: None })
+        Ok(Self { values, replaces: false, created: None })
     }
 }
 
@@ -110,16 +123,32 @@ pub(super) async fn prepare(
     changes: &mut SecretChanges,
     warnings: &mut Vec<String>,
 ) -> Result<AppSpec, Status> {
+    let mut spec = application::base_spec(caller, app).await?;
+    apply(caller, app, changes, &mut spec, warnings).await?;
+    update::refresh(&caller.privileged(), &AppId::of(app), &mut spec.template, Some(app)).await?;
+    Ok(spec)
+}
+
+/// Changes the variables in the next spec of `app`, and creates their Secret.
+pub(super) async fn apply(
+    caller: &Client,
+    app: &App,
+    changes: &mut SecretChanges,
+    spec: &mut AppSpec,
+    warnings: &mut Vec<String>,
+) -> Result<(), Status> {
     let id = AppId::of(app);
     let privileged = caller.privileged();
-    let mut spec = application::base_spec(caller, app).await?;
     let current = read(&privileged, app, &spec.template).await?;
-    if let (Some(name), None) = (&spec.template.secret_variables, &current) {
-        warnings
-            .push(format!("Secret {name} was deleted, so the earlier secret variables must be set again"));
+    let mut data = BTreeMap::new();
+    match (&spec.template.secret_variables, &current) {
+        _ if changes.replaces => {}
+        (_, Some(secret)) => data = secret.data.clone().unwrap_or_default(),
+        (Some(name), None) => warnings
+            .push(format!("Secret {name} was deleted, so the earlier secret variables must be set again")),
+        (None, None) => {}
     }
 
-    let mut data = current.as_ref().and_then(|secret| secret.data.clone()).unwrap_or_default();
     for (name, value) in &changes.values {
         match value {
             Some(value) => data.insert(name.clone(), ByteString(value.clone().into_bytes())),
@@ -135,7 +164,7 @@ pub(super) async fn prepare(
     spec.template.secret_variables = match same {
         None if !data.is_empty() => {
             check_count(&privileged, &id).await?;
-            let name = format!("{}{}{:08x}", id.name, names::VARIABLES_INFIX, rand::random::<u32>());
+            let name = format!("{}-secrets-{:08x}", id.name, rand::random::<u32>());
             let mut metadata = names::owned_metadata(app, name.clone());
             metadata
                 .labels
@@ -147,8 +176,7 @@ pub(super) async fn prepare(
         }
         same => same,
     };
-    update::refresh(&privileged, &id, &mut spec.template, Some(app)).await?;
-    Ok(spec)
+    Ok(())
 }
 
 async fn check_count(privileged: &Client, id: &AppId) -> Result<(), Status> {

@@ -13,6 +13,7 @@ use http::Request;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::core::PartialObjectMeta;
 
+use super::secrets::SecretChanges;
 use crate::application::{self, has_failed, not_found};
 use crate::caller::{Caller, Client, named_path};
 use crate::id::AppId;
@@ -34,11 +35,16 @@ pub(crate) struct Update {
     pub(crate) replaces_settings: bool,
     /// The spec to start from instead of the App's own. The App keeps its secret variables.
     pub(crate) origin: Option<AppSpec>,
+    /// Secret variables that replace the App's.
+    pub(crate) secrets: Option<SecretChanges>,
 }
 
 impl Update {
     pub(super) fn starts_no_release(&self) -> bool {
-        self.new_image().is_none() && self.origin.is_none() && self.change.starts_no_release()
+        self.new_image().is_none()
+            && self.origin.is_none()
+            && self.secrets.is_none()
+            && self.change.starts_no_release()
     }
 
     /// Returns the next spec. If admission accepts it, the upload is stored, unless this is a dry run.
@@ -131,6 +137,9 @@ impl Update {
                 path,
                 "a directory in the uploaded files",
             )));
+        }
+        if self.secrets.is_some() {
+            return Ok(());
         }
         let secret_names = current.map_or(&[][..], |app| &app.status.secret_names);
         super::secrets::check_names(&spec.template, secret_names.iter())

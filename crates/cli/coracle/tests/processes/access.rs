@@ -79,19 +79,24 @@ async fn tokens_have_only_their_role() {
 }
 
 #[test]
-fn secret_variables_are_shared_only_by_those_who_may_change_their_app() {
-    let Some(cluster) = Cluster::local(&["--agents", "0"], &[]) else { return };
-    let job = "coracle.local/samples/cli --type job";
-    cluster.run(&format!("coracle deploy --name shop {job} && coracle deploy --name worker {job}"));
-    cluster.run("coracle app secret set -a shop KEY=a");
-    cluster.run("kubectl create secret generic shop-secrets-other --from-literal KEY=b");
-    let secret = cluster.run("kubectl get app shop -o jsonpath={.spec.secretVariables}");
+fn secret_variables_are_copied_only_by_those_who_may_change_their_app() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
+    cluster.run("coracle app secret set -a shop KEY=a OLD=b");
 
-    let share = format!("PATCH apps/worker?secret={secret}");
-    cluster.rest("worker --role deploy --app worker").expect(403, &share, "");
+    let copy = "PATCH apps/worker?type=job&arg=env&copySecretsFrom=shop&wait=true";
     let deployer = cluster.rest("ci --role deploy");
-    deployer.expect(403, "PATCH apps/worker?secret=shop-secrets-other", "");
-    deployer.expect(200, &share, "");
+    deployer.expect(201, copy, "-T cli.wasm");
+    cluster.rest("worker --role deploy --app worker").expect(403, copy, "");
+    cluster.run("coracle app secret unset -a shop OLD");
+    deployer.expect(200, copy, "");
+
+    // The copy outlives its original.
+    cluster.run("kubectl delete app shop");
+    cluster.run("kubectl wait secret -l apps.coracle.dev/app=shop --for delete");
+    deployer.expect(200, "PATCH apps/worker?env=MODE=live&wait=true", "");
+    let printed = cluster.run("coracle run -a worker");
+    assert!(printed.contains("KEY=a") && !printed.contains("OLD"), "{printed}");
 }
 
 #[tokio::test]

@@ -156,7 +156,11 @@ impl Request<'_> {
     async fn granted(&self, new: &Template, old: &Template) -> Result<Template, Status> {
         let mut granted = old.clone();
         let Some(name) = names::original_of(meta::name(self.app)) else { return Ok(granted) };
-        let Some(original) = self.changeable_app(name).await? else { return Ok(granted) };
+        if !self.is_allowed("patch", (GROUP, "apps"), Some(name)).await {
+            return Ok(granted);
+        }
+        let stored = self.handles.lister.get_cached_or_latest(GROUP, "apps", self.attributes.namespace, name);
+        let Some(original) = stored.await?.and_then(|original| original.value()) else { return Ok(granted) };
 
         let original = spec_of(&original)?.template;
         // A preview shares the repository of its original.
@@ -179,12 +183,7 @@ impl Request<'_> {
     async fn check_sources(&self, new: &Template, old: &Template) -> Result<(), Status> {
         // A program sees all of a Secret in `secrets`, but only some results of its runtime configuration.
         for name in added(&new.secrets, &old.secrets).chain(added(&new.runtime_config, &old.runtime_config)) {
-            if let Err(denial) =
-                self.require("get", ("", "secrets"), Some(name), &format!("adding Secret {name:?}")).await
-                && !self.may_change_owner(name).await?
-            {
-                return Err(denial);
-            }
+            self.require("get", ("", "secrets"), Some(name), &format!("adding Secret {name:?}")).await?;
         }
         for name in added(&new.config_maps, &old.config_maps) {
             self.require("get", ("", "configmaps"), Some(name), &format!("adding ConfigMap {name:?}"))
@@ -192,38 +191,17 @@ impl Request<'_> {
         }
 
         let Some(name) = added(&new.secret_variables, &old.secret_variables).next() else { return Ok(()) };
-        let owner = self.owner_of_variables(name).await?;
-        if owner.is_some_and(|uid| self.attributes.old.is_some_and(|app| meta::uid(app) == uid)) {
+        let secret =
+            self.handles.lister.get_cached_or_latest("", "secrets", self.attributes.namespace, name).await?;
+        let is_own = secret.and_then(|secret| secret.value()).is_some_and(|secret| {
+            secret["metadata"]["labels"][names::VARIABLES_LABEL] == "true"
+                && self.attributes.old.is_some_and(|app| controller_uid(&secret) == Some(meta::uid(app)))
+        });
+        if is_own {
             return Ok(());
         }
         let expected = "a Secret that the REST API has created for this App";
         Err(invalid(self.app, &InvalidSetting::new("secretVariables", name, expected)))
-    }
-
-    /// The UID of the App whose secret variables are in a Secret; `None` for any other Secret.
-    async fn owner_of_variables(&self, name: &str) -> Result<Option<String>, Status> {
-        let stored = self.handles.lister.get_cached_or_latest("", "secrets", self.attributes.namespace, name);
-        let secret = stored.await?.and_then(|secret| secret.value());
-        let secret = secret.filter(|secret| secret["metadata"]["labels"][names::VARIABLES_LABEL] == "true");
-        Ok(secret.as_ref().and_then(controller_uid).map(str::to_owned))
-    }
-
-    /// Whether a Secret has the secret variables of an App that the user may change, and can therefore read through it.
-    /// The workers of a `Procfile` use the secret variables of their application.
-    async fn may_change_owner(&self, secret: &str) -> Result<bool, Status> {
-        let Some((name, _)) = secret.rsplit_once(names::VARIABLES_INFIX) else { return Ok(false) };
-        let Some(app) = self.changeable_app(name).await? else { return Ok(false) };
-        let owner = self.owner_of_variables(secret).await?;
-        Ok(owner.as_deref() == Some(meta::uid(&app)))
-    }
-
-    /// Reads an App of this namespace; `None` if the user may not change it, or if it does not exist.
-    async fn changeable_app(&self, name: &str) -> Result<Option<Value>, Status> {
-        if !self.is_allowed("patch", (GROUP, "apps"), Some(name)).await {
-            return Ok(None);
-        }
-        let stored = self.handles.lister.get_cached_or_latest(GROUP, "apps", self.attributes.namespace, name);
-        Ok(stored.await?.and_then(|app| app.value()))
     }
 
     async fn check_image(&self, new: &Template, old: &Template) -> Result<(), Status> {

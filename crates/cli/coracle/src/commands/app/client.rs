@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, Result};
 use coracle_apps_api::{AppId, Application};
-use coracle_apps_types::{App, GROUP, VERSION};
 use coracle_http_client::{Body, Incoming, full, read_body};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
@@ -37,14 +36,6 @@ impl AppClient {
     /// Reads the application.
     pub(in crate::commands) async fn app(&self) -> Result<Application> {
         self.call(Method::GET, "").await
-    }
-
-    /// Reads the name of the Secret with the application's secret variables. Only the App object has it.
-    pub(in crate::commands) async fn secret_variables(&self) -> Result<Option<String>> {
-        let path =
-            format!("/apis/{GROUP}/{VERSION}/namespaces/{}/apps/{}", self.id.namespace(), self.id.name());
-        let response = self.connection.send(Request::get(path).body(full(""))?).await?;
-        Ok(decode::<App>(response.into_body()).await?.spec.template.secret_variables)
     }
 
     /// Sends a request without a body, and decodes the JSON response.
