@@ -8,7 +8,7 @@ use coracle_images::{Reference, builtin};
 use coracle_objects::object;
 use coracle_objects::well_known::{ACCEPT_CLIENT_ERRORS, REPORT_TRIGGERS};
 use k8s_openapi::api::core::v1::{
-    Container, HTTPGetAction, HTTPHeader, Pod, PodSpec, PodTemplateSpec, Probe, TCPSocketAction,
+    Container, EnvVar, HTTPGetAction, HTTPHeader, Pod, PodSpec, PodTemplateSpec, Probe, TCPSocketAction,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -20,6 +20,8 @@ pub(super) const PROBE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Label of a trial pod, with the value `true`.
 const TRIAL_LABEL: &str = "apps.coracle.dev/trial";
+/// Variable of a trial pod, with the value `true`.
+const TRIAL_VARIABLE: &str = "CORACLE_APP_TRIAL";
 /// Annotation of replicas: the App's `restartedAt`.
 const RESTARTED_AT: &str = "apps.coracle.dev/restarted-at";
 
@@ -71,6 +73,8 @@ pub(super) fn trial_pod(context: &Context<'_>, release: &Release) -> Pod {
     annotate(&mut metadata, names::TRIGGERS, "disabled");
 
     let mut container = container(release, context.hosts.url());
+    let trial = EnvVar { name: TRIAL_VARIABLE.to_owned(), value: Some("true".to_owned()), value_from: None };
+    container.env.get_or_insert_default().push(trial);
     if !is_pinned(release.image()) {
         container.image_pull_policy = Some("Always".to_owned());
     }
