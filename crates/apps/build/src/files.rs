@@ -1,6 +1,8 @@
 //! Selects the files that are deployed with each kind of application.
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -36,7 +38,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    fn selector(&self) -> Result<Selector> {
+    pub(crate) fn selector(&self) -> Result<Selector> {
         Ok(Selector::new(&self.base, &self.exclude)?)
     }
 
@@ -109,4 +111,23 @@ pub fn of_spin<'a>(manifest: &'a Path, selection: &'a Selection) -> LocalBoxFutu
         let bundle = Bundle::of_spin(manifest, &selection.exclude).await;
         selection.add_named(bundle.with_context(|| format!("failed to pack {}", manifest.display()))?)
     })
+}
+
+/// Copies the files whose names are selected to the directory `target`.
+pub(crate) fn copy(files: &Files, target: &Path, is_selected: fn(&str) -> bool) -> Result<()> {
+    for (name, path) in files.iter().filter(|(name, _)| is_selected(name)) {
+        let copy = target.join(name.trim_start_matches('/'));
+        fs::create_dir_all(copy.parent().unwrap_or(target))
+            .and_then(|()| fs::copy(path, &copy))
+            .with_context(|| format!("failed to copy {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Removes a generated directory, if it exists.
+pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("failed to remove {}", dir.display())),
+    }
 }

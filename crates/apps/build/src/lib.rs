@@ -10,7 +10,6 @@ mod cache;
 pub mod files;
 pub mod go;
 mod javascript;
-mod javascript_modules;
 mod obstacle;
 pub mod processes;
 pub mod project;
@@ -30,7 +29,7 @@ pub enum Language {
     Rust,
     /// Built with `go build` and an overlay.
     Go,
-    /// Bundled with an interpreter that jco builds.
+    /// Run by an interpreter with QuickJS and the library of Node.js.
     JavaScript,
     /// Bundled with an interpreter that componentize-py builds.
     Python,

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::artifact::{self, write_layer};
 use crate::obstacle::Obstacle;
-use crate::report;
 use crate::tool::{generate, read_optional};
+use crate::{Language, report};
 
 /// The process type that serves HTTP.
 pub const WEB: &str = DEFAULT_PROCESS;
@@ -20,6 +20,8 @@ pub const WEB: &str = DEFAULT_PROCESS;
 pub const RELEASE: &str = "release";
 const WORKER: &str = "worker";
 const BLUEPRINT: &str = "render.yaml";
+/// The origin of a command that the project does not declare.
+pub(crate) const DEFAULT: &str = "";
 const PYTHON_PROGRAMS: [&str; 9] =
     ["daphne", "fastapi", "flask", "gunicorn", "hypercorn", "python", "python3", "uv", "uvicorn"];
 /// The alternative to a command that cannot run.
@@ -31,6 +33,10 @@ pub struct Processes {
     by_name: BTreeMap<String, Process>,
     /// Other types in the Procfile, such as `console`.
     skipped: Vec<String>,
+    /// The label of a SQLite database that the `web` process opens.
+    pub database: Option<String>,
+    /// Whether the `web` process runs schedules itself, and so must not be scaled to zero.
+    pub has_timers: bool,
 }
 
 #[derive(Debug)]
@@ -42,11 +48,11 @@ struct Process {
 
 impl Processes {
     /// Reads the files in `dir`. `overrides` take precedence, and an empty one removes its process type.
-    pub(crate) fn read(dir: &Path, overrides: &BTreeMap<String, String>) -> Result<Self> {
+    pub(crate) fn read(dir: &Path, language: Language, overrides: &BTreeMap<String, String>) -> Result<Self> {
         let (origin, commands) = if let Some(text) = read_optional(&dir.join("Procfile"))? {
             ("Procfile", parse_procfile(&text))
         } else if let Some(text) = read_optional(&dir.join(BLUEPRINT))? {
-            (BLUEPRINT, parse_blueprint(&text).context("failed to parse render.yaml")?)
+            (BLUEPRINT, parse_blueprint(&text, language).context("failed to parse render.yaml")?)
         } else {
             ("", BTreeMap::new())
         };
@@ -81,6 +87,16 @@ impl Processes {
         self.by_name.keys().filter(|name| ![WEB, RELEASE].contains(&name.as_str())).cloned().collect()
     }
 
+    /// Whether the build has chosen the command of this process type.
+    pub(crate) fn is_default(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|process| process.origin == DEFAULT)
+    }
+
+    /// The commands by process type.
+    pub(crate) fn commands(&self) -> BTreeMap<String, String> {
+        self.by_name.iter().map(|(name, process)| (name.clone(), process.command.clone())).collect()
+    }
+
     /// Whether the `web` process is a Python program, whatever other files the project has.
     pub(crate) fn runs_python(&self) -> bool {
         let steps = self.steps(&BTreeMap::new(), &mut Vec::new());
@@ -102,7 +118,9 @@ impl Processes {
 
     /// Prints what was found.
     pub(crate) fn report(&self) {
-        for (name, Process { command, origin }) in &self.by_name {
+        for (name, Process { command, origin }) in
+            self.by_name.iter().filter(|(name, _)| !self.is_default(name))
+        {
             report::note(format_args!("{name} process, from {origin}: {command}"));
         }
         if self.by_name.values().any(|process| process.origin == BLUEPRINT) {
@@ -186,7 +204,7 @@ impl Processes {
     }
 }
 
-fn obstacle(process: &str, reason: String, alternative: &str) -> Obstacle {
+pub(crate) fn obstacle(process: &str, reason: String, alternative: &str) -> Obstacle {
     Obstacle { subject: format!("{process} process"), reason, alternative: alternative.to_owned() }
 }
 
@@ -223,12 +241,13 @@ fn parse_procfile(text: &str) -> BTreeMap<String, String> {
 }
 
 /// Reads the first web service and the first worker that Render builds from this directory.
-fn parse_blueprint(text: &str) -> Result<BTreeMap<String, String>> {
+fn parse_blueprint(text: &str, language: Language) -> Result<BTreeMap<String, String>> {
     let blueprint = coracle_json::yaml::parse(text)?;
     let is_built_here = |service: &&Value| {
         let runtime = service["runtime"].as_str().or(service["env"].as_str());
-        matches!(runtime, Some("go" | "python" | "rust"))
-            && matches!(service["rootDir"].as_str(), None | Some("." | "./"))
+        let is_native = matches!(runtime, Some("go" | "python" | "rust"));
+        let has_language = if language == Language::JavaScript { runtime == Some("node") } else { is_native };
+        has_language && matches!(service["rootDir"].as_str(), None | Some("." | "./"))
     };
     let services: Vec<_> =
         blueprint["services"].as_array().into_iter().flatten().filter(is_built_here).collect();
@@ -254,7 +273,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         generate(dir.path(), file, text).unwrap();
         let overrides = overrides.iter().map(|(name, command)| ((*name).to_owned(), (*command).to_owned()));
-        Processes::read(dir.path(), &overrides.collect()).unwrap()
+        Processes::read(dir.path(), Language::Python, &overrides.collect()).unwrap()
     }
 
     fn list(processes: &Processes) -> Vec<String> {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
 use coracle_images::Bundle;
 use futures::future::LocalBoxFuture;
@@ -24,6 +25,13 @@ pub struct Project {
     pub language: Language,
     /// Applies only to Go projects.
     pub go: go::Options,
+}
+
+enum Built {
+    /// A module, with its files if they are not just those of the project.
+    Module(Vec<u8>, Option<Files>),
+    /// The directory of a static site.
+    Site(PathBuf),
 }
 
 impl Project {
@@ -60,7 +68,7 @@ impl Project {
         match self.language {
             Language::Rust => &["*.rs", "Cargo.toml", "Cargo.lock", "/wit/"],
             Language::Go => &["*.go", "go.mod", "go.sum", "/vendor/"],
-            Language::JavaScript => &["package-lock.json", "/wit/"],
+            Language::JavaScript => &javascript::BUILD_FILES,
             Language::Python => &["/wit/"],
         }
     }
@@ -78,14 +86,24 @@ impl Project {
 
     /// Reads the project's start commands.
     pub fn processes(&self, selection: &Selection) -> Result<Processes> {
+        let mut processes = Processes::read(&self.dir, self.language, &selection.processes)?;
         if self.language == Language::JavaScript {
-            ensure!(
-                selection.processes.is_empty(),
-                "invalid coracle.toml: JavaScript projects have no [processes]"
-            );
-            return Ok(Processes::default());
+            javascript::complete(&self.dir, &mut processes)?;
         }
-        Processes::read(&self.dir, &selection.processes)
+        Ok(processes)
+    }
+
+    /// Whether a build can write anywhere in the project, as the scripts of a JavaScript project do.
+    pub fn writes_files(&self) -> bool {
+        self.language == Language::JavaScript
+    }
+
+    /// Whether a file that Git does not ignore has changed since `time`.
+    pub fn is_edited_since(&self, selection: &Selection, time: SystemTime) -> bool {
+        let files = files::selected(&self.dir, selection, &[]).unwrap_or_default();
+        let mut times =
+            files.values().filter_map(|path| path.metadata().and_then(|file| file.modified()).ok());
+        times.any(|modified| (time..=SystemTime::now()).contains(&modified))
     }
 
     /// Creates the directory for generated files.
@@ -100,8 +118,12 @@ impl Project {
     /// Builds the module, and collects it with the project's files.
     pub fn bundle<'a>(&'a self, selection: &'a Selection) -> LocalBoxFuture<'a, Result<Bundle>> {
         Box::pin(async move {
-            let mut bundle = Bundle::of_module(self.build(selection).await?.into())?;
-            bundle.add_files(self.files(selection)?)?;
+            let (module, files) = match self.build(selection).await? {
+                Built::Module(module, files) => (module, files),
+                Built::Site(dir) => return files::of_site(&dir, selection),
+            };
+            let mut bundle = Bundle::of_module(module.into())?;
+            bundle.add_files(files.map_or_else(|| self.files(selection), Ok)?)?;
             Ok(bundle)
         })
     }
@@ -109,9 +131,13 @@ impl Project {
     /// Builds a module that can be deployed on its own. For an interpreter, that includes the project's files.
     pub fn module<'a>(&'a self, selection: &'a Selection) -> LocalBoxFuture<'a, Result<Vec<u8>>> {
         Box::pin(async move {
-            let mut module = self.build(selection).await?;
+            let Built::Module(mut module, files) = self.build(selection).await? else {
+                let error = anyhow!("{} is a static site, which has no module", self.name());
+                bail!(error.hint("run `coracle deploy`, or create an archive with --output site.tar.gz"));
+            };
             if matches!(self.language, Language::JavaScript | Language::Python) {
-                artifact::embed(&mut module, &Bundle::layer(self.files(selection)?)?);
+                let files = files.map_or_else(|| self.files(selection), Ok)?;
+                artifact::embed(&mut module, &Bundle::layer(files)?);
             }
             Ok(module)
         })
@@ -124,18 +150,27 @@ impl Project {
         files::of_project(&dirs, selection, self.compiled_files())
     }
 
-    async fn build(&self, selection: &Selection) -> Result<Vec<u8>> {
+    async fn build(&self, selection: &Selection) -> Result<Built> {
         report::note(format_args!("Building {} as a {:?} project", self.name(), self.language));
         self.compile(selection).await.with_context(|| format!("failed to build {}", self.name()))
     }
 
-    async fn compile(&self, selection: &Selection) -> Result<Vec<u8>> {
+    async fn compile(&self, selection: &Selection) -> Result<Built> {
         let dir = &self.dir;
         let mut processes = self.processes(selection)?;
         processes.report();
+        let mut files = None;
         let mut module = match self.language {
             Language::Rust | Language::Go => self.compile_program(&mut processes, selection).await?,
-            Language::JavaScript => javascript::build(dir, &self.work_dir()?).await?.read()?,
+            Language::JavaScript => {
+                match javascript::build(dir, &self.work_dir()?, selection, &mut processes).await? {
+                    javascript::Output::Site(dir) => return Ok(Built::Site(dir)),
+                    javascript::Output::Program(artifact, collected) => {
+                        files = Some(collected);
+                        artifact.read()?
+                    }
+                }
+            }
             Language::Python => {
                 python::build(dir, &self.work_dir()?, selection, &mut processes).await?.read()?
             }
@@ -148,7 +183,7 @@ impl Project {
         if self.language == Language::Python || !processes.are_implied() {
             artifact::embed(&mut module, &processes.layer()?);
         }
-        Ok(module)
+        Ok(Built::Module(module, files))
     }
 
     async fn compile_program(&self, processes: &mut Processes, selection: &Selection) -> Result<Vec<u8>> {
@@ -208,10 +243,12 @@ fn detect(dir: &Path) -> Option<Language> {
         ("setup.py", Language::Python),
     ];
     // The build reports a file that cannot be read.
-    if Processes::read(dir, &BTreeMap::new()).is_ok_and(|processes| processes.runs_python()) {
+    if Processes::read(dir, Language::Python, &BTreeMap::new()).is_ok_and(|processes| processes.runs_python())
+    {
         return Some(Language::Python);
     }
-    let marked = markers.into_iter().find(|(file, _)| dir.join(file).is_file());
+    let workers = javascript::WRANGLER_FILES.map(|name| (name, Language::JavaScript));
+    let marked = markers.into_iter().chain(workers).find(|(file, _)| dir.join(file).is_file());
     marked.map(|(_, language)| language).or_else(|| {
         // The files of a Go command can have any name.
         let mut entries = dir.read_dir().ok()?.flatten();
@@ -254,6 +291,7 @@ mod tests {
             ("go.work package.json", Some(Language::Go)),
             ("server.go", Some(Language::Go)),
             ("embed.go package.json", Some(Language::JavaScript)),
+            ("wrangler.toml index.html", Some(Language::JavaScript)),
             ("index.html", None),
         ] {
             let dir = tempfile::tempdir().unwrap();

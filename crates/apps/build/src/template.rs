@@ -29,7 +29,6 @@ pub fn files(language: Language) -> Vec<(&'static str, &'static str)> {
             template_file!("javascript", "package.json", ".in"),
             template_file!("javascript", "src/index.js"),
             template_file!("javascript", "tsconfig.json", ".in"),
-            template_file!("javascript", "coracle.d.ts"),
             (".gitignore", "/app.wasm\n/node_modules/\n"),
         ],
         Language::Python => vec![

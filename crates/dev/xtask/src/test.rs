@@ -128,7 +128,7 @@ fn install_hint(tool: &str) -> String {
         "ddapm-test-agent" => "run `pip install ddapm-test-agent`".into(),
         "go" => "install Go 1.26 or later from https://go.dev/dl/".into(),
         "helm" => "install Helm from https://helm.sh/docs/intro/install/".into(),
-        "jco" => "run `npm install -g @bytecodealliance/jco@1.42.0 hono`".into(),
+        "node-modules" => "install the packages that .ci/run lists, and set CORACLE_NODE_MODULES".into(),
         "openapi-typescript" => "run `npm install -g openapi-typescript openapi-fetch typescript@5`".into(),
         "initdb" => "install PostgreSQL and add its programs to PATH, as .ci/run does".into(),
         "kubectl" => "install kubectl from https://kubernetes.io/docs/tasks/tools/".into(),

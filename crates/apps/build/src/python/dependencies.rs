@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -14,10 +13,10 @@ use serde_json::json;
 
 use super::interpreter::{Interpreter, host_python};
 use super::requirements::{Requirements, name_of};
-use super::{Layer, alternatives, copy_files, create_dir, extensions, temporary_dir};
+use super::{Layer, alternatives, create_dir, extensions, temporary_dir};
 use crate::obstacle::Obstacle;
-use crate::report;
 use crate::tool::{Tool, generate, read_optional};
+use crate::{files, report};
 
 const INSTALL_SCRIPT: &str = include_str!("../../../../../languages/python/install.py");
 /// Uvicorn and what it needs for HTTP and WebSockets.
@@ -85,7 +84,7 @@ impl Dependencies {
         let recorded = read_optional(&state.join("installed.json"))?.unwrap_or_default();
         let mut installed: Installed = serde_json::from_str(&recorded).unwrap_or_default();
         if inputs.is_none() || installed.inputs != inputs {
-            remove_dir(&state)?;
+            files::remove_dir(&state)?;
             let installer = Installer {
                 interpreter,
                 project: dir,
@@ -143,7 +142,7 @@ impl Installer<'_> {
         supplements.retain(|name| !names.contains(*name));
         if !supplements.is_empty() {
             // pip would warn about the scripts that it has installed before, which the layer omits.
-            remove_dir(&self.packages.join("bin"))?;
+            files::remove_dir(&self.packages.join("bin"))?;
             let install = self.pip(&self.packages, &self.with_options(&supplements))?.args(["--no-deps"]);
             install.run().await.with_context(|| format!("failed to install {}", supplements.join(", ")))?;
         }
@@ -192,7 +191,7 @@ impl Installer<'_> {
                     self.uninstall(distribution)?;
                     let names = extensions::files(wheel.path())?.into_iter();
                     let files = names.map(|name| (name.clone(), wheel.path().join(name))).collect();
-                    return copy_files(&files, &self.packages, |_| true);
+                    return files::copy(&files, &self.packages, |_| true);
                 }
                 Err(extensions::Error::Unsupported(cause)) => reason = cause,
                 Err(error) => return Err(error).with_context(|| format!("failed to convert {subject}")),
@@ -275,12 +274,5 @@ impl Installer<'_> {
             .args([script])
             .args([self.interpreter.version()?, alternatives::omitted_names()]);
         Ok(pip.option("--target", target).option("--requirement", &file))
-    }
-}
-
-fn remove_dir(dir: &Path) -> Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("failed to remove {}", dir.display())),
     }
 }

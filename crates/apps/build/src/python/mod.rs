@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use self::dependencies::Dependencies;
 use self::interpreter::Interpreter;
 use crate::artifact::{Artifact, write_layer};
-use crate::files::{self, Files, Selection};
+use crate::files::{self, Selection};
 use crate::obstacle::{self, Obstacle};
 use crate::processes::{Processes, WEB};
 use crate::report;
@@ -39,7 +39,7 @@ pub(super) async fn build(
     check_version(dir, &interpreter.version()?)?;
     let files = files::selected(dir, selection, &[])?;
     let sources = temporary_dir(work)?;
-    copy_files(&files, sources.path(), |name| name.ends_with(".py"))?;
+    files::copy(&files, sources.path(), |name| name.ends_with(".py"))?;
 
     // This comes first because it is quick and finds most mistakes.
     let mut obstacles = Vec::new();
@@ -191,16 +191,6 @@ impl Layer {
     fn write(&self) -> Result<()> {
         write_layer(&self.root, &self.file)
     }
-}
-
-fn copy_files(files: &Files, target: &Path, is_selected: fn(&str) -> bool) -> Result<()> {
-    for (name, path) in files.iter().filter(|(name, _)| is_selected(name)) {
-        let copy = target.join(name.trim_start_matches('/'));
-        fs::create_dir_all(copy.parent().unwrap_or(target))
-            .and_then(|()| fs::copy(path, &copy))
-            .with_context(|| format!("failed to copy {}", path.display()))?;
-    }
-    Ok(())
 }
 
 fn temporary_dir(parent: &Path) -> Result<tempfile::TempDir> {

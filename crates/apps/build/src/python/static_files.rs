@@ -11,8 +11,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::interpreter::Interpreter;
-use super::{Layer, copy_files, create_dir, extensions, temporary_dir};
-use crate::files::{Files, Selection};
+use super::{Layer, create_dir, extensions, temporary_dir};
+use crate::files::{self, Files, Selection};
 use crate::processes::{Processes, WEB};
 use crate::report;
 
@@ -46,7 +46,7 @@ pub(super) async fn collect(
     }
     let scratch = temporary_dir(work)?;
     let project = scratch.path().join("app");
-    copy_files(files, &project, |_| true)?;
+    files::copy(files, &project, |_| true)?;
     // In a pod, the volume is in the project's directory, and settings can expect that.
     create_dir(project.join("data"))?;
 

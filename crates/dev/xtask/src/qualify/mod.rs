@@ -33,7 +33,7 @@ const REPORT: &str = "docs/concepts/qualification.md";
 const TEST_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 const LOG: &str = "output.log";
 /// The only `CORACLE_` variables that steps inherit. Others could narrow a sweep or select another binary.
-const INHERITED: [&str; 2] = ["CORACLE_PYTHON", "CORACLE_WHEELS"];
+const INHERITED: [&str; 3] = ["CORACLE_NODE_MODULES", "CORACLE_PYTHON", "CORACLE_WHEELS"];
 
 /// Arguments of `cargo xtask qualify`.
 #[derive(clap::Args)]

@@ -80,6 +80,13 @@ impl Selector {
         Ok(files)
     }
 
+    /// Whether the patterns to exclude match an absolute path, or one of its directories.
+    #[must_use]
+    pub fn excludes(&self, path: &Path) -> bool {
+        path.starts_with(&self.base)
+            && self.excluded.matched_path_or_any_parents(path, path.is_dir()).is_ignore()
+    }
+
     /// What to tell the user about the files that were left out so far.
     #[must_use]
     pub fn into_warnings(self) -> Vec<String> {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
+use std::ops::Range;
 use std::str::CharIndices;
 
 /// The directory with one file for each process type, such as `web`, that holds its start command.
@@ -56,6 +57,8 @@ pub struct Step {
     pub needs_success: bool,
     /// The byte offset of the program's name in the command.
     pub offset: usize,
+    /// Where its words are in the command, including the assignments before the program.
+    pub words: Vec<Range<usize>>,
 }
 
 /// Whether `name` is valid as a process type.
@@ -75,6 +78,7 @@ pub fn parse(command: &str, environment: &[(String, String)]) -> Result<Vec<Step
     }
     let mut parser = Parser {
         input: command.char_indices().peekable(),
+        length: command.len(),
         environment,
         shell_variables: BTreeMap::new(),
         exported: BTreeMap::new(),
@@ -113,6 +117,8 @@ enum Separator {
 /// A word after expansion.
 struct Word {
     offset: usize,
+    /// The offset after its last byte.
+    end: usize,
     /// The name before an unquoted `=`.
     assigns: Option<String>,
     /// The whole text.
@@ -155,6 +161,7 @@ impl Word {
 
 struct Parser<'a> {
     input: Peekable<CharIndices<'a>>,
+    length: usize,
     environment: &'a [(String, String)],
     /// Variables that were assigned but not exported.
     shell_variables: BTreeMap<String, String>,
@@ -166,6 +173,7 @@ struct Parser<'a> {
 impl Parser<'_> {
     /// Applies a built-in command, or returns the step of any other.
     fn interpret(&mut self, mut words: Vec<Word>) -> Result<Option<Step>, Error> {
+        let ranges = words.iter().map(|word| word.offset..word.end).collect();
         let assignments: Vec<_> = words.iter().map_while(Word::assignment).collect();
         words.drain(..assignments.len());
         words.retain(|word| !word.fields.is_empty());
@@ -190,6 +198,7 @@ impl Parser<'_> {
                 variables.extend(assignments);
                 return Ok(Some(Step {
                     offset: program.offset,
+                    words: ranges,
                     args: words.into_iter().flat_map(|word| word.fields).collect(),
                     variables,
                     directory: self.directory.clone(),
@@ -247,8 +256,14 @@ impl Parser<'_> {
     }
 
     fn word(&mut self, offset: usize) -> Result<Word, Error> {
-        let mut word =
-            Word { offset, assigns: None, text: String::new(), fields: Vec::new(), is_field_open: false };
+        let mut word = Word {
+            offset,
+            end: offset,
+            assigns: None,
+            text: String::new(),
+            fields: Vec::new(),
+            is_field_open: false,
+        };
         let name = self.name();
         if !name.is_empty() {
             word.push(&name);
@@ -271,6 +286,7 @@ impl Parser<'_> {
                 other => word.push(other.encode_utf8(&mut [0; 4])),
             }
         }
+        word.end = self.input.peek().map_or(self.length, |(next, _)| *next);
         Ok(word)
     }
 
@@ -387,6 +403,7 @@ mod tests {
             assert_eq!(describe(command).as_deref(), Ok(expected), "{command}");
         }
         assert_eq!(parse("one; A=1 exec two", &[]).unwrap()[1].offset, 14);
+        assert_eq!(parse("A=1 one 'a b'; two", &[]).unwrap()[0].words, [0..3, 4..7, 8..13]);
     }
 
     #[test]

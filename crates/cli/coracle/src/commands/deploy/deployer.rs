@@ -32,7 +32,8 @@ impl Deployer {
             if deployer.plan.replaces { AppSpec::default() } else { deployer.current_options().await? };
         // Settings that contradict each other are reported before a long build.
         if deployer.plan.preview.is_none() {
-            deployer.plan.settings.apply(&base)?;
+            let spec = deployer.plan.settings.apply(&base)?;
+            deployer.plan.formation()?.check(&spec)?;
         }
         if let Some(dir) = &base.template.migrations {
             deployer.plan.keep_migrations(dir);
@@ -93,8 +94,8 @@ impl Deployer {
         }
 
         let spinner = terminal::spinner(format!("Deploying {name}"));
-        let secret_variables = self.client.secret_variables().await?;
-        let query = change::query(&processes::worker_change(process, main, secret_variables), None)?;
+        let mut query = change::query(&processes::worker_change(process, main), None)?;
+        query += &format!("&copySecretsFrom={}", self.client.id.name());
         let accepted = decode(client.send(Method::PATCH, &query, full(body)).await?).await?;
         drop(spinner);
         rollout::finish(&client, &accepted, self.plan.timeout, AppOutput::Text).await

@@ -113,7 +113,11 @@ impl Plan {
             Source::Project(project) => project.processes(&self.selection)?,
             _ => return Ok(Formation::unknown()),
         };
-        Ok(Formation::new(processes.contains(WEB), processes.contains(RELEASE), processes.workers()))
+        let mut formation =
+            Formation::new(processes.contains(WEB), processes.contains(RELEASE), processes.workers());
+        formation.database = processes.database;
+        formation.has_timers = processes.has_timers;
+        Ok(formation)
     }
 
     /// Packages the application's current migrations directory, if that setting is kept and the project has it.

@@ -3,9 +3,11 @@
 //! The image has the start commands, and a container selects one by its name. The `web` process is the application
 //! itself, `release` is its release command, and each other type is a worker with the same image.
 
+use anyhow::{Result, anyhow, ensure};
 use coracle_apps_types::settings::{self, Change};
 use coracle_apps_types::{AppSpec, AppType};
 use coracle_build::processes::RELEASE;
+use coracle_hint::WithHint as _;
 
 /// The settings that workers have in common with their application.
 const SHARED: [&str; 7] =
@@ -23,16 +25,37 @@ pub(super) struct Formation {
     main_worker: Option<String>,
     /// The workers that are separate applications.
     pub(super) workers: Vec<String>,
+    /// The label of a SQLite database that the project declares.
+    pub(super) database: Option<String>,
+    /// Whether the `web` process runs schedules itself.
+    pub(super) has_timers: bool,
 }
 
 impl Formation {
     pub(super) fn new(has_web: bool, has_release: bool, mut workers: Vec<String>) -> Self {
         let main_worker = (!has_web && !workers.is_empty()).then(|| workers.remove(0));
-        Self { has_release: Some(has_release), has_web, main_worker, workers }
+        Self { has_release: Some(has_release), has_web, main_worker, workers, ..Self::unknown() }
     }
 
     pub(super) fn unknown() -> Self {
-        Self { has_release: None, has_web: false, main_worker: None, workers: Vec::new() }
+        Self {
+            has_release: None,
+            has_web: false,
+            main_worker: None,
+            workers: Vec::new(),
+            database: None,
+            has_timers: false,
+        }
+    }
+
+    /// Rejects settings with which the project would not work.
+    pub(super) fn check(&self, spec: &AppSpec) -> Result<()> {
+        ensure!(
+            !self.has_timers || spec.scale_to_zero.is_none(),
+            anyhow!("cron triggers need a running pod, so the application cannot scale to zero")
+                .hint("remove the setting with --unset scale-to-zero")
+        );
+        Ok(())
     }
 
     /// Adds what the user has not specified to the change of the application, whose settings are `current`.
@@ -58,6 +81,9 @@ impl Formation {
                 set_default(change, "type", "worker");
             }
         }
+        if let (Some(database), None) = (&self.database, &current.template.sqlite) {
+            set_default(change, "sqlite", database);
+        }
         let is_service = change
             .apply(current)
             .is_ok_and(|spec| spec.template.type_.unwrap_or_default() == AppType::Service);
@@ -69,9 +95,8 @@ impl Formation {
     }
 }
 
-/// The change that makes an application run `process` with the settings and secret variables of `main`. Its other
-/// settings remain.
-pub(super) fn worker_change(process: &str, main: &AppSpec, secret_variables: Option<String>) -> Change {
+/// The change that makes an application run `process` with the settings of `main`. Its other settings remain.
+pub(super) fn worker_change(process: &str, main: &AppSpec) -> Change {
     let mut change = Change::default();
     set_default(&mut change, "type", "worker");
     set_default(&mut change, "args", process);
@@ -79,7 +104,6 @@ pub(super) fn worker_change(process: &str, main: &AppSpec, secret_variables: Opt
     change
         .set
         .extend(settings::list(main).into_iter().filter(|(setting, _)| SHARED.contains(&setting.field)));
-    change.set.extend(settings::find("secrets").zip(secret_variables));
     change
 }
 
@@ -131,15 +155,27 @@ mod tests {
     }
 
     #[test]
+    fn declared_database_is_granted_and_cron_triggers_exclude_scaling_to_zero() {
+        let formation =
+            Formation { database: Some("shop".to_owned()), has_timers: true, ..Formation::unknown() };
+        let mut spec = complete(&formation, &AppSpec::default());
+        assert_eq!(spec.template.sqlite.as_deref(), Some("shop"));
+        formation.check(&spec).unwrap();
+
+        spec.scale_to_zero = Some("5m".to_owned());
+        assert!(formation.check(&spec).is_err());
+    }
+
+    #[test]
     fn worker_gets_the_configuration_but_not_the_hosts() {
         let mut main = AppSpec { hosts: vec!["shop.test".to_owned()], ..AppSpec::default() };
         main.template.env.insert("MODE".to_owned(), "live".to_owned());
         let mut earlier = AppSpec { replicas: Some(3), ..AppSpec::default() };
         earlier.template.secrets.push("shop-1".to_owned());
 
-        let worker = worker_change("worker", &main, Some("shop-2".to_owned())).apply(&earlier).unwrap();
+        let worker = worker_change("worker", &main).apply(&earlier).unwrap();
         assert_eq!(worker.template.env, main.template.env);
-        assert_eq!(worker.template.secrets, ["shop-2"]);
+        assert!(worker.template.secrets.is_empty());
         assert_eq!(worker.replicas, Some(3));
         assert!(worker.hosts.is_empty());
     }

@@ -132,9 +132,16 @@ impl Source {
             let started_at = SystemTime::now();
             let mut sources = Sources::read(&roots);
             let body = self.body(selection).await;
-            if let Self::Spin { manifest, is_built: false } = self {
+            let is_edited = match self {
+                Self::Spin { manifest, is_built: false } => Some(spin::is_edited_since(manifest, started_at)),
+                Self::Project(project) if project.writes_files() => {
+                    Some(project.is_edited_since(selection, started_at))
+                }
+                _ => None,
+            };
+            if let Some(is_edited) = is_edited {
                 // Repeat only once, in case the build itself writes a watched file.
-                is_repeated = !is_repeated && spin::is_edited_since(manifest, started_at);
+                is_repeated = !is_repeated && is_edited;
                 if is_repeated {
                     continue;
                 }

@@ -5,6 +5,7 @@ mod go;
 mod go_dependencies;
 mod javascript;
 mod javascript_apis;
+mod javascript_build;
 mod load;
 mod python;
 mod python_asgi;

@@ -101,8 +101,8 @@ pub async fn measure(programs: &Programs, sizes: &Sizes) -> Result<Results> {
 
 /// Returns a cluster for each build, followed by the peers.
 async fn start(template: &Template, programs: &Programs) -> Result<Vec<Contender>> {
-    // A Go program is a socket server, which `wasmtime serve` cannot run.
-    let wasmtime = programs.peer("wasmtime").filter(|_| template.language != "go");
+    // A Go or JavaScript program is a socket server, which `wasmtime serve` cannot run.
+    let wasmtime = programs.peer("wasmtime").filter(|_| !["go", "javascript"].contains(&template.language));
     let comparisons: &[&str] = if wasmtime.is_some() { &[USUAL, SAME_MODULE] } else { &[USUAL] };
     let mut contenders = Vec::new();
     for build in &programs.builds {

@@ -11,4 +11,4 @@ app.get('/fail', () => {
 import { check as checkCrypto } from './crypto-checks.js';
 import { runtime } from './runtime.ts';
 app.get('/crypto', async (c) => c.text(await checkCrypto()));
-app.all('/runtime/*', (c) => runtime(c.req.raw));
+app.get('/runtime', runtime);
