@@ -1,143 +1,203 @@
-// The event loop. The engine's loop cannot wait for other pollables than its own, so it only calls `tick`, through a
-// timer that is always due. That happens when no microtask is left and the current request has not ended.
-//
-// Timers and I/O belong to the current request and are canceled when it ends. The exception is background work, which
-// top-level code started. Its timers persist, and a request does not end before its I/O.
-import { core, free } from 'coracle:engine';
-import { LIST_WORDS, listAddress, listBuffer, resource, takeList } from './abi.js';
+// The event loop. Like libuv's, each turn runs timers, completed operations, I/O and immediates, in that order.
+import { currentFrame, runMicrotasks, setFrame } from './context.js';
+import { addressOf, native, scratch, scratchIndex, words } from './engine.js';
+import { ageWeakTargets } from './weak-references.js';
 
-/** How long an instance stays busy for `waitUntil` or background work. */
-export const BACKGROUND_MS_MAX = 30_000;
-/** How often an idle response checks whether the client has disconnected. */
-const CHECK_INTERVAL_MS = 1000;
-const WAITS_MAX = LIST_WORDS - 1;
+const poll = native['wasi:io/poll#poll'];
+const dropPollable = native['wasi:io/poll#[resource-drop]pollable'];
+const subscribeDuration = native['wasi:clocks/monotonic-clock#subscribe-duration'];
+const readClock = native['wasi:clocks/monotonic-clock#now'];
 
-const clock = core['wasi:clocks/monotonic-clock@0.2.10'];
-const { poll } = core['wasi:io/poll@0.2.10'];
-const pollable = resource('wasi:io/poll', 'pollable');
-const schedule = globalThis.setTimeout;
-const now = () => Number(clock.now()) / 1e6;
+/** What the library shares with the loop. The bindings `errors`, `task_queue` and `timers` fill it in. */
+export const library = {
+  handleUncaught: undefined,
+  processImmediate: undefined,
+  processTicks: undefined,
+  processTimers: undefined,
+  /** The numbers of immediates and of referenced immediates, and whether an exception has interrupted them. */
+  immediateInfo: new Uint32Array(3),
+  /** Whether there are ticks, and rejections to report. */
+  tickInfo: new Uint8Array(2),
+};
+/** When the earliest timer expires, and whether timers keep the process running. */
+export const timers = { deadline: Infinity, isReferenced: false };
 
-/** Functions to call once, when the current request ends. */
-export const afterRequest = new Set();
-const timers = new Map();
-/** What waits for I/O, by the stream or future that owns the pollable. */
-const waits = new Map();
-let lastTimerId = 0;
-let isBackground = true;
-let prefersTimer = false;
-let supervised;
+/** The active watchers, and the handles of their pollables. There is always a spare element for the timeout. */
+const watchers = [];
+let pollables = new Int32Array(64);
+let pollablesAddress = addressOf(pollables);
+let referencedCount = 0;
+let deferred = [];
+let origin;
+let depth = 0;
 
-/** Thrown when nothing is left that could settle a promise. */
-export class StalledError extends Error {}
-
-export const start = () => schedule(tick, 0);
-export const setTimeout = (callback, delay, ...values) => addTimer(callback, delay, values, false);
-export const setInterval = (callback, delay, ...values) => addTimer(callback, delay, values, true);
-export const clearTimeout = (id) => void timers.delete(Number(id));
-export const hasDueTimer = () => timers.size > 0 && nextTimer().at <= now();
-export const hasBackgroundIo = () => waits.size > 0 && [...waits.values()].some((wait) => wait.isBackground);
-
-/** Resolves when a resource is ready, or when `wake` is called for it. */
-export function ready(type, handle) {
-  if (waits.size === WAITS_MAX) throw new RangeError(`more than ${WAITS_MAX} I/O operations are pending`);
-  return new Promise((resolve) => waits.set(handle, { pollable: type.subscribe(handle), resolve, isBackground }));
+/** Starts the clock. Before that, while the snapshot is taken, it reads zero. */
+export function startClock() {
+  origin = readClock();
 }
 
-/** Must be called before a resource is dropped. */
-export function wake(handle) {
-  const wait = waits.get(handle);
-  if (!wait) return;
-  waits.delete(handle);
-  pollable.drop(wait.pollable);
-  wait.resolve();
+export const elapsedNanoseconds = () => (origin === undefined ? 0n : readClock() - origin);
+/** Milliseconds since the process started. */
+export const now = () => Number(elapsedNanoseconds()) / 1e6;
+
+/** Calls a function whenever a pollable is ready, between `start` and `stop`. It owns the pollable. */
+export class Watcher {
+  index = -1;
+  #isReferenced = true;
+  #pollable;
+
+  constructor(pollable, callback) {
+    this.#pollable = pollable.constructor.handleOf(pollable, true);
+    this.callback = callback;
+    this.frame = currentFrame;
+  }
+
+  start() {
+    if (this.index >= 0) return this;
+    this.index = watchers.push(this) - 1;
+    if (watchers.length === pollables.length) {
+      const previous = pollables;
+      pollables = new Int32Array(previous.length * 2);
+      pollables.set(previous);
+      pollablesAddress = addressOf(pollables);
+    }
+    pollables[this.index] = this.#pollable;
+    if (this.#isReferenced) referencedCount++;
+    return this;
+  }
+
+  stop() {
+    if (this.index < 0) return;
+    const last = watchers.pop();
+    if (last !== this) {
+      pollables[this.index] = pollables[last.index];
+      watchers[this.index] = last;
+      last.index = this.index;
+    }
+    this.index = -1;
+    if (this.#isReferenced) referencedCount--;
+  }
+
+  /** Sets whether the watcher keeps the process running while it is active. */
+  setReferenced(isReferenced) {
+    if (this.index >= 0) referencedCount += isReferenced - this.#isReferenced;
+    this.#isReferenced = isReferenced;
+  }
+
+  /** Must precede dropping the resource that the pollable is from. */
+  close() {
+    this.stop();
+    if (this.#pollable !== 0) dropPollable(this.#pollable);
+    this.#pollable = 0;
+  }
 }
 
-/**
- * Waits for a promise, or until `isDone` returns true. Rejects after `limit` milliseconds, or as soon as the promise
- * can no longer settle. The runtime waits for application code only through this function, for one promise at a time.
- */
-export function supervise(promise, subject, limit, isDone) {
-  return new Promise((resolve, reject) => {
-    supervised = { subject, limit, isDone, resolve, reject, startedAt: undefined, activeAt: undefined };
-    promise?.then(resolve, reject);
-  });
+/** Runs `callback` in a later phase of the loop, with the current frame. */
+export function defer(callback) {
+  deferred.push({ callback, frame: currentFrame });
 }
 
-/** Cancels what the request has left pending. The promises that depend on it never settle. */
-export function endRequest() {
-  isBackground = false;
-  supervised = undefined;
-  if (waits.size + timers.size + afterRequest.size === 0) return;
-  waits.forEach((wait) => pollable.drop(wait.pollable));
-  waits.clear();
-  afterRequest.forEach((callback) => run(callback, []));
-  afterRequest.clear();
-  timers.forEach((timer) => timer.isBackground || timers.delete(timer.id));
-}
-
-export function run(callback, values) {
+/** Enters the application: runs `callback` with `frame`, and then the ticks and microtasks. Returns if it succeeded. */
+export function enter(callback, frame) {
+  const outer = currentFrame;
+  let succeeded = false;
+  setFrame(frame);
+  depth++;
   try {
-    callback(...values);
+    callback();
+    succeeded = true;
   } catch (error) {
-    console.error('uncaught exception:', error);
+    library.handleUncaught(error, false);
+  } finally {
+    depth--;
+    setFrame(outer);
+  }
+  if (depth === 0) runTicks();
+  return succeeded;
+}
+
+/** Runs the ticks and microtasks between two events of one callback, unless application code is on the stack. */
+export function checkpoint() {
+  if (depth === 1) runTicks();
+}
+
+function runTicks() {
+  const { tickInfo } = library;
+  const outer = currentFrame;
+  depth += 2;
+  for (let isDone = false; !isDone; ) {
+    try {
+      if (tickInfo[0] === 0) runMicrotasks();
+      if (tickInfo[0] !== 0 || tickInfo[1] !== 0) library.processTicks();
+      isDone = true;
+    } catch (error) {
+      library.handleUncaught(error, false);
+    }
+  }
+  depth -= 2;
+  setFrame(outer);
+}
+
+export function isAlive() {
+  const hasTimers = timers.isReferenced && timers.deadline < Infinity;
+  return referencedCount > 0 || deferred.length > 0 || hasTimers || library.immediateInfo[1] > 0;
+}
+
+/** Returns when nothing is left that keeps the process running. */
+export function runLoop() {
+  const { immediateInfo } = library;
+  while (isAlive()) {
+    ageWeakTargets();
+    if (timers.deadline <= now()) runTimers();
+    if (deferred.length > 0) runDeferred();
+
+    const isBusy = deferred.length > 0 || immediateInfo[1] > 0 || !isAlive();
+    if (!isBusy) waitForIo(timers.deadline - now());
+    else if (watchers.length > 0) waitForIo(0);
+
+    if (immediateInfo[0] === 0) continue;
+    do {
+      enter(library.processImmediate);
+    } while (immediateInfo[2] !== 0);
   }
 }
 
-function addTimer(callback, delay, values, repeats) {
-  if (typeof callback !== 'function') throw new TypeError('invalid timer callback: expected a function');
-  const id = ++lastTimerId;
-  delay = Math.max(delay | 0, repeats ? 1 : 0);
-  timers.set(id, { id, at: now() + delay, callback, values, delay, repeats, isBackground });
-  return id;
-}
-
-function nextTimer() {
-  let next;
-  for (const timer of timers.values()) if (!next || timer.at < next.at) next = timer;
-  return next;
-}
-
-function tick() {
-  start();
-  isBackground = false;
-  const time = now();
-  const { subject, limit, isDone, resolve, reject } = supervised;
-  if (isDone?.()) return resolve();
-  const deadline = (supervised.startedAt ??= time) + limit;
-  if (time >= deadline) return reject(new Error(`${subject} timed out after ${limit / 1000} s`));
-  if (isActive(waits) || isActive(timers)) supervised.activeAt = undefined;
-  else if (waits.size + timers.size === 0 || time - (supervised.activeAt ??= time) > BACKGROUND_MS_MAX) {
-    return reject(new StalledError(`${subject} is waiting for a promise that will never settle`));
+function runTimers() {
+  // The result is the next expiry, or 0 if there is none. It is negative if no timer is referenced.
+  const process = () => {
+    const expiry = library.processTimers(Math.floor(now()));
+    timers.deadline = Math.abs(expiry) || Infinity;
+    timers.isReferenced = expiry > 0;
+  };
+  while (!enter(process)) {
+    // The remaining timers still run after a handler has dealt with an exception.
   }
-
-  const timer = nextTimer();
-  const timeout = Math.min(timer?.at ?? Infinity, deadline, time + CHECK_INTERVAL_MS) - time;
-  // Timers and I/O take turns, so that neither starves the other.
-  prefersTimer = (timeout > 0 || (!prefersTimer && waits.size > 0)) && pollOnce(timeout);
-  if (prefersTimer || !timer || timer.at > now()) return;
-  if (timer.repeats) timer.at = now() + timer.delay;
-  else timers.delete(timer.id);
-  isBackground = timer.isBackground;
-  run(timer.callback, timer.values);
 }
 
-function isActive(tasks) {
-  for (const task of tasks.values()) if (!task.isBackground) return true;
-  return false;
+function runDeferred() {
+  const batch = deferred;
+  deferred = [];
+  for (const { callback, frame } of batch) enter(callback, frame);
 }
 
-/** Wakes the resource that has waited longest among those that are ready, and returns whether there was one. */
-function pollOnce(timeout) {
-  const handles = [...waits.keys()];
-  handles.forEach((handle, index) => (listBuffer[index] = waits.get(handle).pollable));
-  listBuffer[handles.length] = clock['subscribe-duration'](BigInt(Math.ceil(Math.max(timeout, 0) * 1e6)));
-  const result = poll(listAddress, handles.length + 1);
-  const handle = handles[Math.min(...takeList(result, Int32Array))];
-  free(result);
-  pollable.drop(listBuffer[handles.length]);
-  if (handle === undefined) return false;
-  isBackground = waits.get(handle).isBackground;
-  wake(handle);
-  return true;
+/** Calls the host directly, because the list is passed in every turn. `timeout` is in milliseconds. */
+function waitForIo(timeout) {
+  const count = watchers.length;
+  const hasTimeout = timeout < Infinity;
+  if (hasTimeout) pollables[count] = subscribeDuration(timeout > 0 ? Math.ceil(timeout * 1e6) : 0);
+  poll(pollablesAddress, hasTimeout ? count + 1 : count, scratch);
+  if (hasTimeout) dropPollable(pollables[count]);
+
+  // A callback can start and stop watchers, which changes their indexes.
+  const start = words[scratchIndex] >> 2;
+  const end = start + words[scratchIndex + 1];
+  const ready = [];
+  for (let index = start; index < end; index++) {
+    if (words[index] < count) ready.push(watchers[words[index]]);
+  }
+  native.free(start << 2);
+
+  for (const watcher of ready) {
+    if (watcher.index >= 0) enter(watcher.callback, watcher.frame);
+  }
 }

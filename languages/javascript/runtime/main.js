@@ -1,50 +1,59 @@
-// The exports of the interpreter. Top-level code here runs once, during the build, and is saved in the snapshot.
-import { scope } from 'coracle:engine';
-import './globals.js';
-import '../crypto.js';
-import { allocateBuffers } from './abi.js';
-import { load } from './application.js';
-import { BACKGROUND_MS_MAX, endRequest, hasDueTimer, setTimeout, start, supervise } from './loop.js';
-import { finishBackgroundIo, serve } from './server.js';
+// Bootstraps the library of Node.js, as its C++ code does. The top level runs during the build, and is saved in the
+// snapshot. `main` runs in the container.
+import facts from 'build:facts';
+import { compileBuiltin, loaders } from './bindings/builtins.js';
+import { privateSymbols, symbols } from './bindings/defaults.js';
+import { getInternalBinding } from './bindings/index.js';
+import { parseCommandLine } from './bindings/options.js';
+import { exit, exitInfo, process, startProcess } from './bindings/process.js';
+import { native, setCallback } from './engine.js';
+import { rejects } from './errors.js';
+import { installIntrinsics, startDate } from './intrinsics.js';
+import { enter, isAlive, runLoop, startClock } from './loop.js';
 
-const DONE = Promise.resolve();
-let handler;
-/** Why the application failed to load. */
-let failure;
+const EXIT_UNSETTLED_AWAIT = 13;
+const PROMISE_PENDING = 0;
 
-export const reusable = {
-  async initialize() {
-    allocateBuffers();
-    if (!handler) await initialize();
-    if (failure) throw failure;
-  },
-};
+const primordials = { __proto__: null };
+installIntrinsics();
+for (const name of ['primordials', 'domexception', 'messageport']) {
+  compileBuiltin(`internal/per_context/${name}`)(loaders.perContext, primordials, privateSymbols, symbols);
+}
+compileBuiltin('internal/bootstrap/realm')(process, rejects('process._linkedBinding'), getInternalBinding, primordials);
+runScript('internal/bootstrap/node');
+runScript('internal/bootstrap/web/exposed-wildcard');
+runScript('internal/bootstrap/web/exposed-window-or-worker');
+runScript('internal/bootstrap/switches/is_main_thread');
+runScript('internal/bootstrap/switches/does_own_process_state');
+native.JS_RunGC();
+setCallback('main', main);
 
-// The export only declares the interface. Its generated binding is replaced, in order to receive plain handles.
-export const incomingHandler = { handle() {} };
-scope.export_incomingHandler_0_2_10$handle = (request, responseOut) => {
-  allocateBuffers();
-  // Microtasks of the previous request can have started work after it ended.
-  if (handler) endRequest();
-  if (handler && !hasDueTimer()) return serve(handler, request, responseOut) ?? DONE;
-  return (handler ? runDueTimers() : initialize()).then(() => serve(handler, request, responseOut));
-};
-
-async function initialize() {
-  start();
-  try {
-    handler = await supervise(load(), 'top-level code', BACKGROUND_MS_MAX);
-    await finishBackgroundIo();
-  } catch (error) {
-    console.error('failed to load the application:', error);
-    failure = `failed to load the application: ${error}`.split('\n')[0];
-    handler = () => {
-      throw failure;
-    };
-  }
-  endRequest();
+function runScript(id) {
+  compileBuiltin(id)(process, loaders.require, loaders.internalBinding, primordials);
 }
 
-function runDueTimers() {
-  return supervise(new Promise((resolve) => setTimeout(resolve)), 'a timer', Infinity);
+function main() {
+  startClock();
+  startDate();
+  enter(() => {
+    startProcess();
+    const { hasScript, options } = parseCommandLine();
+    if (options['--version']) process._rawDebug(`v${facts.versions.node}`);
+    else runScript(hasScript ? 'internal/main/run_main_module' : 'internal/main/eval_string');
+  });
+  do {
+    runLoop();
+    enter(() => process.emit('beforeExit', process.exitCode ?? 0));
+  } while (isAlive());
+
+  const entry = globalThis[privateSymbols.entry_point_promise_private_symbol];
+  if (entry && native.JS_PromiseState(entry) === PROMISE_PENDING && process.exitCode === undefined) {
+    process._rawDebug('Warning: Detected unsettled top-level await');
+    process.exitCode = EXIT_UNSETTLED_AWAIT;
+  }
+  enter(() => {
+    process._exiting = true;
+    process.emit('exit', process.exitCode ?? 0);
+  });
+  exit(exitInfo[1]);
 }

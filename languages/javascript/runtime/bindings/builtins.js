@@ -1,0 +1,30 @@
+// The modules that need no file: the library, and the interfaces of the host.
+import { assetNames, hasAsset, runAsset } from '../assets.js';
+import { startTracking } from '../context.js';
+import { host, interfaceNames } from '../host.js';
+
+const CONTEXT_MODULE = 'internal/async_local_storage/async_context_frame';
+
+/** The library sets its loaders during the bootstrap. `perContext` has the exports of its first scripts. */
+export const loaders = {
+  perContext: {},
+  internalBinding: (name) => loaders.internalBinding(name),
+  require: (id) => loaders.require(id),
+};
+
+export function compileBuiltin(id) {
+  if (id === CONTEXT_MODULE) startTracking();
+  if (hasAsset(`node:${id}.js`)) return runAsset(`node:${id}.js`);
+  return (exports) => Object.assign(exports, host(id));
+}
+
+export default function builtins() {
+  const library = assetNames().filter((name) => name.startsWith('node:'));
+  return {
+    builtinIds: [...library.map((name) => name.slice('node:'.length, -'.js'.length)), ...interfaceNames],
+    compileFunction: compileBuiltin,
+    config: JSON.stringify({ target_defaults: {}, variables: {} }),
+    hasCachedBuiltins: () => true,
+    setInternalLoaders: (internalBinding, require) => Object.assign(loaders, { internalBinding, require }),
+  };
+}

@@ -1,0 +1,44 @@
+// Reports uncaught exceptions.
+import { library } from '../loop.js';
+import { callSitesOf, setStackFormatter } from '../stack-traces.js';
+import { exit, exitInfo, process, writeError } from './process.js';
+
+const noop = () => {};
+
+export default function errors({ binding, require }) {
+  const { kExceptionInFatalExceptionHandler, kGenericUserError } = binding.exitCodes;
+
+  function fail(error, code) {
+    try {
+      const isObject = typeof error === 'object' && error !== null;
+      writeError(isObject ? require('internal/util/inspect').inspect(error) : `Uncaught ${String(error)}`);
+    } finally {
+      exit(code);
+    }
+  }
+
+  library.handleUncaught = (error, isFromPromise) => {
+    try {
+      if (process._fatalException(error, isFromPromise)) return;
+    } catch (handlerError) {
+      fail(handlerError, kExceptionInFatalExceptionHandler);
+    }
+    fail(error, exitInfo[2] ? exitInfo[1] : kGenericUserError);
+  };
+
+  return {
+    triggerUncaughtException: library.handleUncaught,
+    setPrepareStackTraceCallback: setStackFormatter,
+    noSideEffectsToString: (value) => (Object(value) === value ? Object.prototype.toString.call(value) : String(value)),
+    // `assert` quotes the failed expression. The engine's positions are not those of the start of a call.
+    getErrorSourcePositions(error) {
+      const [site] = callSitesOf(error);
+      return { scriptResourceName: site?.getFileName(), lineNumber: site?.getLineNumber(), startColumn: 0 };
+    },
+    // These only add a line of source code to the report of an uncaught exception.
+    setEnhanceStackForFatalException: noop,
+    setGetSourceMapErrorSource: noop,
+    setMaybeCacheGeneratedSourceMap: noop,
+    setSourceMapsEnabled: noop,
+  };
+}

@@ -1,0 +1,59 @@
+// What the library reports about the machine and the process. The machine is the container.
+import { native } from '../engine.js';
+import { now } from '../loop.js';
+import { identity, memoryBytes, memoryLimit, process } from './process.js';
+
+/** The size of the address space that the engine uses. */
+const MEMORY_BYTES_MAX = 2 ** 31;
+
+const totalMemory = () => memoryLimit() || MEMORY_BYTES_MAX;
+
+export function os() {
+  const home = () => process.env.HOME ?? '/';
+  return {
+    // A process has one thread. Node.js also returns an empty list if it has no information about the CPUs.
+    getAvailableParallelism: () => 1,
+    getCPUs: () => [],
+    getFreeMem: () => Math.max(0, totalMemory() - memoryBytes()),
+    getHomeDirectory: home,
+    getHostname: () => process.env.HOSTNAME ?? 'localhost',
+    // WASI cannot list interfaces, but every pod has this one.
+    getInterfaceAddresses: () => ['lo', '127.0.0.1', '255.0.0.0', 'IPv4', '00:00:00:00:00:00', true, -1],
+    getOSInformation: () => ['WASI', '0.2', '0.2', 'wasm32'],
+    getTotalMem: totalMemory,
+    getUptime: () => now() / 1000,
+    getUserInfo() {
+      const { user, group } = identity();
+      return [user, group, process.env.USER ?? (user === 0 ? 'root' : `${user}`), home(), null];
+    },
+  };
+}
+
+export function performance({ binding }) {
+  const { constants, milestones } = binding;
+  milestones.fill(-1);
+  milestones[constants.NODE_PERFORMANCE_MILESTONE_TIME_ORIGIN] = 0;
+  return {
+    now,
+    markBootstrapComplete() {
+      milestones[constants.NODE_PERFORMANCE_MILESTONE_TIME_ORIGIN_TIMESTAMP] = (Date.now() - now()) * 1000;
+      milestones[constants.NODE_PERFORMANCE_MILESTONE_BOOTSTRAP_COMPLETE] = now() * 1e6;
+    },
+    // These concern only events of the garbage collector and of HTTP/2.
+    setupObservers() {},
+  };
+}
+
+export function v8({ binding }) {
+  return {
+    kHeapSpaces: [],
+    updateHeapStatisticsBuffer() {
+      const values = binding.heapStatisticsBuffer;
+      values[binding.kTotalHeapSizeIndex] = memoryBytes();
+      values[binding.kTotalPhysicalSizeIndex] = memoryBytes();
+      values[binding.kUsedHeapSizeIndex] = native.qjs_get_allocated_size();
+      values[binding.kHeapSizeLimitIndex] = totalMemory();
+      values[binding.kTotalAvailableSize] = totalMemory() - native.qjs_get_allocated_size();
+    },
+  };
+}
