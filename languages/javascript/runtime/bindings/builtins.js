@@ -4,6 +4,7 @@ import { startTracking } from '../context.js';
 import { host, interfaceNames } from '../host.js';
 
 const CONTEXT_MODULE = 'internal/async_local_storage/async_context_frame';
+const RESOLVE_MODULE = 'internal/modules/esm/resolve';
 
 /** The library sets its loaders during the bootstrap. `perContext` has the exports of its first scripts. */
 export const loaders = {
@@ -14,8 +15,17 @@ export const loaders = {
 
 export function compileBuiltin(id) {
   if (id === CONTEXT_MODULE) startTracking();
+  if (id === RESOLVE_MODULE) return compileResolver;
   if (hasAsset(`node:${id}.js`)) return runAsset(`node:${id}.js`);
   return (exports) => Object.assign(exports, host(id));
+}
+
+/** `import` would take the name of an interface for a URL. */
+function compileResolver(exports, require, module, ...others) {
+  runAsset(`node:${RESOLVE_MODULE}.js`)(exports, require, module, ...others);
+  const { defaultResolve } = module.exports;
+  module.exports.defaultResolve = (specifier, context) =>
+    defaultResolve(interfaceNames.includes(specifier) ? `node:${specifier}` : specifier, context);
 }
 
 export default function builtins() {
