@@ -209,11 +209,11 @@ impl<'a> Rewriter<'a> {
         }
         let name = script.name.value.as_str();
         let arguments = words::text(&script.arguments);
+        // The build has run these.
+        if ["build", "ci", "install"].contains(&name) && dir.is_empty() {
+            return Ok(String::new());
+        }
         if let Some(text) = manifest.script(name).filter(|_| !script.is_program) {
-            // It has run during the build.
-            if name == "build" && dir.is_empty() {
-                return Ok(String::new());
-            }
             commands.extend(self.script(&manifest, name, &format!("{text} {arguments}"), context.clone())?);
         } else if name == "start" {
             commands.push(self.default_server(&manifest, &context)?);

@@ -35,6 +35,8 @@ use crate::report;
 
 /// The files that only the build reads, in `.gitignore` syntax.
 pub(crate) const BUILD_FILES: [&str; 4] = ["package-lock.json", "pnpm-lock.yaml", "yarn.lock", "/wit/"];
+/// The build runs the first one that exists.
+const BUILD_SCRIPTS: [&str; 2] = ["heroku-postbuild", "build"];
 const NODE_HINT: &str = "install Node.js from https://nodejs.org";
 /// Where the main module is if package.json names none that exists.
 const MAIN_FILES: [&str; 5] = ["src/index", "index", "app", "src/server", "src/main"];
@@ -91,7 +93,9 @@ pub(crate) async fn build(
 
     let selector = selection.selector()?;
     let mut files = files::of_project(&[project], selection, &BUILD_FILES)?;
-    if Manifest::read(dir)?.has("scripts") {
+    let manifest = Manifest::read(dir)?;
+    let mut scripts = BUILD_SCRIPTS.into_iter().chain(["postinstall", "prepare"]);
+    if scripts.any(|name| manifest.script(name).is_some()) || !needs.compilations.is_empty() {
         files.extend(output::built_files(&selector, dir, &sources)?);
     }
     let dependencies = Dependencies::collect(&collect(dir, &needs, &selector, &mut files)?)?;
@@ -142,9 +146,7 @@ async fn install_and_build(
     }
     manager.variables.insert("NEXT_PRIVATE_STANDALONE".to_owned(), "true".to_owned());
 
-    if let Some(script) =
-        ["heroku-postbuild", "build"].into_iter().find(|name| manifest.script(name).is_some())
-    {
+    if let Some(script) = BUILD_SCRIPTS.into_iter().find(|name| manifest.script(name).is_some()) {
         manager.run_script(script).await.map_err(|error| with_obstacles(error, obstacles))?;
     }
     Ok(manager)
@@ -209,14 +211,11 @@ async fn rewrite(
 fn collect(dir: &Path, needs: &Needs, selector: &Selector, files: &mut Files) -> Result<Vec<Importer>> {
     let mut packages: BTreeSet<_> = needs.programs.iter().map(|(package, _)| package.clone()).collect();
     for module in &needs.modules {
-        let package = package_of(dir, parent(module));
-        // A module that Git ignores is build output, and so is its directory.
         if !files.contains_key(module) {
-            let inside = module[package.len()..].trim_start_matches('/');
-            let top = join(&package, inside.split('/').next().unwrap_or_default());
-            files.extend(below(selector, &dir.join(&top), &top)?);
+            let built = output::built_module(selector, dir, files, module)?;
+            files.extend(built);
         }
-        packages.insert(package);
+        packages.insert(package_of(dir, parent(module)));
     }
 
     let mut importers = Vec::new();

@@ -90,7 +90,9 @@ impl Framework {
             Self::Astro => {
                 // Most of the project's dependencies, including Astro, are compiled into the server.
                 let server = dir.join("dist/server");
-                let packages = imported_packages(&selector.all(&server)?);
+                let mut packages = imported_packages(&selector.all(&server)?);
+                // Only its comments and messages import it.
+                packages.remove("astro");
                 let packages = packages.into_iter().map(|name| (name.clone(), !manifest.depends_on(&name)));
                 Ok(vec![Importer { dir, location: location.to_owned(), packages: packages.collect() }])
             }
@@ -151,7 +153,10 @@ pub(super) fn built_files(selector: &Selector, dir: &Path, sources: &Files) -> R
     let manifests = sources.keys().filter(|name| Path::new(name).ends_with(manifest::FILE_NAME));
     for package in manifests.map(|name| parent(name)) {
         for name in OUTPUT_DIRECTORIES.map(|name| join(package, name)) {
-            files.extend(below(selector, &dir.join(&name), &name)?);
+            // The other names are also common for source code, among which an ignored file can be a secret.
+            if name.ends_with("dist") || !has_files_in(sources, &name) {
+                files.extend(below(selector, &dir.join(&name), &name)?);
+            }
         }
         for name in PUBLIC_DIRECTORIES.map(|name| join(package, name)) {
             let found = below(selector, &dir.join(&name), &name)?;
@@ -166,6 +171,19 @@ pub(super) fn built_files(selector: &Selector, dir: &Path, sources: &Files) -> R
         }
     }
     Ok(files)
+}
+
+/// Returns a module that Git ignores, with its outermost directory that has no `sources`.
+pub(super) fn built_module(selector: &Selector, dir: &Path, sources: &Files, module: &str) -> Result<Files> {
+    let mut path = module;
+    while !parent(path).is_empty() && !has_files_in(sources, parent(path)) {
+        path = parent(path);
+    }
+    below(selector, &dir.join(path), path)
+}
+
+fn has_files_in(files: &Files, dir: &str) -> bool {
+    files.keys().any(|name| Path::new(name).starts_with(dir))
 }
 
 /// Lists `path`, if it exists, as `location`. Hidden and excluded files are left out, and so is a symbolic link.
@@ -222,9 +240,16 @@ mod tests {
     #[test]
     fn selects_ignored_output_but_no_other_ignored_file() {
         let built = ["client/build/index.html", "dist/index.js", "public/app.css", "src/a.js"];
-        let others = ["dist/.env", "key.pem", "out/excluded.js", "public/uploads/a.png", "src/secrets.js"];
+        let others = [
+            "dist/.env",
+            "key.pem",
+            "lib/secrets.js",
+            "out/excluded.js",
+            "public/uploads/a.png",
+            "src/secrets.js",
+        ];
         let mut files = vec![(".gitignore", "build\ndist\nout\npublic\n*.js\n*.pem")];
-        let sources = ["package.json", "client/package.json", "src/a.ts"];
+        let sources = ["package.json", "client/package.json", "lib/b.ts", "src/a.ts"];
         files.extend(built.iter().chain(&others).chain(&sources).map(|name| (*name, "")));
         let dir = directory(&files);
         let dir = dir.path().canonicalize().unwrap();
@@ -232,6 +257,15 @@ mod tests {
         let selector = Selector::new(&dir, &["/out".to_owned()]).unwrap();
         let found = built_files(&selector, &dir, &selector.unignored(&dir, &[]).unwrap()).unwrap();
         assert_eq!(found.into_keys().collect::<Vec<_>>(), built);
+    }
+
+    #[test]
+    fn ignored_module_brings_only_its_generated_directory() {
+        let dir = directory(&[("api/key.pem", ""), ("api/gen/a.js", ""), ("api/gen/bin/main.js", "")]);
+        let sources = Files::from([("api/main.ts".to_owned(), PathBuf::new())]);
+        let selector = Selector::new(dir.path(), &[]).unwrap();
+        let found = built_module(&selector, dir.path(), &sources, "api/gen/bin/main.js").unwrap();
+        assert_eq!(found.into_keys().collect::<Vec<_>>(), ["api/gen/a.js", "api/gen/bin/main.js"]);
     }
 
     #[test]

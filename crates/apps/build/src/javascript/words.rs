@@ -88,11 +88,6 @@ impl<'a> Script<'a> {
                 _ if name.is_some() => arguments.push(word.clone()),
                 "run" | "run-script" => {}
                 "exec" => is_program = true,
-                "ci" | "i" | "install" => {
-                    return Err(format!(
-                        "`{manager} {option}` cannot run in a container, and the build has run it"
-                    ));
-                }
                 _ => name = Some(word),
             }
         }

@@ -47,7 +47,7 @@ fn rewrites_commands_to_node() {
         ("A=1 npm start; node .", "A=1 node server.js --port $PORT; node ."),
         ("npm run migrate", &format!("{tool} check && A='b c' node api/main.js && node server.js done")),
         ("npm run inside && node server", "cd api && node main.js && cd / && node server"),
-        ("npm run build && tsc -p . && ./bin/www", "node ./bin/www"),
+        ("npm ci && npm run build && tsc -p . && ./bin/www", "node ./bin/www"),
         ("npm start -w @shop/api", api),
         ("npm --prefix=api start", api),
         ("pnpm --filter ./api start", api),
