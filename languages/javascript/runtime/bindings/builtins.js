@@ -1,6 +1,7 @@
 // The modules that need no file: the library, and the interfaces of the host.
 import { assetNames, hasAsset, runAsset } from '../assets.js';
 import { startTracking } from '../context.js';
+import { rejects } from '../errors.js';
 import { host, interfaceNames } from '../host.js';
 
 const CONTEXT_MODULE = 'internal/async_local_storage/async_context_frame';
@@ -16,6 +17,7 @@ export const loaders = {
 export function compileBuiltin(id) {
   if (id === CONTEXT_MODULE) startTracking();
   if (id === RESOLVE_MODULE) return compileResolver;
+  if (id === 'inspector') return defineInspector;
   if (hasAsset(`node:${id}.js`)) return runAsset(`node:${id}.js`);
   return (exports) => Object.assign(exports, host(id));
 }
@@ -26,6 +28,12 @@ function compileResolver(exports, require, module, ...others) {
   const { defaultResolve } = module.exports;
   module.exports.defaultResolve = (specifier, context) =>
     defaultResolve(interfaceNames.includes(specifier) ? `node:${specifier}` : specifier, context);
+}
+
+/** The library's module throws when it is loaded, but Next.js and error reporters load it to look for a debugger. */
+function defineInspector(exports) {
+  exports.url = () => undefined;
+  for (const name of ['Session', 'close', 'open', 'waitForDebugger']) exports[name] = rejects(`inspector.${name}`);
 }
 
 export default function builtins() {

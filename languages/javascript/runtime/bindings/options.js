@@ -26,8 +26,16 @@ set('--warnings', true);
 /** The properties of `process` that depend on the command line. */
 export const commandLine = {};
 
-export default function options() {
-  return { getCLIOptionsValues: () => values, getEmbedderOptions: () => ({}) };
+export default function options({ binding }) {
+  // `process.allowedNodeEnvironmentFlags` lists these.
+  function getCLIOptionsInfo() {
+    const envVarSettings = binding.envSettings.kAllowedInEnvvar;
+    const names = Array.from(SUPPORTED, (name) => `--${name}`);
+    const entries = names.map((name) => [name, { envVarSettings, type: facts.optionTypes[name] }]);
+    return { options: new Map(entries), aliases: new Map() };
+  }
+
+  return { getCLIOptionsInfo, getCLIOptionsValues: () => values, getEmbedderOptions: () => ({}) };
 }
 
 /** Exits if the command line is invalid. */
