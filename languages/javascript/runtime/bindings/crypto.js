@@ -1,7 +1,7 @@
 // The native half of `node:crypto` and Web Crypto, on `coracle:crypto`.
 //
 // Node.js only passes the binding's constants back to it, so they are the host's names instead of numbers.
-import { unsupported } from '../errors.js';
+import { codedError, rejects, unsupported } from '../errors.js';
 import { agreement } from './crypto/agreement.js';
 import { parseX509 } from './crypto/certificates.js';
 import { ciphers } from './crypto/ciphers.js';
@@ -10,14 +10,19 @@ import { hashes } from './crypto/hashes.js';
 import { keys } from './crypto/keys.js';
 import { random } from './crypto/random.js';
 import { signatures } from './crypto/signatures.js';
-import { call, failure, initialize, missing } from './crypto/support.js';
+import { call, initialize } from './crypto/support.js';
 import { secureContextBinding } from './tls/context.js';
 
-export default ({ require }) => {
+/** Node.js checks for these, and rejects the algorithms that they stand for if they are undefined. */
+const ABSENT = /^(EVP_PKEY_|kKeyVariantAES_OCB|KEM|KmacJob|setEngine)/;
+
+export default ({ require, binding }) => {
   initialize(require);
+  const absent = Object.keys(binding).filter((name) => ABSENT.test(name));
   const { isAnyArrayBuffer } = require('internal/util/types');
 
   return {
+    ...Object.fromEntries(absent.map((name) => [name, undefined])),
     ...secureContextBinding,
     ...agreement,
     ...ciphers,
@@ -34,10 +39,10 @@ export default ({ require }) => {
       for (const [name, value] of Object.entries({ buf1, buf2 })) {
         if (ArrayBuffer.isView(value) || isAnyArrayBuffer(value)) continue;
         const message = `The "${name}" argument must be an instance of ArrayBuffer, Buffer, TypedArray, or DataView.`;
-        throw failure(TypeError, 'ERR_INVALID_ARG_TYPE', message);
+        throw codedError(TypeError, 'ERR_INVALID_ARG_TYPE', message);
       }
       if (buf1.byteLength !== buf2.byteLength) {
-        throw failure(
+        throw codedError(
           RangeError,
           'ERR_CRYPTO_TIMING_SAFE_EQUAL_LENGTH',
           'Input buffers must have the same byte length',
@@ -53,10 +58,10 @@ export default ({ require }) => {
     // There is no secure heap, as in Node.js by default.
     secureHeapUsed: () => undefined,
 
-    RandomPrimeJob: missing('crypto.generatePrime'),
-    CheckPrimeJob: missing('crypto.checkPrime'),
-    certExportChallenge: missing('crypto.Certificate'),
-    certExportPublicKey: missing('crypto.Certificate'),
-    certVerifySpkac: missing('crypto.Certificate'),
+    RandomPrimeJob: rejects('crypto.generatePrime'),
+    CheckPrimeJob: rejects('crypto.checkPrime'),
+    certExportChallenge: rejects('crypto.Certificate'),
+    certExportPublicKey: rejects('crypto.Certificate'),
+    certVerifySpkac: rejects('crypto.Certificate'),
   };
 };

@@ -1,6 +1,7 @@
 // ECDH and X25519.
+import { codedError, rejects } from '../../errors.js';
 import { complete, curveNamed, encodePoint } from './formats.js';
-import { bytesOf, call, failure, job, missing, toBuffer } from './support.js';
+import { bytesOf, call, job, toBuffer } from './support.js';
 
 class ECDH {
   #kind;
@@ -24,17 +25,17 @@ class ECDH {
   }
 
   getPrivateKey() {
-    if (!this.#key?.d.length) throw failure(Error, 'ERR_CRYPTO_OPERATION_FAILED', 'Failed to get ECDH private key');
+    if (!this.#key?.d.length) throw codedError(Error, 'ERR_CRYPTO_OPERATION_FAILED', 'Failed to get ECDH private key');
     return toBuffer(this.#key.d.slice());
   }
 
   getPublicKey(form) {
-    if (!this.#key) throw failure(Error, 'ERR_CRYPTO_OPERATION_FAILED', 'Failed to get ECDH public key');
+    if (!this.#key) throw codedError(Error, 'ERR_CRYPTO_OPERATION_FAILED', 'Failed to get ECDH public key');
     return encodePoint(this.#key, form);
   }
 
   computeSecret(point) {
-    if (!this.#key?.d.length) throw failure(RangeError, 'ERR_CRYPTO_INVALID_KEYPAIR', 'Invalid key pair');
+    if (!this.#key?.d.length) throw codedError(RangeError, 'ERR_CRYPTO_INVALID_KEYPAIR', 'Invalid key pair');
     const peer = complete(this.#kind, { publicKey: point }, 'ERR_CRYPTO_ECDH_INVALID_PUBLIC_KEY');
     return toBuffer(call(({ agree }) => agree(this.#key, peer)));
   }
@@ -47,6 +48,6 @@ export const agreement = {
   ECDHConvertKey: (point, name, form) => encodePoint(complete(curveNamed(name), { publicKey: bytesOf(point) }), form),
   ECDHBitsJob: BitsJob,
   DHBitsJob: BitsJob,
-  DiffieHellman: missing('crypto.createDiffieHellman'),
-  DiffieHellmanGroup: missing('crypto.createDiffieHellmanGroup'),
+  DiffieHellman: rejects('crypto.createDiffieHellman'),
+  DiffieHellmanGroup: rejects('crypto.createDiffieHellmanGroup'),
 };

@@ -1,7 +1,8 @@
 // The part of `X509Certificate` that verifies tokens and pins certificates: the public key and the fingerprints.
+import { rejects } from '../../errors.js';
 import { decodePem, encodePem } from './formats.js';
 import { KeyObjectHandle } from './keys.js';
-import { Buffer, bytesOf, call, missing, toBuffer } from './support.js';
+import { Buffer, bytesOf, call, toBuffer } from './support.js';
 
 export function parseX509(data) {
   const der = decodePem(toBuffer(bytesOf(data), 'latin1'), 'CERTIFICATE') ?? Buffer.from(bytesOf(data));
@@ -18,5 +19,5 @@ export function parseX509(data) {
     fingerprint256: () => fingerprint('sha256'),
     fingerprint512: () => fingerprint('sha512'),
   };
-  return new Proxy(methods, { get: (_, name) => methods[name] ?? missing(`X509Certificate.${String(name)}`) });
+  return new Proxy(methods, { get: (_, name) => methods[name] ?? rejects(`X509Certificate.${String(name)}`) });
 }

@@ -1,9 +1,9 @@
 // Symmetric ciphers, and RSA encryption.
-import { unsupported } from '../../errors.js';
+import { codedError, rejects, unsupported } from '../../errors.js';
 import { concatBytes } from '../../text.js';
 import { commonHashNamed } from './hashes.js';
 import { keyOf, secretOf } from './keys.js';
-import { Buffer, NO_BYTES, bytesOf, call, copyOf, failure, inParts, job, missing, toBuffer } from './support.js';
+import { Buffer, NO_BYTES, bytesOf, call, copyOf, inParts, job, toBuffer } from './support.js';
 
 const BLOCK_BYTES = 16;
 const TAG_BYTES = 16;
@@ -33,29 +33,30 @@ for (const bits of [128, 192, 256]) {
 const isAuthenticated = (hostMode) => hostMode === 'aes-gcm' || hostMode === 'chacha20-poly1305';
 const acceptsIv = ({ mode, ivLength = 0 }, length) => (mode === 'gcm' ? length > 0 : length === ivLength);
 const invalidTag = (length) =>
-  failure(TypeError, 'ERR_CRYPTO_INVALID_AUTH_TAG', `Invalid authentication tag length: ${length}`);
+  codedError(TypeError, 'ERR_CRYPTO_INVALID_AUTH_TAG', `Invalid authentication tag length: ${length}`);
 
 class CipherBase {
   /** Absent after `final`. */
   #cipher;
-  #isEncrypting;
   #isAuthenticated;
   #tagLength;
   #tag;
+  #length = 0;
 
   constructor(isEncrypting, name, key, ivData, tagLength) {
     const info = CIPHERS.get(name.toLowerCase());
-    if (!info) throw failure(Error, 'ERR_CRYPTO_UNKNOWN_CIPHER', `Unknown cipher: ${name}`);
+    if (!info) throw codedError(Error, 'ERR_CRYPTO_UNKNOWN_CIPHER', `Unknown cipher: ${name}`);
     const secret = secretOf(key);
     let iv = bytesOf(ivData);
-    if (!acceptsIv(info, iv.length)) throw failure(TypeError, 'ERR_CRYPTO_INVALID_IV', 'Invalid initialization vector');
-    if (secret.length !== info.keyLength) throw failure(RangeError, 'ERR_CRYPTO_INVALID_KEYLEN', 'Invalid key length');
+    if (!acceptsIv(info, iv.length))
+      throw codedError(TypeError, 'ERR_CRYPTO_INVALID_IV', 'Invalid initialization vector');
+    if (secret.length !== info.keyLength)
+      throw codedError(RangeError, 'ERR_CRYPTO_INVALID_KEYLEN', 'Invalid key length');
     if (info.mode === 'wrap') {
       if (toBuffer(iv, 'hex') !== WRAP_IV) throw unsupported(`${name} with a custom IV`);
       iv = NO_BYTES;
     }
 
-    this.#isEncrypting = isEncrypting;
     this.#isAuthenticated = isAuthenticated(info.hostMode);
     if (this.#isAuthenticated && tagLength >= 0) {
       if (!TAG_LENGTHS.includes(tagLength)) throw invalidTag(tagLength);
@@ -67,24 +68,27 @@ class CipherBase {
   }
 
   update(data, encoding) {
-    if (!this.#cipher) throw failure(Error, 'ERR_CRYPTO_INVALID_STATE', 'Trying to add data in unsupported state');
-    return toBuffer(update(this.#cipher, bytesOf(data, encoding)));
+    if (!this.#cipher) throw codedError(Error, 'ERR_CRYPTO_INVALID_STATE', 'Trying to add data in unsupported state');
+    const bytes = bytesOf(data, encoding);
+    this.#length += bytes.length;
+    return toBuffer(update(this.#cipher, bytes));
   }
 
   final() {
     const cipher = this.#cipher;
-    if (!cipher) throw failure(Error, 'ERR_CRYPTO_INVALID_STATE', 'Invalid state');
+    if (!cipher) throw codedError(Error, 'ERR_CRYPTO_INVALID_STATE', 'Invalid state');
     this.#cipher = undefined;
     try {
-      const last = call(() => cipher.finish(this.#tag ?? NO_BYTES), 'ERR_OSSL_BAD_DECRYPT');
+      const last = call(() => cipher.finish(this.#tag ?? NO_BYTES));
       if (!this.#isAuthenticated) return toBuffer(last);
       this.#tag = last.slice(0, this.#tagLength);
       return Buffer.alloc(0);
-    } catch (error) {
-      // Applications match these two messages.
+    } catch {
+      // Applications match these messages.
       if (this.#isAuthenticated) throw new Error('Unsupported state or unable to authenticate data');
-      error.message = `${this.#isEncrypting ? 'wrong final block length' : 'bad decrypt'}: ${error.message}`;
-      throw error;
+      if (this.#length > 0 && this.#length % BLOCK_BYTES === 0)
+        throw codedError(Error, 'ERR_OSSL_BAD_DECRYPT', 'bad decrypt');
+      throw codedError(Error, 'ERR_OSSL_WRONG_FINAL_BLOCK_LENGTH', 'wrong final block length');
     } finally {
       cipher[Symbol.dispose]();
     }
@@ -196,7 +200,7 @@ export const ciphers = {
     if (padding !== RSA_PKCS1_OAEP_PADDING) throw unsupported('crypto.publicEncrypt with a padding other than OAEP');
     return toBuffer(encryptOaep(keyOf(data, format, type, passphrase), message, hashName, label));
   },
-  publicDecrypt: missing('crypto.publicDecrypt'),
-  privateDecrypt: missing('crypto.privateDecrypt'),
-  privateEncrypt: missing('crypto.privateEncrypt'),
+  publicDecrypt: rejects('crypto.publicDecrypt'),
+  privateDecrypt: rejects('crypto.privateDecrypt'),
+  privateEncrypt: rejects('crypto.privateEncrypt'),
 };

@@ -1,7 +1,8 @@
 // Key derivation and password hashes.
+import { codedError } from '../../errors.js';
 import { HASH_BYTES, commonHashNamed } from './hashes.js';
 import { secretOf } from './keys.js';
-import { call, failure, job } from './support.js';
+import { call, job } from './support.js';
 
 /** The libraries reject an empty output, which Node.js allows. */
 const derive = (length, operation) => () => (length === 0 ? new ArrayBuffer(0) : call(operation).buffer);
@@ -14,14 +15,15 @@ export const derivation = (require) => ({
 
   HKDFJob: job((name, key, salt, info, length) => {
     const hash = commonHashNamed(name, 'HKDF');
-    if (length > 255 * HASH_BYTES[hash]) throw failure(RangeError, 'ERR_CRYPTO_INVALID_KEYLEN', 'Invalid key length');
+    if (length > 255 * HASH_BYTES[hash])
+      throw codedError(RangeError, 'ERR_CRYPTO_INVALID_KEYLEN', 'Invalid key length');
     const secret = secretOf(key[require('internal/crypto/util').kHandle]);
     return derive(length, ({ hkdf }) => hkdf(hash, secret, salt, info, length));
   }),
 
   ScryptJob: job((password, salt, n, r, p, memoryMax, length) => {
     const invalid = (cause) =>
-      failure(RangeError, 'ERR_CRYPTO_INVALID_SCRYPT_PARAMS', `Invalid scrypt params: ${cause}`);
+      codedError(RangeError, 'ERR_CRYPTO_INVALID_SCRYPT_PARAMS', `Invalid scrypt params: ${cause}`);
     if (n < 2 || n & (n - 1)) throw invalid('expected a power of 2 for N');
     if (n >= 2 ** (16 * r) || 128 * r * (n + p + 2) > memoryMax) throw invalid('memory limit exceeded');
     return derive(length, ({ scrypt }) => scrypt(password, salt, n, r, p, length));

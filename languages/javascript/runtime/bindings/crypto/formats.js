@@ -1,7 +1,7 @@
 // Converts the host's `key` record from and to PEM, DER and JSON Web Keys.
-import { unsupported } from '../../errors.js';
+import { codedError, unsupported } from '../../errors.js';
 import { concatBytes } from '../../text.js';
-import { Buffer, NO_BYTES, bytesOf, call, failure, toBuffer } from './support.js';
+import { Buffer, NO_BYTES, bytesOf, call, toBuffer } from './support.js';
 
 /** The curves, with their names in JSON Web Keys and in OpenSSL. */
 export const CURVES = {
@@ -28,7 +28,7 @@ export function complete(kind, numbers, code) {
 
 export function curveNamed(name) {
   const kind = Object.keys(CURVES).find((kind) => CURVES[kind].name === name || CURVES[kind].crv === name);
-  if (!kind) throw failure(TypeError, 'ERR_CRYPTO_INVALID_CURVE', `Invalid or unsupported EC curve name: ${name}`);
+  if (!kind) throw codedError(TypeError, 'ERR_CRYPTO_INVALID_CURVE', `Invalid or unsupported EC curve name: ${name}`);
   return kind;
 }
 
@@ -58,7 +58,7 @@ export function decodeKey(data, format, type, passphrase, needsPrivate) {
     if (der) return decode(hostFormat, der);
   }
   if (text.includes('-----BEGIN ENCRYPTED PRIVATE KEY-----')) throw unsupported('An encrypted private key');
-  throw failure(
+  throw codedError(
     Error,
     'ERR_OSSL_UNSUPPORTED',
     `invalid key: expected a PEM-encoded ${needsPrivate ? 'private ' : ''}key`,
@@ -88,7 +88,7 @@ export function encodePem(der, label) {
 
 export function jwkMember(jwk, name) {
   if (typeof jwk[name] !== 'string') {
-    throw failure(TypeError, 'ERR_CRYPTO_INVALID_JWK', `Invalid JWK: expected a string in ${name}`);
+    throw codedError(TypeError, 'ERR_CRYPTO_INVALID_JWK', `Invalid JWK: expected a string in ${name}`);
   }
   return new Uint8Array(Buffer.from(jwk[name], 'base64url'));
 }
@@ -104,7 +104,8 @@ export function decodeJwk(jwk, curveName) {
   if (jwk.kty === 'RSA') {
     const names = isPrivate ? ['e', ...RSA_PRIVATE] : ['e'];
     const numbers = Object.fromEntries(names.map((name) => [name, number(name)]));
-    if (isPrivate && numbers.d.length === 0) throw failure(TypeError, 'ERR_CRYPTO_INVALID_JWK', 'Invalid JWK RSA key');
+    if (isPrivate && numbers.d.length === 0)
+      throw codedError(TypeError, 'ERR_CRYPTO_INVALID_JWK', 'Invalid JWK RSA key');
     return complete('rsa', { publicKey: number('n'), ...numbers }, 'ERR_CRYPTO_INVALID_JWK');
   }
 

@@ -1,8 +1,8 @@
 // Hashes and HMAC.
-import { unsupported } from '../../errors.js';
+import { codedError, unsupported } from '../../errors.js';
 import { concatBytes } from '../../text.js';
 import { secretOf } from './keys.js';
-import { bytesOf, call, copyOf, failure, inParts, job, toBuffer } from './support.js';
+import { bytesOf, call, copyOf, inParts, job, toBuffer } from './support.js';
 
 /** The host's hashes, and their lengths in bytes. */
 export const HASH_BYTES = {
@@ -31,7 +31,7 @@ function findHash(name) {
 
 export function hashNamed(name) {
   const hash = findHash(name);
-  if (!hash) throw failure(TypeError, 'ERR_CRYPTO_INVALID_DIGEST', `Invalid digest: ${name}`);
+  if (!hash) throw codedError(TypeError, 'ERR_CRYPTO_INVALID_DIGEST', `Invalid digest: ${name}`);
   return hash;
 }
 
@@ -44,10 +44,10 @@ export function commonHashNamed(name, operation) {
 
 function digestNamed(name, outputLength) {
   const hash = findHash(name);
-  if (!hash) throw failure(Error, 'ERR_OSSL_EVP_UNSUPPORTED', `Digest method ${name} is not supported`);
+  if (!hash) throw codedError(Error, 'ERR_OSSL_EVP_UNSUPPORTED', `Digest method ${name} is not supported`);
   if ((outputLength ?? HASH_BYTES[hash]) !== HASH_BYTES[hash]) {
     const message = `Output length ${outputLength} is invalid for ${name}, which does not support XOF`;
-    throw failure(Error, 'ERR_OSSL_EVP_NOT_XOF_OR_INVALID_LENGTH', message);
+    throw codedError(Error, 'ERR_OSSL_EVP_NOT_XOF_OR_INVALID_LENGTH', message);
   }
   return hash;
 }

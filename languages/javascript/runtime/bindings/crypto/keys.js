@@ -1,5 +1,5 @@
 // The handles of `KeyObject` and `CryptoKey`, and key generation. Keys stay in the guest's memory.
-import { unsupported } from '../../errors.js';
+import { codedError, rejects, unsupported } from '../../errors.js';
 import {
   CURVES,
   complete,
@@ -12,7 +12,7 @@ import {
   jwkMember,
   publicPart,
 } from './formats.js';
-import { Buffer, bytesOf, call, copyOf, failure, job, missing, toBuffer } from './support.js';
+import { Buffer, bytesOf, call, copyOf, job, toBuffer } from './support.js';
 
 const RSA_EXPONENT = 65537;
 
@@ -143,7 +143,7 @@ export function secretOf(key) {
 }
 
 function incompatibleFormat() {
-  return failure(
+  return codedError(
     Error,
     'ERR_CRYPTO_INCOMPATIBLE_KEY_OPTIONS',
     'The selected key encoding is not compatible with the key type',
@@ -207,7 +207,6 @@ export const keys = {
   kKeyVariantRSA_PSS: 'rsa-pss',
   OPENSSL_EC_NAMED_CURVE: 'named',
   OPENSSL_EC_EXPLICIT_CURVE: 'explicit',
-  // Node.js rejects the key types that have no constant.
   EVP_PKEY_ED25519: 'ed25519',
   EVP_PKEY_X25519: 'x25519',
 
@@ -224,6 +223,6 @@ export const keys = {
     return generatePair(curveNamed(name), 0, encodings);
   }),
   NidKeyPairGenJob: job((kind, ...encodings) => generatePair(kind, 0, encodings)),
-  DsaKeyPairGenJob: missing('The key type dsa'),
-  DhKeyPairGenJob: missing('The key type dh'),
+  DsaKeyPairGenJob: rejects('The key type dsa'),
+  DhKeyPairGenJob: rejects('The key type dh'),
 };

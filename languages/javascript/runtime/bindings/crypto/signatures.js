@@ -1,9 +1,9 @@
 // Signatures. The host needs the whole message, so `Sign` and `Verify` collect it.
-import { unsupported } from '../../errors.js';
+import { codedError, unsupported } from '../../errors.js';
 import { concatBytes } from '../../text.js';
 import { HASH_BYTES, commonHashNamed } from './hashes.js';
 import { keyOf } from './keys.js';
-import { call, copyOf, failure, job, toBuffer } from './support.js';
+import { call, copyOf, job, toBuffer } from './support.js';
 
 const RSA_PKCS1_PADDING = 1;
 const RSA_PKCS1_PSS_PADDING = 6;
@@ -12,14 +12,14 @@ const RSA_PSS_SALTLEN_DIGEST = -1;
 /** Returns the host's scheme and hash. */
 function selectScheme({ kind }, hashName, padding, saltLength, ecdsaScheme) {
   if (kind === 'x25519') {
-    throw failure(
+    throw codedError(
       Error,
       'ERR_OSSL_EVP_OPERATION_NOT_SUPPORTED_FOR_THIS_KEYTYPE',
       'invalid key: X25519 keys do not sign',
     );
   }
   if (kind === 'ed25519') {
-    if (hashName) throw failure(Error, 'ERR_CRYPTO_UNSUPPORTED_OPERATION', 'Unsupported crypto operation');
+    if (hashName) throw codedError(Error, 'ERR_CRYPTO_UNSUPPORTED_OPERATION', 'Unsupported crypto operation');
     return ['ed25519', 'sha512'];
   }
 
@@ -64,7 +64,7 @@ class Signer {
   }
 
   #openParts() {
-    if (!this.#parts) throw failure(Error, 'ERR_CRYPTO_INVALID_STATE', 'Not initialised');
+    if (!this.#parts) throw codedError(Error, 'ERR_CRYPTO_INVALID_STATE', 'Not initialised');
     return this.#parts;
   }
 }

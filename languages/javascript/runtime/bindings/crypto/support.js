@@ -1,6 +1,8 @@
 // What the parts of the crypto binding share: calls to the host, errors, bytes and jobs.
+//
+// Errors have the codes of Node.js's native code. Messages that come from OpenSSL differ.
 import { asBytes } from '../../engine.js';
-import { unsupported } from '../../errors.js';
+import { codedError } from '../../errors.js';
 import { host } from '../../host.js';
 import { defer } from '../../loop.js';
 
@@ -22,21 +24,8 @@ export function call(operation, code = 'ERR_CRYPTO_OPERATION_FAILED') {
     if (!error.payload) throw error;
     const { tag, val } = error.payload;
     const codes = { invalid: code, unsupported: 'ERR_CRYPTO_UNSUPPORTED_OPERATION', limit: 'ERR_OUT_OF_RANGE' };
-    throw failure(tag === 'limit' ? RangeError : Error, codes[tag], val);
+    throw codedError(tag === 'limit' ? RangeError : Error, codes[tag], val);
   }
-}
-
-/** Errors have the codes of Node.js's native code, and its messages unless OpenSSL supplies them. */
-export function failure(Type, code, message) {
-  return Object.assign(new Type(message), { code });
-}
-
-/** Returns a function or constructor that throws. */
-export function missing(name) {
-  // biome-ignore lint/complexity/useArrowFunction: Node.js calls some of these with `new`
-  return function () {
-    throw unsupported(name);
-  };
 }
 
 /** Accepts what Node.js passes as data. An unknown encoding means UTF-8. */
