@@ -1,5 +1,5 @@
 // The native half of `node:zlib`, on `coracle:compression`. A write runs at once, and only its callback is deferred.
-import { asBytes } from '../engine.js';
+import { asBytes, native } from '../engine.js';
 import { unsupported } from '../errors.js';
 import { host } from '../host.js';
 import { defer } from '../loop.js';
@@ -14,7 +14,24 @@ const UNSET = 0xffffffff;
 const ERRNOS = { Z_NEED_DICT: 2, Z_STREAM_ERROR: -2, Z_DATA_ERROR: -3, Z_MEM_ERROR: -4, Z_BUF_ERROR: -5 };
 const CODES = { corrupt: 'Z_DATA_ERROR', dictionary: 'Z_NEED_DICT', limit: 'Z_MEM_ERROR' };
 
+/** The typical memory of a codec on the host, in MiB. */
+const CODEC_MEBIBYTES = { deflate: 0.5, zlib: 0.5, gzip: 0.5, brotli: 8, zstd: 4 };
+/** Garbage is collected whenever the codecs that were not closed have grown by this much. */
+const COLLECTION_STEP_MEBIBYTES = 16;
+
 const codecs = () => host('coracle:compression/codecs');
+let growthMebibytes = 0;
+
+/**
+ * Applications abandon streams, for example when a client disconnects. Only the garbage collector frees those, but it
+ * is not aware of the host's memory, and would run too late.
+ */
+function trackMemory(mebibytes) {
+  growthMebibytes += mebibytes;
+  if (growthMebibytes <= COLLECTION_STEP_MEBIBYTES) return;
+  growthMebibytes = 0;
+  native.JS_RunGC();
+}
 
 class Stream {
   #options;
@@ -52,6 +69,7 @@ class Stream {
   }
 
   reset() {
+    if (this.#codec) trackMemory(-CODEC_MEBIBYTES[this.#format]);
     this.#codec?.[Symbol.dispose]();
     this.#codec = undefined;
     this.#isFinished = false;
@@ -102,6 +120,7 @@ class Stream {
     if (!this.#options.format && firstByte === undefined) return false;
     this.#format ??= this.#options.format ?? (firstByte === GZIP_MAGIC ? 'gzip' : 'zlib');
     this.#codec = codecs().Codec.open({ ...this.#options, format: this.#format });
+    trackMemory(CODEC_MEBIBYTES[this.#format]);
     return true;
   }
 
