@@ -136,7 +136,7 @@ export class Assets {
     if (request.method === 'HEAD') return this.#create(url, status, { ...headers, 'content-length': `${size}` });
 
     // A handler can copy the headers to a different body, so they have no length.
-    const body = size > CHUNK_BYTES ? createReadStream(location) : readFileSync(location);
+    const body = size > CHUNK_BYTES ? readChunks(location) : readFileSync(location);
     return this.#create(url, status, headers, body);
   }
 
@@ -152,6 +152,11 @@ function* listFiles(root, directory) {
     if (entry.isDirectory()) yield* listFiles(root, path);
     else if (entry.isFile()) yield path;
   }
+}
+
+/** Opens the file only if the response is read. */
+async function* readChunks(location) {
+  yield* createReadStream(location);
 }
 
 /** Files in an image all have the same modification time, so the ETag is a hash. */

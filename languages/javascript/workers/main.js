@@ -3,7 +3,7 @@ import { env } from './cloudflare-workers.js';
 import { createContext, finishTasks } from './context.js';
 import { startCrons } from './crons.js';
 import { findHandler } from './handlers.js';
-import { closeServer, createServer } from './server.js';
+import { Server } from './server.js';
 import { assets, openStore } from './setup.js';
 
 /** The key-value store in which replicas claim the occurrences of cron triggers. */
@@ -20,13 +20,11 @@ export async function run(worker, config) {
     throw new TypeError('invalid application: expected a default export with a fetch method, or a fetch listener');
   }
 
-  const server = createServer((request) => {
+  const server = new Server((request) => {
     if (!fetch) return assets?.fetch(request) ?? new Response(null, { status: 404 });
     return assets?.intercept(request) ?? fetch(request, env, createContext());
   });
-  await new Promise((resolve, reject) => {
-    server.once('error', reject).listen(Number(process.env.PORT ?? 8080), resolve);
-  });
+  await server.listen(Number(process.env.PORT ?? 8080));
 
   // A trial pod tests a release that may never serve.
   const runsCrons = crons.length > 0 && process.env.CORACLE_APP_TRIAL !== 'true';
@@ -35,7 +33,7 @@ export async function run(worker, config) {
 
   process.once('SIGTERM', async () => {
     stopCrons?.();
-    await closeServer(server);
+    await server.close();
     await finishTasks();
     // The application's timers and connections would keep the process running.
     process.exit();

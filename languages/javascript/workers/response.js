@@ -1,0 +1,125 @@
+// A stand-in for Node.js's `Response`, which creates a web stream for every body. That is slow in an interpreter, so
+// text and bytes are kept as they are, and the original is created only if the application needs it.
+
+const { Response: NodejsResponse } = globalThis;
+
+const TEXT_TYPE = 'text/plain;charset=UTF-8';
+const NULL_BODY_STATUSES = [204, 205, 304];
+/** Names and values that `Headers` accepts unchanged. */
+const PLAIN_NAME = /^[\w-]+$/;
+const PLAIN_VALUE = /^[!-~](?:[ -~]*[!-~])?$/;
+
+/** Returns `{ status, statusText, fields, body }`. The body is null, a string, bytes, or a stream. */
+export let partsOf;
+
+export class Response {
+  #body;
+  #status;
+  /** Pairs of a name in lower case and a value, until `#headers` replaces them. */
+  #fields;
+  #headers;
+  #original;
+
+  constructor(body = null, init = undefined) {
+    const status = init?.status ?? 200;
+    const isFixed = typeof body === 'string' || body instanceof Uint8Array;
+    const isValid = status >= 200 && status <= 599 && Number.isInteger(status) && !init?.statusText;
+    if (!isValid || (body !== null && (!isFixed || NULL_BODY_STATUSES.includes(status)))) {
+      this.#original = new NodejsResponse(body, init);
+      return;
+    }
+
+    this.#body = body instanceof Uint8Array ? new Uint8Array(body) : body;
+    this.#status = status;
+    this.#fields = toFields(init?.headers);
+    if (typeof body === 'string' && !hasType(this.#fields)) this.#fields.push(['content-type', TEXT_TYPE]);
+  }
+
+  static json(data, init) {
+    const text = JSON.stringify(data);
+    if (text === undefined) throw new TypeError('Value is not JSON serializable');
+    const fields = toFields(init?.headers);
+    if (!hasType(fields)) fields.push(['content-type', 'application/json']);
+    return new Response(text, { status: init?.status, statusText: init?.statusText, headers: fields });
+  }
+
+  static [Symbol.hasInstance](value) {
+    // biome-ignore lint/complexity/noThisInStatic: it is the subclass, if there is one
+    const { prototype } = this === Response ? NodejsResponse : this;
+    return Object.prototype.isPrototypeOf.call(prototype, value);
+  }
+
+  get status() {
+    return this.#status ?? this.#original.status;
+  }
+
+  get statusText() {
+    return this.#original?.statusText ?? '';
+  }
+
+  get ok() {
+    return this.status <= 299;
+  }
+
+  get headers() {
+    this.#headers ??= this.#original?.headers ?? new Headers(this.#fields);
+    return this.#headers;
+  }
+
+  clone() {
+    const { status, statusText, headers } = this;
+    return new Response(this.#original ? this.#original.clone().body : this.#body, { status, statusText, headers });
+  }
+
+  #toOriginal() {
+    this.#original ??= new NodejsResponse(this.#body, { status: this.#status, headers: this.headers });
+    return this.#original;
+  }
+
+  static {
+    const { prototype } = Response;
+    for (const [name, { get, value }] of Object.entries(Object.getOwnPropertyDescriptors(NodejsResponse.prototype))) {
+      if (Object.hasOwn(prototype, name)) continue;
+      const forward = function (...values) {
+        return (get ?? value).apply(this.#toOriginal(), values);
+      };
+      const descriptor = get ? { get: forward } : { value: forward, writable: true };
+      Object.defineProperty(prototype, name, { ...descriptor, configurable: true });
+    }
+    Object.setPrototypeOf(prototype, NodejsResponse.prototype);
+    Object.setPrototypeOf(Response, NodejsResponse);
+
+    partsOf = (response) => {
+      if (#body in response && !response.#original) {
+        const fields = response.#headers ? [...response.#headers] : response.#fields;
+        return { status: response.#status, statusText: '', fields, body: response.#body };
+      }
+      const { status, statusText, headers, body, bodyUsed } = response;
+      if (status === 0) throw new TypeError('the fetch handler returned Response.error()');
+      if (bodyUsed || body?.locked) throw new TypeError('the fetch handler returned a Response that has been read');
+      return { status, statusText, fields: [...headers], body };
+    };
+  }
+}
+
+function hasType(fields) {
+  for (let index = 0; index < fields.length; index++) {
+    if (fields[index][0] === 'content-type') return true;
+  }
+  return false;
+}
+
+function toFields(headers) {
+  if (headers === undefined) return [];
+  if (headers instanceof Headers) return [...headers];
+
+  const entries = Array.isArray(headers) ? headers : headers?.constructor === Object && Object.entries(headers);
+  if (entries?.every?.(isPlainField)) return entries.map((entry) => [entry[0].toLowerCase(), entry[1]]);
+  return [...new Headers(headers)];
+}
+
+function isPlainField(entry) {
+  return entry.length === 2 && Array.isArray(entry) && isPlain(entry[0], PLAIN_NAME) && isPlain(entry[1], PLAIN_VALUE);
+}
+
+const isPlain = (text, pattern) => typeof text === 'string' && pattern.test(text);
