@@ -1,7 +1,7 @@
 // Builds the weight tables that runtime/intl/collation-format.js describes.
 //
 // No maintained npm package has CLDR's collation data, so the weights are recovered from the ICU of the Node.js that
-// runs the build, by sorting characters with it. A language that this ICU lacks gets no table.
+// runs the build, whose version is pinned, by sorting characters with it.
 
 import { ACCENT_STEP, COMMON_WEIGHT, encodeUnit } from '../runtime/intl/collation-format.js';
 

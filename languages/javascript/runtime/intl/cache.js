@@ -61,7 +61,7 @@ function argumentsKey(locales, options) {
     if (type === 'object' || type === 'function' || type === 'symbol') {
       return undefined;
     }
-    key += `\0${name}\0${type}\0${value}`;
+    key += `,${name}:${type === 'string' ? JSON.stringify(value) : value}`;
   }
   return key;
 }

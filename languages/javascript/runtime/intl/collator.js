@@ -2,19 +2,31 @@
 
 import { hasAsset } from '../assets.js';
 import { unsupported } from '../errors.js';
-import { cacheByArguments } from './cache.js';
+import { BoundedCache, cacheByArguments } from './cache.js';
 import { COMMON_WEIGHT } from './collation-format.js';
 import { CollationTable, encodePrimary } from './collation-table.js';
 import { languageOf, localeWithKeywords, resolveLocale, supportedLocales } from './locales.js';
 import { booleanOption, intlConstructor, stringOption, toOptions } from './objects.js';
 
-/** Characters below this one, the first combining mark, are never changed by normalization. */
-const FIRST_MARK = 0x300;
+// The classes of characters that are compared without sort keys are their primary weights plus one.
+const END = 0;
+/** The character has no primary weight or several, or the options change it. */
+const SPECIAL = -1;
+/** The character can change the weights of the preceding one. */
+const JOINS = -2;
+
+/** Covers Latin, Greek and Cyrillic. */
+const MAX_CLASSIFIED_CODE = 0x530;
+
+/** A sort compares each string many times, so the most recent collation retains keys, in about 2 MB at most. */
+const MAX_CACHED_KEYS = 2048;
+const MAX_CACHED_LENGTH = 100;
 
 /** Added to a tertiary weight to sort one case after the other. */
 const SECOND_CASE = 0x1000;
 
 const tables = new Map();
+let sortKeys = {};
 
 /** Returns `{ compare, resolved }`. */
 export const collationFor = cacheByArguments((locales, rawOptions) => {
@@ -80,25 +92,17 @@ function tableFor(dataLocale, { usage, collation }) {
 }
 
 function comparator(table, options) {
-  // The primary weights of Latin characters that have exactly one in every context, and 0 for the others.
-  const simple = [];
-  const simplePrimary = (code) => {
-    const character = String.fromCharCode(code);
-    const { primaries } = table.weights(character);
-    const isSpecial =
-      primaries.length !== 1 ||
-      (options.numeric && isDigit(character)) ||
-      (options.ignorePunctuation && primaries[0] <= table.lastPunctuation);
-    simple[code] = isSpecial ? 0 : primaries[0];
-    return simple[code];
+  const classes = [];
+  const classify = (code) => {
+    classes[code] = characterClass(String.fromCharCode(code), table, options);
+    return classes[code];
   };
-  const primaryAt = (text, index) => {
-    const code = text.charCodeAt(index);
-    const isPlain = code < FIRST_MARK && !(text.charCodeAt(index + 1) >= FIRST_MARK);
-    if (!isPlain || (table.continuations.has(text[index + 1]) && table.unitAt(text, index).length > 1)) {
-      return 0;
+  const classAt = (text, index) => {
+    if (index >= text.length) {
+      return END;
     }
-    return simple[code] ?? simplePrimary(code);
+    const code = text.charCodeAt(index);
+    return code < MAX_CLASSIFIED_CODE ? (classes[code] ?? classify(code)) : JOINS;
   };
 
   return (left, right) => {
@@ -107,21 +111,26 @@ function comparator(table, options) {
     }
 
     // Most comparisons end at the first differing letter, and need no sort keys.
-    const start = commonPrefixLength(left, right, table, options);
-    const length = Math.min(left.length, right.length);
-    for (let index = start; index < length; index++) {
-      const leftPrimary = primaryAt(left, index);
-      const rightPrimary = primaryAt(right, index);
-      if (leftPrimary === 0 || rightPrimary === 0) {
+    let index = 0;
+    while (left.charCodeAt(index) === right.charCodeAt(index)) {
+      index++;
+    }
+    for (; ; index++) {
+      const leftClass = classAt(left, index);
+      const rightClass = classAt(right, index);
+      if (leftClass < END || rightClass < END || (leftClass === END && rightClass === END)) {
         break;
       }
-      if (leftPrimary !== rightPrimary) {
-        return leftPrimary < rightPrimary ? -1 : 1;
+      if (leftClass !== rightClass) {
+        if (classAt(left, index + 1) === JOINS || classAt(right, index + 1) === JOINS) {
+          break;
+        }
+        return leftClass < rightClass ? -1 : 1;
       }
     }
 
-    const leftKey = sortKey(left.slice(start), table, options);
-    const rightKey = sortKey(right.slice(start), table, options);
+    const leftKey = cachedSortKey(left, table, options);
+    const rightKey = cachedSortKey(right, table, options);
     if (leftKey === rightKey) {
       return 0;
     }
@@ -129,27 +138,27 @@ function comparator(table, options) {
   };
 }
 
-/** Returns how many leading characters are equal and cannot affect the weights of the rest. */
-function commonPrefixLength(left, right, table, options) {
-  if (options.backwardAccents) {
-    return 0;
+function characterClass(character, table, options) {
+  if (table.continuations.has(character) || /\p{M}/u.test(character) || character.normalize() !== character) {
+    return JOINS;
   }
 
-  let length = 0;
-  while (left.charCodeAt(length) === right.charCodeAt(length)) {
-    length++;
-  }
-
-  const continuesUnit = (character) =>
-    character >= '\u0300' || table.continuations.has(character) || (options.numeric && isDigit(character));
-  while (length > 0 && (continuesUnit(left[length]) || continuesUnit(right[length]))) {
-    length--;
-  }
-  return length;
+  const { primaries, digit } = table.weights(character);
+  const isSpecial =
+    primaries.length !== 1 ||
+    (options.numeric && digit !== undefined) ||
+    (options.ignorePunctuation && primaries[0] <= table.lastPunctuation);
+  return isSpecial ? SPECIAL : primaries[0] + 1;
 }
 
-function isDigit(character) {
-  return character >= '0' && character <= '9';
+function cachedSortKey(text, table, options) {
+  if (text.length > MAX_CACHED_LENGTH) {
+    return sortKey(text, table, options);
+  }
+  if (sortKeys.options !== options) {
+    sortKeys = { options, cache: new BoundedCache(MAX_CACHED_KEYS) };
+  }
+  return sortKeys.cache.get(text) ?? sortKeys.cache.set(text, sortKey(text, table, options));
 }
 
 /** Returns a string whose code unit order is the collation order. */

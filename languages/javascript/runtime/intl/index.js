@@ -2,15 +2,18 @@
 //
 // Invariant: installing them reads neither assets nor the environment. Libraries and data load on first use.
 
+import { unsupported } from '../errors.js';
 import { cacheByArguments } from './cache.js';
 import { Collator, collationFor } from './collator.js';
 import { loadScript } from './data.js';
 import { DateTimeFormat, formatterFactory } from './date-time-format.js';
 import { loadConstructor } from './formatjs.js';
+import { installLocalTime } from './local-time.js';
 import { defaultLocale, getCanonicalLocales, languageOf } from './locales.js';
 import { defineBuiltins, defineToStringTag } from './objects.js';
-import { defaultTimeZone, timeZoneIds, zoneRuleAt } from './time-zones.js';
-import { unsupported } from '../errors.js';
+import { timeZoneIds } from './time-zones.js';
+
+export { timeZoneOffset } from './local-time.js';
 
 const FORMATJS_CONSTRUCTORS = [
   'DisplayNames',
@@ -32,15 +35,11 @@ export function installIntl() {
   defineLazily(intl, 'Locale', () => loadScript('Locale'));
   defineBuiltins(globalThis, { Intl: intl });
 
+  installLocalTime();
   installStringMethods();
   installNumberMethods(intl);
   installDateMethods();
   installArrayMethods();
-}
-
-/** Returns the offset in seconds east of UTC of the time zone in the `TZ` variable. */
-export function timeZoneOffset(epochMilliseconds) {
-  return zoneRuleAt(defaultTimeZone(), epochMilliseconds).offset / 1000;
 }
 
 function defineLazily(target, name, load) {
