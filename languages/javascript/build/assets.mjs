@@ -1,6 +1,6 @@
 // Bundles the runtime, and packs the code and data that it loads on demand. runtime/assets.js reads them.
 import { readFileSync } from 'node:fs';
-import { isBuiltin } from 'node:module';
+import { createRequire, isBuiltin } from 'node:module';
 import { fileURLToPath } from 'node:url';
 import { CompileFlags, QuickJS } from 'quickjs-wasi';
 import { build } from 'rolldown';
@@ -60,8 +60,7 @@ export async function bundleRuntime(tables) {
 }
 
 async function bundlePackage(name) {
-  const resolve = { conditionNames: ['require'] };
-  const input = { cwd, input: name, external: isBuiltin, resolve, platform: 'node' };
+  const input = { cwd, input: createRequire(import.meta.url).resolve(name), external: isBuiltin, platform: 'node' };
   const result = await build({ ...input, output: { format: 'cjs' }, write: false });
   return result.output[0].code;
 }

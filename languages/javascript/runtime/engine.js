@@ -4,8 +4,11 @@ import { CALLBACKS } from './signatures.js';
 /** The most that an ArrayBuffer can span, and therefore the limit of the heap. */
 const ADDRESS_BYTES = 2 ** 31 - 8;
 const HEAP_BYTES_MAX = ADDRESS_BYTES - (128 << 20);
-/** Deeper recursion throws a RangeError. The engine must reach this limit before it exhausts Wasmtime's stack. */
-const STACK_BYTES = 400 << 10;
+/**
+ * Deeper recursion throws a RangeError. The engine measures only its stack in linear memory. It uses up to 4.5 times as
+ * much of the host's, which has 1 MiB, and whose overflow would end the process.
+ */
+const STACK_BYTES = 208 << 10;
 const EVAL_OPTIONS_VERSION = 1;
 
 export const EVAL_MODULE = 1;
@@ -31,6 +34,7 @@ export const data = new DataView(memory, MEMORY_OFFSET);
 export const scratch = native.malloc(16);
 export const scratchIndex = scratch >> 2;
 
+const mainContext = native.qjs_get_context_ptr();
 native.JS_SetMaxStackSize(STACK_BYTES);
 native.JS_SetMemoryLimit(HEAP_BYTES_MAX);
 
@@ -73,9 +77,9 @@ export function withCString(text, use) {
 }
 
 /** Evaluates a global script, or a module. `line` is the number of its first line. */
-export function evaluate(source, filename, flags = 0, line = 1) {
+export function evaluate(source, filename, flags = 0, line = 1, context = mainContext) {
   return withCString(filename, (name) => {
     const options = Int32Array.of(EVAL_OPTIONS_VERSION, flags, name, line, 0, 0);
-    return withCString(source, (address, length) => native.JS_Eval2(address, length, addressOf(options)));
+    return withCString(source, (address, length) => native.JS_Eval2(context, address, length, addressOf(options)));
   });
 }

@@ -11,12 +11,13 @@ export const LIBRARY_FUNCTIONS = {
   // See quickjs.h.
   engine: {
     JS_EnqueueJob: 'iiii>i',
-    JS_Eval2: 'ciii>v',
+    JS_Eval2: 'iiii>v',
     JS_EvalFunction: 'co>v',
     JS_ExecutePendingJob: 'ri>i',
     JS_FinishDynamicImport: 'cvoo>i',
     JS_FreeCString: 'ci>',
     JS_FreeCStringUTF16: 'ci>',
+    JS_FreeContext: 'i>',
     JS_GetClassID: 'v>i',
     JS_GetException: 'c>v',
     JS_GetImportMeta: 'cp>v',
@@ -26,6 +27,7 @@ export const LIBRARY_FUNCTIONS = {
     JS_GetProxyTarget: 'cv>v',
     JS_GetUint8Array: 'civ>i',
     JS_NewArrayBuffer: 'ciiiiii>v',
+    JS_NewContext: 'r>i',
     JS_NewContextRaw: 'r>i',
     JS_NewPrivateSymbol: 'ci>v',
     JS_NewStringLen: 'cii>v',
@@ -52,6 +54,7 @@ export const LIBRARY_FUNCTIONS = {
     memcmp: 'iii>i',
     memmove: 'iii>i',
     qjs_get_allocated_size: '>i',
+    qjs_get_context_ptr: '>i',
     strlen: 'i>i',
   },
   // See llhttp.h.

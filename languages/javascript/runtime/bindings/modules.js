@@ -51,8 +51,9 @@ export default function modules({ binding, require }) {
 export function cjsLexer({ require }) {
   return {
     parse(source) {
+      const lexer = require('internal/deps/cjs-module-lexer');
       try {
-        const { exports, reexports } = require('internal/deps/cjs-module-lexer').parse(source ?? '');
+        const { exports, reexports } = lexer.parse(source ?? '');
         return [new Set(exports), reexports];
       } catch {
         // Evaluating the module reports the syntax error.

@@ -56,7 +56,6 @@ export function createCodec(layout, classOf) {
 }
 
 function expectType(value, type) {
-  // biome-ignore lint/suspicious/useValidTypeof: callers pass a literal
   if (typeof value !== type) throw new TypeError(`invalid argument: expected a ${type}, but got ${typeof value}`);
   return value;
 }

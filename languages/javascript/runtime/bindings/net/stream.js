@@ -119,6 +119,9 @@ export function streamWrap() {
 /** Lets TLS run over any duplex stream, such as a proxy's tunnel. */
 export function jsStream({ require }) {
   class JSStream extends Stream {
+    /** The library accepts one operation at a time. The first of these is running. */
+    #queue = [];
+
     readStart() {
       return this.onreadstart();
     }
@@ -128,20 +131,27 @@ export function jsStream({ require }) {
     }
 
     send(bytes, callback) {
-      this.onwrite({ callback }, [require('buffer').Buffer.from(bytes)]);
+      this.#enqueue(() => this.onwrite({ callback }, [require('buffer').Buffer.from(bytes)]));
       return PENDING;
     }
 
     end(callback) {
-      return this.onshutdown({ callback });
+      this.#enqueue(() => this.onshutdown({ callback }));
+      return 0;
+    }
+
+    #enqueue(start) {
+      if (this.#queue.push(start) === 1) start();
     }
 
     finishWrite(request, status) {
+      this.#queue.shift();
+      this.#queue[0]?.();
       request.callback(status);
     }
 
     finishShutdown(request, status) {
-      request.callback(status);
+      this.finishWrite(request, status);
     }
 
     readBuffer(chunk) {

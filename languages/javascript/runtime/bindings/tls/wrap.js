@@ -12,6 +12,7 @@ import { describeCertificate, tlsError } from './certificate.js';
 const CHUNK_BYTES = 65536;
 const UNSUPPORTED = {
   enableALPNCb: 'ALPNCallback',
+  enableCertCb: 'SNICallback',
   enableKeylogCallback: 'keylog',
   enablePskCallback: 'pskCallback',
   enableTrace: 'enableTrace',
@@ -67,7 +68,7 @@ export default function tlsWrap({ require }) {
     }
 
     start() {
-      this.#attempt(() => this.#open() && this.#process());
+      this.#process(() => {});
     }
 
     #open() {
@@ -82,22 +83,28 @@ export default function tlsWrap({ require }) {
     receive(input) {
       if (typeof input === 'number') return this.#emitEnd(input);
       for (let offset = 0; offset < input.length && !this.#isDestroyed; offset += CHUNK_BYTES) {
-        this.#attempt(() => {
-          this.#open().receive(input.subarray(offset, offset + CHUNK_BYTES));
-          this.#process();
-        });
+        this.#process((session) => session.receive(input.subarray(offset, offset + CHUNK_BYTES)));
       }
     }
 
-    #attempt(operation) {
+    /** Passes input to the session with `feed`, and handles its output. */
+    #process(feed) {
+      let output;
       try {
-        operation();
+        feed(this.#open());
+        output = this.#session.process();
       } catch (error) {
-        if (!(error instanceof HostError) || !error.payload.tag) throw error;
+        if (!(error instanceof HostError)) throw error;
         this.#sendAlert();
         this.destroySSL();
         this.onerror(tlsError(error.payload));
+        return;
       }
+
+      this.#transmit(output.ciphertext);
+      if (!output.isHandshaking && !this.#negotiated) this.#finishHandshake();
+      if (output.plaintext.length > 0 && !this.#isDestroyed) this.emitRead(output.plaintext);
+      if (output.isClosed) this.#emitEnd(UV.EOF);
     }
 
     #sendAlert() {
@@ -106,14 +113,6 @@ export default function tlsWrap({ require }) {
       } catch (error) {
         if (!(error instanceof HostError)) throw error;
       }
-    }
-
-    #process() {
-      const { plaintext, ciphertext, isHandshaking, isClosed } = this.#session.process();
-      this.#transmit(ciphertext);
-      if (!isHandshaking && !this.#negotiated) this.#finishHandshake();
-      if (plaintext.length > 0 && !this.#isDestroyed) this.emitRead(plaintext);
-      if (isClosed) this.#emitEnd(UV.EOF);
     }
 
     /** If this fails, reading or the next write fails too. */
@@ -137,7 +136,7 @@ export default function tlsWrap({ require }) {
     }
 
     send(bytes, callback) {
-      if (this.#isDestroyed || this._parentWrap?.destroyed || this.#owner()?.destroyed) return UV.ECANCELED;
+      if (this.#isDestroyed || this.#owner()?.destroyed) return UV.ECANCELED;
       if (!this.#negotiated) return this.#postpone(() => this.send(bytes, callback), callback, PENDING);
 
       const records = [];
@@ -155,11 +154,8 @@ export default function tlsWrap({ require }) {
 
     end(callback) {
       if (this.#isDestroyed) return UV.ENOTCONN;
-      if (!this.#negotiated) return this.#postpone(() => this.end(callback), callback, 0) && 0;
-      this.#attempt(() => {
-        this.#session.close();
-        this.#transmit(this.#session.process().ciphertext);
-      });
+      if (!this.#negotiated) return this.#postpone(() => this.end(callback), callback, 0);
+      this.#process((session) => session.close());
       return this.#transport.end(callback);
     }
 
@@ -169,7 +165,7 @@ export default function tlsWrap({ require }) {
         const status = operation();
         if (status !== pending) callback(status);
       });
-      return PENDING;
+      return pending;
     }
 
     #owner() {
@@ -224,12 +220,6 @@ export default function tlsWrap({ require }) {
       return this.#serverName ?? false;
     }
 
-    /** The library calls this for `SNICallback` and `addContext`. */
-    enableCertCb() {
-      const { server, _SNICallback: callback, _tlsOptions: options } = this.#owner();
-      if (options.SNICallback && (server?._contexts.length > 0 || callback?.name !== 'SNICallback'))
-        rejects('the TLS option SNICallback')();
-    }
   }
 
   // Sessions are not resumed, and the transport keeps writes in order.
