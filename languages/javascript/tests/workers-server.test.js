@@ -89,6 +89,11 @@ test('Response behaves like the original', async () => {
   assert.deepEqual([await response.text(), response.bodyUsed], ['body', true]);
   assert.throws(() => response.clone(), TypeError);
 
+  const original = new Response('copied');
+  assert.equal(await new Response(original.body).text(), 'copied');
+  await original.body.cancel();
+  assert.throws(() => new Response(original.body), TypeError);
+
   assert.equal(Response.json(1).headers.get('content-type'), 'application/json');
   assert.ok(Response.redirect('http://a/') instanceof Response);
   assert.throws(() => new Response('', { headers: { a: 'b\r\nc: d' } }), TypeError);

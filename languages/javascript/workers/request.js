@@ -91,5 +91,5 @@ function urlOf({ url: target, headers }) {
     return new URL(last.origin + (pathname[0] === '/' ? pathname : '/') + search).href;
   }
   const url = last.origin + target;
-  return UNUSUAL_TARGET.test(target) ? new URL(url.replace(/[\x80-\xff]/g, escape)).href : url;
+  return UNUSUAL_TARGET.test(target) ? new URL(url).href : url;
 }

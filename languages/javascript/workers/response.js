@@ -9,6 +9,9 @@ const NULL_BODY_STATUSES = [204, 205, 304];
 const PLAIN_NAME = /^[\w-]+$/;
 const PLAIN_VALUE = /^[!-~](?:[ -~]*[!-~])?$/;
 
+/** The content of the streams from `body` that are still unread. Middleware copies responses through those streams. */
+const unread = new WeakMap();
+
 /** Returns `{ status, statusText, fields, body }`. The body is null, a string, bytes, or a stream. */
 export let partsOf;
 
@@ -18,21 +21,23 @@ export class Response {
   /** Pairs of a name in lower case and a value, until `#headers` replaces them. */
   #fields;
   #headers;
+  #stream;
   #original;
 
-  constructor(body = null, init = undefined) {
+  constructor(source = null, init = undefined) {
+    const body = unread.has(source) && !source.locked ? unread.get(source) : source;
     const status = init?.status ?? 200;
     const isFixed = typeof body === 'string' || body instanceof Uint8Array;
     const isValid = status >= 200 && status <= 599 && Number.isInteger(status) && !init?.statusText;
     if (!isValid || (body !== null && (!isFixed || NULL_BODY_STATUSES.includes(status)))) {
-      this.#original = new NodejsResponse(body, init);
+      this.#original = new NodejsResponse(source, init);
       return;
     }
 
     this.#body = body instanceof Uint8Array ? new Uint8Array(body) : body;
     this.#status = status;
     this.#fields = toFields(init?.headers);
-    if (typeof body === 'string' && !hasType(this.#fields)) this.#fields.push(['content-type', TEXT_TYPE]);
+    if (typeof source === 'string' && !hasType(this.#fields)) this.#fields.push(['content-type', TEXT_TYPE]);
   }
 
   static json(data, init) {
@@ -58,7 +63,7 @@ export class Response {
   }
 
   get ok() {
-    return this.status <= 299;
+    return this.status >= 200 && this.status <= 299;
   }
 
   get headers() {
@@ -66,13 +71,28 @@ export class Response {
     return this.#headers;
   }
 
+  get body() {
+    if (this.#original) return this.#original.body;
+    if (this.#body !== null) this.#stream ??= toStream(this.#body);
+    return this.#stream ?? null;
+  }
+
+  get bodyUsed() {
+    return this.#original?.bodyUsed ?? (this.#stream !== undefined && !unread.has(this.#stream));
+  }
+
   clone() {
     const { status, statusText, headers } = this;
-    return new Response(this.#original ? this.#original.clone().body : this.#body, { status, statusText, headers });
+    const body = this.#isFixed() ? this.#body : this.#toOriginal().clone().body;
+    return new Response(body, { status, statusText, headers });
+  }
+
+  #isFixed() {
+    return !this.#original && (!this.#stream || (unread.has(this.#stream) && !this.#stream.locked));
   }
 
   #toOriginal() {
-    this.#original ??= new NodejsResponse(this.#body, { status: this.#status, headers: this.headers });
+    this.#original ??= new NodejsResponse(this.#stream ?? this.#body, { status: this.#status, headers: this.headers });
     return this.#original;
   }
 
@@ -90,7 +110,7 @@ export class Response {
     Object.setPrototypeOf(Response, NodejsResponse);
 
     partsOf = (response) => {
-      if (#body in response && !response.#original) {
+      if (#body in response && response.#isFixed()) {
         const fields = response.#headers ? [...response.#headers] : response.#fields;
         return { status: response.#status, statusText: '', fields, body: response.#body };
       }
@@ -100,6 +120,17 @@ export class Response {
       return { status, statusText, fields: [...headers], body };
     };
   }
+}
+
+function toStream(content) {
+  const pull = (controller) => {
+    unread.delete(stream);
+    if (content.length > 0) controller.enqueue(new Uint8Array(Buffer.from(content)));
+    controller.close();
+  };
+  const stream = new ReadableStream({ pull, cancel: () => unread.delete(stream) }, { highWaterMark: 0 });
+  unread.set(stream, content);
+  return stream;
 }
 
 function hasType(fields) {

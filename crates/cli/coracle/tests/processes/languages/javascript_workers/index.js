@@ -1,7 +1,6 @@
 // Checks its bindings against the real stores. `GET /check` responds with "ok", or with the failed assertion.
 import { env } from 'cloudflare:workers';
 import assert from 'node:assert/strict';
-import { checkSqlite } from './sqlite.js';
 
 const { GREETING, LIMITS, CACHE, DB, ASSETS } = env;
 
@@ -13,7 +12,6 @@ export default {
       await checkAssets();
       await checkKv();
       await checkD1();
-      checkSqlite();
       return new Response('ok');
     } catch (error) {
       return new Response(`${error}\n${error.stack}`);

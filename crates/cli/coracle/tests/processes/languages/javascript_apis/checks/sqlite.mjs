@@ -2,17 +2,15 @@
 import assert from 'node:assert/strict';
 import { DatabaseSync } from 'node:sqlite';
 
-export function checkSqlite() {
-  const db = new DatabaseSync('/data/other.db');
-  checkValues(db);
-  checkTransactions(db);
-  checkErrors(db);
-  checkDifferences(db);
+const db = new DatabaseSync('/data/other.db');
+checkValues(db);
+checkTransactions(db);
+checkErrors(db);
+checkDifferences(db);
 
-  const statement = db.prepare('SELECT 1');
-  db.close();
-  assert.throws(() => statement.get(), { code: 'ERR_INVALID_STATE' });
-}
+const statement = db.prepare('SELECT 1');
+db.close();
+assert.throws(() => statement.get(), { code: 'ERR_INVALID_STATE' });
 
 function checkValues(db) {
   const values = [null, 1.5, -(2n ** 63n), 'Zoë\0😀', new Uint8Array([0, 255])];
