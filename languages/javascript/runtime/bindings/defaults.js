@@ -42,6 +42,6 @@ function create(name, fact, feature) {
   if (fact.symbol) return Symbol(fact.symbol);
   if (fact.view) return new globalThis[fact.view](fact.length);
   if (fact.array) return fact.array;
-  if (fact.members) return createMembers(fact.members, feature);
+  if (fact.members) return { __proto__: null, ...createMembers(fact.members, feature) };
   return Object.assign(rejects(`${feature} (${name})`), fact.constants);
 }

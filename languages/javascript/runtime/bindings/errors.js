@@ -1,6 +1,6 @@
 // Reports uncaught exceptions.
 import { library } from '../loop.js';
-import { callSitesOf, setStackFormatter } from '../stack-traces.js';
+import { setStackFormatter } from '../stack-traces.js';
 import { exit, exitInfo, process, writeError } from './process.js';
 
 const noop = () => {};
@@ -30,11 +30,8 @@ export default function errors({ binding, require }) {
     triggerUncaughtException: library.handleUncaught,
     setPrepareStackTraceCallback: setStackFormatter,
     noSideEffectsToString: (value) => (Object(value) === value ? Object.prototype.toString.call(value) : String(value)),
-    // `assert` quotes the failed expression. The engine's positions are not those of the start of a call.
-    getErrorSourcePositions(error) {
-      const [site] = callSitesOf(error);
-      return { scriptResourceName: site?.getFileName(), lineNumber: site?.getLineNumber(), startColumn: 0 };
-    },
+    // `assert` would quote the failed expression, but the engine does not record where a call starts.
+    getErrorSourcePositions: () => ({ sourceLine: '', scriptResourceName: '', lineNumber: 1, startColumn: 0 }),
     // These only add a line of source code to the report of an uncaught exception.
     setEnhanceStackForFatalException: noop,
     setGetSourceMapErrorSource: noop,

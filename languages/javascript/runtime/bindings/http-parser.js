@@ -87,7 +87,7 @@ export default function httpParser({ binding, require }) {
     },
     wasm_on_body(_parser, address, length) {
       active[kOnBody]?.(new FastBuffer(bytes.slice(address, address + length).buffer));
-      checkpoint();
+      if (active.isConsuming) checkpoint();
     },
     wasm_on_message_complete() {
       active.startedAt = undefined;
@@ -206,6 +206,10 @@ export default function httpParser({ binding, require }) {
         this[kOnExecute]?.(result);
         this.#input = undefined;
       };
+    }
+
+    get isConsuming() {
+      return this.#stream !== undefined;
     }
 
     unconsume() {

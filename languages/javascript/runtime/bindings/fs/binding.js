@@ -3,11 +3,12 @@ import facts from 'build:facts';
 import { asBytes } from '../../engine.js';
 import { Errno, UV, codedError, errnoOf, rejects, statusOf } from '../../errors.js';
 import { concatBytes, decodeUtf8Bytes, encodeUtf8 } from '../../text.js';
+import { loaders } from '../builtins.js';
 import { symbols } from '../defaults.js';
 import { FILE_TYPES, encodeName } from './directory.js';
-import { files, permissions } from './files.js';
+import { files, permissionBits, permissions } from './files.js';
 import { FOLLOW, NO_FOLLOW, READ_BYTES, absolute, findPath, inRoot, pathText } from './paths.js';
-import { readDirectory, realPath, root, state, statPath } from './paths.js';
+import { readDirectory, realPath, root, statPath } from './paths.js';
 import { FSReqCallback, operation } from './requests.js';
 
 const { COPYFILE_EXCL, O_CREAT, O_EXCL, O_RDONLY, O_TRUNC, O_WRONLY, W_OK } = facts.bindings.constants.fs.members;
@@ -178,6 +179,7 @@ function describe(stat, path, follows) {
 }
 
 function checkAccess(path, mode) {
+  loaders.require('internal/validators').validateInt32(mode ?? 0, 'mode', 0, 7);
   const { type } = statPath(path, true);
   if (!mode) return;
   const { user, group, groups } = permissions().ownIdentity();
@@ -208,13 +210,14 @@ function copyFile(from, to, flags) {
     const { mode } = permissions().get(source.path, true);
     files.with(to, O_WRONLY | O_CREAT | (flags & COPYFILE_EXCL ? O_EXCL : O_TRUNC), mode, (target) => {
       for (let chunk; (chunk = source.read(READ_BYTES)).length > 0; ) target.write(chunk);
+      permissions().setMode(target.path, mode & 0o777);
     });
   });
 }
 
 function makeDirectory(path, mode) {
   root().createDirectoryAt(inRoot(path));
-  if ((mode & ~state.umask) !== DEFAULT_DIRECTORY_MODE) permissions().setMode(absolute(path), mode & ~state.umask);
+  if (permissionBits(mode) !== DEFAULT_DIRECTORY_MODE) permissions().setMode(absolute(path), permissionBits(mode));
 }
 
 /** Returns the first directory that it creates. */

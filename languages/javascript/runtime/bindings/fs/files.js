@@ -1,8 +1,9 @@
 // The table of file descriptors. WASI's have no position, and its standard streams are not files.
 import facts from 'build:facts';
-import { Errno, codedError } from '../../errors.js';
+import { Errno } from '../../errors.js';
 import { HostError, host } from '../../host.js';
 import { Watcher } from '../../loop.js';
+import { loaders } from '../builtins.js';
 import { FOLLOW, NO_FOLLOW, READ_BYTES, absolute, findPath, inRoot, root, state } from './paths.js';
 
 const { O_APPEND, O_CREAT, O_DIRECTORY, O_DSYNC, O_EXCL, O_NOFOLLOW, O_RDWR, O_TRUNC, O_WRONLY } =
@@ -11,6 +12,8 @@ const FIRST_FILE = 3;
 const DEFAULT_FILE_MODE = 0o644;
 
 export const permissions = () => host('coracle:permissions/permissions');
+/** The mode of a new file. The host does not allow setuid and setgid. */
+export const permissionBits = (mode) => mode & ~state.umask & 0o1777;
 
 class File {
   position = 0;
@@ -110,14 +113,13 @@ const table = [
 
 export const files = {
   get(fd) {
-    if (typeof fd !== 'number')
-      throw codedError(TypeError, 'ERR_INVALID_ARG_TYPE', 'The "fd" argument must be of type number.');
-    if (!table[fd]) throw new Errno('EBADF');
-    return table[fd];
+    if (typeof fd === 'number' && table[fd]) return table[fd];
+    loaders.require('internal/validators').validateInt32(fd, 'fd', 0);
+    throw new Errno('EBADF');
   },
 
   open(path, flags, mode = 0o666) {
-    const fileMode = mode & ~state.umask;
+    const fileMode = permissionBits(mode);
     const needsMode = flags & O_CREAT && fileMode !== DEFAULT_FILE_MODE && !findPath(path, true);
     const openFlags = {
       create: flags & O_CREAT,

@@ -23,6 +23,7 @@ const UNSUPPORTED = {
   getX509Certificate: 'getX509Certificate',
   getCertificate: 'getCertificate',
   renegotiate: 'renegotiate',
+  setMaxSendFragment: 'setMaxSendFragment',
   requestOCSP: 'requestOCSP',
   setKeyCert: 'setKeyCert',
 };

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use coracle_test_support::{skip, tool};
 
-use super::{Project, check_added_routes, check_template, curl, javascript_apis, url};
+use super::{Project, check_added_routes, check_template, curl, url};
+use super::{javascript_apis, javascript_express, postgres};
 use crate::harness::{Process, expect_exit, stdout};
 
 const WORKER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/languages/javascript_workers/.");
@@ -43,6 +44,7 @@ const SERVER: [(&str, &str); 11] = [
 #[test]
 fn applications_serve_requests() {
     let (Some(npm), Some(_)) = (tool("npm"), tool("curl")) else { return };
+    let (Some(initdb), Some(_)) = (tool("initdb"), tool("openssl")) else { return };
     let Ok(modules) = std::env::var("CORACLE_NODE_MODULES") else {
         return skip("node-modules", "CORACLE_NODE_MODULES is not set");
     };
@@ -50,12 +52,14 @@ fn applications_serve_requests() {
     std::os::unix::fs::symlink(modules, project.file("node_modules")).unwrap();
     // A newer manifest would make the build download the dependencies.
     fs::File::open(project.file("package.json")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    let _cluster = project.up();
+    let postgres = postgres::Server::start(&initdb);
+    let _cluster = project.up_with(&[&format!("--expose-host-ports={}", postgres.port)]);
 
     check_handler(&project);
     check_server(&project);
     check_worker(&project);
     javascript_apis::check(&project);
+    javascript_express::check(&project, &postgres);
 }
 
 fn check_handler(project: &Project) {

@@ -1,12 +1,12 @@
-//! Tests of `docs/reference/javascript.md`: frameworks, web APIs, Node.js modules, storage and type definitions.
+//! Tests of `docs/reference/javascript.md`: frameworks, web APIs and Node.js modules.
+//!
+//! Each script in `javascript_apis/checks` runs on the interpreter, and checks a part of its bindings.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use coracle_test_support::skip;
-
-use super::{Project, curl, url};
+use super::{Project, url};
 use crate::harness::{expect_exit, stdout};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/languages/javascript_apis");
@@ -16,29 +16,17 @@ const PRINT_KEYS: &str = "const { privateKey, publicKey } = crypto.generateKeyPa
 
 /// Replaces the sources of a JavaScript project whose cluster is running, so that the interpreter is compiled once.
 pub(super) fn check(project: &Project) {
-    if !project.file("node_modules/@modelcontextprotocol/sdk").is_dir() {
-        return skip("jco", "the frameworks that .ci/run lists are not installed alongside jco");
-    }
     let node = || {
         let mut command = Command::new("node");
         command.current_dir(project.file(""));
         command
     };
     fs::remove_dir_all(project.file("src")).unwrap();
-    fs::create_dir(project.file("src")).unwrap();
-    fs::copy(Path::new(FIXTURES).join("storage.ts"), project.file("src/storage.ts")).unwrap();
-    stdout(node().arg("node_modules/typescript/bin/tsc"));
+    stdout(Command::new("cp").args(["-R", FIXTURES]).arg(project.file("src")));
+    let certificate = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test \
+        -addext subjectAltName=DNS:localhost -keyout key.txt -out certificate.txt";
+    stdout(Command::new("openssl").args(certificate.split(' ')).current_dir(project.file("src/checks")));
 
-    fs::write(project.file("src/index.js"), "export { default } from 'express';").unwrap();
-    let printed = expect_exit(1, &mut project.coracle(&["build"])).1;
-    assert!(printed.contains("the module node:http is not supported, but "), "{printed}");
-
-    fs::copy(Path::new(FIXTURES).join("context.js"), project.file("src/index.js")).unwrap();
-    assert_eq!(curl(&project.run(&[]), &[]), r#"["a","b",null]"#);
-
-    for file in fs::read_dir(FIXTURES).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), project.file("src").join(file.file_name())).unwrap();
-    }
     let keys = stdout(node().args(["--print", PRINT_KEYS]));
     let (private, public) = keys.split_once(',').unwrap();
     let env = [
@@ -47,7 +35,27 @@ pub(super) fn check(project: &Project) {
         ("JWT_PRIVATE_KEY", private),
         ("JWT_PUBLIC_KEY", public),
     ];
-    let mut run = project.coracle(&["deploy", ".", "--sqlite", "default"]);
+    let mut run = project.coracle(&["deploy", ".", "--memory", "512Mi"]);
     let address = url(&stdout(run.args(env.map(|(name, value)| format!("--env={name}={value}")))));
     stdout(node().args(["src/client.mjs", &address, REPOSITORY]).envs(env));
+
+    for file in fs::read_dir(Path::new(FIXTURES).join("checks")).unwrap() {
+        let script = format!("src/checks/{}", file.unwrap().file_name().display());
+        stdout(&mut project.coracle(&["app", "exec", "--", "node", &script]));
+    }
+    check_exits(project);
+}
+
+fn check_exits(project: &Project) {
+    for (arguments, code, message) in [
+        (["-e", "Promise.reject(new Error('ignored'))"], 1, "Error: ignored\n    at "),
+        (["-e", "process.on('exit', console.error); process.exitCode = 3"], 3, "3"),
+        (["-e", "require('assert')(false)"], 1, "AssertionError"),
+        (["--inspect", "a.js"], 9, "the option --inspect is not supported"),
+        // The limit of the pod ends only this process.
+        (["-e", "for (const all = []; ; ) all.push(new Array(1e6).fill(1))"], 137, ""),
+    ] {
+        let printed = expect_exit(code, project.coracle(&["app", "exec", "--", "node"]).args(arguments)).1;
+        assert!(printed.contains(message), "{printed}");
+    }
 }

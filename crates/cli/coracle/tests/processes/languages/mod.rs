@@ -6,7 +6,9 @@ mod go_dependencies;
 mod javascript;
 mod javascript_apis;
 mod javascript_build;
+mod javascript_express;
 mod load;
+mod postgres;
 mod python;
 mod python_asgi;
 mod python_extensions;
@@ -65,10 +67,14 @@ impl Project {
 
     /// Starts a cluster whose nodes trust only the cluster CA.
     fn up(&self) -> Process {
+        self.up_with(&[])
+    }
+
+    fn up_with(&self, flags: &[&str]) -> Process {
         let mut up =
             self.coracle(&["up", "--port", "0", "--gateway-http-port", "0", "--gateway-https-port", "0"]);
         up.env("SSL_CERT_FILE", self.data().join("pki/ca.crt"));
-        Process::start(&mut up)
+        Process::start(up.args(flags))
     }
 
     /// Builds and deploys the project, and returns its URL.

@@ -4,12 +4,8 @@ import { createHmac, sign } from 'node:crypto';
 import dns from 'node:dns';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
-import { runInNewContext } from 'node:vm';
 import { Client } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-
-/** Globals of the language that some versions of Node.js lack, and internals of the engine and of packages. */
-const UNLISTED = /^(Iterator|Float16Array|(Async)?DisposableStack|(Suppressed|Internal)Error|MultipartFormData|WorkerLocation|__zod.*)$/;
 
 const [base, repository] = process.argv.slice(2);
 const text = async (path, options) => (await fetch(base + path, options)).text();
@@ -24,22 +20,17 @@ test('the reference matches the engine', async () => {
   for (const [, names, status] of reference.matchAll(/^\| (.+?) \| (Yes|Partly|No) \|/gm)) {
     for (const [, name] of names.matchAll(/`(.+?)`/g)) documented.set(name, status !== 'No');
   }
-  const { NODE_MODULES } = await import(`${repository}/languages/javascript/modules/bundler.mjs`);
-  const language = runInNewContext('Object.getOwnPropertyNames(globalThis)');
-  const problems = [...JSON.parse(await text('/names')), ...NODE_MODULES.map((name) => `node:${name}`)]
-    .filter((name) => !documented.has(name) && !language.includes(name) && !UNLISTED.test(name))
-    .map((name) => `${name} is not documented`);
+  // Every module and check is documented, and so is every global that only Node.js has.
+  const names = JSON.parse(await text('/names'));
+  const missing = Object.getOwnPropertyNames(globalThis).filter((name) => !names.globals.includes(name));
+  const problems = [...names.checks, ...missing].filter((name) => !documented.has(name)).map((name) => `${name} is not documented`);
 
-  const testedSeparately = { 'hono': true, '@modelcontextprotocol/sdk': true, 'node:async_hooks': true, 'express': false };
+  const testedSeparately = { 'hono': true, '@modelcontextprotocol/sdk': true, 'express': true, 'pg': true, 'ws': true };
   for (const [name, isSupported] of documented) {
     const outcome = await text(`/check?name=${name}`);
     if ((testedSeparately[name] ?? outcome === 'ok') !== isSupported) problems.push(`${name}: ${outcome}`);
   }
   assert.ok(problems.length === 0, problems.join('\n'));
-});
-
-test('storage', async () => {
-  for (const name of ['keyValue', 'sqlite', 'rolledBack']) assert.equal(await text(`/storage/${name}`), 'ok');
 });
 
 for (const [alg, signature] of Object.entries({

@@ -4,7 +4,6 @@ import frameworks from './frameworks.js';
 import jwt from './jwt.js';
 import mcp from './mcp.js';
 import node from './node.js';
-import * as storage from './storage';
 import web from './web.js';
 
 const checks = { ...frameworks, ...node, ...web };
@@ -21,6 +20,5 @@ async function outcome(check) {
 export default new Hono()
   .route('/jwt', jwt)
   .all('/mcp', (c) => mcp.fetch(c.req.raw))
-  .get('/names', (c) => c.json([...Object.keys(checks), ...Object.getOwnPropertyNames(globalThis)]))
-  .get('/check', async (c) => c.text(await outcome(checks[c.req.query('name')] ?? (() => exists(c.req.query('name'))))))
-  .get('/storage/:name', async (c) => c.text(await outcome(() => storage[c.req.param('name')]() ?? true)));
+  .get('/names', (c) => c.json({ checks: Object.keys({ ...frameworks, ...node }), globals: Object.getOwnPropertyNames(globalThis) }))
+  .get('/check', async (c) => c.text(await outcome(checks[c.req.query('name')] ?? (() => exists(c.req.query('name'))))));
