@@ -23,9 +23,17 @@ export function findHandler({ default: exported }, type) {
 }
 
 export function reportRejection(reason, promise) {
-  let isHandled = false;
-  notify('unhandledrejection', { reason, promise, preventDefault: () => (isHandled = true) });
-  if (!isHandled) console.error('unhandled rejection:', reason);
+  if (!isPrevented('unhandledrejection', { reason, promise })) console.error('unhandled rejection:', reason);
+}
+
+export function reportException(error) {
+  if (!isPrevented('error', { error, message: error?.message })) console.error('uncaught exception:', error);
+}
+
+function isPrevented(type, details) {
+  let result = false;
+  notify(type, { ...details, preventDefault: () => (result = true) });
+  return result;
 }
 
 function dispatchFetch(request, _, context) {

@@ -2,7 +2,7 @@
 import { env } from './cloudflare-workers.js';
 import { createContext, finishTasks } from './context.js';
 import { startCrons } from './crons.js';
-import { findHandler } from './handlers.js';
+import { findHandler, reportException } from './handlers.js';
 import { Server } from './server.js';
 import { assets, openStore } from './setup.js';
 
@@ -30,6 +30,9 @@ export async function run(worker, config) {
   const runsCrons = crons.length > 0 && process.env.CORACLE_APP_TRIAL !== 'true';
   const trigger = (controller) => scheduled(controller, env, createContext());
   const stopCrons = runsCrons ? startCrons(crons, openStore(CRON_STORE), trigger) : undefined;
+
+  // Handlers are written for a runtime in which an exception affects only its own request.
+  process.on('uncaughtException', reportException);
 
   process.once('SIGTERM', async () => {
     stopCrons?.();
