@@ -1,5 +1,5 @@
 // Adapts the engine's built-in objects to a snapshot, and to what programs expect of V8.
-import { data, setCallback } from './engine.js';
+import { data, native, scratch, setCallback } from './engine.js';
 import { rejects } from './errors.js';
 import { host } from './host.js';
 import { installIntl, timeZoneOffset } from './intl/index.js';
@@ -9,6 +9,8 @@ import { installWeakReferences } from './weak-references.js';
 
 const CLOCK_REALTIME = 0;
 const RANDOM_BATCH = 256;
+
+const readWallClock = native['wasi:clocks/wall-clock#now'];
 
 export function installIntrinsics() {
   installStackTraces();
@@ -28,9 +30,10 @@ export function startDate() {
   setCallback('host_get_timezone_offset', (high, low) => timeZoneOffset((high * 2 ** 32 + (low >>> 0)) * 1000) | 0);
 }
 
+/** Calls the host directly, because `Date.now` is frequent. */
 function wallClock() {
-  const { seconds, nanoseconds } = host('wasi:clocks/wall-clock').now();
-  return seconds * 1_000_000_000n + BigInt(nanoseconds);
+  readWallClock(scratch);
+  return data.getBigUint64(scratch, true) * 1_000_000_000n + BigInt(data.getUint32(scratch + 8, true));
 }
 
 /** The state of the engine's generator is in the snapshot, so every process would get the same numbers. */

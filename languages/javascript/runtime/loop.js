@@ -31,6 +31,9 @@ let deferred = [];
 let origin;
 let depth = 0;
 
+/** The time at which the current turn stopped waiting. Reading the clock is a call to the host. */
+export let turnTime = 0;
+
 /** Starts the clock. Before that, while the snapshot is taken, it reads zero. */
 export function startClock() {
   origin = readClock();
@@ -146,14 +149,16 @@ export function isAlive() {
 /** Returns when nothing is left that keeps the process running. */
 export function runLoop() {
   const { immediateInfo } = library;
+  turnTime = now();
   while (isAlive()) {
     ageWeakTargets();
-    if (timers.deadline <= now()) runTimers();
+    if (timers.deadline <= turnTime) runTimers();
     if (deferred.length > 0) runDeferred();
 
     const isBusy = deferred.length > 0 || immediateInfo[1] > 0 || !isAlive();
     if (!isBusy) waitForIo(timers.deadline - now());
     else if (watchers.length > 0) waitForIo(0);
+    else turnTime = now();
 
     if (immediateInfo[0] === 0) continue;
     do {
@@ -187,6 +192,7 @@ function waitForIo(timeout) {
   if (hasTimeout) pollables[count] = subscribeDuration(timeout > 0 ? Math.ceil(timeout * 1e6) : 0);
   poll(pollablesAddress, hasTimeout ? count + 1 : count, scratch);
   if (hasTimeout) dropPollable(pollables[count]);
+  turnTime = now();
 
   // A callback can start and stop watchers, which changes their indexes.
   const start = words[scratchIndex] >> 2;

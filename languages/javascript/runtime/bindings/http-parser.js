@@ -1,7 +1,7 @@
 // The parser of `node:http`, and the list from which a server finds idle and expired connections.
 import { currentFrame, setFrame } from '../context.js';
 import { addressOf, bytes, native, readCString } from '../engine.js';
-import { checkpoint, now } from '../loop.js';
+import { checkpoint, now, turnTime } from '../loop.js';
 import { decodeLatin1 } from '../text.js';
 import { runParser } from './llhttp.js';
 
@@ -129,7 +129,7 @@ export default function httpParser({ binding, require }) {
       this.url = '';
       this.statusMessage = '';
       this.hasHeaders = false;
-      this.startedAt = this.#connections && now();
+      this.startedAt = turnTime;
       this.#headerBytes = 0;
     }
 

@@ -1,12 +1,12 @@
 // TCP on wasi:sockets. No call blocks.
 import { currentFrame } from '../../context.js';
-import { Errno, UV, errnoOf, rejects, statusOf } from '../../errors.js';
-import { HostError, host } from '../../host.js';
+import { Errno, UV, rejects, statusOf } from '../../errors.js';
+import { host } from '../../host.js';
 import { Watcher, checkpoint, defer } from '../../loop.js';
 import { describeSocketAddress, network, toSocketAddress } from './addresses.js';
+import { SocketStreams } from './socket-streams.js';
 import { PENDING, Request, Stream } from './stream.js';
 
-const READ_BYTES = 65536;
 /** The connections that a server accepts in one turn of the event loop. The rest wait in the host's backlog. */
 const ACCEPTS_MAX = 64;
 
@@ -19,8 +19,7 @@ class TCP extends Stream {
   open = rejects('a socket from a file descriptor');
   writeQueueSize = 0;
   #socket;
-  #input;
-  #output;
+  #streams;
   /** Watches the socket while it connects or listens, and then its input. */
   #reader;
   #writer;
@@ -115,8 +114,7 @@ class TCP extends Stream {
 
   #adopt(socket, input, output) {
     this.#socket = socket;
-    this.#input = input;
-    this.#output = output;
+    this.#streams = new SocketStreams(input, output);
     this.#reader = this.#watch(input, () => this.#read());
     if (this.#isReading) this.#reader.start();
   }
@@ -129,13 +127,13 @@ class TCP extends Stream {
 
   readStart() {
     this.#isReading = true;
-    if (this.#input) this.#reader.start();
+    if (this.#streams) this.#reader.start();
     return 0;
   }
 
   readStop() {
     this.#isReading = false;
-    if (this.#input) this.#reader.stop();
+    if (this.#streams) this.#reader.stop();
     return 0;
   }
 
@@ -149,20 +147,14 @@ class TCP extends Stream {
   }
 
   #read() {
-    let input;
-    try {
-      input = this.#input.read(READ_BYTES);
-      if (input.length === 0) return;
-    } catch (error) {
-      input = streamStatus(error, UV.EOF);
-      this.readStop();
-    }
-    this.emitRead(input);
+    const input = this.#streams.read();
+    if (typeof input === 'number') this.readStop();
+    if (input.length !== 0) this.emitRead(input);
   }
 
   send(bytes, callback) {
-    if (!this.#output) return this.#isClosed ? UV.EBADF : UV.ENOTCONN;
-    const item = { bytes, callback, frame: currentFrame };
+    if (!this.#streams) return this.#isClosed ? UV.EBADF : UV.ENOTCONN;
+    const item = { bytes, offset: 0, callback, frame: currentFrame };
     this.writeQueueSize += bytes.length;
     const status = this.#queue.length === 0 ? this.#write(item) : PENDING;
     if (status === PENDING) this.#enqueue(item);
@@ -170,35 +162,31 @@ class TCP extends Stream {
   }
 
   end(callback) {
-    if (!this.#output) return UV.ENOTCONN;
+    if (!this.#streams) return UV.ENOTCONN;
     this.#enqueue({ callback, frame: currentFrame });
     return 0;
   }
 
   #enqueue(item) {
-    this.#writer ??= new Watcher(this.#output.subscribe(), () => this.#flush());
+    this.#writer ??= new Watcher(this.#streams.output.subscribe(), () => this.#flush());
     if (this.#queue.push(item) === 1) this.#writer.frame = item.frame;
     this.#writer.start();
   }
 
   /** A write is complete when the host can accept more. Until then, dropping the stream would lose its end. */
   #write(item) {
-    try {
-      for (;;) {
-        this.#permit ||= Number(this.#output.checkWrite());
-        if (this.#permit === 0) return PENDING;
-        const { length } = item.bytes;
-        if (length === 0) return 0;
+    for (;;) {
+      const remaining = item.bytes.length - item.offset;
+      if (this.#permit <= 0) this.#permit = this.#streams.checkWrite();
+      if (this.#permit === 0) return PENDING;
+      if (this.#permit > 0 && remaining === 0) return 0;
 
-        const count = Math.min(length, this.#permit);
-        this.#permit = 0;
-        this.#output.write(count < length ? item.bytes.subarray(0, count) : item.bytes);
-        item.bytes = count < length ? item.bytes.subarray(count) : NO_BYTES;
-        this.writeQueueSize -= count;
-      }
-    } catch (error) {
-      this.writeQueueSize -= item.bytes.length;
-      return streamStatus(error, UV.EPIPE);
+      const count = Math.min(remaining, this.#permit);
+      const status = count < 0 ? count : this.#streams.write(item.bytes, item.offset, count);
+      this.#permit = 0;
+      this.writeQueueSize -= status === 0 ? count : remaining;
+      if (status !== 0) return status;
+      item.offset += count;
     }
   }
 
@@ -217,9 +205,9 @@ class TCP extends Stream {
     this.#isClosed = true;
     this.#reader?.close();
     this.#writer?.close();
-    for (const resource of [this.#input, this.#output, this.#socket]) resource?.[Symbol.dispose]();
-    this.#input = undefined;
-    this.#output = undefined;
+    this.#streams?.close();
+    this.#socket?.[Symbol.dispose]();
+    this.#streams = undefined;
     this.#socket = undefined;
 
     const request = this.#connecting;
@@ -277,8 +265,6 @@ class TCP extends Stream {
   }
 }
 
-const NO_BYTES = new Uint8Array(0);
-
 /** Completes a `bind` or a `listen`, which does not wait for the network. */
 export function finish(socket, method) {
   const status = statusOf(() => socket[method]());
@@ -288,11 +274,4 @@ export function finish(socket, method) {
   pollable.block();
   pollable[Symbol.dispose]();
   socket[method]();
-}
-
-/** The host does not report why a stream has failed. For a connection, a reset is the usual reason. */
-function streamStatus(error, whenClosed) {
-  if (!(error instanceof HostError)) return errnoOf(error);
-  error.payload.val?.[Symbol.dispose]();
-  return error.payload.tag === 'closed' ? whenClosed : UV.ECONNRESET;
 }
