@@ -28,10 +28,13 @@ pub struct Cipher {
     _charge: Reservation,
 }
 
+/// Encrypts or decrypts the next blocks in place.
+type Transform = Box<dyn FnMut(&mut [Block]) + Send>;
+
 enum Mode {
     /// `held` is an incomplete block, or the last one if it can contain padding.
     Blocks {
-        transform: Box<dyn FnMut(&mut [Block]) + Send>,
+        transform: Transform,
         held: Vec<u8>,
     },
     Counter(Box<Ctr128BE<Aes>>),
