@@ -33,6 +33,8 @@ let depth = 0;
 
 /** The time at which the current turn stopped waiting. Reading the clock is a call to the host. */
 export let turnTime = 0;
+/** How long the loop has waited in total, in milliseconds. */
+export let idleTime = 0;
 
 /** Starts the clock. Before that, while the snapshot is taken, it reads zero. */
 export function startClock() {
@@ -156,8 +158,7 @@ export function runLoop() {
     if (deferred.length > 0) runDeferred();
 
     const isBusy = deferred.length > 0 || immediateInfo[1] > 0 || !isAlive();
-    if (!isBusy) waitForIo(timers.deadline - now());
-    else if (watchers.length > 0) waitForIo(0);
+    if (!isBusy || watchers.length > 0) waitForIo(isBusy ? 0 : timers.deadline);
     else turnTime = now();
 
     if (immediateInfo[0] === 0) continue;
@@ -185,14 +186,17 @@ function runDeferred() {
   for (const { callback, frame } of batch) enter(callback, frame);
 }
 
-/** Calls the host directly, because the list is passed in every turn. `timeout` is in milliseconds. */
-function waitForIo(timeout) {
+/** Calls the host directly, because the list is passed in every turn. */
+function waitForIo(deadline) {
+  const startTime = now();
+  const timeout = deadline - startTime;
   const count = watchers.length;
   const hasTimeout = timeout < Infinity;
   if (hasTimeout) pollables[count] = subscribeDuration(timeout > 0 ? Math.ceil(timeout * 1e6) : 0);
   poll(pollablesAddress, hasTimeout ? count + 1 : count, scratch);
   if (hasTimeout) dropPollable(pollables[count]);
   turnTime = now();
+  idleTime += turnTime - startTime;
 
   // A callback can start and stop watchers, which changes their indexes.
   const start = words[scratchIndex] >> 2;

@@ -15,7 +15,8 @@ export default function contextify() {
     constructor(code, filename, lineOffset = 0, _columnOffset, cachedData, _produceCachedData, _context, id) {
       const bytecode = evaluate(code, filename, EVAL_COMPILE_ONLY, lineOffset + 1);
       // Bytecode belongs to the context that has compiled it.
-      this.#run = (context) => (context ? context.evaluate(code, filename, lineOffset + 1) : native.JS_EvalFunction(bytecode));
+      this.#run = (context) =>
+        context ? context.evaluate(code, filename, lineOffset + 1) : native.JS_EvalFunction(bytecode);
       this[HOST_ID] = id;
       if (cachedData) this.cachedDataRejected = true;
     }
@@ -29,7 +30,8 @@ export default function contextify() {
   return {
     ContextifyScript,
     makeContext(object, _name, _origin, allowsStrings, _allowsWasm, hasOwnMicrotasks, id) {
-      if (!allowsStrings || hasOwnMicrotasks) throw unsupported('the codeGeneration or microtaskMode option of node:vm');
+      if (!allowsStrings || hasOwnMicrotasks)
+        throw unsupported('the codeGeneration or microtaskMode option of node:vm');
       const context = new Context(typeof object === 'symbol' ? undefined : object);
       context.sandbox[CONTEXT] = context;
       context.sandbox[HOST_ID] = id;

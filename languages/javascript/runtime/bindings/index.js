@@ -3,7 +3,7 @@
 //
 // A factory receives the library's loaders, and the `binding` from defaults.js. It returns the members that it replaces.
 import facts from 'build:facts';
-import { errorMap, rejects } from '../errors.js';
+import { errorMap } from '../errors.js';
 import { asyncContextFrame, asyncWrap, taskQueue, timersBinding } from './async.js';
 import blob from './blob.js';
 import buffer from './buffer.js';
@@ -26,9 +26,10 @@ import { jsStream, streamWrap } from './net/stream.js';
 import tcpWrap from './net/tcp.js';
 import udpWrap from './net/udp.js';
 import options from './options.js';
-import { os, performance, v8 } from './system.js';
+import performance from './performance.js';
 import { credentials, processMethods, signalWrap } from './process.js';
 import sqlite from './sqlite.js';
+import { os, v8 } from './system.js';
 import tlsWrap from './tls/wrap.js';
 import types from './types.js';
 import url, { urlPattern } from './url.js';
@@ -82,7 +83,7 @@ const FACTORIES = {
   // In the rest, the library registers callbacks for events that cannot occur here, or asks whether a feature is on.
   config: () => ({ bits: 32, hasOpenSSL: true, hasNodeOptions: true, getDefaultLocale: () => 'en-US' }),
   diagnostics_channel: () => ({ linkNativeChannel: noop, getOrCreateChannelIndex: () => 0 }),
-  http2: () => ({ setCallbackFunctions: noop, refreshDefaultSettings: rejects('node:http2') }),
+  http2: () => ({ setCallbackFunctions: noop }),
   mksnapshot: () => ({ setSerializeCallback: noop, setDeserializeCallback: noop }),
   symbols: () => symbols,
   trace_events: () => ({

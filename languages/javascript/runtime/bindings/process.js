@@ -5,9 +5,10 @@ import { Errno, UV, errnoOf, rejects, systemError } from '../errors.js';
 import { host } from '../host.js';
 import { Watcher, defer, elapsedNanoseconds, now } from '../loop.js';
 import { encodeUtf8 } from '../text.js';
-import { privateSymbols } from './defaults.js';
+import { privateSymbols, symbols } from './defaults.js';
 import { files } from './fs/files.js';
 import { readText, realPath, state, statPath } from './fs/paths.js';
+import { activeSockets } from './net/tcp.js';
 import { commandLine, parseEnv } from './options.js';
 
 const PAGE_BYTES = 65536;
@@ -74,13 +75,15 @@ export function loadEnvFile(...paths) {
   Object.assign(variables, { ...loaded, ...variables });
 }
 
-export function processMethods({ binding }) {
+export function processMethods({ binding, internalBinding }) {
   const { hrtimeBuffer } = binding;
   const hrtimeBigInt = new BigUint64Array(hrtimeBuffer.buffer, 0, 1);
   return {
     abort: () => exit(EXIT_ABORT),
     availableMemory: () => Math.max(0, (memoryLimit() || 2 ** 31) - memoryBytes()),
     constrainedMemory: memoryLimit,
+    // The host counts the time of the whole container, and does not separate system time.
+    cpuUsage: (values) => values.set([/usage_usec (\d+)/.exec(readCgroup('cpu.stat'))[1], 0]),
     cwd: () => state.cwd,
     dlopen: (_module, path) => rejects(`the native add-on ${path}`)(),
     hrtimeBigInt: () => (hrtimeBigInt[0] = elapsedNanoseconds()),
@@ -90,6 +93,9 @@ export function processMethods({ binding }) {
     rss: memoryBytes,
     setEmitWarningSync: () => {},
     uptime: () => now() / 1000,
+    _getActiveHandles: () => activeSockets().map((socket) => socket[symbols.owner_symbol]),
+    // File operations complete at once.
+    _getActiveRequests: () => [],
     _rawDebug: writeError,
 
     chdir(path) {
@@ -99,6 +105,15 @@ export function processMethods({ binding }) {
       } catch (error) {
         throw systemError(errnoOf(error), 'chdir', state.cwd, path);
       }
+    },
+    getActiveResourcesInfo() {
+      const { immediateInfo, timeoutInfo } = internalBinding('timers');
+      const sockets = activeSockets().map((socket) => (socket.onconnection ? 'TCPServerWrap' : 'TCPSocketWrap'));
+      return [
+        ...sockets,
+        ...new Array(timeoutInfo[0]).fill('Timeout'),
+        ...new Array(immediateInfo[1]).fill('Immediate'),
+      ];
     },
     hrtime() {
       const time = Number(elapsedNanoseconds());

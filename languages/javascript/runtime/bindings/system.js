@@ -19,28 +19,15 @@ export function os() {
     getHostname: () => process.env.HOSTNAME ?? 'localhost',
     // WASI cannot list interfaces, but every pod has this one.
     getInterfaceAddresses: () => ['lo', '127.0.0.1', '255.0.0.0', 'IPv4', '00:00:00:00:00:00', true, -1],
+    // Node.js also reports zeros on a system that has no load average.
+    getLoadAvg() {},
     getOSInformation: () => ['WASI', '0.2', '0.2', 'wasm32'],
     getTotalMem: totalMemory,
     getUptime: () => now() / 1000,
     getUserInfo() {
-      const { user, group } = identity();
-      return [user, group, process.env.USER ?? (user === 0 ? 'root' : `${user}`), home(), null];
+      const { user: uid, group: gid } = identity();
+      return { uid, gid, username: process.env.USER ?? (uid === 0 ? 'root' : `${uid}`), homedir: home(), shell: null };
     },
-  };
-}
-
-export function performance({ binding }) {
-  const { constants, milestones } = binding;
-  milestones.fill(-1);
-  milestones[constants.NODE_PERFORMANCE_MILESTONE_TIME_ORIGIN] = 0;
-  return {
-    now,
-    markBootstrapComplete() {
-      milestones[constants.NODE_PERFORMANCE_MILESTONE_TIME_ORIGIN_TIMESTAMP] = (Date.now() - now()) * 1000;
-      milestones[constants.NODE_PERFORMANCE_MILESTONE_BOOTSTRAP_COMPLETE] = now() * 1e6;
-    },
-    // These concern only events of the garbage collector and of HTTP/2.
-    setupObservers() {},
   };
 }
 

@@ -10,6 +10,11 @@ import { PENDING, Request, Stream } from './stream.js';
 /** The connections that a server accepts in one turn of the event loop. The rest wait in the host's backlog. */
 const ACCEPTS_MAX = 64;
 
+const openSockets = new Set();
+
+/** The sockets that keep the process running. */
+export const activeSockets = () => [...openSockets].filter((socket) => socket.hasRef());
+
 export default function tcpWrap() {
   return { TCP, TCPConnectWrap: Request };
 }
@@ -120,6 +125,7 @@ class TCP extends Stream {
   }
 
   #watch(resource, callback) {
+    openSockets.add(this);
     const watcher = new Watcher(resource.subscribe(), callback);
     watcher.setReferenced(this.#isReferenced);
     return watcher;
@@ -203,6 +209,7 @@ class TCP extends Stream {
   close(callback) {
     if (this.#isClosed) return;
     this.#isClosed = true;
+    openSockets.delete(this);
     this.#reader?.close();
     this.#writer?.close();
     this.#streams?.close();

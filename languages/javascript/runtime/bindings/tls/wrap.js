@@ -220,7 +220,6 @@ export default function tlsWrap({ require }) {
     getServername() {
       return this.#serverName ?? false;
     }
-
   }
 
   // Sessions are not resumed, and the transport keeps writes in order.

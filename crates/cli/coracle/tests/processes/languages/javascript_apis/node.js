@@ -4,9 +4,9 @@ import { builtinModules } from 'node:module';
 /** A use of each module that is not supported. It must throw an error that says so. */
 const UNSUPPORTED = {
   child_process: (module) => module.execFileSync('node'),
-  cluster: (module) => module.fork(),
+  cluster: (module) => module.fork(module.setupPrimary({ exec: 'a.js' })),
   domain: (module) => module.create(),
-  http2: (module) => module.createServer(),
+  http2: (module) => module.getPackedSettings({ enablePush: false }),
   inspector: (module) => module.open(),
   repl: (module) => module.start(),
   test: (module) => module.test('a'),

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { readFile } from 'node:fs';
+import { monitorEventLoopDelay } from 'node:perf_hooks';
 import { setTimeout as delay } from 'node:timers/promises';
 
 const order = [];
@@ -15,6 +16,15 @@ await new Promise((resolve) =>
   }),
 );
 assert.deepEqual(order, ['tick', 'microtask', 'immediate', 'timer']);
+
+const delays = monitorEventLoopDelay({ resolution: 1 });
+const before = process.cpuUsage();
+delays.enable();
+for (const end = Date.now() + 60; Date.now() < end; );
+await delay(20);
+delays.disable();
+assert.ok(delays.max > 50e6 && delays.min < delays.max && process.cpuUsage(before).user > 0);
+assert.ok(performance.eventLoopUtilization().idle > 0);
 
 const rejection = new Error('unhandled');
 Promise.reject(rejection);
