@@ -115,7 +115,7 @@ struct Inner {
     syncs: watch::Sender<u64>,
     /// Limits the datagrams that wait for a sync.
     held_datagrams: Arc<Semaphore>,
-    /// Limits the connections that wait for an endpoint.
+    /// Limits the connections that wait for an endpoint or its node.
     held_connections: Semaphore,
     loads: Arc<Loads>,
     /// Set if the node loads endpoints on first use.

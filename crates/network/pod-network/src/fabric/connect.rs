@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use coracle_cri::network::v1::Protocol;
@@ -23,6 +24,10 @@ use crate::routes::{NodeRoute, Routes};
 use crate::service::{Origin, PortRoute, TrafficPolicy};
 use crate::stream::{Io, Stream};
 use crate::tunnel::{Header, splice};
+
+/// How long a connection waits for the node that owns its destination. Endpoints on a new node can be known first:
+/// kube-proxy pauses for up to a second between syncs. Gateways treat a failure after two seconds as a policy denial.
+const UNKNOWN_NODE_GRACE: Duration = Duration::from_millis(1500);
 
 /// The destination of a connection from the host network.
 pub(crate) enum InboundTarget {
@@ -326,14 +331,20 @@ impl Fabric {
         }
         let config = &self.inner.config;
         let colocated = self.colocated_node(routes, to.ip()).filter(|_| !originator.is_host_network());
-        match routes.node_by_pod_ip(&to.ip()).or(colocated) {
+        let mut node = routes.node_by_pod_ip(&to.ip()).or(colocated).cloned();
+        if node.is_none() && !originator.is_host_network() && self.is_in_cluster_pod_range(to.ip()) {
+            // Boxed, since few connections take this path.
+            node = Box::pin(self.await_node(to.ip())).await;
+        }
+
+        match node {
             Some(node) if node.name == config.node_name => Err(missing()),
             Some(node) => {
                 // Policies identify a `hostNetwork` pod by the node's address.
                 let client =
                     if originator.is_host_network() { Some(config.node_ip) } else { originator.client() };
                 let header = Header { source: from, destination: to, client };
-                self.connect_node(Arc::clone(node), header).await
+                self.connect_node(node, header).await
             }
             None => {
                 if !originator.is_host_network() {
@@ -342,6 +353,23 @@ impl Fabric {
                 self.connect_host(to, to).await
             }
         }
+    }
+
+    /// Whether `address` is in the cluster range from which this node, and so every node, has its pod CIDR.
+    fn is_in_cluster_pod_range(&self, address: IpAddr) -> bool {
+        let pods = self.inner.pods.read();
+        let Some(allocator) = &pods.allocator else { return false };
+        let ranges = &self.inner.config.cluster_ranges;
+        ranges.iter().any(|range| range.contains(&allocator.cidr()) && range.contains(&address))
+    }
+
+    /// Waits briefly for a sync that lists the node of a pod address, unless too many connections are held already.
+    async fn await_node(&self, address: IpAddr) -> Option<Arc<NodeRoute>> {
+        let _permit = self.inner.held_connections.try_acquire().ok()?;
+        let find = || self.routes().node_by_pod_ip(&address).cloned();
+        let mut syncs = self.inner.syncs.subscribe();
+        self.timeout(UNKNOWN_NODE_GRACE, syncs.wait_for(|_| find().is_some())).await.ok()?.ok()?;
+        find()
     }
 
     /// Tunnels a datagram to the node that owns its destination; `false` if there is no such node or no

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use coracle_cri::network::v1::{Endpoint, Node, Protocol, Service, SyncRequest};
-use coracle_pod_network::{AttachSpec, Config, Error, Fabric, HostPort, PodNet, TunnelConfig};
+use coracle_pod_network::{AttachSpec, Config, Error, Fabric, HostPort, Peer, PodNet, TunnelConfig};
 use coracle_uplink::Hub;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::RootCertStore;
@@ -277,6 +277,27 @@ async fn destination_node_enforces_ingress_policy() {
         // A `hostNetwork` pod has its node's address, which here equals the client's.
         assert_eq!(shared.is_ok(), allowed == client, "{shared:?}");
     }
+}
+
+#[tokio::test]
+async fn connection_waits_for_the_sync_that_lists_a_new_node() {
+    let ca = authority();
+    let a = node(&ca, "node-a", "10.128.0.0/18");
+    let b = node(&ca, "node-b", "10.128.64.0/18");
+    introduce(1, &[&a]);
+    let _listener = b.pod.listen(None, 80).unwrap();
+
+    // A gateway learns of endpoints independently of the node's routes.
+    let endpoint = b.pod.ip().to_string();
+    let mut connecting = a.fabric.dial_as(Peer::Gateway, ip("192.0.2.7"), &endpoint, 80);
+    assert!(futures::poll!(&mut connecting).is_pending());
+    introduce(2, &[&a]);
+    assert!(futures::poll!(&mut connecting).is_pending());
+    introduce(3, &[&a, &b]);
+    connecting.await.unwrap();
+
+    let unowned = a.pod.connect("10.128.128.2:80".parse().unwrap()).await;
+    assert!(matches!(unowned, Err(Error::Unreachable { .. })), "{unowned:?}");
 }
 
 #[tokio::test]
