@@ -54,6 +54,8 @@ function runTrackedJobs() {
     }
     if (native.JS_ExecutePendingJob(scratch) < 0) throw native.JS_GetException();
   }
+  // Code that only reads a promise's `constructor` leaves a marker without a job.
+  frameOfNextJob = NO_FRAME;
   setFrame(outer);
 }
 

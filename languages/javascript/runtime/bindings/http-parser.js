@@ -125,6 +125,8 @@ export default function httpParser({ binding, require }) {
     }
 
     startMessage() {
+      // The handler of a previous request in the same read may have entered a store.
+      setFrame(this.#frame);
       this.fields = [];
       this.url = '';
       this.statusMessage = '';

@@ -1,5 +1,5 @@
 // TCP on wasi:sockets. No call blocks.
-import { currentFrame } from '../../context.js';
+import { currentFrame, setFrame } from '../../context.js';
 import { Errno, UV, rejects, statusOf } from '../../errors.js';
 import { host } from '../../host.js';
 import { Watcher, checkpoint, defer } from '../../loop.js';
@@ -9,6 +9,12 @@ import { PENDING, Request, Stream } from './stream.js';
 
 /** The connections that a server accepts in one turn of the event loop. The rest wait in the host's backlog. */
 const ACCEPTS_MAX = 64;
+/**
+ * The host terminates a process that has more than 16,384 handles. A socket needs up to six, and a response may hold a
+ * file. Servers stop below the limit, so that the application can still connect.
+ */
+const SOCKETS_MAX = 2300;
+const SOCKETS_MAX_FOR_ACCEPT = 2000;
 
 const openSockets = new Set();
 
@@ -77,19 +83,22 @@ class TCP extends Stream {
     );
   }
 
+  /** As in libuv, a server reports no error, and closes the connections that exceed the limit. */
   #accept() {
+    const frame = currentFrame;
     for (let count = 0; count < ACCEPTS_MAX && !this.#isClosed; count++) {
       const client = new TCP();
-      const status = statusOf(() => client.#adopt(...this.#socket.accept()));
-      if (status === UV.EAGAIN || status === UV.ECONNABORTED) return;
-      this.onconnection(status, status === 0 ? client : undefined);
-      if (status !== 0) return;
+      if (statusOf(() => client.#adopt(...this.#socket.accept())) !== 0) return;
+      if (openSockets.size > SOCKETS_MAX_FOR_ACCEPT) client.close();
+      else this.onconnection(0, client);
+      setFrame(frame);
       checkpoint();
     }
   }
 
   connect(request, address, port) {
     if (this.#connecting) return UV.EALREADY;
+    if (openSockets.size >= SOCKETS_MAX) return UV.EMFILE;
     return (
       this.#bindStatus ||
       statusOf(() => {
@@ -97,6 +106,7 @@ class TCP extends Stream {
         this.#create(remote.tag);
         this.#socket.startConnect(network(), remote);
         this.#connecting = request;
+        openSockets.add(this);
         this.#reader = new Watcher(this.#socket.subscribe(), () => this.#finishConnect()).start();
       })
     );
@@ -249,7 +259,9 @@ class TCP extends Stream {
     return this.#socket ? statusOf(this.#configure) : 0;
   }
 
-  reset() {
+  /** The library forgets the handle even if this fails. */
+  reset(callback) {
+    this.close(callback);
     return UV.ENOTSUP;
   }
 

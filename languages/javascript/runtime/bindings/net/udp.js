@@ -1,4 +1,5 @@
 // UDP on wasi:sockets, for `node:dgram` and for DNS queries. WASI has no multicast or broadcast.
+import { currentFrame, setFrame } from '../../context.js';
 import { asBytes } from '../../engine.js';
 import { Errno, UV, rejects, statusOf } from '../../errors.js';
 import { host } from '../../host.js';
@@ -53,6 +54,7 @@ export default function udpWrap({ require }) {
     }
 
     #receive() {
+      const frame = currentFrame;
       let datagrams = [];
       const status = statusOf(() => (datagrams = this.#streams[0].receive(RECEIVES_MAX)));
       if (status !== 0) this.onmessage(status, this);
@@ -64,6 +66,7 @@ export default function udpWrap({ require }) {
           require('buffer').Buffer.from(data.buffer),
           describeSocketAddress(remoteAddress),
         );
+        setFrame(frame);
         checkpoint();
       }
     }

@@ -188,6 +188,14 @@ export default function tlsWrap({ require }) {
       return this.#transport.readStop();
     }
 
+    asyncReset() {
+      this.#transport.asyncReset?.();
+    }
+
+    getProviderType() {
+      return 0;
+    }
+
     get writeQueueSize() {
       return this.#transport.writeQueueSize ?? 0;
     }

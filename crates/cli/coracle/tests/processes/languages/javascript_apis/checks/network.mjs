@@ -63,6 +63,10 @@ assert.match(await exchange(`GET / HTTP/1.1\r\n${closing}X-Sent: ${'a'.repeat(20
 await assert.rejects(once(net.connect(1, '127.0.0.1'), 'connect'), { code: 'ECONNREFUSED' });
 await assert.rejects(once(net.createServer().listen(port), 'listening'), { code: 'EADDRINUSE' });
 
+// A failed reset must still close the connection.
+const resetting = await listen(net.createServer((socket) => socket.on('error', () => {}).resetAndDestroy()));
+await once(net.connect(resetting).resume(), 'close');
+
 const service = 'kubernetes.default.svc.cluster.local';
 assert.deepEqual(await dns.resolve4(service), [(await dns.lookup(service)).address]);
 assert.equal((await dns.resolveSrv(`_https._tcp.${service}`))[0].name, service);

@@ -1,5 +1,6 @@
 // TLS clients and servers. The test creates the certificate, which is valid for `localhost`.
 import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import https from 'node:https';
@@ -12,7 +13,8 @@ const [key, cert] = ['key.txt', 'certificate.txt'].map((name) => readFileSync(ne
 let requests = 0;
 const server = https.createServer({ key, cert }, (request, response) => {
   requests++;
-  request.pipe(response);
+  if (request.url === '/drop') request.socket.destroy();
+  else request.pipe(response);
 });
 await once(server.listen(0).unref(), 'listening');
 const { port } = server.address();
@@ -31,6 +33,14 @@ await assert.rejects(post({}), /certificate verification failed/);
 await assert.rejects(post({ ca: cert, servername: 'other' }), { code: 'ERR_TLS_CERT_ALTNAME_INVALID' });
 await assert.rejects(post({ ca: cert, host: '127.0.0.1' }), { code: 'ERR_TLS_CERT_ALTNAME_INVALID' });
 assert.equal(requests, 3);
+
+// An error on a reused connection belongs to the context of the current request.
+const storage = new AsyncLocalStorage();
+await storage.run('first', post, { ca: cert, agent: https.globalAgent });
+await new Promise(setImmediate);
+const dropped = storage.run('second', https.get, { port, path: '/drop', ca: cert });
+assert.equal(await new Promise((resolve) => dropped.on('error', () => resolve(storage.getStore()))), 'second');
+assert.ok(dropped.reusedSocket);
 
 // Database clients upgrade an open socket, and proxies supply any stream.
 const wrap = (socket) => Duplex.from({ readable: socket, writable: socket });
