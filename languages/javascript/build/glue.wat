@@ -29,7 +29,10 @@
     (then unreachable))
   (memory.init $snapshot (i32.const 0) (i32.const 0) (global.get $snapshot_bytes))
   (global.set $context (call $get_context))
-  (call $main))
+  (drop (call $main))
+  ;; `main` returns only if it has thrown.
+  (drop (call $abort))
+  (i32.const 1))
 
 (func (export "cabi_realloc") (param $old i32) (param i32 i32) (param $size i32) (result i32)
   (local $new i32)

@@ -16,6 +16,8 @@ import { readLlhttp } from './library.mjs';
 const EXTENSION_ADDRESSES = { url: 0x2_0000, encoding: 0x3_8000 };
 const UNUSED_ADDRESS = 24;
 const PAGE_BYTES = 65536;
+/** The runtime cannot address 2 GiB or more. A fragmented heap could reach that within the engine's own limit. */
+const PAGES_MAX = 32767;
 const DATA_SECTION = 11;
 const FEATURES = `bulk-memory bulk-memory-opt call-indirect-overlong extended-const multivalue mutable-globals
   nontrapping-float-to-int reference-types sign-ext`.split(/\s+/);
@@ -49,7 +51,8 @@ export class Linker {
 
     linker.tableBase = tableEnd;
     const table = `  (table ${tableEnd + tableLength(functions)} funcref)`;
-    await linker.#add('engine', engine.replace(/^ {2}\(table .*$/m, table), '');
+    const limited = engine.replace(/^( {2}\(memory \S+ \d+).*$/m, `$1 ${PAGES_MAX})`);
+    await linker.#add('engine', limited.replace(/^ {2}\(table .*$/m, table), '');
     return linker;
   }
 

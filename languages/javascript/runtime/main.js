@@ -5,12 +5,13 @@ import { compileBuiltin, loaders } from './bindings/builtins.js';
 import { privateSymbols, symbols } from './bindings/defaults.js';
 import { getInternalBinding } from './bindings/index.js';
 import { parseCommandLine } from './bindings/options.js';
-import { exit, exitInfo, process, startProcess } from './bindings/process.js';
+import { exit, exitInfo, process, startProcess, writeError } from './bindings/process.js';
 import { native, setCallback } from './engine.js';
 import { rejects } from './errors.js';
 import { installIntrinsics, startDate } from './intrinsics.js';
 import { enter, isAlive, runLoop, startClock } from './loop.js';
 
+const EXIT_ABORT = 134;
 const EXIT_UNSETTLED_AWAIT = 13;
 const PROMISE_PENDING = 0;
 
@@ -27,9 +28,17 @@ runScript('internal/bootstrap/switches/is_main_thread');
 runScript('internal/bootstrap/switches/does_own_process_state');
 native.JS_RunGC();
 setCallback('main', main);
+setCallback('abort', abort);
 
 function runScript(id) {
   compileBuiltin(id)(process, loaders.require, loaders.internalBinding, primordials);
+}
+
+/** No `catch` can handle the engine's error for a full heap. */
+function abort() {
+  native.JS_SetMemoryLimit(0);
+  writeError(`FATAL ERROR: ${native.JS_GetException().message}`);
+  exit(EXIT_ABORT);
 }
 
 function main() {

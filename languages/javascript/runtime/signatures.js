@@ -96,6 +96,7 @@ export const LIBRARY_FUNCTIONS = {
 /** A callback returns an integer. For the result `v`, the caller gets `undefined`. */
 export const CALLBACKS = {
   main: '>i',
+  abort: '>i',
 
   // Function pointers for the engine.
   import_dynamically: 'iiivvi>',

@@ -9,14 +9,19 @@ const FAILED = -1;
 /** The event handlers of the running parser, and what one of them has thrown. */
 let handlers;
 let thrown;
+/** The engine's error for a full heap skips `catch` and `finally`, which leaves this count too high. */
+let runningHandlers = 0;
 
 for (const name of EVENTS) {
   setCallback(name, (parser, first, second, third) => {
+    runningHandlers++;
     try {
       return handlers[name](parser, first, second, third) | 0;
     } catch (error) {
       thrown = { error };
       return FAILED;
+    } finally {
+      runningHandlers--;
     }
   });
 }
@@ -24,9 +29,11 @@ for (const name of EVENTS) {
 /** Calls `llhttp_execute` or `llhttp_finish`. A handler can run another parser. */
 export function runParser(ownHandlers, operation, parser, address, length) {
   const outer = handlers;
+  const outerCount = runningHandlers;
   handlers = ownHandlers;
   const status = operation(parser, address, length);
   handlers = outer;
+  if (runningHandlers > outerCount) throw native.JS_GetException();
   if (!thrown) return status;
   const { error } = thrown;
   thrown = undefined;
