@@ -19,7 +19,8 @@ const STACK = {
   get() {
     const sites = unformatted.get(this);
     if (sites) STACK.set.call(this, format(globalThis, this, sites.filter(isVisible)));
-    return formatted.get(this);
+    // An old way to subclass an error is to use one as the prototype.
+    return formatted.has(this) ? formatted.get(this) : Object.getPrototypeOf(this)?.stack;
   },
   set(value) {
     unformatted.delete(this);

@@ -138,8 +138,13 @@ function checkIndex(index, limit, name) {
   return index >>> 0;
 }
 
+function checkView(view) {
+  if (!ArrayBuffer.isView(view)) throw codedError(TypeError, 'ERR_INVALID_ARG_TYPE', 'argument must be a buffer');
+}
+
 function slicer({ decode }) {
   return (view, start = 0, end = view.byteLength) => {
+    checkView(view);
     const first = checkIndex(start, view.byteLength, 'start');
     if (end < 0 || end > view.byteLength) checkIndex(-1);
     const length = (end >>> 0) - first;
@@ -149,6 +154,7 @@ function slicer({ decode }) {
 
 function writer({ encode }) {
   return (view, text, offset = 0, length = view.byteLength) => {
+    checkView(view);
     if (typeof text !== 'string') throw codedError(TypeError, 'ERR_INVALID_ARG_TYPE', 'argument must be a string');
     const start = checkIndex(offset, view.byteLength, 'offset');
     const space = Math.min(checkIndex(length, Infinity), view.byteLength - start);

@@ -1,6 +1,7 @@
 // Compiles CommonJS modules and the scripts of `node:vm`.
 import { EVAL_COMPILE_ONLY, evaluate, native } from '../engine.js';
 import { unsupported } from '../errors.js';
+import { supportLegacyRegExp } from '../legacy-regexp.js';
 import { privateSymbols } from './defaults.js';
 
 const HOST_ID = privateSymbols.host_defined_option_symbol;
@@ -13,6 +14,7 @@ export default function contextify() {
     #run;
 
     constructor(code, filename, lineOffset = 0, _columnOffset, cachedData, _produceCachedData, _context, id) {
+      supportLegacyRegExp(code);
       const bytecode = evaluate(code, filename, EVAL_COMPILE_ONLY, lineOffset + 1);
       // Bytecode belongs to the context that has compiled it.
       this.#run = (context) =>
@@ -111,6 +113,7 @@ export function findSourceMap(source) {
 
 /** `line` is the number of the first line of `body`. */
 function compileFunction(body, filename, parameters, line = 1) {
+  supportLegacyRegExp(body);
   const code = body.startsWith('#!') ? `//${body.slice(2)}` : body;
   const header = `(function (${parameters.join(', ')}) {`;
   return evaluate(`${header}${code}\n})`, filename, 0, line);

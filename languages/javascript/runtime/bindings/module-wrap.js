@@ -4,6 +4,7 @@
 // it compiles a module. A module therefore reports no imports and is compiled only when it is instantiated. The engine's
 // callbacks then request each import from the library's loader.
 import { EVAL_COMPILE_ONLY, EVAL_MODULE, evaluate, native, readCString, setCallback, withCString } from '../engine.js';
+import { supportLegacyRegExp } from '../legacy-regexp.js';
 import { symbols } from './defaults.js';
 import { findSourceMap } from './contextify.js';
 
@@ -39,6 +40,7 @@ export default function moduleWrap({ binding, require }) {
       } else {
         this.#source = source;
         this.sourceMapURL = findSourceMap(source);
+        supportLegacyRegExp(source);
       }
     }
 

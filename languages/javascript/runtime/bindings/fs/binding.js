@@ -148,10 +148,17 @@ export default function fs({ binding, require }) {
 const positionOf = (position) =>
   position === null || position === undefined || !(position >= 0) ? undefined : position;
 
+/** The host limits each read, but programs expect a short read only at the end of a file. */
 function readInto(fd, buffer, offset, length, position) {
-  const chunk = files.get(fd).read(length, positionOf(position));
-  asBytes(buffer).set(chunk, offset);
-  return chunk.length;
+  const file = files.get(fd);
+  const start = positionOf(position);
+  let total = 0;
+  for (;;) {
+    const chunk = file.read(length - total, start === undefined ? undefined : Number(start) + total);
+    asBytes(buffer).set(chunk, offset + total);
+    total += chunk.length;
+    if (total === length || chunk.length === 0 || file.isInput) return total;
+  }
 }
 
 function readToEnd(file) {

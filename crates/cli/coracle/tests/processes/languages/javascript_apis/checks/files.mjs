@@ -21,6 +21,9 @@ const large = Buffer.alloc(3 << 20, 'abcde');
 fs.writeFileSync('a/large', large);
 await pipeline(fs.createReadStream('a/large'), fs.createWriteStream('a/copy'));
 assert.ok((await promises.readFile('a/copy')).equals(large));
+const parts = [Buffer.alloc(2 << 20), Buffer.alloc(2 << 20)];
+assert.equal(fs.readvSync(fs.openSync('a/large'), parts, 0), large.length);
+assert.ok(Buffer.concat(parts, large.length).equals(large));
 
 fs.symlinkSync('a/b', 'link');
 assert.equal(await promises.realpath('link/secret'), `${process.cwd()}/a/b/secret`);

@@ -18,6 +18,11 @@ assert.equal(Buffer.from('YQ\n*-_=x', 'base64').toString('hex'), '610fbf');
 assert.equal(Buffer.alloc(4).write('aa€'), 2);
 assert.deepEqual([Buffer.from('abab').indexOf('ab', 1), Buffer.from('abab').lastIndexOf('ba')], [2, 1]);
 assert.throws(() => new TextDecoder('utf-8', { fatal: true }).decode(Buffer.of(0xff)), TypeError);
+assert.throws(() => Buffer.prototype.hexSlice.call({}, 0, 100), { code: 'ERR_INVALID_ARG_TYPE' });
+
+'a12b'.replace(/(\d)(x)?/, '');
+assert.deepEqual([RegExp.$1, RegExp.$2, RegExp.leftContext, RegExp.rightContext], ['1', '', 'a', '2b']);
+assert.match(Object.create(new Error('inherited')).stack, /inherited/);
 
 const url = new URL('../b?c=%C3%AB#d?e', 'https://user:word@bücher.example:8443/a/');
 const parts = [url.username, url.password, url.host, url.pathname, url.searchParams.get('c'), url.hash];
