@@ -78,6 +78,10 @@ pub(crate) async fn build(
 
     let sources = files::selected(project, selection, &BUILD_FILES)?;
     let needs = rewrite(&manager, &sources, selection, processes, handler.is_some(), &mut obstacles).await?;
+    // A project can depend on an adapter without using it, so one only explains another obstacle.
+    if !obstacles.is_empty() {
+        obstacles.extend(output::hosting_adapter(&Manifest::read(dir)?));
+    }
     if let Some(site) = &needs.site {
         if processes.commands().keys().any(|name| name != WEB) {
             obstacles.push(processes::obstacle(

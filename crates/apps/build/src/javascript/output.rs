@@ -11,6 +11,7 @@ use super::dependencies::Importer;
 use super::manifest::{self, Manifest};
 use super::{join, parent};
 use crate::files::Files;
+use crate::obstacle::Obstacle;
 use crate::tool::read_optional;
 
 /// Where compilers and bundlers write, next to a `package.json`.
@@ -23,6 +24,20 @@ const SITE_DIRECTORIES: [&str; 6] = [".output/public", "dist", "build", "out", "
 const NEXT_UNUSED: [&str; 6] = ["cache", "dev", "diagnostics", "node_modules", "standalone", "types"];
 const SCRIPT_EXTENSIONS: [&str; 3] = ["cjs", "js", "mjs"];
 const TYPESCRIPT_EXTENSIONS: [&str; 5] = ["cts", "jsx", "mts", "ts", "tsx"];
+/// Adapters that write the format of a hosting provider, and the ones that work instead.
+const HOSTING_ADAPTERS: [(&str, &str); 4] = [
+    ("@astrojs/netlify", "@astrojs/node"),
+    ("@astrojs/vercel", "@astrojs/node"),
+    ("@sveltejs/adapter-netlify", "@sveltejs/adapter-node"),
+    ("@sveltejs/adapter-vercel", "@sveltejs/adapter-node"),
+];
+
+/// Reports a framework that can build only for another host.
+pub(super) fn hosting_adapter(manifest: &Manifest) -> Option<Obstacle> {
+    let (adapter, replacement) = HOSTING_ADAPTERS.into_iter().find(|(name, _)| manifest.depends_on(name))?;
+    let alternative = format!("install {replacement}, and select it in the framework's configuration");
+    Some(Obstacle::new(adapter, "this adapter builds for another host", &alternative))
+}
 
 /// A framework whose build writes a server for Node.js.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -52,6 +52,7 @@ fn check_exits(project: &Project) {
         (["-e", "process.on('exit', console.error); process.exitCode = 3"], 3, "3"),
         (["-e", "require('assert')(false)"], 1, "AssertionError"),
         (["--inspect", "a.js"], 9, "the option --inspect is not supported"),
+        (["-e", "Buffer.alloc(2 ** 31 - 2)"], 134, "FATAL ERROR: out of memory"),
         // The limit of the pod ends only this process.
         (["-e", "for (const all = []; ; ) all.push(new Array(1e6).fill(1))"], 137, ""),
     ] {

@@ -32,7 +32,8 @@ fn all_obstacles_are_in_one_report() {
     let Some(npm) = tool("npm") else { return };
     let project = Project::new("javascript", npm.parent().unwrap());
     let files = [
-        ("package.json", r#"{"dependencies": {"bcrypt": "*"}}"#),
+        ("package.json", r#"{"dependencies": {"bcrypt": "*", "@astrojs/vercel": "*"}}"#),
+        ("node_modules/@astrojs/vercel/index.js", ""),
         ("node_modules/bcrypt/index.js", ""),
         ("wrangler.toml", "main = 'src/index.js'\nr2_buckets = [{binding = 'FILES'}]"),
         ("Procfile", "release: node migrate.js && ./seed.sh"),
@@ -41,8 +42,12 @@ fn all_obstacles_are_in_one_report() {
     write(&project.file(""), &files);
 
     let printed = expect_exit(1, &mut project.coracle(&["build"])).1;
-    for expected in ["r2_buckets in wrangler.toml", "./seed.sh needs a shell", "bcrypt (used in migrate.js)"]
-    {
+    for expected in [
+        "r2_buckets in wrangler.toml",
+        "./seed.sh needs a shell",
+        "bcrypt (used in migrate.js)",
+        "install @astrojs/node",
+    ] {
         assert!(printed.contains(expected), "{printed}");
     }
 }
