@@ -66,13 +66,13 @@ pub(super) fn listed(manifest: &Manifest) -> Vec<Obstacle> {
     known.map(|name| obstacle(name, name)).collect()
 }
 
-/// Returns an obstacle for each add-on that one of the project's `files` names, and warns about the others.
+/// Returns an obstacle for each add-on that one of the project's `files` imports, and warns about the others.
 pub(super) fn check<'a>(packages: impl Iterator<Item = &'a Package>, files: &Files) -> Vec<Obstacle> {
     let mut obstacles = Vec::new();
     for Package { name, parent, .. } in packages.filter(|package| is_needed(package)) {
         if let Some(parent) = parent {
             report::warning(obstacle(name, &format!("{name} (a dependency of {parent})")).to_string());
-        } else if let Some(file) = file_that_names(name, files) {
+        } else if let Some(file) = file_that_imports(name, files) {
             let mut found = obstacle(name, &format!("{name} (used in {file})"));
             found.alternative += "; if the application runs without it, move it to optionalDependencies";
             obstacles.push(found);
@@ -89,9 +89,12 @@ fn is_needed(package: &Package) -> bool {
     package.is_native && !package.is_optional && !HARMLESS.iter().any(matches)
 }
 
-/// Any string with the name counts, because libraries such as Knex load the driver that their settings name.
-fn file_that_names<'a>(package: &str, files: &'a Files) -> Option<&'a String> {
-    let patterns = [format!("'{package}'"), format!("\"{package}\"")];
+/// Another string with the name does not count. It is often one of several drivers that a setting selects.
+fn file_that_imports<'a>(package: &str, files: &'a Files) -> Option<&'a String> {
+    let patterns: Vec<_> = ["require(", "import(", "import ", "from "]
+        .into_iter()
+        .flat_map(|keyword| [format!("{keyword}'{package}'"), format!("{keyword}\"{package}\"")])
+        .collect();
     let mut scripts = files.iter().filter(|(name, _)| is_script(name));
     let found = scripts.find(|(_, path)| {
         std::fs::read_to_string(path).is_ok_and(|text| patterns.iter().any(|pattern| text.contains(pattern)))
@@ -121,7 +124,7 @@ mod tests {
         }"#;
         let dir = directory(&[
             ("package.json", manifest),
-            ("app.js", "require('bcrypt'); require('bufferutil'); require('sqlite3');"),
+            ("app.js", "require('bcrypt'); require('bufferutil'); require('sqlite3'); use('sharp');"),
             ("node_modules/bcrypt/index.js", ""),
             ("node_modules/bufferutil/a.node", ""),
             ("node_modules/sharp/index.js", ""),
