@@ -5,6 +5,9 @@ import { host } from '../host.js';
 import { exit, loadEnvFile, process, writeError } from './process.js';
 
 const EXIT_INVALID_ARGUMENT = 9;
+const EXIT_NOT_FOUND = 127;
+/** Any command runs the interpreter, because it is the image's only module. */
+const OTHER_PROGRAMS = /(^|\/)(npm|npx|pnpm|yarn|bash|sh)$/;
 const { kBoolean, kInteger, kString, kStringList, kUInteger } = facts.bindings.options.types.members;
 
 /** The options that the library implements without help from V8 or a missing binding. */
@@ -40,7 +43,11 @@ export default function options({ binding }) {
 
 /** Exits if the command line is invalid. */
 export function parseCommandLine() {
-  const [, ...words] = host('wasi:cli/environment').getArguments();
+  const [program, ...words] = host('wasi:cli/environment').getArguments();
+  if (OTHER_PROGRAMS.test(program)) {
+    writeError(`${program}: command not found\nhint: use \`node FILE\`, or put the command in a Procfile`);
+    exit(EXIT_NOT_FOUND);
+  }
   const fromEnvironment = process.env.NODE_OPTIONS?.match(/(?:[^\s"]|"[^"]*")+/g) ?? [];
   parseOptions(fromEnvironment.map((word) => word.replaceAll('"', '')));
   const rest = parseOptions([...words]);

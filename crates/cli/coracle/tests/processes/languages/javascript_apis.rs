@@ -35,7 +35,7 @@ pub(super) fn check(project: &Project) {
         ("JWT_PRIVATE_KEY", private),
         ("JWT_PUBLIC_KEY", public),
     ];
-    let mut run = project.coracle(&["deploy", ".", "--memory", "512Mi"]);
+    let mut run = project.coracle(&["deploy", ".", "--memory", "512Mi", "--sqlite", "default"]);
     let address = url(&stdout(run.args(env.map(|(name, value)| format!("--env={name}={value}")))));
     stdout(node().args(["src/client.mjs", &address, REPOSITORY]).envs(env));
 
@@ -59,4 +59,7 @@ fn check_exits(project: &Project) {
         let printed = expect_exit(code, project.coracle(&["app", "exec", "--", "node"]).args(arguments)).1;
         assert!(printed.contains(message), "{printed}");
     }
+
+    let printed = expect_exit(127, &mut project.coracle(&["app", "exec", "--", "npm", "start"])).1;
+    assert!(printed.contains("npm: command not found"), "{printed}");
 }
