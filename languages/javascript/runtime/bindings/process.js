@@ -46,7 +46,7 @@ export const memoryBytes = () => native.memory_pages() * PAGE_BYTES;
 /** Reads what the snapshot cannot contain. */
 export function startProcess() {
   const environment = host('wasi:cli/environment');
-  Object.assign(variables, { NODE_ENV: 'production' }, Object.fromEntries(environment.getEnvironment()));
+  Object.assign(variables, { HOME: '/', NODE_ENV: 'production' }, Object.fromEntries(environment.getEnvironment()));
   state.cwd = environment.initialCwd() ?? '/';
 }
 

@@ -4,6 +4,7 @@ import fs from 'node:fs';
 import promises from 'node:fs/promises';
 import { pipeline } from 'node:stream/promises';
 
+assert.equal(process.env.HOME, '/');
 process.chdir(fs.mkdtempSync('/tmp/files-'));
 fs.mkdirSync('a/b', { recursive: true });
 fs.writeFileSync('a/b/secret', 'ë', { mode: 0o600, flush: true });

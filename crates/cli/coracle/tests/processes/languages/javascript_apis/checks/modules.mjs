@@ -6,6 +6,7 @@ import vm from 'node:vm';
 
 const root = fs.mkdtempSync('/tmp/modules-');
 const files = {
+  'package.json': '{}',
   'node_modules/.store/dual/package.json': '{"exports": {"import": "./a.mjs", "require": "./b.js"}}',
   'node_modules/.store/dual/a.mjs': 'export default import.meta.filename;',
   'node_modules/.store/dual/b.js': '#!/usr/bin/env node\nexports.name = __filename;',
