@@ -118,6 +118,10 @@ impl Framework {
                 files.insert(join(location, self.entry()), app.join("server.js"));
                 files.extend(below(selector, &app.join(".next"), &join(location, ".next"))?);
                 files.extend(below(selector, &dir.join(".next/static"), &join(location, ".next/static"))?);
+                if dir.join("public").is_dir() {
+                    // Builds often write a feed or a site map there, which Git ignores.
+                    files.extend(below(selector, &dir.join("public"), &join(location, "public"))?);
+                }
                 Ok(vec![
                     Importer::of_output(&app, location, &manifest),
                     Importer::of_output(&standalone, location, &manifest),
@@ -289,6 +293,7 @@ mod tests {
             (".next/required-server-files.json", r#"{"relativeAppDir": "web"}"#),
             (".next/cache/a", ""),
             (".next/static/a.js", ""),
+            ("public/feed.xml", ""),
             (".next/standalone/node_modules/next/index.js", ""),
             (".next/standalone/web/.env", ""),
             (".next/standalone/web/key.pem", ""),
@@ -300,7 +305,7 @@ mod tests {
         let importers = Framework::Next.collect(&selector, dir.path(), "", &mut files).unwrap();
         assert_eq!(
             files.into_keys().collect::<Vec<_>>(),
-            [".next/BUILD_ID", ".next/static/a.js", "next-server.js"]
+            [".next/BUILD_ID", ".next/static/a.js", "next-server.js", "public/feed.xml"]
         );
         assert_eq!(importers[1].packages, [("next".to_owned(), true)]);
     }
