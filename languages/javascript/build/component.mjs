@@ -1,4 +1,4 @@
-// The steps that produce the interpreter. docs/contributing/decisions/0050-javascript.md explains the design.
+// The steps that produce the interpreter. See `decisions/0050-javascript.md` for the design.
 import { cpSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
