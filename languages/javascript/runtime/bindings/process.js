@@ -16,6 +16,8 @@ const SIGTERM = 15;
 const EXIT_SIGNAL_BASE = 128;
 const EXIT_ABORT = 134;
 const PID = 1;
+/** The size of the address space that the engine uses. */
+const MEMORY_BYTES_MAX = 2 ** 31;
 
 /** Whether the process is exiting, its exit code, and whether that has been set. */
 export const exitInfo = new Int32Array(3);
@@ -60,7 +62,9 @@ export function readCgroup(name) {
 }
 
 /** The container's memory limit in bytes, or 0 if it has none. */
-export const memoryLimit = () => Number(readCgroup('memory.max')) || 0;
+const memoryLimit = () => Number(readCgroup('memory.max')) || 0;
+export const totalMemory = () => memoryLimit() || MEMORY_BYTES_MAX;
+export const availableMemory = () => Math.max(0, totalMemory() - memoryBytes());
 
 /** Sets the variables in a `.env` file that are not set yet. */
 export function loadEnvFile(...paths) {
@@ -80,7 +84,7 @@ export function processMethods({ binding, internalBinding }) {
   const hrtimeBigInt = new BigUint64Array(hrtimeBuffer.buffer, 0, 1);
   return {
     abort: () => exit(EXIT_ABORT),
-    availableMemory: () => Math.max(0, (memoryLimit() || 2 ** 31) - memoryBytes()),
+    availableMemory,
     constrainedMemory: memoryLimit,
     // The host counts the time of the whole container, and does not separate system time.
     cpuUsage: (values) => values.set([/usage_usec (\d+)/.exec(readCgroup('cpu.stat'))[1], 0]),

@@ -1,12 +1,7 @@
 // What the library reports about the machine and the process. The machine is the container.
 import { native } from '../engine.js';
 import { now } from '../loop.js';
-import { identity, memoryBytes, memoryLimit, process } from './process.js';
-
-/** The size of the address space that the engine uses. */
-const MEMORY_BYTES_MAX = 2 ** 31;
-
-const totalMemory = () => memoryLimit() || MEMORY_BYTES_MAX;
+import { availableMemory, identity, memoryBytes, process, totalMemory } from './process.js';
 
 export function os() {
   const home = () => process.env.HOME ?? '/';
@@ -14,7 +9,7 @@ export function os() {
     // A process has one thread. Node.js also returns an empty list if it has no information about the CPUs.
     getAvailableParallelism: () => 1,
     getCPUs: () => [],
-    getFreeMem: () => Math.max(0, totalMemory() - memoryBytes()),
+    getFreeMem: availableMemory,
     getHomeDirectory: home,
     getHostname: () => process.env.HOSTNAME ?? 'localhost',
     // WASI cannot list interfaces, but every pod has this one.
