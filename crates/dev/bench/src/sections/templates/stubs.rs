@@ -12,8 +12,7 @@ use crate::programs::output;
 use crate::system::System;
 
 /// Each group is one component, because its interfaces share types.
-const GROUPS: [&[&str]; 8] = [
-    &["coracle:compression/codecs@0.1.0"],
+const GROUPS: [&[&str]; 7] = [
     &["coracle:crypto/primitives@0.1.0"],
     &["coracle:lifecycle/stop@0.1.0"],
     &["coracle:permissions/permissions@0.1.0"],
@@ -22,8 +21,7 @@ const GROUPS: [&[&str]; 8] = [
     &["fermyon:spin/sqlite@2.0.0"],
     &["wasi:keyvalue/atomics@0.2.0-draft2", "wasi:keyvalue/store@0.2.0-draft2"],
 ];
-const PACKAGES: [&str; 9] = [
-    include_str!("../../../../../runtime/host-interfaces/wit/coracle-compression-0.1.0.wit"),
+const PACKAGES: [&str; 8] = [
     include_str!("../../../../../runtime/host-interfaces/wit/coracle-crypto-0.1.0.wit"),
     include_str!("../../../../../runtime/host-interfaces/wit/coracle-tls-0.1.0.wit"),
     include_str!("../../../../../runtime/host-interfaces/wit/fermyon-spin-sqlite.wit"),
