@@ -214,7 +214,7 @@ pub(crate) struct Package {
 }
 
 impl Package {
-    /// Whether the image has files below `path`, which is absolute or relative to its root.
+    /// Whether the image has files below `path`, which is absolute or relative to the project's directory.
     pub(crate) fn has_directory(&self, path: &str) -> bool {
         self.app.has_directory(path)
     }

@@ -117,13 +117,6 @@ pub fn original_of(name: &str) -> Option<&str> {
     name.split_once(PREVIEW_SEPARATOR).map(|(original, _)| original)
 }
 
-/// Resolves a path that may be relative to the root of the image.
-#[must_use]
-pub fn image_path(path: &str) -> String {
-    let segments: Vec<&str> = path.split('/').filter(|segment| !matches!(*segment, "" | ".")).collect();
-    format!("/{}", segments.join("/"))
-}
-
 /// The start of the tag of an image that the REST API has stored.
 pub const UPLOAD_TAG_PREFIX: &str = "upload-";
 

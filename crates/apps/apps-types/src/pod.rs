@@ -68,7 +68,7 @@ pub fn metadata(app: &App, release: &Release) -> ObjectMeta {
     // The UID separates the logs from those of an earlier App with the same name.
     annotate(&mut metadata, RETAIN_LOGS_AS, object::uid(&app.metadata));
     if let Some(directory) = &template.migrations {
-        annotate(&mut metadata, MIGRATIONS, &names::image_path(directory));
+        annotate(&mut metadata, MIGRATIONS, directory.trim_start_matches('/'));
         annotate(&mut metadata, DATABASE, template.sqlite.as_deref().unwrap_or("default"));
     }
     if template.key_value_store == Some(StoreLocation::Node) {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_images::PROJECT_MARKER;
 use coracle_wasi::spec::start_command::{self, DEFAULT_PROCESS, DIRECTORY, Step, is_process_type};
 use serde_json::Value;
 
@@ -152,14 +153,20 @@ impl Processes {
         steps
     }
 
-    /// Returns the layer with the commands.
-    pub(crate) fn layer(&self) -> Result<Vec<u8>> {
+    /// Returns the layer with the commands, and with the marker of the directory in which they run.
+    pub(crate) fn layer(&self, language: Language) -> Result<Vec<u8>> {
         let temporary = tempfile::tempdir().context("failed to create a temporary directory")?;
         let root = temporary.path().join("root");
         let dir = root.join(DIRECTORY.trim_start_matches('/'));
         std::fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
         for (name, process) in &self.by_name {
             generate(&dir, name, &process.command)?;
+        }
+        if language == Language::JavaScript {
+            let marker = root.join(PROJECT_MARKER.trim_start_matches('/'));
+            std::fs::create_dir_all(marker.parent().unwrap_or(&root))
+                .and_then(|()| std::fs::write(&marker, ""))
+                .with_context(|| format!("failed to create {}", marker.display()))?;
         }
         let layer = temporary.path().join("layer");
         write_layer(&root, &layer)?;

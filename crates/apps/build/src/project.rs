@@ -136,7 +136,10 @@ impl Project {
                 bail!(error.hint("run `coracle deploy`, or create an archive with --output site.tar.gz"));
             };
             if matches!(self.language, Language::JavaScript | Language::Python) {
-                let files = files.map_or_else(|| self.files(selection), Ok)?;
+                let mut files = files.map_or_else(|| self.files(selection), Ok)?;
+                if self.language == Language::JavaScript {
+                    files = javascript::in_image(files);
+                }
                 artifact::embed(&mut module, &Bundle::layer(files)?);
             }
             Ok(module)
@@ -180,8 +183,8 @@ impl Project {
             anyhow!("the toolchain produced a library instead of a WebAssembly module")
                 .hint("specify the directory of the main package, such as cmd/server")
         );
-        if self.language == Language::Python || !processes.are_implied() {
-            artifact::embed(&mut module, &processes.layer()?);
+        if matches!(self.language, Language::JavaScript | Language::Python) || !processes.are_implied() {
+            artifact::embed(&mut module, &processes.layer(self.language)?);
         }
         Ok(Built::Module(module, files))
     }

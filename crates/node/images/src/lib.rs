@@ -77,7 +77,7 @@ pub use module_size::{describe_module_limit, module_bytes_max, set_module_bytes_
 pub use oci::{Document, ManifestError, media, spin_application};
 pub use oci_spec::image::{Config as RunConfig, Platform};
 pub use pack::{AppImage, AppKind, Bundle, PackError, Selector};
-pub use program::{NoProgram, PATH_DEFAULT, find_module, resolve_command};
+pub use program::{NoProgram, PATH_DEFAULT, PROJECT_DIRECTORY, PROJECT_MARKER, find_module, resolve_command};
 pub use pull::assemble::verify;
 pub use pull::blobs::download_code;
 pub use pull::download::{Blob, Source, SourceResponse};

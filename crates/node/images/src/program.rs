@@ -2,6 +2,11 @@
 
 use crate::store::{Image, Module};
 
+/// The directory of a JavaScript project in its image. Other projects are in the root.
+pub const PROJECT_DIRECTORY: &str = "/app";
+/// The empty file that marks an image whose project is in [`PROJECT_DIRECTORY`]. A module that is pushed as one file has
+/// no configuration with a working directory.
+pub const PROJECT_MARKER: &str = "/app/.coracle/project";
 /// The default `PATH`.
 pub const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Maximum modules listed in the error message.

@@ -4,16 +4,24 @@
 
 use std::io::ErrorKind;
 
+use coracle_images::{PROJECT_DIRECTORY, PROJECT_MARKER};
+
 use crate::files::ContainerFs;
 use crate::spec::start_command::{self, BYTES_MAX, DEFAULT_PROCESS, DIRECTORY, SERVE, Step, is_process_type};
 use crate::spec::{ARGUMENT_BYTES_MAX, EntryPoint, GuestSpec, Prelude, SpecError};
 
 impl GuestSpec {
-    /// Applies the start command of the process type that the arguments select, if the image has it. Blocking.
+    /// Enters the project's directory, and applies the start command of the process type that the arguments select, if
+    /// the image has them. Blocking.
     ///
     /// # Errors
     /// If the start command cannot be read or is invalid.
     pub fn select_process_type(&mut self, files: &ContainerFs) -> Result<(), SpecError> {
+        // Any other image can have anything at this path, including a directory that its user cannot read.
+        if files.read(PROJECT_MARKER, 0).is_ok() {
+            self.enter_project();
+        }
+
         let Some(name) = process_type(&self.args).map(str::to_owned) else { return Ok(()) };
         let invalid = |problem: String| SpecError::StartCommand { name: name.clone(), problem };
         let command = match files.read(&format!("{DIRECTORY}/{name}"), BYTES_MAX as u64) {
@@ -32,6 +40,16 @@ impl GuestSpec {
         }
         self.apply(&steps);
         Ok(())
+    }
+
+    /// The root is the default working directory. A container that sets another one keeps it.
+    fn enter_project(&mut self) {
+        self.project_dir = PROJECT_DIRECTORY;
+        if self.working_dir.as_deref().is_none_or(|dir| dir == "/") {
+            self.working_dir = Some(PROJECT_DIRECTORY.to_owned());
+            self.env.retain(|(name, _)| name != "PWD");
+            self.env.push(("PWD".to_owned(), PROJECT_DIRECTORY.to_owned()));
+        }
     }
 
     fn apply(&mut self, steps: &[Step]) {

@@ -143,7 +143,7 @@ async fn attempt(
     let spec = match edit {
         Edit::Update(update) => {
             let mut spec = update.prepare(caller, id, current.as_ref(), is_dry_run, &mut warnings).await?;
-            if let Some(changes) = update.secrets.as_mut().filter(|_| !is_dry_run) {
+            if !is_dry_run && let Some(changes) = &mut update.secrets {
                 // The Secret needs an owner.
                 if current.is_none() && !changes.is_empty() {
                     current = Some(save(caller, id, None, AppSpec::default(), false).await?);

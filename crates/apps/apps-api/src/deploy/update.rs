@@ -130,7 +130,7 @@ impl Update {
         }
 
         if let (Some(package), Some(path)) = (&self.package, &spec.template.migrations)
-            && !package.has_directory(&names::image_path(path))
+            && !package.has_directory(path.trim_start_matches('/'))
         {
             return Err(invalid_setting(&InvalidSetting::new(
                 "migrations",

@@ -10,7 +10,7 @@ use coracle_wasi::spec::start_command::{self, Step};
 use super::manifest::{self, Manifest};
 use super::output::{self, Framework, needs_compiler};
 use super::words::{self, Script, Word, quote};
-use super::{join, parent};
+use super::{image_path, join, parent};
 use crate::files::Files;
 use crate::processes::file_name;
 
@@ -205,7 +205,7 @@ impl<'a> Rewriter<'a> {
 
         let mut commands = Vec::new();
         if dir != caller {
-            commands.push(format!("cd {}", quote(&format!("/{dir}"))));
+            commands.push(format!("cd {}", quote(&image_path(&dir))));
         }
         let name = script.name.value.as_str();
         let arguments = words::text(&script.arguments);
@@ -213,7 +213,9 @@ impl<'a> Rewriter<'a> {
         if ["build", "ci", "install"].contains(&name) && dir.is_empty() {
             return Ok(String::new());
         }
-        if let Some(text) = manifest.script(name).filter(|_| !script.is_program) {
+        if !script.is_program
+            && let Some(text) = manifest.script(name)
+        {
             commands.extend(self.script(&manifest, name, &format!("{text} {arguments}"), context.clone())?);
         } else if name == "start" {
             commands.push(self.default_server(&manifest, &context)?);
@@ -226,7 +228,7 @@ impl<'a> Rewriter<'a> {
         commands.retain(|command| !command.is_empty());
         let changes_directory = commands.iter().any(|command| command.contains("cd "));
         if changes_directory && !context.is_last {
-            commands.push(format!("cd {}", quote(&format!("/{caller}"))));
+            commands.push(format!("cd {}", quote(&image_path(&caller))));
         }
         Ok(commands.join(" && "))
     }
@@ -250,13 +252,16 @@ impl<'a> Rewriter<'a> {
         if context.is_last && !context.assignments.is_empty() {
             commands.push(format!("export {}", std::mem::take(&mut context.assignments).trim_end()));
         }
-        let hook = |prefix: &str| manifest.script(&format!("{prefix}{name}")).filter(|_| self.runs_hooks);
-        let texts: Vec<_> = [hook("pre"), Some(text), hook("post")].into_iter().flatten().collect();
+        let mut texts = vec![text];
+        if self.runs_hooks {
+            texts.splice(..0, manifest.script(&format!("pre{name}")));
+            texts.extend(manifest.script(&format!("post{name}")));
+        }
         for (index, text) in texts.iter().enumerate() {
             let is_last = context.is_last && index + 1 == texts.len();
             let mut command = self.command(text, &Context { is_last, ..context.clone() })?;
             if command.contains("cd ") && index + 1 < texts.len() {
-                command += &format!(" && cd {}", quote(&format!("/{}", context.dir)));
+                command += &format!(" && cd {}", quote(&image_path(&context.dir)));
             }
             commands.push(command);
         }
@@ -266,14 +271,14 @@ impl<'a> Rewriter<'a> {
     /// What `npm start` runs if there is no such script.
     fn default_server(&mut self, manifest: &Manifest, context: &Context) -> Rewritten {
         let dir = self.project.join(&context.dir);
-        let main = super::main_module(&dir, manifest).filter(|_| Framework::detect(&dir, manifest).is_none());
-        match main {
-            Some(main) => self.node("node", &[Word::literal(&main)], context),
-            None => self.built_server("start", &[], context).map_err(|_| {
-                "package.json has no start script, and there is no main module, server or index.html"
-                    .to_owned()
-            }),
+        if Framework::detect(&dir, manifest).is_none()
+            && let Some(main) = super::main_module(&dir, manifest)
+        {
+            return self.node("node", &[Word::literal(&main)], context);
         }
+        self.built_server("start", &[], context).map_err(|_| {
+            "package.json has no start script, and there is no main module, server or index.html".to_owned()
+        })
     }
 
     /// Replaces one of [`SERVERS`] with what the build has written.
@@ -284,11 +289,13 @@ impl<'a> Rewriter<'a> {
             let assignments = format!("{}{}", context.assignments, port.unwrap_or_default());
             return Ok(format!("{assignments}node {}", self.server(framework, &context.dir)));
         }
-        let site = output::site(&dir).filter(|_| context.is_last);
-        let reason =
-            format!("{program} cannot run, and the build script has written no server or static site");
-        self.needs.site = Some(site.ok_or(reason)?);
-        Ok("nginx".to_owned())
+        if context.is_last
+            && let Some(site) = output::site(&dir)
+        {
+            self.needs.site = Some(site);
+            return Ok("nginx".to_owned());
+        }
+        Err(format!("{program} cannot run, and the build script has written no server or static site"))
     }
 
     fn server(&mut self, framework: Framework, dir: &str) -> &'static str {
@@ -355,7 +362,7 @@ impl<'a> Rewriter<'a> {
         self.needs.modules.insert(file.clone());
         if needs_compiler(&file) {
             let manifest = self.manifest(&self.package_of(parent(&file)))?;
-            return Ok(format!("/{file}.{}", super::compiled_extension(&file, &manifest)));
+            return Ok(format!("{}.{}", image_path(&file), super::compiled_extension(&file, &manifest)));
         }
         Ok(path.to_owned())
     }
@@ -379,10 +386,8 @@ impl<'a> Rewriter<'a> {
                 if let Some(file) = Manifest::read(&dir).map_err(|error| format!("{error:#}"))?.program(name)
                 {
                     self.needs.programs.insert((importer.to_owned(), package.to_owned()));
-                    return Ok(quote(&format!(
-                        "/{}",
-                        join(importer, &format!("node_modules/{package}/{file}"))
-                    )));
+                    let path = join(importer, &format!("node_modules/{package}/{file}"));
+                    return Ok(quote(&image_path(&path)));
                 }
             }
         }

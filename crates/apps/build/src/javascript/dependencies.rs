@@ -14,7 +14,7 @@ use coracle_util::durable;
 use walkdir::WalkDir;
 
 use super::manifest::{self, Manifest};
-use super::{join, native, output};
+use super::{in_image, join, native, output};
 use crate::files::Files;
 use crate::tool::{generate, read_optional};
 
@@ -40,7 +40,7 @@ const DOCUMENTATION: [&str; 3] = ["changelog.md", "history.md", "readme.md"];
 /// A directory whose modules import packages.
 pub(super) struct Importer {
     pub(super) dir: PathBuf,
-    /// Its relative path in the image.
+    /// Its path relative to the project.
     pub(super) location: String,
     /// Each with whether it is optional. Those that are not installed are skipped.
     pub(super) packages: Vec<(String, bool)>,
@@ -49,7 +49,7 @@ pub(super) struct Importer {
 /// The packages of an image.
 #[derive(Default)]
 pub(super) struct Dependencies {
-    /// By relative path in the image.
+    /// By path relative to the project.
     packages: BTreeMap<String, Package>,
     files: Files,
 }
@@ -93,7 +93,8 @@ impl Dependencies {
         let record = "node_modules.digest";
         if !layer.is_file() || read_optional(&work.join(record))?.as_ref() != Some(&fingerprint) {
             generate(work, record, "")?;
-            let content = Bundle::layer(self.files).context("failed to archive the dependencies")?;
+            let content =
+                Bundle::layer(in_image(self.files)).context("failed to archive the dependencies")?;
             durable::write(&layer, content)
                 .with_context(|| format!("failed to write {}", layer.display()))?;
             generate(work, record, &fingerprint)?;
@@ -105,7 +106,7 @@ impl Dependencies {
     fn add(&mut self, importer: &Importer) -> Result<()> {
         let mut queue = VecDeque::from([(importer.location.clone(), importer.packages.clone())]);
         while let Some((location, imports)) = queue.pop_front() {
-            let parent = self.packages.get(&location).filter(|_| location != importer.location);
+            let parent = if location == importer.location { None } else { self.packages.get(&location) };
             let parent_dir = parent.map_or(&importer.dir, |parent| &parent.dir).clone();
             let parent_name = parent.map(|parent| parent.name.clone());
             let is_parent_optional = parent.is_some_and(|parent| parent.is_optional);

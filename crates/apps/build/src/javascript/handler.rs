@@ -10,7 +10,7 @@ use super::interpreter::Interpreter;
 use super::manifest::Manifest;
 use super::output::{Framework, below};
 use super::wrangler::{ASSETS_LOCATION, Wrangler};
-use super::{join, main_module};
+use super::{image_path, join, main_module};
 use crate::files::Files;
 
 /// Source text that defines a handler.
@@ -55,7 +55,7 @@ pub(super) async fn build(
         let mut found = below(selector, &dir.join(name), &location)?;
         found.retain(|name, _| name.ends_with(".sql"));
         if !found.is_empty() {
-            settings["d1"][index]["migrationsDirectory"] = format!("/{location}").into();
+            settings["d1"][index]["migrationsDirectory"] = image_path(&location).into();
         }
         files.extend(found);
     }

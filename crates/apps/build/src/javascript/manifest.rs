@@ -63,7 +63,10 @@ impl Manifest {
     /// The file of a program that the package provides.
     pub(super) fn program(&self, name: &str) -> Option<&str> {
         let is_named_after_package = self.text("name").and_then(|own| own.rsplit('/').next()) == Some(name);
-        self.0["bin"][name].as_str().or(self.text("bin").filter(|_| is_named_after_package))
+        match self.text("bin") {
+            Some(file) if is_named_after_package => Some(file),
+            _ => self.0["bin"][name].as_str(),
+        }
     }
 
     /// Whether the package holds the binaries of another package for one platform.

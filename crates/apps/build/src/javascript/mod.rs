@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use coracle_images::Selector;
+use coracle_images::{PROJECT_DIRECTORY, Selector};
 use serde_json::json;
 
 use self::commands::{Needs, Rewriter};
@@ -171,8 +171,10 @@ async fn handler_of(
 ) -> Result<Option<Wrangler>> {
     let dir = &manager.dir;
     let Some(mut config) = wrangler else {
-        let main = handler::detect(dir, &Manifest::read(dir)?).filter(|_| processes.is_default(WEB));
-        return Ok(main.map(Wrangler::of_module));
+        if !processes.is_default(WEB) {
+            return Ok(None);
+        }
+        return Ok(handler::detect(dir, &Manifest::read(dir)?).map(Wrangler::of_module));
     };
     if let Some(command) = &config.build.command {
         manager.run_command(config.build.cwd.as_deref().unwrap_or_default(), command).await?;
@@ -231,7 +233,7 @@ fn collect(dir: &Path, needs: &Needs, selector: &Selector, files: &mut Files) ->
         importers.push(importer);
 
         let is_started = needs.servers.iter().any(|(location, _)| location == package);
-        if let Some(framework) = framework.filter(|_| !is_started) {
+        if !is_started && let Some(framework) = framework {
             importers.extend(framework.collect_for_custom_server(selector, dir, package, files)?);
         }
     }
@@ -273,7 +275,8 @@ fn compiled_extension(module: &str, manifest: &Manifest) -> &'static str {
 fn main_module(dir: &Path, manifest: &Manifest) -> Option<String> {
     let declared = ["server.js"].into_iter().chain(manifest.text("main"));
     let is_site = manifest.script("build").is_some() && output::site(dir).is_some();
-    let mut candidates = declared.chain(MAIN_FILES.into_iter().filter(|_| !is_site));
+    let conventional = if is_site { &[][..] } else { &MAIN_FILES };
+    let mut candidates = declared.chain(conventional.iter().copied());
     candidates.find_map(|path| resolve_module(dir, &join("", path)))
 }
 
@@ -296,9 +299,14 @@ fn package_of(project: &Path, path: &str) -> String {
     found.map(|dir| dir.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-/// Appends a path to a relative directory, and normalizes it. The project's root is the empty string, or `/` in `path`.
+/// Appends a path to a relative directory, and normalizes it. The project's root is the empty string, or `/app` in
+/// `path`, as on Heroku.
 fn join(dir: &str, path: &str) -> String {
-    let base = if path.starts_with('/') { "" } else { dir };
+    let (base, path) = match Path::new(path).strip_prefix(PROJECT_DIRECTORY) {
+        Ok(rest) => ("", rest.to_str().unwrap_or(path)),
+        Err(_) if path.starts_with('/') => ("..", path),
+        Err(_) => (dir, path),
+    };
     let mut parts = Vec::new();
     for part in base.split('/').chain(path.split('/')) {
         match part {
@@ -308,6 +316,16 @@ fn join(dir: &str, path: &str) -> String {
         }
     }
     parts.join("/")
+}
+
+/// The absolute path in the image of a path that is relative to the project.
+fn image_path(path: &str) -> String {
+    format!("/{}", join(PROJECT_DIRECTORY, path))
+}
+
+/// Renames a project's files for a layer, whose paths are relative to the image's root.
+pub(crate) fn in_image(files: Files) -> Files {
+    files.into_iter().map(|(name, path)| (image_path(&name).split_off(1), path)).collect()
 }
 
 fn parent(path: &str) -> &str {

@@ -58,7 +58,7 @@ impl PackageManager {
                 let (kind, version) = writer_of(kind, &read_optional(&root.join(name))?.unwrap_or_default());
                 // The `yarn` on PATH is usually version 1, which cannot read the lock file of a later one.
                 let is_installed = kind != Kind::YarnBerry && is_on_path(kind.program());
-                (kind, kind.package(version).filter(|_| !is_installed))
+                (kind, if is_installed { None } else { kind.package(version) })
             }
             (None, None) => (Kind::Npm, None),
         };

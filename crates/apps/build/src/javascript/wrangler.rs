@@ -15,8 +15,8 @@ use crate::tool::read_optional;
 
 /// In Wrangler's order of precedence.
 pub(crate) const FILE_NAMES: [&str; 3] = ["wrangler.json", "wrangler.jsonc", "wrangler.toml"];
-/// Where the assets are in the image. Their own directory can have files that must not be served.
-pub(super) const ASSETS_LOCATION: &str = "usr/share/assets";
+/// Where the assets are in the project's directory of the image. Their own directory can have files that must not be served.
+pub(super) const ASSETS_LOCATION: &str = "_coracle/assets";
 /// With this file, Cloudflare's Vite plugin points to the configuration of its output.
 const REDIRECT: &str = ".wrangler/deploy/config.json";
 
@@ -183,7 +183,7 @@ impl Wrangler {
         !self.triggers.crons.is_empty()
     }
 
-    /// The directories with migrations, each with its location in the image.
+    /// The directories with migrations, each with its location relative to the project in the image.
     pub(super) fn migrations(&self) -> impl Iterator<Item = (&str, String)> {
         self.d1_databases.iter().map(|database| (database.migrations_dir(), database.migrations_location()))
     }
@@ -240,7 +240,7 @@ impl Wrangler {
             "crons": self.triggers.crons,
         });
         if let Some(assets) = &self.assets {
-            config["assets"]["directory"] = format!("/{ASSETS_LOCATION}").into();
+            config["assets"]["directory"] = super::image_path(ASSETS_LOCATION).into();
             config["assets"]["runWorkerFirst"] =
                 json!(assets.run_worker_first.as_ref().unwrap_or(&WorkerFirst::Always(false)));
         }
@@ -257,9 +257,9 @@ impl Database {
         self.migrations_dir.as_deref().unwrap_or("migrations")
     }
 
-    /// The project's own directory can be outside the project, or hidden by the volume.
+    /// The project's own directory can be outside the project.
     fn migrations_location(&self) -> String {
-        format!("usr/share/migrations/{}", self.label())
+        format!("_coracle/migrations/{}", self.label())
     }
 }
 
@@ -323,7 +323,7 @@ mod tests {
                 "migrationsTable": "d1_migrations",
             }],
             "assets": {
-                "directory": "/usr/share/assets",
+                "directory": "/app/_coracle/assets",
                 "htmlHandling": "auto-trailing-slash",
                 "notFoundHandling": "404-page",
                 "runWorkerFirst": false,

@@ -14,6 +14,7 @@ mod select;
 mod spin;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use bytes::Bytes;
 use coracle_spin::App;
@@ -27,6 +28,7 @@ use crate::push::{ModuleArtifact, OciImage, PushError};
 use crate::registry::http::Payload;
 use crate::store::check_load;
 use crate::{Credentials, Digest, ImageInfo, LoadError, builtin, embedded, module_bytes_max};
+use crate::{PROJECT_DIRECTORY, PROJECT_MARKER};
 pub use bundle::Bundle;
 use bundle::{METADATA_DIR, MODULE, gzip, normalize, to_tar};
 pub use error::PackError;
@@ -109,10 +111,11 @@ impl AppImage {
         Digest::of(&self.manifest)
     }
 
-    /// Whether there are files below `path`, which is absolute or relative to the image's root.
+    /// Whether there are files below `path`, which is absolute or relative to the project's directory.
     #[must_use]
     pub fn has_directory(&self, path: &str) -> bool {
-        let path = normalize(path);
+        let path = Path::new(project_directory(&self.names)).join(path);
+        let path = normalize(&path.to_string_lossy());
         let prefix = if path.is_empty() { path } else { format!("{path}/") };
         self.names.iter().any(|name| name.starts_with(&prefix))
     }
@@ -123,7 +126,7 @@ impl AppImage {
         self.blobs.iter().map(|(_, blob)| blob.len()).chain(self.names.iter().map(String::len)).sum()
     }
 
-    /// Puts the files in the root, because wasi-libc resolves relative paths there, whatever the working directory.
+    /// By default, the files are in the root, because wasi-libc resolves relative paths there, whatever the working directory.
     fn of_module(
         module: Bytes,
         files: BTreeMap<String, Bytes>,
@@ -166,7 +169,7 @@ impl AppImage {
         embedded: Vec<Bytes>,
         files: BTreeMap<String, Bytes>,
     ) -> Result<Self, PackError> {
-        let mut names: Vec<String> = files.keys().cloned().collect();
+        let mut names = Vec::new();
         let mut diff_ids = Vec::new();
         let mut total = layers::Size::default();
         for layer in embedded {
@@ -176,6 +179,11 @@ impl AppImage {
             diff_ids.push(summary.diff_id);
             blobs.push((media::FILES, digest, layer));
         }
+
+        let directory = project_directory(&names);
+        let in_image = |(name, content)| (normalize(&format!("{directory}/{name}")), content);
+        let files: BTreeMap<_, _> = files.into_iter().map(in_image).collect();
+        names.extend(files.keys().cloned());
         if !files.is_empty() {
             let tar = to_tar(files)?;
             diff_ids.push(Digest::of(&tar));
@@ -234,6 +242,13 @@ impl Puller {
 
 /// A media type, a digest and the content.
 type Blob<'a> = (&'a str, Digest, Bytes);
+
+/// Where the project is in an image whose embedded layers have these directories.
+fn project_directory(names: &[String]) -> &'static str {
+    let marker = Path::new(PROJECT_MARKER.trim_start_matches('/'));
+    let is_marked = names.iter().any(|name| Some(Path::new(name)) == marker.parent());
+    if is_marked { PROJECT_DIRECTORY } else { "/" }
+}
 
 fn hashed((media_type, content): (&str, Bytes)) -> Blob<'_> {
     (media_type, Digest::of(&content), content)

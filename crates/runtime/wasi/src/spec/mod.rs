@@ -117,11 +117,14 @@ pub struct GuestSpec {
     pub(crate) http: HttpSettings,
     pub(crate) triggers: TriggerSettings,
     pub(crate) migrations: Option<Box<Migrations>>,
+    /// Where the image has the project's files.
+    pub(crate) project_dir: &'static str,
 }
 
 /// The SQL migrations to apply before a guest runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Migrations {
+    /// Absolute, or relative to the project's directory.
     pub(crate) directory: String,
     pub(crate) database: String,
 }
@@ -166,7 +169,8 @@ impl GuestSpec {
             command: CommandSettings::new(sandbox)?,
             http: HttpSettings::new(&sandbox.annotations)?,
             triggers: TriggerSettings::new(config, sandbox)?,
-            migrations: migrations(sandbox)?,
+            migrations: migrations(sandbox),
+            project_dir: "/",
         };
         let args = spec.args.iter().map(String::len);
         let env = spec.env.iter().map(|(name, value)| name.len() + value.len());
@@ -230,14 +234,10 @@ fn environment(config: &ContainerConfig, hostname: &str) -> Vec<(String, String)
     env
 }
 
-fn migrations(sandbox: &PodSandboxConfig) -> Result<Option<Box<Migrations>>, SpecError> {
-    let Some(directory) = sandbox.annotations.get(MIGRATIONS_ANNOTATION).cloned() else { return Ok(None) };
-    if !directory.starts_with('/') {
-        let problem = format!("invalid value {directory:?}: expected an absolute path");
-        return Err(SpecError::Annotation { name: MIGRATIONS_ANNOTATION, problem });
-    }
+fn migrations(sandbox: &PodSandboxConfig) -> Option<Box<Migrations>> {
+    let directory = sandbox.annotations.get(MIGRATIONS_ANNOTATION)?.clone();
     let database = sandbox.annotations.get(DATABASE_ANNOTATION).map_or("default", String::as_str).to_owned();
-    Ok(Some(Box::new(Migrations { directory, database })))
+    Some(Box::new(Migrations { directory, database }))
 }
 
 fn entry(sandbox: &PodSandboxConfig) -> Result<Option<EntryPoint>, SpecError> {

@@ -459,9 +459,11 @@ impl Workload {
     /// Applies pending migrations. Connections and exec commands wait meanwhile.
     async fn migrate(&self, migrations: &Migrations) -> Result<(), Exit> {
         let Migrations { directory, database } = migrations;
+        let directory = std::path::Path::new(self.spec.project_dir).join(directory);
+        let directory = directory.to_string_lossy();
         let result = tokio::select! {
             exit = self.signals().wait_for_fatal() => return Err(exit),
-            result = maintenance::migrate(&self.context, database, directory) => result,
+            result = maintenance::migrate(&self.context, database, &directory) => result,
         };
         if let Err(error) = result {
             let exit = Exit::not_started(format!("failed to migrate database {database:?}: {error}"));

@@ -36,8 +36,8 @@ fn rewrite(files: &[(&str, &str)], command: &str) -> (Rewritten, Needs) {
 
 #[test]
 fn rewrites_commands_to_node() {
-    let tool = "node /node_modules/@scope/cli/cli.js";
-    let api = "export npm_package_name=@shop/api npm_package_version=1.0.0; cd /api && node main";
+    let tool = "node /app/node_modules/@scope/cli/cli.js";
+    let api = "export npm_package_name=@shop/api npm_package_version=1.0.0; cd /app/api && node main";
     for (command, expected) in [
         ("npm start", "node server.js --port $PORT"),
         ("exec npm run --silent start -- -v \"$A\"", "node server.js --port $PORT -v \"$A\""),
@@ -46,7 +46,7 @@ fn rewrites_commands_to_node() {
         ("PORT=1 pnpm start", "export PORT=1 && node server.js --port $PORT"),
         ("A=1 npm start; node .", "A=1 node server.js --port $PORT; node ."),
         ("npm run migrate", &format!("{tool} check && A='b c' node api/main.js && node server.js done")),
-        ("npm run inside && node server", "cd api && node main.js && cd / && node server"),
+        ("npm run inside && node server", "cd api && node main.js && cd /app && node server"),
         ("npm ci && npm run build && tsc -p . && ./bin/www", "node ./bin/www"),
         ("npm start -w @shop/api", api),
         ("npm --prefix=api start", api),
@@ -60,11 +60,12 @@ fn rewrites_commands_to_node() {
             "node --env-file .env --watch -r dotenv/config .",
             "node --env-file-if-exists=.env -r dotenv/config .",
         ),
+        ("cd /app/api && node /app/server.js", "cd /app/api && node /app/server.js"),
         ("node -e 'a()' b", "node -e 'a()' b"),
         ("nodemon -w src --ext js server.js a", "node server.js a"),
-        ("nodemon --exec ts-node src/main.ts", "node /src/main.ts.cjs"),
-        ("tsx watch src/main.ts", "node /src/main.ts.cjs"),
-        ("node --import tsx -r ./src/main.ts server.js", "node -r /src/main.ts.cjs server.js"),
+        ("nodemon --exec ts-node src/main.ts", "node /app/src/main.ts.cjs"),
+        ("tsx watch src/main.ts", "node /app/src/main.ts.cjs"),
+        ("node --import tsx -r ./src/main.ts server.js", "node -r /app/src/main.ts.cjs server.js"),
     ] {
         assert_eq!(rewrite(&FILES, command).0.as_deref(), Ok(expected), "{command}");
     }

@@ -15,7 +15,7 @@ const WORKER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/langu
 const WORLD: (&str, &str) = ("wit/world.wit", include_str!("javascript/world.wit"));
 
 /// A workspace whose packages need no registry.
-const SERVER: [(&str, &str); 11] = [
+const SERVER: [(&str, &str); 12] = [
     (
         "package.json",
         r#"{
@@ -30,6 +30,7 @@ const SERVER: [(&str, &str); 11] = [
     (".gitignore", "dist\nkey.pem"),
     (".env", "SECRET=1"),
     ("key.pem", ""),
+    ("sql/1.sql", "CREATE TABLE notes (text)"),
     ("build.js", "require('tool'); require('fs').cpSync('Procfile', 'dist/built');"),
     ("worker.js", "console.log(require('greeter'), 'from the worker'); setInterval(() => {}, 1000);"),
     ("src/main.ts", include_str!("javascript/server.ts")),
@@ -90,9 +91,9 @@ fn check_server(project: &Project) {
     let dir = project.root.path().join("server");
     write(&dir, &SERVER);
     write(&dir, &[WORLD]);
-    let printed = stdout(project.coracle(&["deploy", "."]).current_dir(&dir));
+    let printed = stdout(project.coracle(&["deploy", ".", "--migrations=sql"]).current_dir(&dir));
     let address = printed.lines().next().unwrap().split_whitespace().last().unwrap();
-    assert_eq!(curl(address, &[]), "hello live 1.2.3 /src dist/built node_modules/greeter");
+    assert_eq!(curl(address, &[]), "hello live 1.2.3 /app/src dist/built node_modules/greeter");
     assert!(dir.join("node_modules/tool").exists());
 
     let mut logs = project.coracle(&["app", "logs", "-a", "server-worker", "--follow"]);

@@ -91,3 +91,14 @@ async fn rejects_hostile_and_misplaced_layers() {
     fs::write(spin.path().join("web.wasm"), wasm).unwrap();
     assert!(matches!(pack(&spin).await, Err(PackError::Layers(_))));
 }
+
+#[test]
+fn directories_are_relative_to_the_project() {
+    let files = [("app/m/1.sql", &b""[..]), ("app/.coracle/project", b"")];
+    assert!(AppImage::from_body(module(&[layer(&files)])).unwrap().has_directory("m"));
+    assert!(!AppImage::from_body(module(&[layer(&files[..1])])).unwrap().has_directory("m"));
+
+    let archive = layer(&[("app.wasm", &module(&[layer(&files)])[..]), ("sql/1.sql", b"")]);
+    let app = AppImage::from_body(archive.into()).unwrap();
+    assert!(app.has_directory("/app/sql") && !app.has_directory("/sql"));
+}
