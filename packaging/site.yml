@@ -132,6 +132,7 @@ nav:
       - Python packages: reference/python-packages.md
       - Limits: reference/limits.md
       - Known issues: reference/known-issues.md
+      - Accepted differences: reference/accepted-differences.md
       - Metrics: reference/metrics.md
       - Console API: reference/console-api.md
   - Contributing:

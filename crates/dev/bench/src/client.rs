@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
-use http::{Method, Request, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
@@ -139,6 +139,19 @@ impl Api {
         Ok(Watch { body, buffer: BytesMut::new(), format })
     }
 
+    /// Sends a request that accepts JSON, and returns the response, whatever its status.
+    pub async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: Vec<u8>,
+    ) -> Result<Response<Bytes>> {
+        let (head, body) =
+            self.start(&method, path, Format::Json.media_type(), content_type, body).await?.into_parts();
+        Ok(Response::from_parts(head, collect(body).await?))
+    }
+
     async fn json(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Value> {
         let body = collect(self.send(method, path, Some(Format::Json), body).await?).await?;
         Ok(serde_json::from_slice(&body)?)
@@ -153,22 +166,9 @@ impl Api {
         body: Vec<u8>,
     ) -> Result<Incoming> {
         let media_type = format.map_or("*/*", Format::media_type);
-        let mut request = Request::builder()
-            .method(&method)
-            .uri(format!("https://{}{path}", self.address))
-            .header(AUTHORIZATION, &self.authorization)
-            .header(USER_AGENT, "coracle-bench")
-            .header(ACCEPT, media_type);
-        if !body.is_empty() {
-            let content_type =
-                if method == Method::PATCH { "application/merge-patch+json" } else { media_type };
-            request = request.header(CONTENT_TYPE, content_type);
-        }
+        let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { media_type };
         let failed = || format!("failed to {method} {path}");
-        let index = self.next.replace((self.next.get() + 1) % self.connections.len());
-        let response = self.connections[index].clone().send_request(request.body(body.into())?);
-        let (head, body) =
-            timeout(TIMEOUT, response).await.with_context(failed)?.with_context(failed)?.into_parts();
+        let (head, body) = self.start(&method, path, media_type, content_type, body).await?.into_parts();
         if !head.status.is_success() {
             let message = String::from_utf8_lossy(&collect(body).await?).into_owned();
             return Err(Rejected { status: head.status, message }).with_context(failed);
@@ -177,6 +177,29 @@ impl Api {
         let is_expected = received.is_some_and(|header| header.as_bytes().starts_with(media_type.as_bytes()));
         ensure!(format.is_none() || is_expected, "{}: expected {media_type}, got {received:?}", failed());
         Ok(body)
+    }
+
+    async fn start(
+        &self,
+        method: &Method,
+        path: &str,
+        accept: &str,
+        content_type: &str,
+        body: Vec<u8>,
+    ) -> Result<Response<Incoming>> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("https://{}{path}", self.address))
+            .header(AUTHORIZATION, &self.authorization)
+            .header(USER_AGENT, "coracle-bench")
+            .header(ACCEPT, accept);
+        if !body.is_empty() {
+            request = request.header(CONTENT_TYPE, content_type);
+        }
+        let failed = || format!("failed to {method} {path}");
+        let index = self.next.replace((self.next.get() + 1) % self.connections.len());
+        let response = self.connections[index].clone().send_request(request.body(body.into())?);
+        timeout(TIMEOUT, response).await.with_context(failed)?.with_context(failed)
     }
 }
 

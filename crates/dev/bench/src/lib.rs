@@ -6,6 +6,7 @@
 #![cfg(target_os = "linux")]
 
 mod client;
+mod control_plane;
 mod format;
 mod machine;
 mod objects;
@@ -22,6 +23,7 @@ mod system;
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
+pub use control_plane::{Components, ControlPlane};
 pub use options::Options;
 use programs::Programs;
 use results::Record;

@@ -20,6 +20,8 @@ use crate::system::{PRECISE, RELAXED, System};
 
 /// The directory below a system's in which Coracle stores its state.
 pub const DATA_DIR: &str = "data";
+/// The cluster IPs of Kubernetes.
+pub const SERVICE_RANGE: &str = "10.0.0.0/16";
 /// Node flags with which a run does not depend on how full the disk is.
 const IGNORE_DISK_USAGE: [&str; 2] = ["--eviction-hard=", "--image-gc-high-threshold=100"];
 /// Connections of a client. Both API servers limit the streams on one.
@@ -153,7 +155,7 @@ impl Server {
         Ok(Self { subject, system, endpoint, ready_ms: 0.0, secret, arguments: Vec::new() })
     }
 
-    async fn kubernetes(etcd: &Path, apiserver: &Path) -> Result<Self> {
+    pub async fn kubernetes(etcd: &Path, apiserver: &Path) -> Result<Self> {
         let mut server = Self::new(Subject::KUBERNETES, System::new()?, "server.crt")?;
         let ip = server.endpoint.address.ip();
         let port = server.endpoint.address.port();
@@ -175,7 +177,9 @@ impl Server {
             "--service-account-issuer=https://kubernetes.default.svc",
             "--service-account-key-file=server.pub",
             "--service-account-signing-key-file=server.key",
-            "--service-cluster-ip-range=10.0.0.0/16",
+            "--service-cluster-ip-range",
+            SERVICE_RANGE,
+            "--allow-privileged",
             // Endpoints cannot contain loopback addresses.
             "--endpoint-reconciler-type=none",
         ]);
@@ -184,24 +188,42 @@ impl Server {
         Ok(server)
     }
 
-    fn add_scheduler(&mut self, scheduler: &Path) -> Result<()> {
+    pub fn add_scheduler(&mut self, scheduler: &Path) -> Result<()> {
+        self.write_kubeconfig("scheduler")?;
+        let config = json!({
+            "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
+            // A negative rate disables the client's limit of 50 requests per second.
+            "clientConnection": {"kubeconfig": "scheduler.kubeconfig", "qps": -1},
+            "leaderElection": {"leaderElect": false},
+        });
+        self.system.write("scheduler.json", config.to_string())?;
+        let arguments = ["--config=scheduler.json", "--secure-port=0"];
+        self.system.spawn("kube-scheduler", Command::new(scheduler).args(arguments))
+    }
+
+    pub fn add_controller_manager(&mut self, controller_manager: &Path) -> Result<()> {
+        self.write_kubeconfig("admin")?;
+        let arguments = [
+            "--kubeconfig=admin.kubeconfig",
+            "--leader-elect=false",
+            "--secure-port=0",
+            "--kube-api-qps=-1",
+            "--service-account-private-key-file=server.key",
+            "--root-ca-file=server.crt",
+        ];
+        self.system.spawn("kube-controller-manager", Command::new(controller_manager).args(arguments))
+    }
+
+    /// Writes `USER.kubeconfig`.
+    fn write_kubeconfig(&self, user: &str) -> Result<()> {
         let cluster = json!({"server": format!("https://{}", self.endpoint.address), "certificate-authority": "server.crt"});
         let kubeconfig = json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "bench",
             "clusters": [{"name": "bench", "cluster": cluster}],
-            "users": [{"name": "bench", "user": {"token": format!("{}-scheduler", self.secret)}}],
+            "users": [{"name": "bench", "user": {"token": format!("{}-{user}", self.secret)}}],
             "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": "bench"}}],
         });
-        let config = json!({
-            "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
-            // A negative rate disables the client's limit of 50 requests per second.
-            "clientConnection": {"kubeconfig": "kubeconfig", "qps": -1},
-            "leaderElection": {"leaderElect": false},
-        });
-        self.system.write("kubeconfig", kubeconfig.to_string())?;
-        self.system.write("scheduler.json", config.to_string())?;
-        let arguments = ["--config=scheduler.json", "--secure-port=0"];
-        self.system.spawn("kube-scheduler", Command::new(scheduler).args(arguments))
+        self.system.write(&format!("{user}.kubeconfig"), kubeconfig.to_string()).map(drop)
     }
 
     async fn wait_until_ready(&mut self, started_at: Instant) -> Result<()> {

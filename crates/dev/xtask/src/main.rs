@@ -5,6 +5,7 @@ mod bench;
 mod bindings;
 mod compiler;
 mod conformance;
+mod differential;
 mod dist;
 mod failures;
 mod features;
@@ -60,6 +61,13 @@ enum Task {
         #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
         arguments: Vec<String>,
     },
+    /// Send generated inputs to Kubernetes and to a debug build, and report the differences
+    #[command(disable_help_flag = true)]
+    Differential {
+        /// Suites and options; see `cargo xtask differential --help`
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        arguments: Vec<String>,
+    },
     /// Build the portable binary that `release` packages
     Dist {
         /// Linux target to build with cargo-zigbuild [default: the host]
@@ -105,6 +113,7 @@ fn run_task() -> Result<()> {
         Task::Conformance(conformance) => conformance.run(&root),
         Task::Qualify(qualify) => qualify.run(&root),
         Task::Bench { arguments } => bench::run(&root, &arguments),
+        Task::Differential { arguments } => differential::run(&root, &arguments),
         Task::Dist { target } => dist::build(&root, target),
         Task::Release(release) => release.run(&root),
         Task::Arm64 => arm64::check(&root),

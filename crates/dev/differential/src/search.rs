@@ -1,0 +1,172 @@
+//! Runs the generated cases of a suite on both clusters, and reports one small case for each class of difference.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow};
+use futures::future::try_join;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use proptest::strategy::{BoxedStrategy, Strategy as _, ValueTree};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+use regex::RegexSet;
+
+use crate::cluster::Cluster;
+use crate::difference::{Difference, Rejections, compare};
+use crate::suite::Suite;
+use crate::{Options, accepted, regressions};
+
+type Tree<S> = Box<dyn ValueTree<Value = <S as Suite>::Case>>;
+
+struct Search<'a> {
+    options: &'a Options,
+    kubernetes: Cluster,
+    coracle: Cluster,
+    accepted: RegexSet,
+}
+
+/// What the seeds have found so far.
+#[derive(Default)]
+struct Findings {
+    cases: usize,
+    classes: BTreeSet<String>,
+    rejections: Rejections,
+}
+
+/// Returns the number of classes of differences.
+pub async fn run<S: Suite>(options: &Options) -> Result<usize> {
+    let kubernetes = Cluster::kubernetes(S::COMPONENTS).await?;
+    let coracle = Cluster::coracle(&options.binary, S::COMPONENTS, &kubernetes.version).await?;
+    S::prepare(&kubernetes).await.context("failed to prepare Kubernetes")?;
+    S::prepare(&coracle).await.context("failed to prepare Coracle")?;
+    let strategy = S::cases(&kubernetes).await?;
+    let search = Search { options, kubernetes, coracle, accepted: accepted::patterns()? };
+
+    let started_at = Instant::now();
+    let duration = Duration::from_secs(options.duration) / u32::try_from(options.suites().len())?;
+    let first_seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
+    let mut seed = first_seed;
+    let mut findings = Findings::default();
+    loop {
+        search.run_seed::<S>(&strategy, seed, &mut findings).await?;
+        if started_at.elapsed() >= duration {
+            break;
+        }
+        seed += 1;
+    }
+
+    let Findings { cases, classes, rejections } = findings;
+    println!(
+        "{}: {} differences in {cases} cases, with seeds {first_seed} to {seed}, in {} s. {} of {} errors have the same message.",
+        S::NAME,
+        classes.len(),
+        started_at.elapsed().as_secs(),
+        rejections.with_same_message,
+        rejections.total,
+    );
+    Ok(classes.len())
+}
+
+impl Search<'_> {
+    async fn run_seed<S: Suite>(
+        &self,
+        strategy: &BoxedStrategy<S::Case>,
+        seed: u64,
+        findings: &mut Findings,
+    ) -> Result<()> {
+        let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..Config::default() });
+        let mut trees = Vec::new();
+        for _ in 0..S::CASES_PER_SEED {
+            let tree = strategy
+                .new_tree(&mut runner)
+                .map_err(|error| anyhow!("failed to generate a case: {error}"))?;
+            if self.options.selects(&S::label(&tree.current())) {
+                trees.push(tree);
+            }
+        }
+
+        let runs = trees.iter().map(async |tree| {
+            let mut rejections = Rejections::default();
+            let differences = self.differences::<S>(&tree.current(), &mut rejections).await?;
+            anyhow::Ok((differences, rejections))
+        });
+        let results: Vec<_> = stream::iter(runs).buffered(S::CONCURRENCY).try_collect().await?;
+
+        for (tree, (differences, rejections)) in trees.into_iter().zip(results) {
+            findings.cases += 1;
+            findings.rejections.total += rejections.total;
+            findings.rejections.with_same_message += rejections.with_same_message;
+
+            // Wording matters least, and a case is shrunk for only one difference.
+            let first = differences.into_iter().min_by_key(|difference| difference.is_wording);
+            if let Some(difference) = first
+                && !findings.classes.contains(&difference.class())
+            {
+                let (case, difference) = self.shrink::<S>(tree, difference).await?;
+                if findings.classes.insert(difference.class()) {
+                    self.report::<S>(seed, &case, &difference)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the differences that are to be reported.
+    async fn differences<S: Suite>(
+        &self,
+        case: &S::Case,
+        rejections: &mut Rejections,
+    ) -> Result<Vec<Difference>> {
+        let kubernetes = async { S::observe(&self.kubernetes, case).await.context("Kubernetes failed") };
+        let coracle = async { S::observe(&self.coracle, case).await.context("Coracle failed") };
+        let input = serde_json::to_string(case)?;
+        let (kubernetes, coracle) =
+            try_join(kubernetes, coracle).await.with_context(|| format!("failed to run {input}"))?;
+
+        let mut differences = compare(&kubernetes, &coracle, rejections);
+        differences.retain(|difference| {
+            let report = format!("{} {} {difference} Case: {input}", S::NAME, S::label(case));
+            let report = report.split_whitespace().collect::<Vec<_>>().join(" ");
+            (self.options.messages || !difference.is_wording) && !self.accepted.is_match(&report)
+        });
+        Ok(differences)
+    }
+
+    /// Returns the smallest case that still has a difference of the same severity.
+    async fn shrink<S: Suite>(
+        &self,
+        mut tree: Tree<S>,
+        difference: Difference,
+    ) -> Result<(S::Case, Difference)> {
+        let mut smallest = (tree.current(), difference);
+        let mut has_candidate = tree.simplify();
+        for _ in 0..S::SHRINK_STEPS_MAX {
+            if !has_candidate {
+                break;
+            }
+            let case = tree.current();
+            let differences = self.differences::<S>(&case, &mut Rejections::default()).await?;
+            if let Some(found) =
+                differences.into_iter().find(|found| found.is_wording == smallest.1.is_wording)
+            {
+                smallest = (case, found);
+                has_candidate = tree.simplify();
+            } else {
+                has_candidate = tree.complicate();
+            }
+        }
+        Ok(smallest)
+    }
+
+    fn report<S: Suite>(&self, seed: u64, case: &S::Case, difference: &Difference) -> Result<()> {
+        let input = serde_json::to_string(case)?;
+        println!(
+            "{} {} {difference}\n    Case:       {input}\n    Seed:       {seed}",
+            S::NAME,
+            S::label(case)
+        );
+        if self.options.record {
+            regressions::record::<S>(&self.kubernetes.version, case, difference)?;
+        }
+        Ok(())
+    }
+}
