@@ -2,8 +2,11 @@
 //! `Invalid` status.
 
 use std::fmt;
+use std::ops::Range;
 
 use serde_json::Value;
+
+use crate::Version;
 
 /// The errors of one object, in validation order.
 pub type FieldErrors = Vec<FieldError>;
@@ -76,16 +79,33 @@ pub struct FieldError {
     pub value: Option<Value>,
     /// The explanation; may be empty.
     pub detail: String,
+    /// The Kubernetes releases that have the rule. Validation drops the error if it emulates another one.
+    pub releases: Range<Version>,
 }
 
 impl FieldError {
-    fn new(
+    /// An error that every release reports.
+    pub fn new(
         path: impl fmt::Display,
         kind: ErrorType,
         value: Option<Value>,
         detail: impl Into<String>,
     ) -> Self {
-        Self { path: path.to_string(), kind, value, detail: detail.into() }
+        Self { path: path.to_string(), kind, value, detail: detail.into(), releases: Version::ALL }
+    }
+
+    /// Limits the rule to Kubernetes 1.`minor` and later.
+    #[must_use]
+    pub fn since(mut self, minor: u8) -> Self {
+        self.releases.start = Version::v1(minor);
+        self
+    }
+
+    /// Limits the rule to the releases before Kubernetes 1.`minor`.
+    #[must_use]
+    pub fn before(mut self, minor: u8) -> Self {
+        self.releases.end = Version::v1(minor);
+        self
     }
 
     /// A required field is missing.

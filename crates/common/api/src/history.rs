@@ -23,6 +23,7 @@ pub enum Absence {
 /// `io.k8s.api.core.v1.Pod`.
 #[derive(Clone, Debug, Default)]
 pub struct Missing {
+    version: Version,
     kinds: Vec<&'static str>,
     fields: HashMap<&'static str, Vec<(&'static str, Absence)>>,
 }
@@ -32,7 +33,7 @@ impl Missing {
     pub fn new(version: Version) -> Self {
         // `never` is later than every release.
         let is_later = |text: &str| !text.parse().is_ok_and(|since: Version| since <= version);
-        let mut missing = Self::default();
+        let mut missing = Self { version, ..Self::default() };
         let mut definition = "";
         for line in TEXT.lines().filter(|line| !line.starts_with('#')) {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
@@ -49,6 +50,11 @@ impl Missing {
             }
         }
         missing
+    }
+
+    /// The release.
+    pub fn version(&self) -> Version {
+        self.version
     }
 
     /// See [`crate::ServedApis::set_gate`].

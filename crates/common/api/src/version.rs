@@ -17,6 +17,8 @@ impl Version {
     pub const OLDEST: Self = Self(33);
     /// The release that Coracle implements.
     pub const CURRENT: Self = Self(37);
+    /// Every release that can be served.
+    pub const ALL: std::ops::Range<Self> = Self::OLDEST..Self(Self::CURRENT.0 + 1);
 
     /// The release 1.`minor`.
     pub const fn v1(minor: u8) -> Self {

@@ -246,11 +246,11 @@ impl Kind {
         let before = object.clone();
         defaults::apply(&mut object, self.schema);
         kinds::prepare_create(rules, self.schema, &mut object);
-        let _ = kinds::validate_create(rules, self.resource, &object);
+        let _ = kinds::validate_create(rules, self.resource, coracle_api::Version::CURRENT, &object);
         let mut new = object.clone();
         kinds::prepare_update(rules, self.schema, &mut new, &object);
         assert_eq!(new, object, "a no-op update changed the object");
-        let _ = kinds::validate_update(rules, self.resource, &before, &object);
+        let _ = kinds::validate_update(rules, self.resource, coracle_api::Version::CURRENT, &before, &object);
     }
 }
 

@@ -296,12 +296,7 @@ impl Rule {
                 let message = message.or_else(|| Some(self.message.clone()).filter(|text| !text.is_empty()));
                 let detail = message.unwrap_or_else(|| format!("failed rule: {}", self.source.trim()));
                 let shown = (!value.is_object() && !value.is_array()).then(|| value.clone());
-                return Some(FieldError {
-                    path: format!("{path}{}", self.field_path),
-                    kind: self.kind,
-                    value: shown,
-                    detail,
-                });
+                return Some(FieldError::new(format!("{path}{}", self.field_path), self.kind, shown, detail));
             }
             Err(error) => error,
         };

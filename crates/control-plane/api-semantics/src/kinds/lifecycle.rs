@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use coracle_api::schema::Schema;
-use coracle_api::{FieldErrors, Resource, meta, names};
+use coracle_api::{FieldErrors, Resource, Version, meta, names};
 use serde_json::Value;
 
 use super::{Kind, ValidationStep, metadata};
@@ -82,7 +82,12 @@ fn update_generation(rules: &dyn Kind, new: &mut Value, old: &Value) {
 }
 
 /// Validates a new object and returns all errors.
-pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) -> FieldErrors {
+pub fn validate_create(
+    rules: &dyn Kind,
+    resource: &Resource,
+    version: Version,
+    object: &Value,
+) -> FieldErrors {
     let mut errors = Vec::new();
     let steps = rules.create_validation_steps();
     for step in steps {
@@ -95,6 +100,8 @@ pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) ->
             ValidationStep::Changes => rules.validate_create(object, &mut errors),
         }
     }
+    retain_release(version, &mut errors);
+
     // Whatever the kind allows, the name must be usable as a URL path segment.
     if errors.is_empty() && steps.contains(&ValidationStep::Metadata) {
         metadata::validate_name(&names::path_segment, object, &mut errors);
@@ -106,7 +113,13 @@ pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) ->
 
 /// Validates an update and returns all errors. As in kube-apiserver, metadata errors are reported by the
 /// generic validation and again by the kind's.
-pub fn validate_update(rules: &dyn Kind, resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
+pub fn validate_update(
+    rules: &dyn Kind,
+    resource: &Resource,
+    version: Version,
+    new: &Value,
+    old: &Value,
+) -> FieldErrors {
     let mut errors = common_update_errors(resource, new, old);
     for step in rules.update_validation_steps() {
         match step {
@@ -119,15 +132,23 @@ pub fn validate_update(rules: &dyn Kind, resource: &Resource, new: &Value, old: 
             ValidationStep::Changes => rules.validate_update(new, old, &mut errors),
         }
     }
+    retain_release(version, &mut errors);
     ratchet(rules, old, &mut errors);
     errors
 }
 
 /// Validates a status update and returns all errors.
-pub fn validate_status(rules: &dyn Kind, resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
+pub fn validate_status(
+    rules: &dyn Kind,
+    resource: &Resource,
+    version: Version,
+    new: &Value,
+    old: &Value,
+) -> FieldErrors {
     let mut errors = common_update_errors(resource, new, old);
     metadata_changes(resource, new, old, &mut errors);
     rules.validate_status(new, old, &mut errors);
+    retain_release(version, &mut errors);
     errors
 }
 
@@ -135,6 +156,7 @@ pub fn validate_status(rules: &dyn Kind, resource: &Resource, new: &Value, old: 
 pub fn validate_subresource(
     rules: &dyn Kind,
     resource: &Resource,
+    version: Version,
     subresource: &str,
     new: &Value,
     old: &Value,
@@ -142,8 +164,14 @@ pub fn validate_subresource(
     let mut errors = common_update_errors(resource, new, old);
     metadata_changes(resource, new, old, &mut errors);
     rules.validate_subresource_update(subresource, new, old, &mut errors);
+    retain_release(version, &mut errors);
     ratchet(rules, old, &mut errors);
     errors
+}
+
+/// Drops the errors of rules that the emulated release does not have.
+fn retain_release(version: Version, errors: &mut FieldErrors) {
+    errors.retain(|error| error.releases.contains(&version));
 }
 
 /// Drops errors that `old` already had, so an object stored under laxer rules can still be updated.

@@ -27,14 +27,20 @@ fn created(group: &str, kind: &str, mut object: Value) -> Value {
 
 fn paths(group: &str, kind: &str, object: Value) -> Vec<String> {
     let object = created(group, kind, object);
-    validate_create(rules(group, kind), row(group, kind), &object).into_iter().map(|e| e.path).collect()
+    validate_create(rules(group, kind), row(group, kind), coracle_api::Version::CURRENT, &object)
+        .into_iter()
+        .map(|e| e.path)
+        .collect()
 }
 
 fn changed(group: &str, kind: &str, object: Value, pointer: &str, value: Value) -> Vec<String> {
     let old = created(group, kind, object);
     let mut new = old.clone();
     *new.pointer_mut(pointer).unwrap() = value;
-    validate_update(rules(group, kind), row(group, kind), &new, &old).into_iter().map(|e| e.path).collect()
+    validate_update(rules(group, kind), row(group, kind), coracle_api::Version::CURRENT, &new, &old)
+        .into_iter()
+        .map(|e| e.path)
+        .collect()
 }
 
 fn template() -> Value {
@@ -401,7 +407,13 @@ fn terminating_objects_cannot_gain_finalizers() {
     meta::set(&mut old, "finalizers", json!(["a/b"]));
     let mut new = old.clone();
     meta::set(&mut new, "finalizers", json!(["a/b", "c/d"]));
-    let errors = validate_update(rules("", "ConfigMap"), row("", "ConfigMap"), &new, &old);
+    let errors = validate_update(
+        rules("", "ConfigMap"),
+        row("", "ConfigMap"),
+        coracle_api::Version::CURRENT,
+        &new,
+        &old,
+    );
     assert_eq!(errors[0].path, "metadata.finalizers");
 }
 
@@ -413,7 +425,8 @@ fn updates_cannot_change_identity_or_deletion_timestamp() {
         let mut new = old.clone();
         meta::set(&mut new, key, value);
         prepare_update(config_map, schema, &mut new, old);
-        let errors = validate_update(config_map, row("", "ConfigMap"), &new, old);
+        let errors =
+            validate_update(config_map, row("", "ConfigMap"), coracle_api::Version::CURRENT, &new, old);
         errors.into_iter().map(|error| error.path).collect::<Vec<String>>()
     };
     let mut object = created("", "ConfigMap", json!({}));

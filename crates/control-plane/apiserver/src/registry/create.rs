@@ -162,7 +162,7 @@ impl Registry {
         // Allocation comes first, so that validation sees the assigned IPs and ports. Every early return
         // below drops the reservation, which frees them.
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
-        let mut errors = kinds::validate_create(row.rules, &row.resource, &object);
+        let mut errors = kinds::validate_create(row.rules, &row.resource, row.release(), &object);
         errors.extend(row.validate_custom(&object, None, &mut warnings)?);
 
         let write = WriteRequest {

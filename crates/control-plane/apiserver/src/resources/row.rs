@@ -89,6 +89,11 @@ impl ResourceRow {
         }
     }
 
+    /// The Kubernetes release whose rules apply to a built-in kind.
+    pub(crate) fn release(&self) -> coracle_api::Version {
+        self.missing.as_deref().map(Missing::version).unwrap_or_default()
+    }
+
     /// Whether it comes from a CustomResourceDefinition.
     #[must_use]
     pub fn is_custom(&self) -> bool {

@@ -26,11 +26,17 @@ fn prepared(spec: Value) -> Value {
 }
 
 fn errors(spec: Value) -> Vec<String> {
-    validate_create(&Pod, row(), &prepared(spec)).iter().map(ToString::to_string).collect()
+    validate_create(&Pod, row(), coracle_api::Version::CURRENT, &prepared(spec))
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 fn paths(spec: Value) -> Vec<String> {
-    validate_create(&Pod, row(), &prepared(spec)).into_iter().map(|e| e.path).collect()
+    validate_create(&Pod, row(), coracle_api::Version::CURRENT, &prepared(spec))
+        .into_iter()
+        .map(|e| e.path)
+        .collect()
 }
 
 #[test]
@@ -49,7 +55,7 @@ fn a_minimal_pod_gets_its_defaults() {
     for (pointer, expected) in rows {
         assert_eq!(pod.pointer(pointer), Some(&expected), "{pointer}");
     }
-    assert!(validate_create(&Pod, row(), &pod).is_empty());
+    assert!(validate_create(&Pod, row(), coracle_api::Version::CURRENT, &pod).is_empty());
 }
 
 #[test]
@@ -176,7 +182,10 @@ fn most_fields_are_immutable() {
     let change = |pointer: &str, value: Value| {
         let mut new = old.clone();
         *new.pointer_mut(pointer).unwrap() = value;
-        validate_update(&Pod, row(), &new, &old).into_iter().map(|e| e.path).collect::<Vec<_>>()
+        validate_update(&Pod, row(), coracle_api::Version::CURRENT, &new, &old)
+            .into_iter()
+            .map(|e| e.path)
+            .collect::<Vec<_>>()
     };
     assert!(change("/spec/containers/0/image", json!("x:2")).is_empty());
     assert!(change("/spec/activeDeadlineSeconds", json!(5)).is_empty());
@@ -202,7 +211,10 @@ fn gated_pod_can_tighten_node_selection() {
     let change = |name: &str, value: Value| {
         let mut new = old.clone();
         new["spec"][name] = value;
-        validate_update(&Pod, row(), &new, &old).into_iter().map(|e| e.path).collect::<Vec<_>>()
+        validate_update(&Pod, row(), coracle_api::Version::CURRENT, &new, &old)
+            .into_iter()
+            .map(|e| e.path)
+            .collect::<Vec<_>>()
     };
     assert!(change("nodeSelector", json!({"zone": "x", "disk": "ssd"})).is_empty());
     assert_eq!(change("nodeSelector", json!({"disk": "ssd"})), ["spec.nodeSelector"]);
@@ -219,7 +231,14 @@ fn ephemeral_containers_are_only_added() {
         new["spec"]["ephemeralContainers"] = list;
         new["spec"]["activeDeadlineSeconds"] = json!(9);
         prepare_subresource(&Pod, pod_schema(), "ephemeralcontainers", &mut new, old);
-        let errors = validate_subresource(&Pod, row(), "ephemeralcontainers", &new, old);
+        let errors = validate_subresource(
+            &Pod,
+            row(),
+            coracle_api::Version::CURRENT,
+            "ephemeralcontainers",
+            &new,
+            old,
+        );
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new)
     };
     let (errors, new) = change(&old, json!([{"name": "debug", "image": "x:1", "targetContainerName": "a"}]));
@@ -243,7 +262,7 @@ fn resize_preserves_qos_class_and_limits() {
         new["spec"]["containers"][0]["image"] = json!("y");
         prepare_subresource(&Pod, pod_schema(), "resize", &mut new, &old);
         assert_eq!(new["spec"]["containers"][0]["image"], "x:1");
-        let errors = validate_subresource(&Pod, row(), "resize", &new, &old);
+        let errors = validate_subresource(&Pod, row(), coracle_api::Version::CURRENT, "resize", &new, &old);
         errors.into_iter().map(|e| e.path).collect::<Vec<_>>()
     };
     let item = |name: &str| vec![format!("spec.containers[0].resources{name}")];
@@ -263,7 +282,7 @@ fn validates_status() {
         crate::defaults::apply(&mut new, pod_schema());
         Pod.default(&mut new);
         prepare_status(&Pod, pod_schema(), &mut new, &old);
-        let errors = validate_status(&Pod, row(), &new, &old);
+        let errors = validate_status(&Pod, row(), coracle_api::Version::CURRENT, &new, &old);
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new["status"].clone())
     };
     let (errors, status) =
@@ -287,7 +306,7 @@ fn terminated_containers_stay_terminated() {
         old["status"]["containerStatuses"] = container(json!({"terminated": {"exitCode": code}}));
         let mut new = old.clone();
         new["status"]["containerStatuses"] = container(after);
-        let errors = validate_status(&Pod, row(), &new, &old);
+        let errors = validate_status(&Pod, row(), coracle_api::Version::CURRENT, &new, &old);
         errors.into_iter().map(|e| e.path).collect::<Vec<_>>()
     };
     let running = json!({"running": {}});
@@ -310,7 +329,7 @@ fn restart_rules_allow_terminated_containers_to_restart() {
         old["status"]["containerStatuses"] = statuses(json!({"terminated": {"exitCode": code}}));
         let mut new = old.clone();
         new["status"]["containerStatuses"] = statuses(json!({"running": {}}));
-        let errors = validate_status(&Pod, row(), &new, &old);
+        let errors = validate_status(&Pod, row(), coracle_api::Version::CURRENT, &new, &old);
         let forbidden =
             |i: usize| errors.iter().any(|e| e.path == format!("status.containerStatuses[{i}].state"));
         [!forbidden(0), !forbidden(1)]

@@ -206,9 +206,13 @@ fn validate(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> FieldErrors 
     let row = target.row;
     let resource = &target.row.resource;
     match target.part {
-        ObjectPart::Object | ObjectPart::Scale => kinds::validate_update(row.rules, resource, new, old),
-        ObjectPart::Status => kinds::validate_status(row.rules, resource, new, old),
-        ObjectPart::Subresource(name) => kinds::validate_subresource(row.rules, resource, name, new, old),
+        ObjectPart::Object | ObjectPart::Scale => {
+            kinds::validate_update(row.rules, resource, row.release(), new, old)
+        }
+        ObjectPart::Status => kinds::validate_status(row.rules, resource, row.release(), new, old),
+        ObjectPart::Subresource(name) => {
+            kinds::validate_subresource(row.rules, resource, row.release(), name, new, old)
+        }
         ObjectPart::Server => FieldErrors::new(),
     }
 }
