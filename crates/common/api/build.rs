@@ -200,7 +200,21 @@ impl Overlay {
                 }
             }
         }
+        overlay.add_zero_values(definitions);
         Ok(overlay)
+    }
+
+    /// Makes its zero value the default of each field that Go always serializes.
+    fn add_zero_values(&mut self, definitions: &BTreeMap<String, Value>) {
+        for (name, definition) in definitions {
+            let required = definition["required"].as_array().map(Vec::as_slice).unwrap_or_default();
+            for (field, schema) in definition["properties"].as_object().into_iter().flatten() {
+                let annotations = self.fields.entry((name.clone(), field.clone())).or_default();
+                if annotations.required.unwrap_or(required.iter().any(|other| other == field)) {
+                    annotations.default.get_or_insert_with(|| zero_value(schema));
+                }
+            }
+        }
     }
 
     fn field(
@@ -257,6 +271,17 @@ fn special(name: &str) -> Option<&'static str> {
         _ if name.ends_with(".JSON") || name.contains(".JSONSchemaPropsOr") => "x",
         _ => return None,
     })
+}
+
+fn zero_value(schema: &Value) -> Value {
+    match (reference(schema).map(special), schema["type"].as_str()) {
+        (Some(None), _) => json!({}),
+        (Some(Some("q")), _) => json!("0"),
+        (Some(Some("v")), _) | (None, Some("integer")) => json!(0),
+        (None, Some("string")) if schema["format"].is_null() => json!(""),
+        (None, Some("boolean")) => json!(false),
+        _ => Value::Null,
+    }
 }
 
 fn reference(schema: &Value) -> Option<&str> {

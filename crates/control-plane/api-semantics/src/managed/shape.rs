@@ -11,38 +11,6 @@ use serde_json::{Map, Value};
 
 use super::element::PathElement;
 
-/// Fields that are non-pointer structs in Go for every kind, and so never absent.
-const STRUCT_FIELDS: &[&str] = &["metadata", "spec", "status"];
-/// Further non-pointer structs, by definition and field.
-const STRUCT_FIELDS_BY_TYPE: &[(&str, &str)] = &[
-    ("Container", "resources"),
-    ("ContainerStatus", "lastState"),
-    ("ContainerStatus", "state"),
-    ("DaemonSetSpec", "updateStrategy"),
-    ("DeploymentSpec", "strategy"),
-    ("Endpoint", "conditions"),
-    ("EphemeralContainer", "resources"),
-    ("Event", "deprecatedSource"),
-    ("Event", "involvedObject"),
-    ("Event", "regarding"),
-    ("Event", "source"),
-    ("IngressStatus", "loadBalancer"),
-    ("NetworkPolicySpec", "podSelector"),
-    ("NodeDaemonEndpoints", "kubeletEndpoint"),
-    ("NodeStatus", "daemonEndpoints"),
-    ("NodeStatus", "nodeInfo"),
-    ("PersistentVolumeClaimSpec", "resources"),
-    ("PodTemplate", "template"),
-    ("ReplicaSetSpec", "template"),
-    ("ResourceClaimSpec", "devices"),
-    ("ServiceStatus", "loadBalancer"),
-    ("StatefulSetSpec", "updateStrategy"),
-];
-/// Selectors are pointers in Go even where they are required.
-const SELECTOR: &str = "LabelSelector";
-/// Required lists that Go leaves out when they are empty; it writes `null` for the others.
-const OMIT_EMPTY: &[(&str, &str)] = &[("ValidatingAdmissionPolicyBindingSpec", "validationActions")];
-
 /// Its `name` is a list key, although Go omits it when empty.
 const REFERENCE: &str = "LocalObjectReference";
 
@@ -198,28 +166,21 @@ impl<'a> Member<'a> {
     /// The value that the member counts as when it is absent and the other side has `other`: Go has zero
     /// values where JSON omits a field.
     pub(super) fn implicit_value(self, other: &Value) -> Option<&'static Value> {
-        let schema = self.parent.schema.filter(|_| !self.parent.custom)?;
+        if self.parent.custom {
+            return None;
+        }
         let field = self.field?;
-        let is_left_out = || OMIT_EMPTY.contains(&(schema.short_definition(), &*field.name));
         match field.schema().ty {
             // Go writes `null` for the same fields on both sides. Any other `null` came from an applier.
             _ if other.is_null() => (field.required || field.node.default.is_some()).then_some(&NULL),
-            Type::Object if is_struct_value(schema, field) => Some(&EMPTY),
-            Type::Array if field.required && !is_left_out() => Some(&NULL),
+            Type::Object if field.required && !field.schema().is_map() => Some(&EMPTY),
+            Type::Array if field.required => Some(&NULL),
             Type::String | Type::Integer | Type::Boolean if field.required || is_always_serialized(field) => {
                 zero(other)
             }
             _ => None,
         }
     }
-}
-
-/// Whether the field is a non-pointer struct in Go, which exists even when empty.
-fn is_struct_value(schema: &Schema, field: &Field) -> bool {
-    !field.schema().is_map()
-        && ((field.required && field.schema().short_definition() != SELECTOR)
-            || STRUCT_FIELDS.contains(&&*field.name)
-            || STRUCT_FIELDS_BY_TYPE.contains(&(schema.short_definition(), &*field.name)))
 }
 
 /// Whether Go serializes the field even when it is zero, which is then its default.
