@@ -22,6 +22,7 @@ pub mod nodes;
 pub mod pod_certificate;
 mod rotation;
 mod security_config;
+mod server_chain;
 mod subject;
 pub mod tls;
 pub mod tokens;

@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::validity::verify_from;
-use crate::{Credential, Error, version1};
+use crate::{Credential, Error, server_chain, version1};
 
 /// A certificate and key that can be rotated while in use. New connections present the new certificate.
 #[derive(Debug)]
@@ -282,6 +282,32 @@ pub fn third_party_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Res
     verifying_client(identity, server_verifier(ServerCheck::ChainAndName, ca_pem))
 }
 
+/// Like [`third_party_client`], for the servers that kube-apiserver calls. It trusts the same chains as Go does.
+///
+/// # Errors
+/// If `ca_pem` has no valid certificate.
+pub fn webhook_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
+    let roots = server_chain::parse_bundle(ca_pem);
+    if roots.is_empty() {
+        return Err(Error::Pem { what: "CA certificate" });
+    }
+    verifying_client(
+        identity,
+        Arc::new(PolicyVerifier { policy: TrustPolicy::LikeGo(roots), provider: provider() }),
+    )
+}
+
+/// Returns the message that Go has for a failed handshake, if a [`webhook_client`] rejected the certificate.
+#[must_use]
+pub fn describe_rejection(error: &std::io::Error) -> Option<String> {
+    match error.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidCertificate(CertificateError::Other(cause)) => {
+            Some(format!("tls: failed to verify certificate: {cause}"))
+        }
+        _ => None,
+    }
+}
+
 /// What a client requires of a server's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerCheck {
@@ -411,6 +437,8 @@ enum TrustPolicy {
         certificates: Vec<CertificateDer<'static>>,
         checks_name: bool,
     },
+    /// Servers that Go would trust with these roots.
+    LikeGo(Vec<CertificateDer<'static>>),
 }
 
 #[derive(Debug)]
@@ -447,6 +475,11 @@ impl ServerCertVerifier for PolicyVerifier {
                 if *checks_name {
                     verify_server_name(&parsed, server_name)?;
                 }
+                return Ok(ServerCertVerified::assertion());
+            }
+            TrustPolicy::LikeGo(roots) => {
+                server_chain::verify(end_entity, intermediates, roots, server_name, now)
+                    .map_err(|error| CertificateError::Other(rustls::OtherError(Arc::new(error))))?;
                 return Ok(ServerCertVerified::assertion());
             }
             TrustPolicy::Fingerprint(fingerprint) => *fingerprint,
