@@ -27,7 +27,13 @@ pub fn from_crd(schema: &Value) -> Result<Schema, FieldErrors> {
 
 /// Sets the standard `apiVersion`, `kind` and `metadata` fields of a resource's schema.
 fn with_object_fields(mut schema: Schema) -> Schema {
-    schema.fields.retain(|f| !matches!(f.name.as_ref(), "apiVersion" | "kind" | "metadata"));
+    let is_meta = |field: &mut Field| matches!(field.name.as_ref(), "apiVersion" | "kind" | "metadata");
+    // The root can be marked as embedded, and then comes here twice.
+    let declared = schema.fields.extract_if(.., is_meta).filter(|field| field.schema().from_crd);
+    let declared: Vec<Field> = declared.collect();
+    if !declared.is_empty() {
+        schema.rules.get_or_insert_default().meta_fields = declared;
+    }
     for name in ["apiVersion", "kind"] {
         let node = Subschema::inline(Schema { ty: Type::String, ..Schema::default() });
         schema.fields.push(Field { name: name.into(), node, ..Field::default() });
@@ -114,7 +120,8 @@ impl Reader {
 }
 
 fn rules(object: &Map<String, Value>, depth: usize) -> Option<Rules> {
-    let count = |name: &str| object.get(name).and_then(Value::as_u64);
+    let count =
+        |name: &str| object.get(name).and_then(Value::as_i64).map(|count| count.max(0).unsigned_abs());
     let number = |name: &str| object.get(name).and_then(Value::as_f64);
     let flag = |name: &str| object.get(name).and_then(Value::as_bool).unwrap_or_default();
     let string = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -124,6 +131,7 @@ fn rules(object: &Map<String, Value>, depth: usize) -> Option<Rules> {
         written.map(|schema| partial(schema, depth + 1)).collect()
     };
     let rules = Rules {
+        meta_fields: Vec::new(),
         enums: list("enum"),
         format: string("format"),
         pattern: string("pattern"),

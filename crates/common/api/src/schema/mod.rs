@@ -122,6 +122,9 @@ pub struct Schema {
 /// OpenAPI v3 value validations. Built-in kinds are validated in Rust instead.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
+    /// The schemas that a CRD declares for the `apiVersion`, `kind` and `metadata` of a resource. They only
+    /// constrain these fields, whose structure is standard.
+    pub meta_fields: Vec<Field>,
     /// The values that are allowed; empty allows all.
     pub enums: Vec<Value>,
     /// The name of a string format, such as `uuid`.
@@ -242,6 +245,12 @@ impl Field {
 }
 
 impl Schema {
+    /// Like [`Schema::field`], but prefers one of [`Rules::meta_fields`].
+    pub fn declared_field(&self, name: &str) -> Option<&Field> {
+        let mut meta_fields = self.rules.iter().flat_map(|rules| &rules.meta_fields);
+        meta_fields.find(|field| field.name == name).or_else(|| self.field(name))
+    }
+
     /// The field called `name`.
     pub fn field(&self, name: &str) -> Option<&Field> {
         if self.fields.len() <= LINEAR_SEARCH_MAX {

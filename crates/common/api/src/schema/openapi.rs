@@ -45,8 +45,16 @@ pub fn list_definition(definition: &str, row: &Resource) -> Value {
         "properties": {
             "apiVersion": text("The group and version of the list's schema."),
             "kind": text("The kind of the list."),
-            "metadata": {"allOf": [{"$ref": "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta"}], "default": {}},
-            "items": {"type": "array", "items": {"allOf": [{"$ref": format!("#/components/schemas/{definition}")}], "default": {}}},
+            "metadata": {
+                "description": "Standard list metadata, such as the resource version and the token for the next page.",
+                "allOf": [{"$ref": "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta"}],
+                "default": {},
+            },
+            "items": {
+                "description": format!("List of {}.", row.plural),
+                "type": "array",
+                "items": {"allOf": [{"$ref": format!("#/components/schemas/{definition}")}], "default": {}},
+            },
         },
         "x-kubernetes-group-version-kind": [{"group": group, "version": version, "kind": kind}],
     })

@@ -1,17 +1,21 @@
 //! The CEL type checker.
 
+mod literals;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use cel::common::ast::{
-    CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SelectExpr, operators,
+    CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, ListExpr, LiteralValue, MapExpr, SelectExpr,
+    operators,
 };
+use coracle_api::schema::Schema;
 
-use super::functions::{Overload, Pattern, overloads};
-use super::macros::subexpressions;
-use super::types::{RESERVED, Type, escape};
+use super::functions::{Overload, Pattern, first_release, overloads};
+use super::types::{RESERVED, Type, unescape};
+use literals::{Element, check_format, check_homogeneous};
 
 /// Names of types, which are values too.
-const TYPES: [&str; 14] = [
+const TYPES: [&str; 13] = [
     "bool",
     "int",
     "uint",
@@ -22,7 +26,6 @@ const TYPES: [&str; 14] = [
     "map",
     "null_type",
     "type",
-    "dyn",
     "timestamp",
     "duration",
     "optional_type",
@@ -42,36 +45,34 @@ impl From<String> for TypeError {
     }
 }
 
-/// Returns the type of `expression`, with `variables` in scope.
-///
-/// Since Kubernetes 1.31, a field that is named like a reserved word need not be escaped. Objects hold such a field
-/// under its escaped name, but maps do not. The types tell them apart, so this function also escapes those fields.
-pub(super) fn check<'s>(
-    expression: &mut IdedExpr,
-    variables: &[(&str, Type<'s>)],
-) -> Result<Type<'s>, TypeError> {
-    let known = variables.iter().map(|(name, ty)| ((*name).to_owned(), ty.clone())).collect();
-    let mut scope = Scope { variables: known, reserved_fields: BTreeSet::new() };
-    let ty = scope.type_of(expression)?;
-    if !scope.reserved_fields.is_empty() {
-        escape_fields(expression, &scope.reserved_fields);
-    }
-    Ok(ty)
+/// What the type checker finds out about an expression.
+#[derive(Default)]
+pub(super) struct Findings<'s> {
+    pub(super) ty: Type<'s>,
+    /// The IDs of the nodes that name a field with a reserved word. Objects hold such a field under its escaped name,
+    /// but maps do not.
+    pub(super) reserved_fields: BTreeSet<u64>,
+    /// The operators `==`, `!=` and `+` by node ID, each with the schema of its left operand if that is known.
+    pub(super) operands: BTreeMap<u64, &'s Schema>,
+    /// The IDs of the comparisons whose operands can be optionals, or numbers of different types.
+    pub(super) loose_comparisons: BTreeSet<u64>,
+    /// The IDs of the calls of `optional.ofNonZeroValue` on a collection in `self`, which is never a zero value.
+    pub(super) never_zero: BTreeSet<u64>,
+    /// The first release that has all the functions, and the error of earlier ones.
+    pub(super) newest_function: Option<(u8, TypeError)>,
 }
 
-/// Escapes the field names in the nodes with these IDs.
-fn escape_fields(expression: &mut IdedExpr, ids: &BTreeSet<u64>) {
-    if ids.contains(&expression.id) {
-        match &mut expression.expr {
-            Expr::Select(select) => select.field = escape(&select.field),
-            // The field of an optional selection, such as `self.?namespace`.
-            Expr::Literal(LiteralValue::String(name)) => *name = escape(name.inner()).as_str().into(),
-            _ => {}
-        }
-    }
-    for child in subexpressions(&mut expression.expr) {
-        escape_fields(child, ids);
-    }
+/// Checks `expression`, with `variables` in scope. A CRD's rule has the `schema` of `self`, and lacks the features of
+/// admission policies.
+pub(super) fn check<'s>(
+    expression: &IdedExpr,
+    variables: &[(&str, Type<'s>)],
+    schema: Option<&'s Schema>,
+) -> Result<Findings<'s>, TypeError> {
+    let known = variables.iter().map(|(name, ty)| ((*name).to_owned(), ty.clone())).collect();
+    let mut scope = Scope { variables: known, schema, ..Scope::default() };
+    let ty = scope.type_of(expression)?;
+    Ok(Findings { ty, ..scope.findings })
 }
 
 /// Whether `field` is an unescaped reserved word that selects from an object with a schema.
@@ -83,11 +84,17 @@ fn is_reserved_field(operand: &Type<'_>, field: &str) -> bool {
     }
 }
 
+#[derive(Default)]
 struct Scope<'s> {
     /// The variables in scope; later ones shadow earlier ones.
     variables: Vec<(String, Type<'s>)>,
-    /// The IDs of the nodes whose field name must be escaped.
-    reserved_fields: BTreeSet<u64>,
+    /// The schema of `self` in a CRD's rule.
+    schema: Option<&'s Schema>,
+    /// The schemas of the values of a rule's nodes, by ID, where their types do not tell.
+    schemas: BTreeMap<u64, &'s Schema>,
+    /// The number of enclosing calls of `format`, in which literals may mix types.
+    format_depth: usize,
+    findings: Findings<'s>,
 }
 
 impl<'s> Scope<'s> {
@@ -118,33 +125,24 @@ impl<'s> Scope<'s> {
                 // If all of a policy's earlier variables were part of the next one's type, it would double
                 // each time.
                 Some(Type::Record(_)) if name == "variables" => Ok(Type::Dyn),
-                Some(ty) => Ok(ty.clone()),
+                Some(ty) => {
+                    let ty = ty.clone();
+                    if let ("self" | "oldSelf", Some(schema)) = (name.as_str(), self.schema) {
+                        self.schemas.insert(expression.id, schema);
+                    }
+                    Ok(ty)
+                }
                 None if TYPES.contains(&name.as_str()) => Ok(Type::Named("type")),
-                None => Err(format!("undeclared reference to '{name}' (in container '')").into()),
+                None => Err(undeclared(name)),
             },
             Expr::Select(select) => self.select(expression.id, select),
-            Expr::Call(call) => self.call(call),
+            Expr::Call(call) => self.call(expression.id, call),
             Expr::List(list) => {
-                let types =
-                    list.elements.iter().map(|one| self.type_of(one)).collect::<Result<Vec<_>, _>>()?;
-                Ok(Type::List(Box::new(common_type(types))))
+                let elements = self.elements(list)?;
+                Ok(Type::List(Box::new(self.element_type(elements)?)))
             }
-            Expr::Map(map) => {
-                let mut keys = Vec::new();
-                let mut values = Vec::new();
-                for entry in &map.entries {
-                    if let EntryExpr::MapEntry(entry) = &entry.expr {
-                        keys.push(self.type_of(&entry.key)?);
-                        values.push(self.type_of(&entry.value)?);
-                    }
-                }
-                // A type that contains another twice could double with every macro. Such keys fail anyway.
-                let key = match common_type(keys) {
-                    Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
-                    key => key,
-                };
-                Ok(Type::Map(Box::new(key), Box::new(common_type(values))))
-            }
+            Expr::Map(map) => self.map(map),
+            Expr::Struct(literal) if self.schema.is_some() => Err(undeclared(&literal.type_name)),
             Expr::Struct(literal) => {
                 let mut fields = Vec::new();
                 for entry in &literal.entries {
@@ -159,7 +157,43 @@ impl<'s> Scope<'s> {
         }
     }
 
+    fn elements<'e>(&mut self, list: &'e ListExpr) -> Result<Vec<Element<'e, 's>>, TypeError> {
+        let optional: BTreeSet<usize> = list.optional_indices.iter().copied().collect();
+        let items = list.elements.iter().enumerate();
+        items
+            .map(|(index, item)| Element::new(item, self.type_of(item)?, optional.contains(&index)))
+            .collect()
+    }
+
+    fn element_type(&self, elements: Vec<Element<'_, 's>>) -> Result<Type<'s>, TypeError> {
+        if self.format_depth == 0 {
+            // Policies have variables whose types only kube-apiserver knows.
+            check_homogeneous(&elements, self.schema.is_some())?;
+        }
+        Ok(common_type(elements.into_iter().map(|element| element.ty).collect()))
+    }
+
+    fn map(&mut self, map: &MapExpr) -> Result<Type<'s>, TypeError> {
+        let mut keys = Vec::new();
+        let mut values = Vec::new();
+        for entry in &map.entries {
+            if let EntryExpr::MapEntry(entry) = &entry.expr {
+                keys.push(Element::new(&entry.key, self.type_of(&entry.key)?, false)?);
+                values.push(Element::new(&entry.value, self.type_of(&entry.value)?, entry.optional)?);
+            }
+        }
+        // A type that contains another twice could double with every macro. Such keys fail anyway.
+        let key = match self.element_type(keys)? {
+            Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
+            key => key,
+        };
+        Ok(Type::Map(Box::new(key), Box::new(self.element_type(values)?)))
+    }
+
     fn select(&mut self, id: u64, select: &SelectExpr) -> Result<Type<'s>, TypeError> {
+        if is_time_type(select) && self.find("google").is_none() {
+            return Ok(Type::Named("type"));
+        }
         let known = match &select.operand.expr {
             Expr::Ident(name) => self.find(name),
             _ => None,
@@ -170,13 +204,22 @@ impl<'s> Scope<'s> {
             None => &self.type_of(&select.operand)?,
         };
         let field = field_type(operand, &select.field)?;
+        let declared = match operand {
+            Type::Object(schema) if schema.from_crd => schema.field(&unescape(&select.field)),
+            _ => None,
+        };
         if is_reserved_field(operand, &select.field) {
-            self.reserved_fields.insert(id);
+            self.findings.reserved_fields.insert(id);
+        }
+        if let Some(declared) = declared
+            && !select.test
+        {
+            self.schemas.insert(id, declared.schema());
         }
         Ok(if select.test { Type::Bool } else { field })
     }
 
-    fn call(&mut self, call: &CallExpr) -> Result<Type<'s>, TypeError> {
+    fn call(&mut self, id: u64, call: &CallExpr) -> Result<Type<'s>, TypeError> {
         let name = call.func_name.as_str();
         if name == operators::OPT_SELECT
             && let [operand, field] = &call.args[..]
@@ -185,7 +228,7 @@ impl<'s> Scope<'s> {
             let field = match &field.expr {
                 Expr::Literal(LiteralValue::String(name)) => {
                     if is_reserved_field(&operand, name.inner()) {
-                        self.reserved_fields.insert(field.id);
+                        self.findings.reserved_fields.insert(field.id);
                     }
                     field_type(&operand, name.inner())?
                 }
@@ -199,6 +242,7 @@ impl<'s> Scope<'s> {
             Some(target) => match &target.expr {
                 Expr::Ident(namespace)
                     if self.find(namespace).is_none()
+                        && (namespace != "jsonpatch" || self.schema.is_none())
                         && !overloads(&format!("{namespace}.{name}"), false).is_empty() =>
                 {
                     overloads(&format!("{namespace}.{name}"), false)
@@ -211,17 +255,71 @@ impl<'s> Scope<'s> {
             None => overloads(name, false),
         };
         let has_receiver = !arguments.is_empty();
-        for argument in &call.args {
-            arguments.push(self.type_of(argument)?);
-        }
-        // A method on a `dyn` receiver, such as an authorizer check, is resolved at run time.
-        if has_receiver && matches!(arguments[0], Type::Dyn) && known.is_empty() {
+        self.format_depth += usize::from(name == "format");
+        arguments.extend(self.argument_types(call)?);
+        self.format_depth -= usize::from(name == "format");
+        // In a policy, a method on a `dyn` receiver is resolved at run time.
+        if has_receiver && matches!(arguments[0], Type::Dyn) && known.is_empty() && self.schema.is_none() {
             return Ok(Type::Dyn);
         }
-        if known.is_empty() {
-            return Err(format!("undeclared reference to '{name}' (in container '')").into());
+        if known.is_empty() && overloads(name, !has_receiver).is_empty() {
+            return Err(undeclared(name));
         }
+        self.note_call(id, call, &arguments);
         resolve_overload(name, known, arguments, has_receiver).map_err(TypeError::from)
+    }
+
+    fn argument_types(&mut self, call: &CallExpr) -> Result<Vec<Type<'s>>, TypeError> {
+        if call.func_name == "format"
+            && let Some(IdedExpr { expr: Expr::Literal(LiteralValue::String(template)), .. }) =
+                call.target.as_deref()
+            && let [IdedExpr { expr: Expr::List(list), .. }] = &call.args[..]
+        {
+            check_format(template.inner(), &self.elements(list)?)?;
+            return Ok(vec![Type::List(Box::default())]);
+        }
+        call.args.iter().map(|argument| self.type_of(argument)).collect()
+    }
+
+    /// Adds what lowering and validation need to know about a call to the findings.
+    fn note_call(&mut self, id: u64, call: &CallExpr, arguments: &[Type<'s>]) {
+        let name = call.func_name.as_str();
+        let newest = &mut self.findings.newest_function;
+        if let Some(release) = first_release(name)
+            && newest.as_ref().is_none_or(|(known, _)| *known < release)
+        {
+            let name = if name.starts_with('@') { "sortBy" } else { name };
+            *newest = Some((release, TypeError { id, ..undeclared(name) }));
+        }
+
+        if let ("ofNonZeroValue", [argument], [Type::List(_) | Type::Map(..) | Type::Object(_)]) =
+            (name, &call.args[..], arguments)
+            && self.schemas.contains_key(&argument.id)
+        {
+            self.findings.never_zero.insert(id);
+        }
+
+        let is_comparison = matches!(name, operators::EQUALS | operators::NOT_EQUALS);
+        if id == 0 || (!is_comparison && name != operators::ADD) {
+            return;
+        }
+        let is_loose = |ty: &Type<'_>| match ty {
+            Type::Optional(_) => true,
+            Type::Dyn => self.schema.is_some(),
+            _ => false,
+        };
+        if is_comparison && arguments.iter().any(is_loose) {
+            self.findings.loose_comparisons.insert(id);
+        }
+        let schema = match (arguments.first(), call.args.first()) {
+            (Some(Type::Object(schema)), _) if schema.from_crd => Some(*schema),
+            (Some(Type::List(_) | Type::Map(..)), Some(left)) => self.schemas.get(&left.id).copied(),
+            _ => None,
+        };
+        if let Some(schema) = schema {
+            self.findings.operands.insert(id, schema);
+            self.schemas.insert(id, schema);
+        }
     }
 
     /// Checks a comprehension: the expansion of a macro such as `all` or `map`.
@@ -229,10 +327,12 @@ impl<'s> Scope<'s> {
         let (is_list, key, value) = match self.type_of(&one.iter_range)? {
             Type::List(item) => (true, Type::Int, *item),
             Type::Map(key, value) => (false, *key, *value),
-            Type::Dyn | Type::Null => (false, Type::Dyn, Type::Dyn),
+            Type::Dyn | Type::Free => (false, Type::Dyn, Type::Dyn),
             other => {
-                let message = format!("expression of type '{other}' cannot be range of a comprehension");
-                return Err(message.into());
+                let message = format!(
+                    "expression of type '{other}' cannot be range of a comprehension (must be list, map, or dynamic)"
+                );
+                return Err(TypeError { id: one.iter_range.id, message });
             }
         };
         let initial = self.type_of(&one.accu_init)?;
@@ -253,6 +353,18 @@ impl<'s> Scope<'s> {
         self.variables.truncate(before);
         result
     }
+}
+
+fn undeclared(name: &str) -> TypeError {
+    format!("undeclared reference to '{name}' (in container '')").into()
+}
+
+/// Whether a selection is the name of the type of timestamps or of durations.
+pub(super) fn is_time_type(select: &SelectExpr) -> bool {
+    let Expr::Select(package) = &select.operand.expr else { return false };
+    matches!(select.field.as_str(), "Timestamp" | "Duration")
+        && package.field == "protobuf"
+        && matches!(&package.operand.expr, Expr::Ident(name) if name == "google")
 }
 
 /// Returns the result type of a call with these argument types. A receiver is the first argument.
@@ -357,7 +469,7 @@ fn matches<'s>(pattern: &Pattern, ty: &Type<'s>, bound: &mut BTreeMap<char, Type
             fits
         }
         (_, Type::Dyn | Type::Free) => true,
-        (Pattern::Exact(one), ty) => one.is_compatible(ty) && !matches!(ty, Type::Null),
+        (Pattern::Exact(one), ty) => one.is_compatible(ty),
         (Pattern::List(item), Type::List(ty)) | (Pattern::Optional(item), Type::Optional(ty)) => {
             matches(item, ty, bound)
         }

@@ -42,6 +42,29 @@ impl From<ExecutionError> for EvaluationError {
             ExecutionError::NoSuchKey(key) => Self::NoSuchKey(key.to_string()),
             ExecutionError::NoSuchOverload => Self::NoSuchOverload,
             ExecutionError::UndeclaredReference(name) => Self::UndeclaredReference(name.to_string()),
+            ExecutionError::UnsupportedBinaryOperator(..) | ExecutionError::ValuesNotComparable(..) => {
+                Self::NoSuchOverload
+            }
+            ExecutionError::DivisionByZero(_) => Self::Other("division by zero".to_owned()),
+            ExecutionError::RemainderByZero(_) => Self::Other("modulus by zero".to_owned()),
+            ExecutionError::Overflow(_, cel::Value::Int(_), _) => Self::Other("integer overflow".to_owned()),
+            ExecutionError::Overflow(_, cel::Value::UInt(_), _) => {
+                Self::Other("unsigned integer overflow".to_owned())
+            }
+            ExecutionError::IndexOutOfBounds(cel::Value::Int(index)) => {
+                Self::Other(format!("index out of bounds: {index}"))
+            }
+            ExecutionError::FunctionError { function, message }
+                if message.starts_with("string parse error") =>
+            {
+                Self::Other(format!("type conversion error from 'string' to '{function}'"))
+            }
+            ExecutionError::FunctionError { message, .. }
+                if message.starts_with("unknown quantity suffix") =>
+            {
+                Self::Other("unable to parse quantity's suffix".to_owned())
+            }
+            ExecutionError::FunctionError { message, .. } => Self::Other(message.clone()),
             other => Self::Other(other.to_string()),
         }
     }

@@ -16,7 +16,7 @@ use coracle_api::schema::{Schema, Subschema, Type as Json};
 
 use super::check::{common_type, field_type, resolve_overload};
 use super::functions::overloads;
-use super::types::{Type, format, unescape};
+use super::types::{RESERVED, Type, format, unescape};
 use functions::Range;
 
 /// The maximum request size that the estimate assumes.
@@ -99,6 +99,8 @@ impl<'s> Size<'s> {
         match self {
             // Map entries have a declared size only as `map[key]`, not as fields.
             Self::Schema(schema) | Self::Optional(schema) if schema.is_map() => None,
+            // kube-apiserver finds the size only under the escaped name.
+            Self::Schema(_) | Self::Optional(_) if RESERVED.contains(&name) => None,
             Self::Schema(schema) | Self::Optional(schema) => match schema.child(&unescape(name)) {
                 Some(child) => Some(Self::Schema(child)),
                 // The few metadata fields that rules can access.
@@ -425,19 +427,6 @@ impl<'s> Scope<'s> {
             (operators::ADD, [one, other]) => {
                 value.entry_sizes =
                     one.entry_sizes.zip(other.entry_sizes).map(|(a, b)| (a.0.union(b.0), a.1.union(b.1)));
-            }
-            // kube-apiserver treats an optional as unbounded and rejects message expressions that use one.
-            (operators::OPT_SELECT, [of, _]) => {
-                let field = match &call.args[..] {
-                    [_, IdedExpr { expr: Expr::Literal(LiteralValue::String(field)), .. }] => field.inner(),
-                    _ => "",
-                };
-                let field = of.declared.as_ref().and_then(|size| size.field(field));
-                value.computed = field.map(|size| Range { min: 0, max: size.count() });
-            }
-            ("value", [of]) => value.computed = of.computed,
-            ("or" | "orValue", [one, other]) => {
-                value.computed = one.computed.zip(other.known_size()).map(|(a, b)| a.union(b))
             }
             _ => {}
         }

@@ -44,15 +44,24 @@ fn search(call: &FunctionContext, args: &[Value], run: fn(&Pattern, &str, usize)
 /// Parses an RFC 3339 time in the years 1 to 9999.
 pub(super) fn timestamp(text: &str) -> ResolveResult {
     let time = UtcTime::parse(text).map(UtcTime::format_micros).filter(|utc| !utc.starts_with("0000"));
-    let utc = time.ok_or_else(|| ExecutionError::function_error("timestamp", "invalid RFC 3339 time"))?;
+    let utc = time.ok_or_else(|| {
+        ExecutionError::function_error(
+            "timestamp",
+            "type conversion error from 'string' to 'google.protobuf.Timestamp'",
+        )
+    })?;
     // The original text keeps its offset, but the evaluator rejects a few rare forms of it.
     cel::functions::timestamp(Arc::new(text.to_owned())).or_else(|_| cel::functions::timestamp(Arc::new(utc)))
 }
 
 /// Parses a duration such as `1h30m`.
 pub(super) fn duration(text: &str) -> ResolveResult {
-    let nanos = time::parse_duration_nanos(text)
-        .map_err(|error| ExecutionError::function_error("duration", error))?;
+    let nanos = time::parse_duration_nanos(text).map_err(|_| {
+        ExecutionError::function_error(
+            "duration",
+            "type conversion error from 'string' to 'google.protobuf.Duration'",
+        )
+    })?;
     duration_from_nanos(nanos)
 }
 
@@ -67,15 +76,23 @@ pub(super) fn duration_from_nanos(nanos: i64) -> ResolveResult {
 /// Rejects an expression with an invalid literal pattern, time or duration.
 pub(super) fn check_literals(expression: &mut IdedExpr) -> Result<(), TypeError> {
     if let Expr::Call(call) = &expression.expr
-        && let Some(IdedExpr { id, expr: Expr::Literal(LiteralValue::String(text)) }) = call.args.first()
-        && !is_valid_argument(call, text.inner())
+        && let Some(IdedExpr { id, expr: Expr::Literal(literal) }) = call.args.first()
+        && !is_valid_argument(call, literal)
     {
         return Err(TypeError { id: *id, message: format!("invalid {} argument", call.func_name) });
     }
     subexpressions(&mut expression.expr).into_iter().try_for_each(check_literals)
 }
 
-fn is_valid_argument(call: &CallExpr, text: &str) -> bool {
+fn is_valid_argument(call: &CallExpr, literal: &LiteralValue) -> bool {
+    let LiteralValue::String(text) = literal else {
+        return match call.func_name.as_str() {
+            "duration" => false,
+            "timestamp" => matches!(literal, LiteralValue::Int(_)),
+            _ => true,
+        };
+    };
+    let text = text.inner();
     match (call.func_name.as_str(), call.target.is_some()) {
         ("matches" | "find" | "findAll", true) => pattern::check(text).is_ok(),
         ("timestamp", false) => timestamp(text).is_ok(),

@@ -22,7 +22,6 @@ _!=_(A,A) bool
 @flatOptional(list(optional(A))) optional(A)
 @mapInsert(map(A,B),A,B) map(A,B)
 @mapInsert(map(A,B),map(A,B)) map(A,B)
-@sortByAssociatedKeys(list(A),list(B)) list(A)
 @in(A,list(A)) bool
 @in(A,map(A,B)) bool
 -_(int) int
@@ -64,14 +63,6 @@ list(A).size() int
 map(A,B).size() int
 type(A) type
 dyn(A) dyn
-int(A) int
-uint(A) uint
-double(A) double
-string(A) string
-bytes(A) bytes
-bool(A) bool
-duration(A) duration
-timestamp(A) timestamp
 string.contains(string) bool
 string.startsWith(string) bool
 string.endsWith(string) bool
@@ -98,10 +89,6 @@ string.format(list(dyn)) string
 strings.quote(string) string
 list(string).join() string
 list(string).join(string) string
-list(A).isSorted() bool
-list(A).sum() A
-list(A).min() A
-list(A).max() A
 list(A).indexOf(A) int
 list(A).lastIndexOf(A) int
 list(A).slice(int,int) list(A)
@@ -109,23 +96,24 @@ list(list(A)).flatten() list(A)
 list(A).flatten(int) list(dyn)
 list(A).distinct() list(A)
 list(A).reverse() list(A)
-list(A).sort() list(A)
 list(A).first() optional(A)
 list(A).last() optional(A)
 lists.range(int) list(int)
 sets.contains(list(A),list(A)) bool
 sets.equivalent(list(A),list(A)) bool
 sets.intersects(list(A),list(A)) bool
-optional.none() optional(dyn)
+optional.none() optional(free)
 optional.of(A) optional(A)
 optional.ofNonZeroValue(A) optional(A)
+optional.unwrap(list(optional(A))) list(A)
+list(optional(A)).unwrapOpt() list(A)
 optional(A).hasValue() bool
 optional(A).value() A
 optional(A).or(optional(A)) optional(A)
 optional(A).orValue(A) A
 quantity(string) quantity
 isQuantity(string) bool
-quantity.sign() int
+sign(quantity) int
 quantity.isInteger() bool
 quantity.asInteger() int
 quantity.asApproximateFloat() double
@@ -230,7 +218,38 @@ duration.getMilliseconds() int
 ";
 
 /// Types that can be ordered, among themselves; numbers also with each other.
-const ORDERED: [&str; 8] = ["bool", "int", "uint", "double", "string", "bytes", "timestamp", "duration"];
+const ORDERED: &[&str] = &["bool", "int", "uint", "double", "string", "bytes", "timestamp", "duration"];
+
+/// Overloads that exist for each of several types, which `T` stands for.
+const FAMILIES: [(&str, &[&str]); 14] = [
+    ("int(T) int", &["int", "uint", "double", "string", "timestamp", "duration"]),
+    ("uint(T) uint", &["int", "uint", "double", "string"]),
+    ("double(T) double", &["int", "uint", "double", "string"]),
+    (
+        "string(T) string",
+        &["bool", "int", "uint", "double", "string", "bytes", "timestamp", "duration", "ip", "cidr"],
+    ),
+    ("bytes(T) bytes", &["bytes", "string"]),
+    ("bool(T) bool", &["bool", "string"]),
+    ("duration(T) duration", &["duration", "int", "string"]),
+    ("timestamp(T) timestamp", &["timestamp", "int", "string"]),
+    ("list(T).sum() T", &["int", "uint", "double", "duration"]),
+    ("list(T).isSorted() bool", ORDERED),
+    ("list(T).min() T", ORDERED),
+    ("list(T).max() T", ORDERED),
+    ("list(T).sort() list(T)", ORDERED),
+    ("@sortByAssociatedKeys(list(A),list(T)) list(A)", ORDERED),
+];
+
+/// The minor version of the first Kubernetes release in which a new rule may call a function, if that is later than
+/// the oldest that can be emulated. It is one after the release that added the function, to allow a rollback.
+pub(super) fn first_release(name: &str) -> Option<u8> {
+    match name {
+        "semver" | "isSemver" => Some(34),
+        "distinct" | "flatten" | "range" | "reverse" | "slice" | "sort" | "@sortByAssociatedKeys" => Some(35),
+        _ => None,
+    }
+}
 
 /// A type in an overload's signature; may contain type parameters.
 #[derive(Clone, Debug)]
@@ -257,8 +276,11 @@ pub(super) fn overloads(name: &str, has_receiver: bool) -> &'static [Overload] {
 }
 
 fn parse_table() -> HashMap<(String, bool), Vec<Overload>> {
+    static MEMBERS: LazyLock<Vec<String>> = LazyLock::new(|| {
+        FAMILIES.iter().flat_map(|(line, types)| types.iter().map(|ty| line.replace('T', ty))).collect()
+    });
     let mut all: HashMap<(String, bool), Vec<Overload>> = HashMap::new();
-    for line in TABLE.lines().filter(|line| !line.is_empty()) {
+    for line in TABLE.lines().chain(MEMBERS.iter().map(String::as_str)) {
         let Some((call, result)) = line.rsplit_once(' ') else { continue };
         // The arguments are in the last pair of parentheses.
         let open = opening_paren(call);
@@ -358,6 +380,7 @@ fn pattern(text: &'static str) -> Pattern {
         return Pattern::Exact(match text {
             "A" | "B" => return Pattern::Param(text.chars().next().unwrap_or('A')),
             "dyn" => Type::Dyn,
+            "free" => Type::Free,
             "bool" => Type::Bool,
             "int" => Type::Int,
             "uint" => Type::Uint,

@@ -9,6 +9,7 @@
 
 mod authorizer;
 mod check;
+mod collections;
 mod cost;
 mod error;
 mod estimate;
@@ -17,10 +18,12 @@ mod functions;
 mod lower;
 mod macros;
 mod position;
+mod quantifiers;
 mod request;
 mod standard;
 mod tokens;
 mod types;
+mod urls;
 mod value;
 
 use std::fmt;
@@ -33,6 +36,7 @@ use coracle_api::schema::Schema;
 use kube_cel::KubeCelExt as _;
 use serde_json::Value;
 
+use check::Findings;
 use position::SourcePosition;
 
 pub use cel::Value as CelValue;
@@ -41,7 +45,8 @@ pub use authorizer::{CheckAttributes, CheckAuthorizer, Decision, authorizer};
 pub use error::{CompileError, EvaluationError};
 pub use estimate::Size;
 pub use request::{namespace_type, request_type};
-pub use types::Type;
+pub use types::{Type, is_typed};
+pub use urls::is_request_uri;
 pub use value::{from_json, from_json_with_schema, optional};
 
 /// The cost limit of one evaluation, roughly in steps (kube-apiserver's figure).
@@ -96,8 +101,13 @@ pub struct Program {
     expression: IdedExpr,
     /// The lowered AST, which is evaluated.
     lowered: IdedExpr,
+    /// The variables that lowering has introduced.
+    constants: Vec<(String, CelValue)>,
     /// The static result type.
     pub result: OutputType,
+    /// The minor version of the first Kubernetes release that accepts it as a new expression, and the error of earlier
+    /// ones. `None` if all do.
+    pub first_release: Option<(u8, CompileError)>,
 }
 
 /// The type of a result.
@@ -145,7 +155,7 @@ impl From<&Type<'_>> for OutputType {
 /// # Errors
 /// See [`Program::compile`].
 pub fn type_of<'s>(source: &str, variables: &[(&str, Type<'s>)]) -> Result<Type<'s>, CompileError> {
-    parse_and_check(source, variables, macros::expand).map(|(_, ty)| ty)
+    parse_and_check(source, variables, macros::expand, None).map(|(_, findings)| findings.ty)
 }
 
 /// Parses an expression, expands its macros and type-checks it.
@@ -153,7 +163,8 @@ fn parse_and_check<'s>(
     source: &str,
     variables: &[(&str, Type<'s>)],
     expand: fn(&mut IdedExpr) -> Result<(), String>,
-) -> Result<(IdedExpr, Type<'s>), CompileError> {
+    schema: Option<&'s Schema>,
+) -> Result<(IdedExpr, Findings<'s>), CompileError> {
     let failed = |location: Option<SourcePosition>, message: &str| CompileError {
         report: position::format_error(source, location, message),
     };
@@ -165,13 +176,13 @@ fn parse_and_check<'s>(
     let parsed = parsed.map_err(|errors| position::format_parse_errors(source, &errors));
     let mut expression = parsed.map_err(|report| CompileError { report })?;
     let found = match expand(&mut expression) {
-        Ok(()) => check::check(&mut expression, variables),
+        Ok(()) => check::check(&expression, variables, schema),
         Err(message) => Err(message.into()),
     };
-    let found = found.and_then(|ty| formats::check_literals(&mut expression).map(|()| ty));
-    let ty =
+    let found = found.and_then(|findings| formats::check_literals(&mut expression).map(|()| findings));
+    let findings =
         found.map_err(|error| failed(position::from_node_id(&preprocessed, error.id), &error.message))?;
-    Ok((expression, ty))
+    Ok((expression, findings))
 }
 
 impl Program {
@@ -180,7 +191,18 @@ impl Program {
     /// # Errors
     /// The compilation error, worded as by kube-apiserver.
     pub fn compile(source: &str, variables: &[(&str, Type<'_>)]) -> Result<Self, CompileError> {
-        parse_and_check(source, variables, macros::expand).map(|(expression, ty)| Self::new(expression, &ty))
+        Ok(Self::new(source, parse_and_check(source, variables, macros::expand, None)?))
+    }
+
+    /// Compiles an expression of a CRD, in which `self` is a value of `schema`.
+    ///
+    /// # Errors
+    /// See [`Program::compile`].
+    pub fn compile_rule(source: &str, schema: &Schema, old_is_optional: bool) -> Result<Self, CompileError> {
+        let ty = Type::from_schema(schema);
+        let old = if old_is_optional { Type::Optional(Box::new(ty.clone())) } else { ty.clone() };
+        let variables = [("self", ty), ("oldSelf", old)];
+        Ok(Self::new(source, parse_and_check(source, &variables, macros::expand, Some(schema))?))
     }
 
     /// Compiles `source`, allowing `cel.bind(name, value, expression)`.
@@ -188,14 +210,29 @@ impl Program {
     /// # Errors
     /// See [`Program::compile`].
     pub fn compile_with_bind(source: &str, variables: &[(&str, Type<'_>)]) -> Result<Self, CompileError> {
-        let checked = parse_and_check(source, variables, macros::expand_with_bindings);
-        checked.map(|(expression, ty)| Self::new(expression, &ty))
+        Ok(Self::new(source, parse_and_check(source, variables, macros::expand_with_bindings, None)?))
     }
 
-    fn new(expression: IdedExpr, ty: &Type<'_>) -> Self {
+    fn new(source: &str, (expression, findings): (IdedExpr, Findings<'_>)) -> Self {
         let mut lowered = expression.clone();
-        lower::lower(&mut lowered);
-        Self { expression, lowered, result: OutputType::from(ty) }
+        let constants = lower::lower(&mut lowered, &findings);
+        let first_release = findings.newest_function.map(|(release, error)| {
+            let preprocessed = tokens::without_double_negations(source).unwrap_or_default();
+            let location = position::from_node_id(&preprocessed, error.id);
+            (release, CompileError { report: position::format_error(source, location, &error.message) })
+        });
+        Self { expression, lowered, constants, result: OutputType::from(&findings.ty), first_release }
+    }
+
+    /// Returns the error of a conversion of a constant, such as `int('a')`. kube-apiserver evaluates these in advance.
+    #[must_use]
+    pub fn constant_error(&self) -> Option<EvaluationError> {
+        let mut lowered = self.lowered.clone();
+        let mut conversions = Vec::new();
+        lower::take_constant_conversions(&mut lowered, &mut conversions);
+        conversions
+            .iter()
+            .find_map(|conversion| FUNCTIONS.with(|functions| resolve(conversion, functions)).err())
     }
 
     /// Whether the expression references `variable`.
@@ -226,11 +263,18 @@ impl Program {
             for (name, value) in variables {
                 scope.add_variable_from_value(*name, value.clone());
             }
-            // The evaluator panics on a few unsupported expressions.
-            let outcome = catch_unwind(AssertUnwindSafe(|| CelValue::resolve(&self.lowered, &scope)));
-            outcome.map_err(|_| EvaluationError::Unsupported)?.map_err(EvaluationError::from)
+            for (name, value) in &self.constants {
+                scope.add_variable_from_value(name.as_str(), value.clone());
+            }
+            resolve(&self.lowered, &scope)
         })
     }
+}
+
+fn resolve(expression: &IdedExpr, scope: &Context<'_>) -> Result<CelValue, EvaluationError> {
+    // The evaluator panics on a few unsupported expressions.
+    let outcome = catch_unwind(AssertUnwindSafe(|| CelValue::resolve(expression, scope)));
+    outcome.map_err(|_| EvaluationError::Unsupported)?.map_err(EvaluationError::from)
 }
 
 thread_local! {
@@ -238,8 +282,11 @@ thread_local! {
     static FUNCTIONS: Context<'static> = {
         let mut context = Context::default().with_all();
         authorizer::register(&mut context);
+        collections::register(&mut context);
         formats::register(&mut context);
+        quantifiers::register(&mut context);
         standard::register(&mut context);
+        urls::register(&mut context);
         context
     };
 }

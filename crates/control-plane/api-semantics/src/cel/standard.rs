@@ -15,8 +15,21 @@ use super::formats;
 use super::macros::{call, ident};
 
 /// Types that expressions can name.
-const TYPES: [&str; 10] =
-    ["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint"];
+const TYPES: [&str; 13] = [
+    "bool",
+    "bytes",
+    "double",
+    "google.protobuf.Duration",
+    "google.protobuf.Timestamp",
+    "int",
+    "list",
+    "map",
+    "null_type",
+    "optional_type",
+    "string",
+    "type",
+    "uint",
+];
 /// The decimal exponents for which a double is formatted without scientific notation.
 const PLAIN_EXPONENTS: std::ops::Range<i32> = -4..6;
 
@@ -35,6 +48,8 @@ pub(super) fn register(context: &mut Context<'_>) {
     for name in TYPES {
         context.add_variable_from_value(name, type_value(name));
     }
+    context.add_variable_from_value("duration", type_value("google.protobuf.Duration"));
+    context.add_variable_from_value("timestamp", type_value("google.protobuf.Timestamp"));
     context.add_function("type", |This(value): This<Value>| -> ResolveResult {
         Ok(type_value(match &value {
             Value::Bool(_) => "bool",
@@ -56,11 +71,15 @@ pub(super) fn register(context: &mut Context<'_>) {
     context.add_function("@equals", |one: Value, other: Value| one == other);
     context.add_function("@string", string);
     context.add_function("bool", boolean);
+    context.add_function("bytes", bytes);
+    context.add_function("replace", replace);
     context.add_function("size", size);
     context.add_function("int", int);
     context.add_function("timestamp", timestamp);
     context.add_function("duration", duration);
     context.add_function("format.named", named_format);
+    context.add_function("optional.unwrap", unwrap);
+    context.add_function("unwrapOpt", unwrap);
     context.add_function("@items", items);
     context.add_function("@optional", first);
     context.add_function("@flatOptional", first);
@@ -84,7 +103,27 @@ fn boolean(This(value): This<Value>) -> ResolveResult {
         },
         _ => None,
     };
-    is_true.map(Value::Bool).ok_or_else(|| ExecutionError::function_error("bool", "type conversion error"))
+    is_true.map(Value::Bool).ok_or_else(|| {
+        ExecutionError::function_error("bool", "type conversion error from 'string' to 'bool'")
+    })
+}
+
+fn bytes(This(value): This<Value>) -> ResolveResult {
+    match value {
+        Value::Bytes(_) => Ok(value),
+        Value::String(text) => Ok(Value::Bytes(Arc::new(text.as_bytes().to_vec()))),
+        _ => Err(ExecutionError::NoSuchOverload),
+    }
+}
+
+/// A negative limit replaces all occurrences.
+fn replace(This(text): This<Arc<String>>, Arguments(args): Arguments) -> ResolveResult {
+    let (old, new, limit) = match &args[..] {
+        [Value::String(old), Value::String(new)] => (old, new, -1),
+        [Value::String(old), Value::String(new), Value::Int(limit)] => (old, new, *limit),
+        _ => return Err(ExecutionError::NoSuchOverload),
+    };
+    Ok(text.replacen(old.as_str(), new, usize::try_from(limit).unwrap_or(usize::MAX)).into())
 }
 
 fn size(This(value): This<Value>) -> ResolveResult {
@@ -101,6 +140,9 @@ fn size(This(value): This<Value>) -> ResolveResult {
 fn int(context: &FunctionContext, This(value): This<Value>) -> ResolveResult {
     match value {
         Value::Timestamp(moment) => Ok(Value::Int(moment.timestamp())),
+        Value::Duration(span) => {
+            span.num_nanoseconds().map(Value::Int).ok_or_else(|| context.error("integer overflow"))
+        }
         value => cel::functions::int(context, This(value)),
     }
 }
@@ -180,6 +222,16 @@ fn trim_rfc3339(time: &str) -> String {
 fn named_format(context: &FunctionContext, name: Arc<String>) -> ResolveResult {
     let found = context.ptx.resolve(&call(&format!("format.{name}"), Vec::new()));
     Ok(super::optional(found.ok()))
+}
+
+/// Returns the values of a list of optionals.
+fn unwrap(This(value): This<Value>) -> ResolveResult {
+    let Value::List(optionals) = &value else { return Err(ExecutionError::NoSuchOverload) };
+    let mut present = Vec::new();
+    for optional in optionals.iter() {
+        present.extend(<&OptionalValue>::try_from(optional)?.value().cloned());
+    }
+    Ok(Value::List(Arc::new(present)))
 }
 
 /// Converts an optional to a list of zero or one items.
@@ -277,7 +329,7 @@ fn register_time_accessors(context: &mut Context<'_>) {
                 },
                 (Value::Timestamp(moment), args) => {
                     let zone = match args {
-                        [] => offset(moment.offset().local_minus_utc()),
+                        [] => Some(TimeZone::UTC),
                         [Value::String(name)] => zone(name),
                         _ => None,
                     };

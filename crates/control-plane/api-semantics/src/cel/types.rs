@@ -50,6 +50,12 @@ impl<'s> Type<'s> {
     pub fn from_schema(schema: &'s Schema) -> Self {
         let boxed = |schema: &'s Schema| Box::new(Self::from_schema(schema));
         match schema.ty {
+            // `additionalProperties: true` declares no type for the values.
+            Json::Object
+                if schema.from_crd && !schema.additional.iter().any(|node| node.schema().from_crd) =>
+            {
+                Self::Object(schema)
+            }
             Json::Object if schema.is_map() => {
                 let value = schema.additional.as_ref().map(|node| boxed(node.schema())).unwrap_or_default();
                 Self::Map(Box::new(Self::String), value)
@@ -80,7 +86,8 @@ impl<'s> Type<'s> {
                     let known = ["name", "generateName"].map(|name| (name.to_owned(), Self::String));
                     return Some(Self::Record(known.to_vec()));
                 }
-                schema.field(&name).map(|field| Self::from_schema(field.schema()))
+                let field = schema.field(&name)?.schema();
+                is_typed(field).then(|| Self::from_schema(field))
             }
             Self::Record(fields) => fields.iter().find(|(known, _)| known == name).map(|(_, ty)| ty.clone()),
             _ => None,
@@ -91,8 +98,7 @@ impl<'s> Type<'s> {
     pub(super) fn is_compatible(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Dyn | Self::Free, _) | (_, Self::Dyn | Self::Free) | (Self::Null, Self::Null) => true,
-            // Objects, lists and maps may be null.
-            (Self::Null, other) | (other, Self::Null) => !other.is_scalar(),
+            (Self::Null, other) | (other, Self::Null) => other.is_nullable(),
             (Self::List(a), Self::List(b)) | (Self::Optional(a), Self::Optional(b)) => a.is_compatible(b),
             (Self::Map(a, b), Self::Map(c, d)) => a.is_compatible(c) && b.is_compatible(d),
             (Self::Object(a), Self::Object(b)) => std::ptr::eq(*a, *b),
@@ -114,9 +120,20 @@ impl<'s> Type<'s> {
         }
     }
 
-    fn is_scalar(&self) -> bool {
-        matches!(self, Self::Bool | Self::Int | Self::Uint | Self::Double | Self::String | Self::Bytes)
+    fn is_nullable(&self) -> bool {
+        match self {
+            Self::Object(_) | Self::Record(_) | Self::Optional(_) | Self::Timestamp | Self::Duration => true,
+            Self::Named(name) => *name != "type",
+            _ => false,
+        }
     }
+}
+
+/// Whether rules can access the values of a CRD's schema. They cannot if it, or that of its elements, has no type.
+#[must_use]
+pub fn is_typed(schema: &Schema) -> bool {
+    let elements = schema.items.iter().chain(&schema.additional);
+    !schema.from_crd || (schema.ty != Json::Any && elements.map(|node| node.schema()).all(is_typed))
 }
 
 /// The name of a string's format.
@@ -141,6 +158,12 @@ impl fmt::Display for Type<'_> {
             Self::Map(key, value) => write!(f, "map({key}, {value})"),
             Self::Object(_) | Self::Record(_) => f.write_str("object"),
             Self::Optional(value) => write!(f, "optional_type({value})"),
+            Self::Named("quantity") => f.write_str("kubernetes.Quantity"),
+            Self::Named("url") => f.write_str("kubernetes.URL"),
+            Self::Named("semver") => f.write_str("kubernetes.Semver"),
+            Self::Named("format") => f.write_str("kubernetes.NamedFormat"),
+            Self::Named("ip") => f.write_str("net.IP"),
+            Self::Named("cidr") => f.write_str("net.CIDR"),
             Self::Named(name) => f.write_str(name),
         }
     }

@@ -38,14 +38,15 @@ pub fn from_json(value: &Value) -> CelValue {
 pub fn from_json_with_schema(value: &Value, schema: &Schema) -> CelValue {
     match (schema.ty, value) {
         (Json::Object, Value::Object(fields)) if !schema.is_map() => {
-            let known = fields.iter().filter_map(|(name, value)| {
-                let field = schema.field(name)?;
-                if schema.embedded && name == "metadata" {
-                    return Some((name.clone(), visible_metadata(value)));
+            // Rules cannot select unknown fields or most of the metadata, but comparisons include them.
+            let present = fields.iter().filter_map(|(name, value)| match schema.field(name) {
+                Some(_) if value.is_null() => None,
+                Some(field) if !schema.embedded || name != "metadata" => {
+                    Some((escape(name), from_json_with_schema(value, field.schema())))
                 }
-                Some((escape(name), from_json_with_schema(value, field.schema())))
+                _ => Some((escape(name), from_json(value))),
             });
-            known.collect::<HashMap<String, CelValue>>().into()
+            present.collect::<HashMap<String, CelValue>>().into()
         }
         (Json::Object, Value::Object(fields)) => {
             let of = schema.additional.as_ref().map(|node| node.schema());
@@ -70,13 +71,6 @@ pub fn from_json_with_schema(value: &Value, schema: &Schema) -> CelValue {
         },
         _ => from_json(value),
     }
-}
-
-/// The metadata fields that rules can access.
-fn visible_metadata(metadata: &Value) -> CelValue {
-    let known = ["name", "generateName"].into_iter();
-    let known = known.filter_map(|name| Some((name.to_owned(), from_json(metadata.get(name)?))));
-    known.collect::<HashMap<String, CelValue>>().into()
 }
 
 /// Parses a string as a timestamp, a duration or base64 bytes. An invalid one stays a string.
@@ -119,7 +113,7 @@ mod tests {
             "self.a__dash__b == 3",
             "self.t.getFullYear() == 2024",
             "self.d > duration('1m')",
-            "self.metadata.name == 'n' && size(self.metadata) == 1",
+            "self.metadata.name == 'n'",
         ] {
             let program = Program::compile(source, &[("self", Type::Dyn)]).unwrap();
             let got = program.evaluate(

@@ -29,6 +29,11 @@ impl Costs {
         Self { is_stored, ..Self::default() }
     }
 
+    /// Whether the schema is already stored unchanged.
+    pub(super) fn is_stored(&self) -> bool {
+        self.is_stored
+    }
+
     /// Adds an expression's cost, and rejects it if it exceeds the per-rule limit. `name` and `path` identify
     /// it in the error.
     pub(super) fn add(
@@ -60,10 +65,10 @@ impl Costs {
         if self.total <= SCHEMA_MAX {
             return;
         }
-        let message = "contributed to estimated rule & messageExpression cost total exceeding cost limit for entire \
+        let message = "contributed to estimated rule cost total exceeding cost limit for entire \
                    OpenAPIv3 schema";
         errors.extend(self.most_expensive.into_iter().map(|(_, path)| FieldError::forbidden(path, message)));
-        let what = "x-kubernetes-validations estimated rule & messageExpression cost total for entire OpenAPIv3 \
+        let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 \
                     schema";
         errors.push(FieldError::forbidden(path, over_budget_message(what, self.total, SCHEMA_MAX)));
     }

@@ -5,19 +5,35 @@ use std::collections::HashMap;
 use coracle_api::field::{FieldError, FieldErrors, FieldPath};
 use coracle_api::names;
 use coracle_api::resource::split_api_version;
-use coracle_api::schema::{ListType, Schema};
+use coracle_api::schema::{ListType, Schema, builtin};
 use serde_json::{Map, Value};
 
+use crate::decode;
 use crate::metadata::validate_embedded;
 
-/// Validates the resources embedded in `object`.
-pub(super) fn validate_embedded_resources(object: &Value, schema: &Schema, errors: &mut FieldErrors) {
+/// The definition of `metadata`.
+pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+
+/// Validates the resources embedded in `object`. Unless it `is_default`, it is itself a valid resource.
+pub(super) fn validate_embedded_resources(
+    object: &Value,
+    schema: &Schema,
+    is_default: bool,
+    errors: &mut FieldErrors,
+) {
     walk(object, schema, &FieldPath::ROOT, &mut |value, of, path| {
-        // The root object is already validated.
-        if of.embedded && value.is_object() && !std::ptr::eq(value, object) {
+        if of.embedded && value.is_object() && (is_default || !std::ptr::eq(value, object)) {
             validate_resource(value, path, errors);
         }
     });
+}
+
+/// Validates the `apiVersion`, `kind` and `metadata` of a resource that has not been decoded.
+#[must_use]
+pub fn validate_type_and_metadata(object: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    validate_resource(object, &FieldPath::ROOT, &mut errors);
+    errors
 }
 
 /// Returns errors for the duplicate items in the set and map lists of `object`.
@@ -60,6 +76,18 @@ fn walk(
 
 /// Validates the `apiVersion`, `kind` and `metadata` of an embedded resource.
 fn validate_resource(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if let (Some(metadata), Some(schema)) = (object.get("metadata"), builtin(OBJECT_META))
+        && let Err(error) = decode::check_patched(&mut metadata.clone(), schema)
+        && !metadata.is_null()
+    {
+        let suffix = if metadata.is_object() { "" } else { " of type v1.ObjectMeta" };
+        errors.push(FieldError::invalid(
+            path.child("metadata"),
+            metadata.clone(),
+            format!("{error}{suffix}"),
+        ));
+        return;
+    }
     let required = ["apiVersion", "kind"].into_iter().filter(|name| object.get(name).is_none());
     errors.extend(required.map(|name| FieldError::required(path.child(name), "")));
     let mut check_field = |name: &str, validate: fn(&str) -> Option<String>| {
@@ -82,7 +110,7 @@ fn validate_resource(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     let mut found = FieldErrors::new();
     validate_embedded(object, &mut found);
     errors.extend(
-        found.into_iter().map(|error| FieldError { path: format!("{path}.{}", error.path), ..error }),
+        found.into_iter().map(|error| FieldError { path: path.child(&error.path).to_string(), ..error }),
     );
 }
 

@@ -12,7 +12,8 @@ static UUID: LazyLock<Option<Regex>> = LazyLock::new(|| {
 });
 /// An address, perhaps in angle brackets after a name.
 static EMAIL: LazyLock<Option<Regex>> = LazyLock::new(|| {
-    let word = r#"[^\s@<>()\[\],;:"]+"#;
+    let atom = r#"[^\s@<>()\[\],;:".\\]+"#;
+    let word = format!(r"{atom}(?:\.{atom})*");
     let address = format!(r#"(?:{word}|"[^"]*")@(?:{word}|\[[^\s\[\]]+\])"#);
     Regex::new(&format!("^(?:{address}|[^<>@]*<{address}>)$")).ok()
 });
@@ -25,8 +26,6 @@ static TIME_OF_DAY: LazyLock<Option<Regex>> = LazyLock::new(|| {
 static HOSTNAME: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(r"^[0-9\p{L}\p{S}.-]+$").ok());
 static SSN: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r"^[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}$").ok());
-static URI: LazyLock<Option<Regex>> =
-    LazyLock::new(|| Regex::new(r"^(?:[A-Za-z][A-Za-z0-9+.-]*:\S+|/\S*)$").ok());
 static MAC: LazyLock<Option<Regex>> = LazyLock::new(|| {
     Regex::new(r"(?i)^[0-9a-f]{2}(?:([:-])[0-9a-f]{2}){5,7}$|^(?:[0-9a-f]{4}\.){2,3}[0-9a-f]{4}$").ok()
 });
@@ -68,7 +67,7 @@ pub(super) fn check(format: &str, text: &str) -> Option<bool> {
         "uuid3" | "uuid4" | "uuid5" => is_match(&UUID, text) && has_uuid_version(text, &format[4..]),
         "email" => is_match(&EMAIL, text),
         "hostname" => is_hostname(text),
-        "uri" => is_match(&URI, text),
+        "uri" => crate::cel::is_request_uri(text),
         "byte" => !text.is_empty() && !text.contains(['\r', '\n']) && decode_base64(text).is_ok(),
         "hexcolor" => is_match(&COLOR, text),
         "rgbcolor" => is_rgb_color(text),

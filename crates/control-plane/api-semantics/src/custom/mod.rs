@@ -13,6 +13,7 @@ mod values;
 
 use std::collections::HashSet;
 
+use coracle_api::Version;
 use coracle_api::field::{ErrorType, FieldError, FieldErrors, FieldPath};
 use coracle_api::schema::Schema;
 use serde_json::Value;
@@ -20,6 +21,8 @@ use serde_json::Value;
 use crate::cel::Budget;
 
 pub use costs::Costs;
+pub(crate) use extensions::OBJECT_META;
+pub use extensions::validate_type_and_metadata;
 pub use formats::is_known as is_known_format;
 pub use rules::{Rules, check as check_rule};
 
@@ -31,14 +34,15 @@ pub fn validate(
     old: Option<&Value>,
     schema: &Schema,
     rules: &Rules,
+    version: Version,
     warnings: &mut Vec<String>,
 ) -> FieldErrors {
     let mut errors = FieldErrors::new();
     values::validate(object, old, schema, &FieldPath::ROOT, &mut errors);
     // Several parts of a schema may produce the same error.
     let mut seen = HashSet::new();
-    errors.retain(|error| seen.insert(error.to_string()));
-    extensions::validate_embedded_resources(object, schema, &mut errors);
+    errors.retain(|error| error.releases.contains(&version) && seen.insert(error.to_string()));
+    extensions::validate_embedded_resources(object, schema, false, &mut errors);
     let duplicates = extensions::duplicate_errors(object, schema);
     // Duplicates are allowed if the stored object already had some.
     if !duplicates.is_empty() && old.is_none_or(|old| extensions::duplicate_errors(old, schema).is_empty()) {
@@ -62,7 +66,11 @@ pub fn validate(
                    complete validation";
         errors.push(FieldError::invalid(NIL_PATH, Value::Null, message));
     } else {
-        rules.validate(object, old, schema, &mut errors, warnings);
+        let mut ratcheted = FieldErrors::new();
+        rules.validate(object, old, schema, &mut errors, &mut ratcheted);
+        errors.retain(|error| error.releases.contains(&version));
+        ratcheted.retain(|error| error.releases.contains(&version) && seen.insert(error.to_string()));
+        warnings.extend(ratcheted.iter().map(ToString::to_string));
     }
     errors
 }
@@ -72,21 +80,19 @@ pub fn validate(
 #[must_use]
 pub fn validate_default(default: &Value, schema: &Schema, rules: &Rules, budget: &mut Budget) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    let mut pruned = default.clone();
-    crate::decode::prune(&mut pruned, schema);
-    if pruned != *default {
-        errors.push(FieldError::invalid("", default.clone(), "must not have unknown fields"));
+    extensions::validate_embedded_resources(default, schema, true, &mut errors);
+    if errors.is_empty() {
+        values::validate(default, None, schema, &FieldPath::ROOT, &mut errors);
     }
-    values::validate(default, None, schema, &FieldPath::ROOT, &mut errors);
+    // The rules see the default as it is written, without the defaults of its fields.
     if errors.is_empty() && !rules.is_empty() && !budget.is_spent() && rules.all_compiled() {
-        crate::defaults::apply(&mut pruned, schema);
-        rules.validate_default(&pruned, schema, budget, &mut errors);
+        rules.validate_default(default, schema, budget, &mut errors);
     }
     errors
 }
 
 /// The path of an error that belongs to no particular field.
-const NIL_PATH: &str = "<nil>";
+pub(crate) const NIL_PATH: &str = "<nil>";
 /// Validation stops after this many errors: a list may have a million items, each with a long message.
 pub(crate) const ERRORS_MAX: usize = 1_000;
 

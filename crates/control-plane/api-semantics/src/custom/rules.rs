@@ -2,16 +2,21 @@
 
 use coracle_api::field::{ErrorType, FieldError, FieldErrors, FieldPath};
 use coracle_api::meta::text;
-use coracle_api::schema::{Schema, Subschema};
+use coracle_api::schema::{Schema, Subschema, Type};
 use serde_json::Value;
 
 use super::ERRORS_MAX;
 use super::costs::Costs;
 use super::values::correlate;
-use crate::cel::{self, Budget, CompileError, EvaluationError, Program, Type};
+use crate::cel::{self, Budget, CompileError, EvaluationError, Program};
 
 /// Maximum warnings per object; more would not fit in a response.
 const WARNINGS_MAX: usize = 100;
+
+/// The minor version of the first Kubernetes release whose errors show a value, and not the name of its type.
+const SHOWS_VALUES_SINCE: u8 = 35;
+/// A longer result of a `messageExpression` is not used.
+const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
 /// The compiled rules of a schema, as a tree that omits branches without rules.
 #[derive(Debug, Default)]
@@ -57,8 +62,8 @@ impl Rules {
             rules.map(Box::new)
         };
         let declared = schema.rules.as_ref().map(|rules| rules.validations.as_slice()).unwrap_or_default();
-        let fields =
-            schema.fields.iter().map(|field| (field.name.to_string(), Self::compile(field.schema())));
+        let fields = schema.fields.iter().filter_map(|field| schema.declared_field(&field.name));
+        let fields = fields.map(|field| (field.name.to_string(), Self::compile(field.schema())));
         Self {
             own: declared.iter().map(|rule| Rule::compile(rule, schema)).collect(),
             fields: fields.filter(|(_, rules)| !rules.is_empty()).collect(),
@@ -110,7 +115,7 @@ impl Rules {
         old: Option<&Value>,
         schema: &Schema,
         errors: &mut FieldErrors,
-        warnings: &mut Vec<String>,
+        warnings: &mut FieldErrors,
     ) {
         let mut validator = Validator { budget: Budget::default(), errors, warnings };
         validator.visit(self, object, (old, false), schema, &FieldPath::ROOT);
@@ -145,12 +150,12 @@ impl Rule {
         let flag = |name: &str| declared.get(name).and_then(Value::as_bool).unwrap_or_default();
         let old_is_optional = flag("optionalOldSelf");
         let message_expression = text(declared, "messageExpression");
-        let program = Program::compile(&source, &variables(schema, old_is_optional));
+        let program = Program::compile_rule(&source, schema, old_is_optional);
         Self {
             is_transition: program.as_ref().is_ok_and(|program| program.uses("oldSelf")),
             program,
             message: text(declared, "message").to_owned(),
-            message_expression: Program::compile(message_expression, &variables(schema, old_is_optional))
+            message_expression: Program::compile_rule(message_expression, schema, old_is_optional)
                 .ok()
                 .filter(|_| !message_expression.is_empty()),
             kind: match text(declared, "reason") {
@@ -159,23 +164,37 @@ impl Rule {
                 "FieldValueDuplicate" => ErrorType::Duplicate,
                 _ => ErrorType::Invalid,
             },
-            field_path: text(declared, "fieldPath").to_owned(),
+            field_path: normalize_path(text(declared, "fieldPath"), schema),
             old_is_optional,
             source,
         }
     }
 }
 
-fn variables(schema: &Schema, old_is_optional: bool) -> [(&'static str, Type<'_>); 2] {
-    let of = Type::from_schema(schema);
-    let old = if old_is_optional { Type::Optional(Box::new(of.clone())) } else { of.clone() };
-    [("self", of), ("oldSelf", old)]
+/// Rewrites a `fieldPath` as errors show it: with a dot before a property, and brackets around the key of a map.
+fn normalize_path(mut rest: &str, mut schema: &Schema) -> String {
+    let mut path = String::new();
+    while !rest.is_empty() {
+        let step = match rest.strip_prefix("['") {
+            Some(quoted) => quoted.split_once("']"),
+            None => rest
+                .strip_prefix('.')
+                .map(|plain| plain.split_at(plain.find(['.', '[']).unwrap_or(plain.len()))),
+        };
+        let Some((name, after)) = step else { break };
+        let Some(child) = schema.child(name) else { break };
+        path += &if schema.is_map() { format!("[{name}]") } else { format!(".{name}") };
+        schema = child;
+        rest = after;
+    }
+    path += rest;
+    if path.starts_with('[') { format!(".{path}") } else { path }
 }
 
 struct Validator<'e> {
     budget: Budget,
     errors: &'e mut FieldErrors,
-    warnings: &'e mut Vec<String>,
+    warnings: &'e mut FieldErrors,
 }
 
 impl Validator<'_> {
@@ -196,7 +215,7 @@ impl Validator<'_> {
             self.run_rules(&rules.own, value, (old, is_unchanged), schema, path);
         }
         for (name, rules) in &rules.fields {
-            if let (Some(value), Some(field)) = (non_null(value, name), schema.field(name)) {
+            if let (Some(value), Some(field)) = (non_null(value, name), schema.declared_field(name)) {
                 let old = old.and_then(|old| non_null(old, name));
                 self.visit(rules, value, (old, is_unchanged), field.schema(), &path.child(name));
             }
@@ -252,55 +271,63 @@ impl Validator<'_> {
                 Err(error) => Err(RuleError::Compile(error.clone())),
             };
             let is_too_costly = matches!(outcome, Err(RuleError::Evaluate(EvaluationError::CostLimit)));
-            let error = rule.validate(outcome, value, path, evaluate);
+            let is_false = outcome.is_ok();
+            let found = rule.validate(outcome, value, schema, path, evaluate);
             if is_too_costly {
-                self.errors.extend(error);
+                self.errors.extend(found);
                 return self.budget.exhaust();
             }
             if self.budget.is_spent() {
                 let message = "validation failed due to running out of cost budget, no further validation rules will be run";
-                self.errors.push(FieldError::invalid(path, type_name(value), message));
+                self.errors.push(FieldError::invalid(path, type_name(schema), message));
                 return;
             }
-            let Some(error) = error else { continue };
-            if !is_unchanged || rule.is_transition {
-                self.errors.push(error);
-                continue;
-            }
-            let warning = error.to_string();
-            if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
-                self.warnings.push(warning);
+            if !is_unchanged || rule.is_transition || !is_false {
+                self.errors.extend(found);
+            } else if self.warnings.len() < WARNINGS_MAX {
+                self.warnings.extend(found);
             }
         }
     }
 }
 
 impl Rule {
-    /// Returns the rule's error, if `outcome` is a failure.
+    /// Returns the rule's error if `outcome` is a failure, once for each range of releases with another wording.
     fn validate(
         &self,
         outcome: Result<::cel::Value, RuleError>,
         value: &Value,
+        schema: &Schema,
         path: &FieldPath<'_>,
         mut evaluate: impl FnMut(&Program) -> Result<::cel::Value, EvaluationError>,
-    ) -> Option<FieldError> {
+    ) -> FieldErrors {
         let error = match outcome {
-            Ok(::cel::Value::Bool(true)) => return None,
+            Ok(::cel::Value::Bool(true)) => return FieldErrors::new(),
             Ok(_) => {
                 let message = self.message_expression.as_ref().and_then(|program| evaluate(program).ok());
                 let message = message.and_then(|message| match message {
                     ::cel::Value::String(text) => Some(text.trim().to_owned()),
                     _ => None,
                 });
-                let message = message.filter(|text| !text.is_empty() && !text.contains('\n'));
-                let message = message.or_else(|| Some(self.message.clone()).filter(|text| !text.is_empty()));
+                let message = message.filter(|text| {
+                    !text.is_empty() && !text.contains('\n') && text.len() <= MESSAGE_BYTES_MAX
+                });
+                let message =
+                    message.or_else(|| Some(self.message.trim().to_owned()).filter(|text| !text.is_empty()));
                 let detail = message.unwrap_or_else(|| format!("failed rule: {}", self.source.trim()));
+                let path = format!("{path}{}", self.field_path);
+                let path = path.trim_start_matches('.');
+                let detail = if self.kind == ErrorType::Duplicate { String::new() } else { detail };
                 let shown = (!value.is_object() && !value.is_array()).then(|| value.clone());
-                return Some(FieldError::new(format!("{path}{}", self.field_path), self.kind, shown, detail));
+                let error = |shown| FieldError::new(path, self.kind, shown, detail.clone());
+                return vec![
+                    error(Some(type_name(schema).into())).before(SHOWS_VALUES_SINCE),
+                    error(shown).since(SHOWS_VALUES_SINCE),
+                ];
             }
             Err(error) => error,
         };
-        let which = if self.message.is_empty() { self.source.trim() } else { &self.message };
+        let which = if self.message.is_empty() { self.source.trim() } else { self.message.trim() };
         let why = match &error {
             RuleError::Evaluate(EvaluationError::NoSuchOverload) => format!(
                 "'{error}': call arguments did not match a supported operator, function or macro signature for rule: \
@@ -311,17 +338,19 @@ impl Rule {
             ),
             _ => format!("{error} evaluating rule: {which}"),
         };
-        Some(FieldError::invalid(path, type_name(value), why))
+        vec![FieldError::invalid(path, type_name(schema), why)]
     }
 }
 
-fn type_name(value: &Value) -> &'static str {
-    match value {
-        Value::Object(_) => "object",
-        Value::Array(_) => "array",
-        Value::String(_) => "string",
-        Value::Bool(_) => "boolean",
-        _ => "number",
+fn type_name(schema: &Schema) -> &'static str {
+    match schema.ty {
+        Type::Object => "object",
+        Type::Array => "array",
+        Type::String => "string",
+        Type::Boolean => "boolean",
+        Type::Integer => "integer",
+        Type::Number => "number",
+        Type::Any | Type::IntOrString | Type::Quantity => "",
     }
 }
 
@@ -339,41 +368,55 @@ pub fn check(
     costs: &mut Costs,
     errors: &mut FieldErrors,
 ) -> bool {
-    let source = text(rule, "rule");
     let optional = rule.get("optionalOldSelf").and_then(Value::as_bool).unwrap_or_default();
-    let variables = variables(schema, optional);
-    let shown = serde_json::json!({
-        "Rule": source, "Message": text(rule, "message"), "MessageExpression": text(rule, "messageExpression"),
-        "Reason": rule.get("reason"), "FieldPath": text(rule, "fieldPath"), "OptionalOldSelf": rule.get("optionalOldSelf"),
-    });
-    let compiled = match Program::compile(source, &variables) {
-        Ok(program) if matches!(program.result, cel::OutputType::Bool | cel::OutputType::Dyn) => Ok(program),
-        Ok(_) => Err("cel expression must evaluate to a bool".to_owned()),
-        Err(error) => Err(error.to_string()),
-    };
-    let program = match compiled {
-        Ok(program) => program,
-        Err(message) => {
-            errors.push(FieldError::invalid(path.child("rule"), shown, message));
-            return false;
-        }
-    };
-    costs.add(&program, schema, optional, cardinality, ("rule", path.child("rule")), errors);
-    let expression = text(rule, "messageExpression");
-    if !expression.is_empty() {
-        let compiled = Program::compile(expression, &variables);
-        if let Ok(program) = &compiled {
-            let what = ("messageExpression", path.child("messageExpression"));
-            costs.add(program, schema, optional, cardinality, what, errors);
-        }
-        let message = match compiled {
-            Ok(program) if matches!(program.result, cel::OutputType::String | cel::OutputType::Dyn) => None,
-            Ok(_) => Some("messageExpression must evaluate to a string".to_owned()),
-            Err(error) => Some(format!("messageExpression {error}")),
+    let shown = as_go_struct(rule);
+    let is_stored = costs.is_stored();
+    let compile = |name: &str, expected: cel::OutputType, errors: &mut FieldErrors| {
+        let (subject, prefix) =
+            if name == "rule" { ("cel expression", "") } else { (name, "messageExpression ") };
+        let invalid = |detail: String| {
+            FieldError::new(path.child(name), ErrorType::Invalid, None, format!("{shown}: {detail}"))
         };
-        if let Some(message) = message {
-            errors.push(FieldError::invalid(path.child("messageExpression"), shown, message));
+        match Program::compile_rule(text(rule, name), schema, optional) {
+            Ok(program) if program.result == expected => {
+                if let Some((release, error)) = &program.first_release
+                    && !is_stored
+                {
+                    errors.push(invalid(format!("{prefix}{error}")).before(*release));
+                }
+                let Some(error) = program.constant_error() else { return Some(program) };
+                let subject = if name == "rule" { "program" } else { name };
+                errors.push(invalid(format!("{subject} instantiation failed: {error}")));
+            }
+            Ok(_) => errors.push(invalid(format!("{subject} must evaluate to a {expected}"))),
+            Err(error) => errors.push(invalid(format!("{prefix}{error}"))),
         }
+        None
+    };
+
+    let Some(program) = compile("rule", cel::OutputType::Bool, errors) else { return false };
+    costs.add(&program, schema, optional, cardinality, ("rule", path.child("rule")), errors);
+    let name = "messageExpression";
+    if !text(rule, name).is_empty()
+        && let Some(message) = compile(name, cel::OutputType::String, errors)
+    {
+        // kube-apiserver counts a message once, however many values can fail.
+        costs.add(&message, schema, optional, Some(1), (name, path.child(name)), errors);
     }
     program.uses("oldSelf")
+}
+
+/// Formats a rule as kube-apiserver quotes it: as its internal type, with Go's order of fields and its escapes.
+fn as_go_struct(rule: &Value) -> String {
+    let string = |name: &str| Value::from(text(rule, name));
+    let json = format!(
+        r#"{{"Rule":{},"Message":{},"MessageExpression":{},"Reason":{},"FieldPath":{},"OptionalOldSelf":{}}}"#,
+        string("rule"),
+        string("message"),
+        string("messageExpression"),
+        rule["reason"],
+        string("fieldPath"),
+        rule["optionalOldSelf"],
+    );
+    json.replace('<', r"\u003c").replace('>', r"\u003e").replace('&', r"\u0026")
 }

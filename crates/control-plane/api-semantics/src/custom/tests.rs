@@ -17,7 +17,14 @@ fn validate_spec(schema: Value, spec: Value, old: Option<Value>) -> (Vec<String>
         |spec: Value| json!({"apiVersion": "a/v1", "kind": "K", "metadata": {"name": "n"}, "spec": spec});
     let mut warnings = Vec::new();
     let rules = Rules::compile(&schema);
-    let found = validate(&whole(spec), old.map(whole).as_ref(), &schema, &rules, &mut warnings);
+    let found = validate(
+        &whole(spec),
+        old.map(whole).as_ref(),
+        &schema,
+        &rules,
+        coracle_api::Version::CURRENT,
+        &mut warnings,
+    );
     (found.iter().map(ToString::to_string).collect(), warnings)
 }
 

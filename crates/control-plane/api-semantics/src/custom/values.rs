@@ -4,13 +4,20 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use coracle_api::field::{FieldError, FieldErrors, FieldPath};
-use coracle_api::schema::{Format, ListType, Rules, Schema, Type};
+use coracle_api::schema::{Field, Format, ListType, Rules, Schema, Type};
 use serde_json::{Map, Number, Value};
 
 use super::extensions::item_key;
 use super::{ERRORS_MAX, NIL_PATH, formats};
 use crate::decode::exact_integer;
 use crate::pattern;
+
+/// The minor version of the first Kubernetes release that enforces the formats of numbers.
+const NUMERIC_FORMATS_SINCE: u8 = 36;
+/// The same for `k8s-short-name` and `k8s-long-name`.
+const NAME_FORMATS_SINCE: u8 = 35;
+/// The rounding error that `multipleOf` tolerates.
+const RELATIVE_TOLERANCE: f64 = 1e-9;
 
 /// Validates a value unless it is unchanged. Errors come in kube-apiserver's order; only a wrong property
 /// count stops the descent into an object.
@@ -43,7 +50,7 @@ pub(super) fn validate(
     }
 }
 
-/// Validates an object's properties, then reports missing required ones. The metadata of resources is
+/// Validates an object's properties, then reports missing required ones. The standard metadata of resources is
 /// validated elsewhere.
 fn validate_object(
     members: &Map<String, Value>,
@@ -65,10 +72,8 @@ fn validate_object(
         return;
     }
     for (name, member) in members {
-        if schema.embedded && matches!(name.as_str(), "apiVersion" | "kind" | "metadata") {
-            continue;
-        }
-        if let Some(child) = schema.child(name) {
+        let declared = schema.declared_field(name).map(Field::schema).or_else(|| schema.child(name));
+        if let Some(child) = declared.filter(|child| child.from_crd) {
             validate(member, old.and_then(|old| old.get(name)), child, &path.child(name), errors);
         }
     }
@@ -148,7 +153,8 @@ fn validate_string(
     let wrong = !rules.format.is_empty() && formats::check(&rules.format, text) == Some(false);
     if wrong {
         let message = format!("{path} in body must be of type {}: {text:?}", rules.format);
-        errors.push(FieldError::type_invalid(path, value.clone(), message));
+        let error = FieldError::type_invalid(path, value.clone(), message);
+        errors.push(if rules.format.starts_with("k8s") { error.since(NAME_FORMATS_SINCE) } else { error });
     }
 }
 
@@ -160,26 +166,29 @@ fn validate_number(
     errors: &mut FieldErrors,
 ) {
     let whole = integer(number);
-    let (fits, format) = match schema.format {
-        Format::Int32 => (whole.is_some_and(|whole| i32::try_from(whole).is_ok()), "with format int32"),
-        Format::Int64 => (whole.is_some(), "with format int64"),
-        _ => (whole.is_some(), "(default format)"),
-    };
+    let is_written_whole = number.is_i64();
     let number = number.as_f64().unwrap_or_default();
-    if schema.ty == Type::Integer && !fits {
-        let message = format!("Checked value must be of type integer {format} in {path}");
-        errors.push(FieldError::invalid(NIL_PATH, "", message));
-    }
+    validate_range(whole, number, schema, path, errors);
     let Some(rules) = &schema.rules else { return };
+
+    // kube-apiserver converts the limits to the type of the value.
+    let convert = |limit: f64| if is_written_whole { limit.trunc() } else { limit };
     // Floats lose precision on large integers.
     let is_multiple = |factor: f64| match whole {
         Some(whole) if factor.fract() == 0.0 => whole % (factor as i64) == 0,
-        _ => (number / factor).fract() == 0.0,
+        _ => is_nearly_whole(number / factor),
     };
-    if let Some(factor) = rules.multiple_of.filter(|factor| *factor > 0.0 && !is_multiple(*factor)) {
-        errors.push(invalid_in_body(path, value, format!("should be a multiple of {factor}")));
+    match rules.multiple_of.map(convert) {
+        Some(factor) if factor <= 0.0 => {
+            let message = format!("factor MultipleOf declared for {path} must be positive: {factor}");
+            errors.push(FieldError::invalid(path, factor as i64, message));
+        }
+        Some(factor) if !is_multiple(factor) => {
+            errors.push(invalid_in_body(path, value, format!("should be a multiple of {factor}")));
+        }
+        _ => {}
     }
-    match rules.minimum {
+    match rules.minimum.map(convert) {
         Some(min) if rules.exclusive_minimum && number <= min => {
             errors.push(invalid_in_body(path, value, format!("should be greater than {min}")));
         }
@@ -188,7 +197,7 @@ fn validate_number(
         }
         _ => {}
     }
-    match rules.maximum {
+    match rules.maximum.map(convert) {
         Some(max) if rules.exclusive_maximum && number >= max => {
             errors.push(invalid_in_body(path, value, format!("should be less than {max}")));
         }
@@ -197,6 +206,45 @@ fn validate_number(
         }
         _ => {}
     }
+}
+
+/// Checks that a number fits the format of its schema.
+fn validate_range(
+    whole: Option<i64>,
+    number: f64,
+    schema: &Schema,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
+    if schema.ty == Type::Integer && whole.is_none() {
+        let message = format!("Checked value must be of type integer (default format) in {path}");
+        let error = FieldError::invalid(NIL_PATH, "", message);
+        let has_format = matches!(schema.format, Format::Int32 | Format::Int64);
+        errors.push(if has_format { error.before(NUMERIC_FORMATS_SINCE) } else { error });
+    }
+    let format = schema.rules.as_ref().map_or("", |rules| rules.format.as_str());
+    let (ty, fits) = match (schema.ty, schema.format) {
+        (Type::Integer, Format::Int32) => {
+            ("integer", whole.is_some_and(|whole| i32::try_from(whole).is_ok()))
+        }
+        (Type::Integer, Format::Int64) => ("integer", whole.is_some()),
+        (Type::Number, _) if format == "float" => ("number", number.abs() <= f64::from(f32::MAX)),
+        _ => return,
+    };
+    if !fits {
+        let message = format!("Checked value must be of type {ty} with format {format} in {path}");
+        errors.push(FieldError::invalid(NIL_PATH, "", message).since(NUMERIC_FORMATS_SINCE));
+    }
+}
+
+fn is_nearly_whole(number: f64) -> bool {
+    exact_integer_range().contains(&number)
+        && (number - number.round()).abs() <= number.abs() * RELATIVE_TOLERANCE
+}
+
+fn exact_integer_range() -> std::ops::RangeInclusive<f64> {
+    let limit = 2_f64.powi(53) - 1.0;
+    -limit..=limit
 }
 
 /// Returns the first length or pattern error of a string.

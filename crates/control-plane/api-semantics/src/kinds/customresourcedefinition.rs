@@ -11,6 +11,7 @@ use crate::view::{at, flag, has, list, list_mut, object_mut, text};
 
 mod approval;
 mod conversion;
+mod defaults;
 mod fields;
 mod formats;
 mod keywords;
@@ -127,8 +128,10 @@ fn record_storage_version(definition: &mut Value) {
     let storage = versions(definition).iter().find(|version| flag(version, "storage"));
     let Some(name) = storage.map(|version| at(version, "name").clone()) else { return };
     let Some(status) = object_mut(definition, "status") else { return };
-    let stored = status.entry("storedVersions").or_insert_with(|| json!([]));
-    if let Some(stored) = stored.as_array_mut().filter(|stored| !stored.contains(&name)) {
+    crate::view::set_default(status, "storedVersions", || json!([]));
+    if let Some(Value::Array(stored)) = status.get_mut("storedVersions")
+        && !stored.contains(&name)
+    {
         stored.push(name);
     }
 }

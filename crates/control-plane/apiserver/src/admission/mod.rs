@@ -110,6 +110,8 @@ struct OutputState {
     warnings: Vec<String>,
     snapshots: HashMap<String, Value>,
     is_mutated: bool,
+    /// The `kind` and `apiVersion` that a webhook has patched in, which the following ones receive.
+    patched_type: Vec<(&'static str, Value)>,
 }
 
 impl AdmissionOutput {
@@ -139,6 +141,24 @@ impl AdmissionOutput {
             *object = mutated;
             self.0.lock().is_mutated = true;
         }
+    }
+
+    /// Reinvokes the webhooks that have been called so far, even if the object ends up as they left it.
+    pub(super) fn require_reinvocation(&self) {
+        let mut state = self.0.lock();
+        state.is_mutated = true;
+        let webhooks = state.snapshots.iter_mut().filter(|(id, _)| id.starts_with("webhook "));
+        webhooks.for_each(|(_, snapshot)| *snapshot = Value::Null);
+    }
+
+    /// Records the type fields that differ from those of the request.
+    pub(super) fn set_patched_type(&self, fields: Vec<(&'static str, Value)>) {
+        self.0.lock().patched_type = fields;
+    }
+
+    /// The type fields that webhooks have patched; `null` for those that they have removed.
+    pub(super) fn patched_type(&self) -> Vec<(&'static str, Value)> {
+        self.0.lock().patched_type.clone()
     }
 
     fn is_mutated(&self) -> bool {

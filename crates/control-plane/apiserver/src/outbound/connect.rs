@@ -123,7 +123,7 @@ impl Connector {
         let tls = match (server.skip_verification, pem.is_empty()) {
             (true, _) => tls::insecure_client(identity.as_ref()),
             (false, true) => tls::public_client(identity.as_ref()),
-            (false, false) => tls::third_party_client(identity.as_ref(), &pem),
+            (false, false) => tls::webhook_client(identity.as_ref(), &pem),
         };
         let tls = Arc::new(tls?);
         let name = server.location.name();
@@ -148,7 +148,9 @@ impl Service<Uri> for Connector {
             // Flatten to a string: only the innermost cause is reported, and this error is more informative
             // than its source.
             let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
-            let stream = TlsConnector::from(this.tls).connect(this.name, stream).await?;
+            let stream = TlsConnector::from(this.tls).connect(this.name, stream).await;
+            let stream =
+                stream.map_err(|error| tls::describe_rejection(&error).map_or(error, io::Error::other))?;
             Ok(TokioIo::new(Dialed(Box::new(stream))))
         })
     }

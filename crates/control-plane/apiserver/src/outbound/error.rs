@@ -94,11 +94,26 @@ pub(crate) enum CallError {
     Send { call: String, source: Box<SendError> },
     #[error("{call}: context deadline exceeded")]
     Timeout { call: String },
-    /// A non-2xx response; `text` is the first line of its body.
-    #[error("server responded with status {code}: {text}")]
+    /// An unsuccessful response; `text` is the start of its body.
+    #[error("{}", describe_status(*code, text))]
     HttpStatus { code: StatusCode, text: String },
     #[error("response is not valid JSON: {0}")]
     Json(#[from] serde_json::Error),
+}
+
+/// Returns client-go's message for a response that is not a `Status`.
+fn describe_status(code: StatusCode, text: &str) -> String {
+    match code.as_u16() {
+        400 => "the server rejected our request for an unknown reason".to_owned(),
+        401 => "the server has asked for the client to provide credentials".to_owned(),
+        403 => text.to_owned(),
+        404 => "the server could not find the requested resource".to_owned(),
+        503 => "the server is currently unable to handle the request".to_owned(),
+        500.. => format!("an error on the server ({text:?}) has prevented the request from succeeding"),
+        other => {
+            format!("the server responded with the status code {other} but did not return more information")
+        }
+    }
 }
 
 /// The root cause of an error, which is the most specific.

@@ -9,6 +9,7 @@ mod error;
 mod kubeconfig;
 pub(crate) mod kubelet;
 mod resolver;
+mod review;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -41,9 +42,14 @@ pub(crate) use error::{CallError, ConnectError, SendError};
 pub(crate) use kubeconfig::ReviewWebhook;
 pub use kubeconfig::{ConfigFile, KubeconfigError};
 pub(crate) use resolver::ServiceResolver;
+pub(crate) use review::{ReviewError, ReviewKind, json_type};
 
 /// A larger response body is an error.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The status codes that client-go treats as success.
+const SUCCESS_CODES: std::ops::RangeInclusive<u16> = 200..=206;
+/// An error quotes at most this much of a response.
+const ERROR_CHARACTERS_MAX: usize = 2048;
 /// The user for the aggregator's own requests to extension servers.
 const AGGREGATOR: &str = "system:kube-aggregator";
 
@@ -305,16 +311,21 @@ impl Outbound {
         let round_trip = async {
             let response = self.send(server, request).await?;
             let code = response.status();
+            let is_text = response
+                .headers()
+                .get(CONTENT_TYPE)
+                .is_none_or(|value| value.as_bytes().starts_with(b"text/") || value.is_empty());
             let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            Ok::<_, SendError>((code, body.map_err(SendError::Body)?.to_bytes()))
+            Ok::<_, SendError>((code, is_text, body.map_err(SendError::Body)?.to_bytes()))
         };
-        let (code, body) = match tokio::time::timeout(timeout, round_trip).await {
+        let (code, is_text, body) = match tokio::time::timeout(timeout, round_trip).await {
             Ok(Ok(response)) => response,
             Ok(Err(source)) => return Err(CallError::Send { call, source: Box::new(source) }),
             Err(_) => return Err(CallError::Timeout { call }),
         };
-        if !code.is_success() {
-            let text = String::from_utf8_lossy(&body).lines().next().unwrap_or_default().to_owned();
+        if !SUCCESS_CODES.contains(&code.as_u16()) {
+            let text = String::from_utf8_lossy(if is_text { &body[..] } else { b"unknown" });
+            let text = text.trim().chars().take(ERROR_CHARACTERS_MAX).collect();
             return Err(CallError::HttpStatus { code, text });
         }
         Ok(decode::stored(&body)?)

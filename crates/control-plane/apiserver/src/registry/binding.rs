@@ -99,6 +99,7 @@ pub(super) async fn bind(
 ) -> Result<Reply, Status> {
     let Decoded { value: mut binding, warnings } = bodies::decode_subresource(row, subresource, call, None)?;
     let namespace = call.info.namespace.as_deref().unwrap_or_default();
+    bodies::ensure_namespace(&mut binding, namespace)?;
     let body_name = meta::name(&binding).to_owned();
     let name = call.info.name.as_deref().unwrap_or(&body_name);
     if body_name != name {
@@ -107,7 +108,18 @@ pub(super) async fn bind(
     let index = registry.resources();
     let pods = index.find("", "v1", "pods").ok_or_else(failure::resource_not_found)?;
     let options = call.write_options();
+    // A Binding is not stored, but admission sees who wrote it.
+    let managed_fields = json!([{
+        "manager": call.field_manager,
+        "operation": "Update",
+        "apiVersion": "v1",
+        "time": coracle_api::time::format_seconds(crate::clock::now()),
+        "fieldsType": "FieldsV1",
+        "fieldsV1": {"f:target": {}},
+        "subresource": "binding",
+    }]);
     let attributes = posted_attributes(pods, "binding", name, call, &options);
+    let attributes = crate::admission::Attributes { managed_fields: &managed_fields, ..attributes };
     registry.0.admission.admit(&attributes, &mut binding).await?;
     check_target(&binding)?;
     if name.is_empty() {

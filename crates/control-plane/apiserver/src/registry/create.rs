@@ -35,7 +35,9 @@ impl Registry {
             (false, Some(_)) => return Err(failure::resource_not_found()),
         };
 
-        let decoded = bodies::decode_object(row, call)?;
+        let mut decoded = bodies::decode_object(row, call)?;
+        // Neither the field manager nor admission sees what the client sent in these fields.
+        kinds::clear_system_fields(&mut decoded.value);
         let managers = FieldTracking::Track(&call.field_manager);
         let (body, mut warnings) =
             self.create_object(row, call, namespace, ServedObject(decoded.value), managers).await?;
@@ -163,7 +165,8 @@ impl Registry {
         // below drops the reservation, which frees them.
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
         let mut errors = kinds::validate_create(row.rules, &row.resource, row.release(), &object);
-        errors.extend(row.validate_custom(&object, None, &mut warnings)?);
+        let version = self.resources().served_apis().version();
+        errors.extend(row.validate_custom(&object, None, version, &mut warnings)?);
 
         let write = WriteRequest {
             row,

@@ -181,6 +181,10 @@ impl Registry {
         if let Some(seconds) = self.strategy(row).grace_period_s(stored, options) {
             options_value["gracePeriodSeconds"] = seconds.into();
         }
+        if row.is("", "namespaces") {
+            // kube-apiserver adds this precondition before admission.
+            options_value["preconditions"]["uid"] = meta::uid(stored).into();
+        }
         meta::set(stored, "resourceVersion", revision.to_string());
         let old = &*stored;
         let mut object = stored.clone();

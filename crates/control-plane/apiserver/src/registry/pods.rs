@@ -186,6 +186,7 @@ async fn evict(
     if meta::name(&eviction) != key.name() {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
+    bodies::ensure_namespace(&mut eviction, call.info.namespace.as_deref().unwrap_or_default())?;
     let write_options = call.write_options();
     let attributes = posted_attributes(row, "eviction", key.name(), call, &write_options);
     registry.0.admission.admit(&attributes, &mut eviction).await?;
@@ -204,48 +205,45 @@ async fn evict(
         .await?
         .and_then(|pod| pod.value());
     let pod = pod.ok_or_else(|| failure::object_not_found(row, key.name()))?;
-    if counts_for_budgets(&pod)
-        && let Some(rejection) = count_disruption(registry, &key, &pod, &call.user, options.dry_run).await?
-    {
-        return Ok(Reply::status(201, &rejection));
+    if counts_for_budgets(&pod) {
+        count_disruption(registry, &key, &pod, &call.user, options.dry_run).await?;
     }
     let options = mark_evicted(registry, row, &key, &call.user, options).await?;
     registry.delete_object(row, &key, &call.user, &options).await?;
     Ok(created_status().with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
 }
 
-/// Charges an eviction to the pod's budget. `Some` is a failure that, as in kube-apiserver, is sent as
-/// the response body rather than as an error.
+/// Charges an eviction to the pod's budget.
 async fn count_disruption(
     registry: &Registry,
     pod_key: &ObjectKey,
     pod: &Value,
     user: &UserInfo,
     dry_run: bool,
-) -> Result<Option<Status>, Status> {
+) -> Result<(), Status> {
     let namespace = meta::namespace(pod);
     let index = registry.resources();
-    let Some(row) = index.find("policy", "v1", "poddisruptionbudgets") else { return Ok(None) };
+    let Some(row) = index.find("policy", "v1", "poddisruptionbudgets") else { return Ok(()) };
     let budgets = registry.0.lister.list_latest(row, KeyScope::Namespace(namespace.to_owned())).await?;
     let mut matching = budgets.iter().filter(|budget| {
         let selector = budget.value().and_then(|value| value.pointer("/spec/selector").cloned());
         selector.and_then(|s| LabelSelector::from_json(&s).ok()).is_some_and(|s| s.matches_object(pod))
     });
-    let Some(budget) = matching.next() else { return Ok(None) };
+    let Some(budget) = matching.next() else { return Ok(()) };
     if matching.next().is_some() {
-        return Ok(Some(failure::internal_without_reason(
+        return Err(failure::internal_without_reason(
             "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
-        )));
+        ));
     }
     if !is_ready(pod) && budget.value().is_some_and(|value| allows_unhealthy_eviction(&value)) {
-        return Ok(None);
+        return Ok(());
     }
     let key = row.key(namespace, budget.name())?;
     let target = UpdateTarget::for_server(row, &key, user, dry_run);
     registry
         .guaranteed_update(&target, &CountDisruption { pod: pod_key.name(), now: crate::clock::now() })
         .await
-        .map(|_| None)
+        .map(drop)
 }
 
 fn is_ready(pod: &Value) -> bool {

@@ -29,6 +29,10 @@ impl Registry {
         let key = object_key(row, call)?;
         let object = self.0.storage.get(&row.stored, &key, version_match).await?;
         let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
+        if row.has_conversion_webhook() && !matches!(version_match, VersionMatch::Any) {
+            // The webhook can have changed. kube-apiserver also reuses its results only for reads from the watch cache.
+            return Ok(Reply::object(row, 200, object.body()));
+        }
         Ok(Reply::ok(Payload::Cached(row.clone(), object)))
     }
 

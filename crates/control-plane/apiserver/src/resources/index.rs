@@ -202,6 +202,9 @@ impl StoredKind {
         if let Ok(schema) = self.schema.get() {
             if !is_current {
                 meta::set_type(&mut object, &self.api_version, &self.kind);
+            }
+            // A CRD can have lost fields since the object was written.
+            if !is_current || schema.from_crd {
                 decode::prune(&mut object, schema);
             }
             defaults::apply(&mut object, schema);

@@ -36,6 +36,8 @@ pub struct ResourceRow {
     pub(crate) api_version: String,
     /// What the emulated Kubernetes release lacks; `None` for the current one and for custom resources.
     pub(crate) missing: Option<Arc<Missing>>,
+    /// The Kubernetes release whose behavior applies.
+    release: coracle_api::Version,
     /// The metric series of its requests.
     pub(crate) series: SeriesCache,
     /// Set if objects may be stored in another version.
@@ -58,6 +60,7 @@ impl ResourceRow {
             rules: kinds::rules(&resource.group, &resource.kind),
             stored,
             custom: None,
+            release: missing.as_deref().map(Missing::version).unwrap_or_default(),
             missing,
             series: SeriesCache::default(),
             converter: alias
@@ -74,6 +77,7 @@ impl ResourceRow {
         stored: Arc<StoredKind>,
         custom: CrdInfo,
         conversion: Option<Box<dyn Conversion>>,
+        release: coracle_api::Version,
     ) -> Self {
         Self {
             api_version: resource.api_version(),
@@ -83,15 +87,16 @@ impl ResourceRow {
             converter: conversion.map(|conversion| VersionConverter::new(conversion, custom.fields.clone())),
             custom: Some(custom),
             missing: None,
+            release,
             series: SeriesCache::default(),
             cel_rules: OnceLock::new(),
             resource,
         }
     }
 
-    /// The Kubernetes release whose rules apply to a built-in kind.
+    /// The Kubernetes release whose behavior applies.
     pub(crate) fn release(&self) -> coracle_api::Version {
-        self.missing.as_deref().map(Missing::version).unwrap_or_default()
+        self.release
     }
 
     /// Whether it comes from a CustomResourceDefinition.
@@ -183,12 +188,13 @@ impl ResourceRow {
         &self,
         object: &Value,
         old: Option<&Value>,
+        version: coracle_api::Version,
         warnings: &mut Vec<String>,
     ) -> Result<FieldErrors, Status> {
         let Some(own) = &self.custom else { return Ok(FieldErrors::new()) };
         let schema = self.schema.get()?;
         let rules = self.cel_rules.get_or_init(|| custom::Rules::compile(schema));
-        let mut errors = custom::validate(object, old, schema, rules, warnings);
+        let mut errors = custom::validate(object, old, schema, rules, version, warnings);
         if let Some(paths) = &own.scale {
             errors.extend(paths.validate(object, old));
         }
@@ -267,6 +273,11 @@ impl ResourceRow {
             Some(version) => version.conversion().to_served(stored).map(ServedObject),
             None => Ok(ServedObject(stored)),
         }
+    }
+
+    /// Whether reading an object can call a conversion webhook.
+    pub(crate) fn has_conversion_webhook(&self) -> bool {
+        self.is_custom() && self.converter.is_some() && !self.stored.converts_by_rename
     }
 
     /// Whether the served form differs from the internal form.

@@ -1,7 +1,7 @@
 //! [`VersionConverter`]: serves objects that are stored in another version.
 //!
 //! Watch caches hold only the stored form. The served form is converted on demand and cached, so that lists
-//! and watches close in time share one conversion of each object version.
+//! and watches close in time share one conversion of each object version. A GET calls a conversion webhook again.
 
 use std::sync::Arc;
 

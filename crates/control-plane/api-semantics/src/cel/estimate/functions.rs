@@ -17,8 +17,6 @@ const NAME_FORMAT_REGEX: f64 = 128.0;
 const FORMAT_NAME_MAX: u64 = 64;
 /// The cost of an authorization check; it allows two per expression.
 const CHECK_COST: u64 = 350_000;
-/// Maximum length of a formatted number, boolean or time.
-const SCALAR_BYTES: u64 = 40;
 /// Bytes of the longest address.
 const ADDRESS_BYTES: u64 = 16;
 
@@ -183,11 +181,6 @@ fn function_cost(name: &str, arguments: &[Value<'_>]) -> Option<Cost> {
         ("bytes", [operand]) if matches!(operand.ty, Type::String) => Cost::new(traversal_cost(size))
             .with_size(Range { min: size.min, max: size.max.saturating_mul(4) }),
         ("string" | "bytes", [operand]) if is_dynamic(&operand.ty) => Cost::new(traversal_cost(size).max(1)),
-        // kube-apiserver treats this string as unbounded and rejects message expressions that format a
-        // number.
-        ("string", [operand]) if is_scalar(&operand.ty) => {
-            Cost::new(1).with_size(Range { min: 1, max: SCALAR_BYTES })
-        }
         ("url" | "escapeKey", _) => Cost::new(traversal_cost(size)).with_size(size),
         ("ip" | "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver", _) => {
             Cost::new(traversal_cost(size))

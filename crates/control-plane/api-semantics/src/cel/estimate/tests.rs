@@ -63,13 +63,14 @@ fn unbounded_values_increase_rule_cost() {
         "!has(self.map) || self.map.all(k, k != '')",
         "'got %d'.format([self.n]) != ''",
         "self.few.map(x, x + 'a').size() < 3",
-        "'at most ' + string(self.n) + ', not ' + self.?short.orValue('none') != ''",
-        "self.?short.optMap(s, s + '!').orValue('') != '' && !self.?n.hasValue()",
+        "self.?short.orValue('') != '' && !self.?n.hasValue()",
     ];
     for source in cheap {
         assert!(cost(source) < LIMIT, "{source}: {}", cost(source));
     }
     let dear = [
+        "'at most ' + string(self.n) != ''",
+        "'not ' + self.?short.orValue('none') != ''",
         "self.texts.all(a, self.texts.exists(b, a == b))",
         "self.texts.all(t, t.matches('^[a-z]+$'))",
         "self.texts.all(t, t in self.texts.map(n, n))",

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::lists::{self, ValidationOptions};
 use super::rules;
 use super::schema::{EMBEDDED, META_FIELDS, PRESERVE_UNKNOWN, UNSUPPORTED, has_keyword, subschema};
+use crate::cel;
 use crate::custom::{self, Costs};
 use crate::view::{at, entries, flag, has, list, text};
 
@@ -125,11 +126,9 @@ impl Walk<'_> {
         for (name, property) in entries(schema, "properties") {
             let is_meta = META_FIELDS.contains(&name.as_str()) && (context.is_root || flag(schema, EMBEDDED));
             let detail = (is_meta && context.is_root).then(|| format!("in top-level {name}"));
-            let structural = context.structural.and_then(|(structural, count)| {
-                // Rules see the standard metadata, whatever the schema declares for it.
-                let field = structural.field(name).filter(|_| !(is_meta && name == "metadata"))?;
-                Some((field.schema(), count))
-            });
+            let structural = context
+                .structural
+                .and_then(|(structural, count)| Some((structural.declared_field(name)?.schema(), count)));
             let below = SchemaContext {
                 is_root: false,
                 in_metadata: context.in_metadata || is_meta,
@@ -180,6 +179,12 @@ impl Walk<'_> {
     fn rules(&mut self, schema: &Value, context: SchemaContext<'_>, path: &FieldPath<'_>) {
         let Some((structural, count)) = context.structural else { return };
         let at_rules = path.child(rules::NAME);
+        if !list(schema, rules::NAME).is_empty() && !cel::is_typed(structural) {
+            let detail = "internal error: failed to construct type information for x-kubernetes-validations rules: \
+                          unable to convert structural schema to CEL declarations";
+            self.rule_errors.push(FieldError::internal(at_rules, detail));
+            return;
+        }
         for (i, rule) in list(schema, rules::NAME).iter().enumerate() {
             let item = at_rules.index(i);
             let is_transition =

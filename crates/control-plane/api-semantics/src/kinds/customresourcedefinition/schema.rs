@@ -6,11 +6,10 @@ use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::lists::ValidationOptions;
-use super::{keywords, rules, structural};
-use crate::cel::Budget;
-use crate::custom::{self, Costs, Rules};
+use super::{defaults, keywords, rules, structural};
+use crate::custom::{self, Costs};
 use crate::decode;
-use crate::view::{at, entries, flag, list, text};
+use crate::view::{at, flag, list, text};
 
 pub(super) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 pub(super) const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
@@ -98,11 +97,17 @@ pub(super) fn any(schema: &Value, predicate: fn(&Value) -> bool) -> bool {
     predicate(schema) || subschemas(schema).into_iter().any(|one| any(one, predicate))
 }
 
-/// Normalizes a schema for storage. A `null` default is removed.
+/// Normalizes a schema for storage. A `null` default is removed, and the metadata in a default is pruned.
 pub(super) fn normalize(schema: &mut Value) {
     let Some(schema) = schema.as_object_mut() else { return };
     if schema.get("default") == Some(&Value::Null) {
         schema.remove("default");
+    }
+    if schema.get(EMBEDDED) == Some(&Value::Bool(true))
+        && let Some(metadata) = schema.get_mut("default").and_then(|default| default.get_mut("metadata"))
+        && let Some(object_meta) = builtin(custom::OBJECT_META)
+    {
+        decode::prune(metadata, object_meta);
     }
     for (name, is_map) in SUBSCHEMA_KEYWORDS {
         let each: fn(&mut Value) = if UNION_KEYWORDS.contains(&name) { normalize_untyped } else { normalize };
@@ -190,12 +195,7 @@ fn to_structural(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
     if found.is_empty() {
         match from_crd(schema) {
             Ok(structural) => {
-                DefaultsValidator { budget: Budget::default(), errors: &mut found }.validate_subschemas(
-                    schema,
-                    &structural,
-                    None,
-                    path,
-                );
+                found = defaults::validate(schema, &structural, path);
                 if found.is_empty() {
                     return Some(structural);
                 }
@@ -208,72 +208,4 @@ fn to_structural(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
     }
     errors.append(&mut found);
     None
-}
-
-/// Validates defaults against their own schemas.
-struct DefaultsValidator<'e> {
-    /// The CEL cost budget shared by all defaults.
-    budget: Budget,
-    errors: &'e mut FieldErrors,
-}
-
-impl DefaultsValidator<'_> {
-    /// `rules` holds the schema's compiled rules if it or an ancestor has a default.
-    fn validate_subschemas(
-        &mut self,
-        schema: &Value,
-        structural: &Schema,
-        rules: Option<&Rules>,
-        path: &FieldPath<'_>,
-    ) {
-        if let (Some(items), Some(item)) = (subschema(schema, "items"), structural.item()) {
-            self.validate(items, item, rules.map(Rules::items), &path.child("items"));
-        }
-        let at_properties = path.child("properties");
-        for (name, property) in entries(schema, "properties") {
-            // A resource's meta fields may have no defaults, or are validated with the rest of the metadata.
-            if structural.embedded && META_FIELDS.contains(&name.as_str()) {
-                continue;
-            }
-            if let Some(field) = structural.field(name) {
-                let rules = rules.map(|rules| rules.field(name));
-                self.validate(property, field.schema(), rules, &at_properties.key(name));
-            }
-        }
-        if let (Some(additional), Some(node)) =
-            (subschema(schema, "additionalProperties"), &structural.additional)
-        {
-            let rules = rules.map(Rules::additional);
-            self.validate(additional, node.schema(), rules, &path.child("additionalProperties"));
-        }
-    }
-
-    fn validate(&mut self, schema: &Value, structural: &Schema, rules: Option<&Rules>, path: &FieldPath<'_>) {
-        if self.errors.len() >= custom::ERRORS_MAX {
-            return;
-        }
-        let Some(default) = schema.get("default") else {
-            self.validate_subschemas(schema, structural, rules, path);
-            return;
-        };
-        // Compiling is expensive, so do it once for all nested defaults.
-        let compiled;
-        let rules = match rules {
-            Some(rules) => rules,
-            None => {
-                compiled = Rules::compile(structural);
-                &compiled
-            }
-        };
-        let at_default = path.child("default");
-        let found = custom::validate_default(default, structural, rules, &mut self.budget);
-        self.errors.extend(found.into_iter().map(|mut error| {
-            error.path = match error.path.as_str() {
-                "" => at_default.to_string(),
-                below => format!("{at_default}.{below}"),
-            };
-            error
-        }));
-        self.validate_subschemas(schema, structural, Some(rules), path);
-    }
 }

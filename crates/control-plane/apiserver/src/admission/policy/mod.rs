@@ -116,7 +116,10 @@ impl PolicyInvocation {
     ///
     /// # Errors
     /// 500 for `CONNECT`, which cannot be mutated.
-    fn object_type<'a>(&'a self, attributes: &'a Attributes<'_>) -> Result<(&'a Schema, Gvk), Status> {
+    pub(super) fn object_type<'a>(
+        &'a self,
+        attributes: &'a Attributes<'_>,
+    ) -> Result<(&'a Schema, Gvk), Status> {
         let own = attributes.internal_type()?;
         if attributes.subresource_type().is_some() {
             return Ok(own);

@@ -9,10 +9,11 @@ use coracle_api::status::{Details, Status};
 use coracle_api_semantics::decode;
 use serde_json::{Value, json};
 
-use super::{Backend, Webhook, is_review};
+use super::{Backend, Webhook, mutation};
 use crate::admission::policy::PolicyInvocation;
 use crate::admission::{Attributes, Handles, PolicyRuntimeError, items, review};
 use crate::audit;
+use crate::outbound::{ReviewKind, json_type};
 
 /// The status code of a denial that has no valid error code.
 const DENIAL_CODE_DEFAULT: u16 = 400;
@@ -48,14 +49,11 @@ enum ResponsePatchError {
     MissingType,
     #[error("webhook returned response.patchType but not response.patch")]
     MissingPatch,
-    #[error("unsupported response.patchType")]
-    UnsupportedType,
-    #[error("response.patch is not valid base64")]
-    NotBase64,
+    #[error("webhook returned invalid response.patchType of \"\"")]
+    EmptyType,
 }
 
-/// Calls the webhook and returns the review's `response` if it allows the request. Only mutating webhooks may
-/// return a patch.
+/// Calls the webhook. If it allows the request, returns its JSON patch, which only a mutating webhook can have.
 pub(super) async fn call(
     hook: &Webhook,
     invocation: &PolicyInvocation,
@@ -63,14 +61,18 @@ pub(super) async fn call(
     object: &Value,
     handles: &Handles,
     is_mutating: bool,
-) -> Result<Value, CallError> {
+) -> Result<Option<Vec<u8>>, CallError> {
     let failed =
         |message: &dyn Display| CallError::Failed(format!("failed to call {}: {message}", hook.noun()));
     let version = hook.review_version().ok_or_else(|| failed(&"no supported AdmissionReview version"))?;
     let uid = uuid::Uuid::new_v4().to_string();
     let mut request = review::request(attributes, &invocation.matched);
     request["uid"] = json!(uid);
-    request["object"] = invocation.new_object(attributes, object);
+    request["object"] = if is_mutating {
+        mutation::presented(invocation, attributes, object)
+    } else {
+        invocation.new_object(attributes, object)
+    };
     request["oldObject"] = invocation.old_object(attributes);
     let mut body = json!({
         "kind": "AdmissionReview",
@@ -95,23 +97,27 @@ pub(super) async fn call(
             reply.map_err(|error| failed(&error))?
         }
     };
+    ReviewKind::ADMISSION.check(&reply, version).map_err(|error| failed(&error))?;
     let invalid =
         |message: String| CallError::Failed(format!("received invalid {} response: {message}", hook.noun()));
-    if !is_review(&reply, version) {
-        let message = format!("expected a response of admission.k8s.io/{version}, Kind=AdmissionReview");
-        return Err(invalid(message));
-    }
     let response = reply["response"].take();
     if response.is_null() {
-        return Err(invalid("the response field is missing from the AdmissionReview".to_owned()));
+        return Err(invalid(format!("{} response was absent", hook.noun())));
     }
     if version == "v1" && text(&response, "uid") != uid {
         return Err(invalid(format!("expected response.uid={uid:?}, got {:?}", text(&response, "uid"))));
     }
+    if let Some((expected, found)) = ReviewKind::ADMISSION.undeclared_type(&reply, version) {
+        return Err(invalid(format!("expected {} response of {expected}, got {found}", hook.noun())));
+    }
     check_patch(&response, version == "v1", is_mutating).map_err(|error| invalid(error.to_string()))?;
     record_warnings_and_annotations(hook, attributes, &response);
     if response.get("allowed") == Some(&Value::Bool(true)) {
-        return Ok(response);
+        return if is_mutating {
+            decode_patch(&response, version == "v1").map_err(CallError::Failed)
+        } else {
+            Ok(None)
+        };
     }
     let mut status = denial_status(hook, response.get("status"));
     let is_plain = status.reason.is_empty() && response.pointer("/status/code").is_none();
@@ -149,22 +155,55 @@ async fn run_component(
     Ok(decode::stored(&reply)?)
 }
 
-/// The JSON patch of a response, if it has one.
-pub(super) fn patch_of(response: &Value) -> Option<Vec<u8>> {
-    decode_base64(text(response, "patch")).ok().filter(|patch| !patch.is_empty())
+/// The bytes in a response's `patch`, whose type has been checked.
+fn patch_of(response: &Value) -> Vec<u8> {
+    match &response["patch"] {
+        Value::Array(bytes) => bytes.iter().filter_map(|byte| u8::try_from(byte.as_u64()?).ok()).collect(),
+        _ => decode_base64(text(response, "patch")).unwrap_or_default(),
+    }
+}
+
+/// Returns a response's JSON patch, unless it has no operations.
+///
+/// # Errors
+/// If it is not a list of objects or has another `patchType`. Unlike a failure to apply it, this is a failed call.
+fn decode_patch(response: &Value, is_v1: bool) -> Result<Option<Vec<u8>>, String> {
+    let bytes = patch_of(response);
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let undecodable = |cause: String| format!("received undecodable patch in webhook response: {cause}");
+    let mismatch = |value: &Value, name: &str| {
+        undecodable(format!(
+            "json: cannot unmarshal {} into Go value of type jsonpatch.{name}",
+            json_type(value)
+        ))
+    };
+    let operations = match decode::json(&bytes).map_err(|status| undecodable(status.message))? {
+        Value::Null => Vec::new(),
+        Value::Array(operations) => operations,
+        other => return Err(mismatch(&other, "Patch")),
+    };
+    if let Some(other) = operations.iter().find(|operation| !operation.is_object() && !operation.is_null()) {
+        return Err(mismatch(other, "Operation"));
+    }
+    match text(response, "patchType") {
+        _ if operations.is_empty() => Ok(None),
+        other if is_v1 && other != "JSONPatch" => Err(format!("unsupported patch type {other:?}")),
+        _ => Ok(Some(bytes)),
+    }
 }
 
 /// Validates a response's `patch` and `patchType`. Most checks do not apply to `v1beta1`.
 fn check_patch(response: &Value, is_v1: bool, is_mutating: bool) -> Result<(), ResponsePatchError> {
-    let has_patch = !text(response, "patch").is_empty();
+    let has_patch = !patch_of(response).is_empty();
     let kind = response.get("patchType").filter(|kind| !kind.is_null()).map(|_| text(response, "patchType"));
     match (is_mutating, kind) {
         (false, _) if is_v1 && has_patch => Err(ResponsePatchError::UnexpectedPatch),
         (false, Some(_)) if is_v1 => Err(ResponsePatchError::UnexpectedType),
         (true, None) if is_v1 && has_patch => Err(ResponsePatchError::MissingType),
         (true, Some(_)) if is_v1 && !has_patch => Err(ResponsePatchError::MissingPatch),
-        (true, Some(kind)) if is_v1 && kind != "JSONPatch" => Err(ResponsePatchError::UnsupportedType),
-        (true, _) if has_patch && patch_of(response).is_none() => Err(ResponsePatchError::NotBase64),
+        (true, Some("")) if is_v1 => Err(ResponsePatchError::EmptyType),
         _ => Ok(()),
     }
 }
@@ -182,7 +221,7 @@ fn denial_status(hook: &Webhook, result: Option<&Value>) -> Status {
         (detail, _) => format!("{by}: {detail}"),
     };
     let mut status = Status::failure(
-        code.filter(|code| (400..600).contains(code)).unwrap_or(DENIAL_CODE_DEFAULT),
+        code.filter(|code| (400..1000).contains(code)).unwrap_or(DENIAL_CODE_DEFAULT),
         reason,
         message,
     );
@@ -198,8 +237,8 @@ mod tests {
 
     #[test]
     fn decodes_base64_patches() {
-        assert_eq!(patch_of(&json!({"patch": "W10="})).unwrap(), b"[]");
-        assert_eq!(patch_of(&json!({})), None);
+        assert_eq!(patch_of(&json!({"patch": "W10="})), b"[]");
+        assert_eq!(patch_of(&json!({})), b"");
     }
 
     #[test]
@@ -210,7 +249,6 @@ mod tests {
             (json!({"patch": "W10=", "patchType": "JSONPatch"}), false, false, true),
             (json!({"patch": "W10="}), true, true, false),
             (json!({"patch": "W10="}), false, true, true),
-            (json!({"patch": "?", "patchType": "JSONPatch"}), true, true, false),
             (json!({"patchType": "JSONPatch"}), true, true, false),
             (json!({"patchType": null}), true, false, true),
         ];

@@ -2,26 +2,28 @@
 //! `admission.coracle.dev` policies use the same protocol but run in process, as WebAssembly components.
 
 mod call;
+mod mutation;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coracle_api::meta::{self, text};
 use coracle_api::status::Status;
-use coracle_api_semantics::patch;
 use futures::future::{BoxFuture, join_all};
 use serde_json::{Value, json};
 
 use super::compiled::CompileCache;
 use super::metrics::WebhookOutcome;
 use super::policy::{Policy, PolicyInvocation, Scope, match_resource, namespace_of};
-use super::{Attributes, COMPONENT_POLICIES, GROUP, Operation, Plugin, items, normalize_mutated};
+use super::{Attributes, COMPONENT_POLICIES, GROUP, Operation, Plugin, items};
 use crate::admission::Handles;
 use crate::metrics::Observed;
 use crate::outbound::{self, AddressError, Server};
 
 /// One webhook of a configuration.
 struct Webhook {
+    /// The name of its configuration. Webhooks in different ones can have the same name.
+    configuration: String,
     /// Match conditions and failure policy, represented as an admission policy.
     policy: Arc<Policy>,
     /// The requests it applies to, as a `MatchResources`.
@@ -42,6 +44,7 @@ impl Webhook {
         let each = items(configuration, "webhooks").iter().map(|webhook| {
             let field = |key: &str| webhook.get(key).cloned().unwrap_or_default();
             Self {
+                configuration: meta::name(configuration).to_owned(),
                 criteria: json!({
                     "resourceRules": field("rules"),
                     "namespaceSelector": field("namespaceSelector"),
@@ -63,6 +66,7 @@ impl Webhook {
         let spec = policy.get("spec").unwrap_or(&Value::Null);
         let settings = spec.get("settings").cloned().unwrap_or_default();
         vec![Self {
+            configuration: meta::name(policy).to_owned(),
             criteria: spec.get("matchConstraints").cloned().unwrap_or_default(),
             backend: Backend::Component(text(spec, "image").to_owned(), settings),
             policy: Arc::new(Policy::new(policy)),
@@ -81,7 +85,7 @@ impl Webhook {
         text(&self.policy.spec, "reinvocationPolicy") == "IfNeeded"
     }
 
-    fn outcome_of(&self, result: &Result<Value, call::CallError>) -> WebhookOutcome {
+    fn outcome_of(&self, result: &Result<Option<Vec<u8>>, call::CallError>) -> WebhookOutcome {
         match result {
             Ok(_) => WebhookOutcome::Allowed,
             Err(call::CallError::Denied(status)) => WebhookOutcome::Denied(status.code),
@@ -90,7 +94,7 @@ impl Webhook {
         }
     }
 
-    /// Calls the webhook and returns its response; `None` if it does not match, is skipped or fails open.
+    /// Calls the webhook and returns its patch, if any; `None` if it does not match or is skipped.
     ///
     /// # Errors
     /// Its denial, or a call failure unless `failurePolicy` is `Ignore`.
@@ -101,7 +105,7 @@ impl Webhook {
         namespace: &Value,
         handles: &Handles,
         is_mutating: bool,
-    ) -> Result<Option<(PolicyInvocation, Value)>, Status> {
+    ) -> Result<Option<(PolicyInvocation, Option<Vec<u8>>)>, Status> {
         let Some(matched_row) = match_resource(Some(&self.criteria), attributes, object, namespace, handles)
         else {
             return Ok(None);
@@ -139,14 +143,14 @@ impl Webhook {
         let outcome = self.outcome_of(&result);
         handles.metrics.observe_webhook(name, operation, is_mutating, outcome, started_at.elapsed());
         match result {
-            Ok(response) => Ok(Some((invocation, response))),
+            Ok(patch) => Ok(Some((invocation, patch))),
             Err(call::CallError::Denied(status)) => Err(*status),
             Err(call::CallError::Failed(why)) if self.policy.fails_closed() => {
                 Err(Status::internal(format_args!("failed calling {} {name:?}: {why}", self.noun())))
             }
             Err(call::CallError::Failed(why)) => {
                 tracing::warn!(%name, reason = %why, "failed to call admission {}, failing open", self.noun());
-                Ok(None)
+                Ok(Some((invocation, None)))
             }
         }
     }
@@ -206,15 +210,15 @@ impl Mutating {
     ) -> Result<(), Status> {
         let namespace = namespace_of(attributes, handles).await?;
         for hook in configurations.iter().flat_map(|configuration| configuration.iter()) {
-            let id = format!("webhook {}", hook.policy.name);
+            let id = format!("webhook {}/{}", hook.configuration, hook.policy.name);
             if is_reinvocation && !attributes.output.should_reinvoke(&id, object) {
                 continue;
             }
             let started_at = Instant::now();
             let invoked = hook.invoke(attributes, object, &namespace, handles, true).await;
             Observed::add_wait(started_at.elapsed());
-            let Some((invocation, response)) = invoked? else { continue };
-            if let Some(body) = call::patch_of(&response) {
+            let Some((invocation, patch)) = invoked? else { continue };
+            if let Some(patch) = patch {
                 if attributes.operation == Operation::Delete {
                     let why = "attempted to modify the object, which is not supported for this operation";
                     return Err(Status::internal(format_args!(
@@ -222,17 +226,13 @@ impl Mutating {
                         hook.policy.name
                     )));
                 }
-                let current = invocation.new_object(attributes, object);
-                let patched =
-                    patch::json(&current, &body).map_err(|status| Status::internal(status.message))?;
-                let (mutated, _) =
-                    normalize_mutated(attributes, invocation.to_internal(attributes, patched)?)?;
-                attributes.output.apply_mutation(object, mutated);
+                mutation::apply(&patch, &invocation, attributes, object)?;
             }
             if hook.is_reinvocable() && !is_reinvocation {
                 attributes.output.record_invocation(id, object);
             }
         }
+        mutation::finish_pass(attributes);
         Ok(())
     }
 }
@@ -297,6 +297,7 @@ impl Plugin for Validating {
         handles: &'a Handles,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
+            mutation::check_kind(attributes)?;
             let configurations = load_webhooks(self.kind, &self.compiled, self.compile, handles).await?;
             if configurations.is_empty() {
                 return Ok(());
@@ -329,10 +330,4 @@ impl Webhook {
         let versions = items(&self.policy.spec, "admissionReviewVersions").iter().filter_map(Value::as_str);
         versions.into_iter().find(|version| matches!(*version, "v1" | "v1beta1"))
     }
-}
-
-/// Whether an object is a review of this version.
-fn is_review(object: &Value, version: &str) -> bool {
-    meta::kind(object) == "AdmissionReview"
-        && meta::api_version(object) == format!("admission.k8s.io/{version}")
 }

@@ -13,7 +13,7 @@ use coracle_api_semantics::decode;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
-use crate::outbound::{self, AddressError, CallError, Outbound, Server};
+use crate::outbound::{self, AddressError, CallError, Outbound, ReviewError, ReviewKind, Server};
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::{StoredKind, failure};
 
@@ -52,6 +52,12 @@ enum ConversionError {
     Address(Arc<AddressError>),
     #[error("failed: {0}")]
     Call(#[from] CallError),
+    #[error("failed: {0}")]
+    Review(#[from] ReviewError),
+    #[error("failed: expected webhook response of {expected}, got {received}")]
+    Type { expected: String, received: String },
+    #[error("failed: no response provided")]
+    NoResponse,
     #[error("failed: expected response.uid={expected:?}, got {received:?}")]
     Uid { expected: String, received: String },
     /// The webhook reported a failure without a message.
@@ -65,7 +71,16 @@ enum ConversionError {
     #[error("returned invalid object{location}: {source}")]
     Object { location: String, source: ObjectError },
     #[error("returned invalid metadata: {0}")]
-    Metadata(FieldError),
+    Metadata(MetadataError),
+}
+
+/// Invalid labels or annotations of a converted object.
+#[derive(Debug, thiserror::Error)]
+enum MetadataError {
+    #[error("invalid metadata.{0} in converted object: expected a map of strings")]
+    Type(&'static str),
+    #[error("{0}")]
+    Value(FieldError),
 }
 
 /// A mismatch between a converted object and the request.
@@ -118,9 +133,18 @@ impl Webhook {
             "request": { "uid": uid, "desiredAPIVersion": desired, "objects": objects },
         });
         let mut reply = self.outbound.post_json(server, path, &review, WEBHOOK_TIMEOUT).await?;
-        let mut response = reply.get_mut("response").map(Value::take).unwrap_or_default();
+        ReviewKind::CONVERSION.check(&reply, &self.review_version)?;
+        if let Some((expected, received)) =
+            ReviewKind::CONVERSION.undeclared_type(&reply, &self.review_version)
+        {
+            return Err(ConversionError::Type { expected, received });
+        }
+        let mut response = reply["response"].take();
+        if response.is_null() {
+            return Err(ConversionError::NoResponse);
+        }
         let value = meta::text(&response, "uid");
-        if value != uid {
+        if self.review_version == "v1" && value != uid {
             return Err(ConversionError::Uid { expected: uid, received: value.to_owned() });
         }
         let result = response.get("result").unwrap_or(&Value::Null);
@@ -175,17 +199,23 @@ fn check(converted: &Value, input: &Value, desired: &str) -> Result<(), ObjectEr
 }
 
 /// Restores the original metadata; a webhook may change only labels and annotations.
-fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), FieldError> {
+fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), MetadataError> {
     let mut metadata = input.get("metadata").cloned().unwrap_or_default();
     for field in ["labels", "annotations"] {
         let given = converted.pointer(&format!("/metadata/{field}")).cloned().unwrap_or_default();
+        if !given.is_null() && !given.as_object().is_some_and(|map| map.values().all(Value::is_string)) {
+            return Err(MetadataError::Type(field));
+        }
         for (key, value) in given.as_object().into_iter().flatten() {
-            let mut errors = names::qualified_name(&key.to_lowercase());
+            // Only annotations may have capitals in their prefix.
+            let mut errors =
+                names::qualified_name(&if field == "labels" { key.clone() } else { key.to_lowercase() });
             if field == "labels" {
                 errors.extend(names::label_value(value.as_str().unwrap_or_default()));
             }
             if let Some(error) = errors.into_iter().next() {
-                return Err(FieldError::invalid(format_args!("metadata.{field}"), key.as_str(), error));
+                let error = FieldError::invalid(format_args!("metadata.{field}"), key.as_str(), error);
+                return Err(MetadataError::Value(error));
             }
         }
         match (metadata.as_object_mut(), given) {

@@ -23,7 +23,13 @@ pub(super) fn plan_delete(
     options: &DeleteOptions,
     now: Timestamp,
 ) -> DeleteAction {
-    if let Some(action) = strategy.begin_delete(&mut object, now) {
+    if let Some(mut action) = strategy.begin_delete(&mut object, now) {
+        // A CRD, which also begins here, ignores the policy.
+        if let DeleteAction::Mark(marked) = &mut action
+            && meta::kind(marked) == "Namespace"
+        {
+            set_propagation(settings.garbage_collection, marked, options);
+        }
         return action;
     }
     let grace = match apply_grace_period(strategy, &mut object, options, now) {

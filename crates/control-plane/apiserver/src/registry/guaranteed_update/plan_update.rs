@@ -59,7 +59,11 @@ impl Registry {
         )?;
 
         let namespace = meta::namespace(old);
-        let old_scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, old));
+        let mut old_scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, old));
+        let scale_managers = old_scale.as_mut().map(|old_scale| {
+            meta::set(old_scale, "managedFields", managers_of_scale(row, &old["metadata"]["managedFields"]));
+            managers_of_scale(row, &managed_fields)
+        });
         let attributes = Attributes {
             operation: Operation::Update,
             row,
@@ -70,8 +74,7 @@ impl Registry {
             user: target.user,
             dry_run: target.dry_run,
             options: target.options,
-            // A Scale has none.
-            managed_fields: if old_scale.is_some() { &Value::Null } else { &managed_fields },
+            managed_fields: scale_managers.as_ref().unwrap_or(&managed_fields),
             old: Some(old_scale.as_ref().unwrap_or(&old.0)),
             output: AdmissionOutput::default(),
         };
@@ -98,7 +101,8 @@ impl Registry {
 
         let mut errors = validate(target, &new, old);
         errors.extend(managed_fields::validate(&managed_fields));
-        errors.extend(row.validate_custom(&new, Some(&old.0), &mut warnings)?);
+        let version = self.resources().served_apis().version();
+        errors.extend(row.validate_custom(&new, Some(&old.0), version, &mut warnings)?);
         let part = target.part;
         let verb = target.verb;
         let user = target.user;
@@ -121,6 +125,25 @@ impl Registry {
         managed_fields::put(&mut new, managed_fields);
         Ok((update_action(new, current, strategy, reservation), warnings))
     }
+}
+
+/// Returns the `managedFields` of a Scale: the managers of its parent's replicas. `null` if there are none.
+fn managers_of_scale(row: &crate::resources::ResourceRow, parent_managers: &Value) -> Value {
+    let paths = row.custom.as_ref().and_then(|custom| custom.scale.as_ref());
+    let pointer: String = match paths {
+        Some(paths) => paths.spec_replicas.iter().map(|name| format!("/f:{name}")).collect(),
+        None => "/f:spec/f:replicas".to_owned(),
+    };
+    let mut parent = serde_json::json!({"metadata": {"managedFields": parent_managers}});
+    coracle_api_semantics::managed::parse_fields_v1(&mut parent);
+
+    let Value::Array(mut managers) = parent["metadata"]["managedFields"].take() else { return Value::Null };
+    managers.retain(|manager| manager["fieldsV1"].pointer(&pointer).is_some());
+    for manager in &mut managers {
+        manager["apiVersion"] = "autoscaling/v1".into();
+        manager["fieldsV1"] = serde_json::json!({"f:spec": {"f:replicas": {}}});
+    }
+    if managers.is_empty() { Value::Null } else { managers.into() }
 }
 
 /// Checks the new object's resourceVersion against the old one and, for a replace, its UID.

@@ -19,9 +19,9 @@ use crate::registry::{Registry, admit_connection};
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Config;
 
-/// The flags of `PodExecOptions` and `PodAttachOptions`: name, default, and the kubelet's parameter name.
-const STREAMS: [(&str, bool, &str); 4] =
-    [("stdin", false, "input"), ("stdout", true, "output"), ("stderr", true, "error"), ("tty", false, "tty")];
+/// The flags of `PodExecOptions` and `PodAttachOptions`: name, and the kubelet's parameter name.
+const STREAMS: [(&str, &str); 4] =
+    [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
 
 /// Whether a request is for one of these subresources.
 pub(super) fn is_stream_request(info: &RequestInfo) -> bool {
@@ -45,8 +45,8 @@ fn connect_options(info: &RequestInfo, raw_query: &str) -> Value {
         object["kind"] = json!("PodPortForwardOptions");
         return object;
     }
-    for (key, default, _) in STREAMS {
-        if info.query.flag(key).unwrap_or(default) {
+    for (key, _) in STREAMS {
+        if info.query.flag(key) == Some(true) {
             object[key] = json!(true);
         }
     }
@@ -128,8 +128,8 @@ fn kubelet_path(pod: &Value, info: &RequestInfo, raw_query: &str) -> Result<Stri
 
 fn kubelet_query(query: &Query, words: &str) -> String {
     let mut out = form_urlencoded::Serializer::new(String::new());
-    for (key, default, passed) in STREAMS {
-        if query.flag(key).unwrap_or(default) {
+    for (key, passed) in STREAMS {
+        if query.flag(key) == Some(true) {
             out.append_pair(passed, "1");
         }
     }
@@ -154,10 +154,10 @@ mod tests {
     fn translates_options_to_kubelet_parameters() {
         for (requested, expected) in [
             (
-                "exec?command=sh&command=-c&command=a+b&stdin=true&stderr=false&container=c",
+                "exec?command=sh&command=-c&command=a+b&stdin=true&stdout=true&stderr=false&container=c",
                 "/exec/a/p/c?input=1&output=1&command=sh&command=-c&command=a+b",
             ),
-            ("attach?command=x&tty=true", "/attach/a/p/c?output=1&error=1&tty=1"),
+            ("attach?command=x&stdout=true&tty=true", "/attach/a/p/c?output=1&tty=1"),
             ("portforward?ports=80&ports=81", "/portForward/a/p?port=80%2C81"),
         ] {
             assert_eq!(path_of(requested), expected);
@@ -172,7 +172,7 @@ mod tests {
         };
         let expected = json!({"apiVersion": "v1", "kind": "PodExecOptions", "container": "c", "stdout": true,
             "command": ["rm", "-r"]});
-        assert_eq!(object("container=c&stderr=false&command=rm&command=-r"), expected);
+        assert_eq!(object("container=c&stdout=true&command=rm&command=-r"), expected);
     }
 
     #[test]
