@@ -7,11 +7,15 @@
 
 mod accepted;
 mod cluster;
+mod controllers;
 mod difference;
+mod extensions;
 mod normalize;
 mod objects;
 mod patches;
 mod regressions;
+mod scene;
+mod scheduler;
 mod search;
 mod suite;
 
@@ -58,6 +62,24 @@ enum SuiteName {
     Objects,
     /// Apply and patch an object as several field managers
     Patches,
+    /// Scale, edit, suspend and delete workloads, with a scripted kubelet
+    Controllers,
+    /// Place a pod on generated nodes
+    Scheduler,
+    /// Install CRDs with generated schemas
+    Definitions,
+    /// Compile and evaluate generated CEL rules
+    Rules,
+    /// Write custom resources with generated schemas
+    Resources,
+    /// Call admission webhooks that send generated responses
+    Admission,
+    /// Call a conversion webhook that sends generated responses
+    Conversion,
+    /// Call webhooks that have generated certificates
+    Certificates,
+    /// Read the list types in the OpenAPI documents
+    Openapi,
 }
 
 /// Runs the selected suites.
@@ -71,6 +93,15 @@ pub fn run(options: &Options) -> Result<()> {
         differences += match name {
             SuiteName::Objects => runtime.block_on(run_suite::<objects::Objects>(options))?,
             SuiteName::Patches => runtime.block_on(run_suite::<patches::Patches>(options))?,
+            SuiteName::Controllers => runtime.block_on(run_suite::<controllers::Controllers>(options))?,
+            SuiteName::Scheduler => runtime.block_on(run_suite::<scheduler::Scheduler>(options))?,
+            SuiteName::Definitions => runtime.block_on(run_suite::<extensions::Definitions>(options))?,
+            SuiteName::Rules => runtime.block_on(run_suite::<extensions::Rules>(options))?,
+            SuiteName::Resources => runtime.block_on(run_suite::<extensions::Resources>(options))?,
+            SuiteName::Admission => runtime.block_on(run_suite::<extensions::Admission>(options))?,
+            SuiteName::Conversion => runtime.block_on(run_suite::<extensions::Conversion>(options))?,
+            SuiteName::Certificates => runtime.block_on(run_suite::<extensions::Certificates>(options))?,
+            SuiteName::Openapi => runtime.block_on(run_suite::<extensions::OpenApi>(options))?,
         };
     }
     ensure!(differences == 0, "found {differences} differences from Kubernetes");
