@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 /// How many characters of a hash are in names.
-const HASH_CHARS: usize = 10;
+pub(super) const HASH_CHARS: usize = 10;
 /// No vowels and no digits that look like them, so that names spell nothing (as Kubernetes').
 const HASH_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Kubernetes' default of `spec.revisionHistoryLimit`.

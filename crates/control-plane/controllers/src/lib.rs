@@ -62,6 +62,7 @@ mod volumeprotection;
 
 use std::fmt;
 
+use coracle_api::Version;
 use coracle_client::Informers;
 use coracle_metrics::{Definition, MetricSet as _, Registry};
 use coracle_util::clock::Clock;
@@ -90,6 +91,8 @@ pub const METRICS: &[&[Definition]] =
 /// What the controllers need to know about the cluster.
 #[derive(Clone)]
 pub struct Config {
+    /// The Kubernetes release whose behavior the controllers follow.
+    pub version: Version,
     /// The cluster's pod CIDR.
     pub cluster_cidr: Ipv4Net,
     /// Prefix length of each node's pod CIDR.

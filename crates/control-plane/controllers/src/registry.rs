@@ -32,7 +32,7 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     (cronjob::NAME, start_cron_jobs),
     (customdns::NAME, |m| m.start(customdns::driver(&m.client, &m.informers))),
     (daemonset::NAME, |m| m.start(daemonset::driver(&m.client, &m.informers))),
-    (deployment::NAME, |m| m.start(deployment::driver(&m.client, &m.informers))),
+    (deployment::NAME, |m| m.start(deployment::driver(&m.client, &m.informers, m.config.version))),
     (disruption::NAME, |m| m.start(disruption::driver(&m.client, &m.informers))),
     (endpointslice::NAME, |m| m.start(endpointslice::driver(&m.client, &m.informers))),
     (endpointslicemirroring::NAME, |m| m.start(endpointslicemirroring::driver(&m.client, &m.informers))),
@@ -57,7 +57,7 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     (persistentvolume::NAME, |m| m.start(persistentvolume::driver(&m.client, &m.informers))),
     (podcertificaterequest::NAME, |m| m.start(podcertificaterequest::driver(&m.client, &m.informers))),
     (podgc::NAME, |m| m.start(podgc::driver(&m.client, &m.informers, m.config.clock.clone()))),
-    (replicaset::NAME, |m| m.start(replicaset::driver(&m.client, &m.informers))),
+    (replicaset::NAME, |m| m.start(replicaset::driver(&m.client, &m.informers, m.config.version))),
     (replicationcontroller::NAME, |m| m.start(replicationcontroller::driver(&m.client, &m.informers))),
     (scaletozero::NAME, |m| m.start(scaletozero::driver(&m.client, &m.informers))),
     (loadbalancer::NAME, |m| {
@@ -72,6 +72,12 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
         m.start(validatingadmissionpolicystatus::driver(&m.client, &m.informers))
     }),
     (volumeprotection::NAME, |m| m.start(volumeprotection::driver(&m.client, &m.informers))),
+    (volumeprotection::classes::NAME, |m| {
+        // Earlier releases do not serve the kind.
+        if m.config.version >= coracle_api::Version::v1(34) {
+            m.start(volumeprotection::classes::driver(&m.client, &m.informers));
+        }
+    }),
 ];
 
 fn start_apps(manager: &mut Manager) {
@@ -148,7 +154,7 @@ async fn run_route_controllers(mut manager: Manager, mut desired: DesiredCertifi
 fn start_jobs(manager: &mut Manager) {
     let metrics = JobMetrics::default();
     manager.register(metrics.clone());
-    manager.start(job::driver(&manager.client, &manager.informers, metrics));
+    manager.start(job::driver(&manager.client, &manager.informers, metrics, manager.config.version));
 }
 
 fn start_node_ipam(manager: &mut Manager) {

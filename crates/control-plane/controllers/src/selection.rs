@@ -112,6 +112,7 @@ mod tests {
         let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
         let config = Config {
+            version: coracle_api::Version::CURRENT,
             cluster_cidr: "10.128.0.0/9".parse().unwrap(),
             node_mask: 18,
             load_balancer_range: None,

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_api::Version;
 use coracle_client::driver::{Controller, Driver, Queue, QueueKey};
 use coracle_routing::gateway::table::{Reference, ReferenceKind};
 use coracle_test_support::fake_api::FakeApi;
@@ -186,9 +187,18 @@ fn pods_of(kind: &'static str) -> [(Step, &'static [&'static str]); 7] {
 #[tokio::test(start_paused = true)]
 async fn replicasets() {
     let sets = [("replicasets", workload("web"))];
-    assert_enqueues(replicaset::driver, &sets, pods_of("ReplicaSet")).await;
-    assert_enqueues(replicaset::driver, &sets, [(Put("replicasets", workload("web")), &["default/web"][..])])
-        .await;
+    assert_enqueues(
+        |client, informers| replicaset::driver(client, informers, Version::CURRENT),
+        &sets,
+        pods_of("ReplicaSet"),
+    )
+    .await;
+    assert_enqueues(
+        |client, informers| replicaset::driver(client, informers, Version::CURRENT),
+        &sets,
+        [(Put("replicasets", workload("web")), &["default/web"][..])],
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -217,10 +227,13 @@ async fn daemonsets() {
     assert_enqueues(daemonset::driver, &objects, pods_of("DaemonSet")).await;
     let heartbeat =
         object("one", json!({ "status": { "conditions": [{ "type": "Ready", "status": "True" }] } }));
-    let steps: [(Step, &[&str]); 5] = [
+    let steps: [(Step, &[&str]); 8] = [
         (Put("nodes", heartbeat), &[]),
-        (Put("nodes", labelled("one", "disk", "fast")), &["default/web"]),
-        (Put("nodes", tainted("one", "gone", "NoSchedule")), &["default/web"]),
+        (Put("nodes", labelled("one", "disk", "fast")), &[]),
+        (Put("nodes", tainted("one", "gone", "NoSchedule")), &[]),
+        (Put("nodes", tainted("one", "gone", "NoExecute")), &["default/web"]),
+        (Put("nodes", named("one")), &["default/web"]),
+        (Put("nodes", tainted("three", "gone", "NoExecute")), &[]),
         (Put("nodes", named("two")), &["default/web"]),
         (Delete("nodes", named("two")), &["default/web"]),
     ];
@@ -230,7 +243,8 @@ async fn daemonsets() {
 #[tokio::test(start_paused = true)]
 async fn jobs() {
     let job = object("web", json!({ "spec": { "selector": { "matchLabels": { "app": "web" } } } }));
-    let driver = |client: &_, informers: &_| job::driver(client, informers, Default::default());
+    let driver =
+        |client: &_, informers: &_| job::driver(client, informers, Default::default(), Version::CURRENT);
     assert_enqueues(driver, &[("jobs", job)], pods_of("Job")).await;
     // An orphaned pod that has not been counted yet.
     let orphan = json!({ "metadata": {
@@ -283,7 +297,12 @@ async fn deployments() {
         (Put("pods", finished("rolling-1")), &[]),
         (Delete("pods", named("a")), &[]),
     ];
-    assert_enqueues(deployment::driver, &objects, steps).await;
+    assert_enqueues(
+        |client, informers| deployment::driver(client, informers, Version::CURRENT),
+        &objects,
+        steps,
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -350,7 +369,14 @@ async fn large_workloads_batch_changes() {
             (plural, resized.clone(), false),
         ];
         match kind {
-            "ReplicaSet" => assert_batches(replicaset::driver, &objects, &steps).await,
+            "ReplicaSet" => {
+                assert_batches(
+                    |client, informers| replicaset::driver(client, informers, Version::CURRENT),
+                    &objects,
+                    &steps,
+                )
+                .await
+            }
             _ => assert_batches(daemonset::driver, &objects, &steps).await,
         }
     }

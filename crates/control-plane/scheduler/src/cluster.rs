@@ -9,13 +9,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_api::Version;
 use coracle_objects::object::Labels;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::framework::NodeChange;
 use super::label_index::LabelIndex;
 use super::node_info::NodeInfo;
-use super::pod_info::{self, PodInfo, Uid};
+use super::pod_info::{self, PodInfo, TermEffect, Uid};
 use super::storage::Storage;
 use super::topology::{DomainCounts, Namespaces, PodSelector, Query, Topology};
 
@@ -28,6 +29,7 @@ const UNCACHED_PODS_MAX: usize = 64;
 /// The scheduler's cache of the cluster.
 #[derive(Debug, Default)]
 pub struct Cluster {
+    version: Version,
     nodes: Vec<NodeInfo>,
     index: HashMap<Arc<str>, usize>,
     /// The number of `nodes` whose Node object is known.
@@ -65,6 +67,16 @@ enum State {
 }
 
 impl Cluster {
+    /// An empty cluster that emulates a Kubernetes release.
+    pub fn new(version: Version) -> Self {
+        Self { version, ..Self::default() }
+    }
+
+    /// The emulated release.
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
     /// How many nodes there are.
     pub fn len(&self) -> usize {
         self.node_count
@@ -111,11 +123,11 @@ impl Cluster {
         Arc::new(query.count_among(pods, &self.namespaces))
     }
 
-    /// For each existing anti-affinity term that matches `pod`: its topology key and its pods per domain.
-    pub fn anti_affinity_counts(&self, pod: &PodInfo) -> Vec<(String, Arc<DomainCounts>)> {
+    /// The terms of existing pods that match `pod`: the effect and topology key of each, and where its owners are.
+    pub fn matching_terms(&self, pod: &PodInfo) -> Vec<(TermEffect, String, Arc<DomainCounts>)> {
         let topology = self.topology.borrow();
-        let terms = topology.anti_affinities().iter().filter(|term| self.selects(&term.selector, pod));
-        terms.map(|term| (term.topology_key.clone(), Arc::clone(&term.owners))).collect()
+        let terms = topology.terms().iter().filter(|term| self.selects(&term.selector, pod));
+        terms.map(|term| (term.effect, term.topology_key.clone(), Arc::clone(&term.owners))).collect()
     }
 
     /// Whether a selector matches a pod, using the cached namespace labels.

@@ -39,6 +39,7 @@ mod testing;
 mod topology;
 mod topology_labels;
 
+use coracle_api::Version;
 use coracle_client::Informers;
 use coracle_client::events::Recorder;
 use coracle_metrics::{Component, Definition, MetricSet as _, Registry};
@@ -61,6 +62,8 @@ pub const DEFAULT_NAME: &str = "default-scheduler";
 pub struct Config {
     /// It schedules the pods with this `schedulerName`.
     pub scheduler_name: String,
+    /// The Kubernetes release whose behavior it follows.
+    pub version: Version,
     /// The reporting instance in its events.
     pub instance: String,
     /// The clock for event and condition timestamps.
@@ -73,6 +76,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             scheduler_name: DEFAULT_NAME.to_owned(),
+            version: Version::CURRENT,
             instance: String::new(),
             clock: Default::default(),
             metrics: Registry::default(),
@@ -114,14 +118,16 @@ impl Service {
         let sources = Sources::new(&self.informers);
         let work = async {
             sources.synced().await;
-            let Config { scheduler_name, instance, clock, metrics: registry } = self.config;
+            let Config { scheduler_name, version, instance, clock, metrics: registry } = self.config;
             let metrics = SchedulerMetrics::default();
             let _registration = registry.register(Component::Scheduler, metrics.clone());
             let observer = Observer::new(metrics, &scheduler_name);
             let recorder = Recorder::new(self.client.clone(), &scheduler_name, &instance).with_clock(clock);
             let reporter = Reporter::new(self.client.clone(), recorder);
             let binder = Binder::new(self.client, &self.informers, observer.clone());
-            Scheduler::new(scheduler_name, binder, reporter, observer, &self.informers).run(&sources).await;
+            Scheduler::new(scheduler_name, version, binder, reporter, observer, &self.informers)
+                .run(&sources)
+                .await;
         };
         match shutdown.run_until_cancelled(work).await {
             Some(()) if !shutdown.is_cancelled() => Err(Error::InformersStopped),

@@ -7,6 +7,9 @@ use coracle_objects::pod::{HostPort, host_ports, node_name};
 use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, PodSpec, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
+/// How much a pod's required affinity attracts the pods that it matches (`hardPodAffinityWeight`).
+const REQUIRED_AFFINITY_WEIGHT: i64 = 1;
+
 /// Identifies a pod by uid, so that a recreated pod of the same name is distinct.
 pub type Uid = Arc<str>;
 
@@ -27,6 +30,15 @@ pub struct PodInfo {
     pub host_ports: Vec<HostPort>,
     /// The selector of the default topology spread constraints. Set only during a scheduling cycle.
     pub default_spread: Option<Box<LabelSelector>>,
+}
+
+/// What an affinity or anti-affinity term of an existing pod does to a new pod that it matches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TermEffect {
+    /// Keeps it out of the domain.
+    Excludes,
+    /// Adds this to the score of the domain's nodes.
+    Weighs(i64),
 }
 
 impl PodInfo {
@@ -73,6 +85,36 @@ impl PodInfo {
         required
             .filter(|terms| terms.len() <= coracle_objects::pod_limits::TOPOLOGY_TERMS_MAX)
             .unwrap_or_default()
+    }
+
+    /// Its required pod affinity terms.
+    pub fn required_affinity(&self) -> &[PodAffinityTerm] {
+        let affinity = self.spec().and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
+        affinity
+            .and_then(|all| all.required_during_scheduling_ignored_during_execution.as_deref())
+            .unwrap_or_default()
+    }
+
+    /// Its preferred terms, with weights that are negative for anti-affinity.
+    pub fn preferences(&self) -> impl Iterator<Item = (&PodAffinityTerm, i64)> {
+        let affinity = self.spec().and_then(|spec| spec.affinity.as_ref());
+        let near = affinity.and_then(|all| {
+            all.pod_affinity.as_ref()?.preferred_during_scheduling_ignored_during_execution.as_ref()
+        });
+        let away = affinity.and_then(|all| {
+            all.pod_anti_affinity.as_ref()?.preferred_during_scheduling_ignored_during_execution.as_ref()
+        });
+        let near = near.into_iter().flatten().map(|term| (&term.pod_affinity_term, i64::from(term.weight)));
+        near.chain(away.into_iter().flatten().map(|term| (&term.pod_affinity_term, -i64::from(term.weight))))
+    }
+
+    /// All its pod affinity and anti-affinity terms, with their effects on other pods.
+    pub fn affinity_terms(&self) -> impl Iterator<Item = (&PodAffinityTerm, TermEffect)> {
+        let excluding = self.anti_affinity().iter().map(|term| (term, TermEffect::Excludes));
+        let attracting = self.required_affinity().iter().map(|term| (term, REQUIRED_AFFINITY_WEIGHT));
+        let weighing =
+            attracting.chain(self.preferences()).take(coracle_objects::pod_limits::TOPOLOGY_TERMS_MAX);
+        excluding.chain(weighing.map(|(term, weight)| (term, TermEffect::Weighs(weight))))
     }
 
     /// Whether it has preferred affinity terms or `ScheduleAnyway` spread constraints.

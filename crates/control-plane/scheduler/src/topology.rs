@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::node_info::NodeInfo;
-use super::pod_info::PodInfo;
+use super::pod_info::{PodInfo, TermEffect};
 
 /// Size of the LRU query cache. Each entry costs a selector match whenever a pod is added or removed.
 const QUERIES_MAX: usize = 256;
@@ -65,9 +65,11 @@ pub struct DomainCounts {
     domains: usize,
 }
 
-/// The required anti-affinity of the pods that have one term in common.
+/// An affinity or anti-affinity term, and the pods that have it in common.
 #[derive(Debug)]
-pub struct AntiAffinity {
+pub struct SharedTerm {
+    /// What the term does to a new pod that it matches.
+    pub effect: TermEffect,
     /// The pods that the term matches.
     pub selector: PodSelector,
     /// The term's topology key.
@@ -76,11 +78,11 @@ pub struct AntiAffinity {
     pub owners: Arc<DomainCounts>,
 }
 
-/// The cached query results, most recently used first, and the anti-affinity of all pods.
+/// The cached query results, most recently used first, and the affinity terms of all pods.
 #[derive(Debug, Default)]
 pub(super) struct Topology {
     cache: VecDeque<(Query, Arc<DomainCounts>)>,
-    anti_affinities: Vec<AntiAffinity>,
+    terms: Vec<SharedTerm>,
 }
 
 impl PodSelector {
@@ -226,8 +228,8 @@ impl Topology {
         counts
     }
 
-    pub(super) fn anti_affinities(&self) -> &[AntiAffinity] {
-        &self.anti_affinities
+    pub(super) fn terms(&self) -> &[SharedTerm] {
+        &self.terms
     }
 
     /// Clears the cache, after node labels or taints changed.
@@ -249,15 +251,18 @@ impl Topology {
                 Arc::make_mut(counts).add(domain, change);
             }
         }
-        for term in pod.anti_affinity() {
+        for (term, effect) in pod.affinity_terms() {
             let Some(domain) = node.label(&term.topology_key) else { continue };
             let selector = PodSelector::from_term(term, pod);
-            let all = &mut self.anti_affinities;
-            let known = all
-                .iter()
-                .position(|known| known.selector == selector && known.topology_key == term.topology_key);
+            let all = &mut self.terms;
+            let known = all.iter().position(|known| {
+                known.effect == effect
+                    && known.selector == selector
+                    && known.topology_key == term.topology_key
+            });
             let at = known.unwrap_or_else(|| {
-                all.push(AntiAffinity {
+                all.push(SharedTerm {
+                    effect,
                     selector,
                     topology_key: term.topology_key.clone(),
                     owners: Arc::default(),
@@ -364,7 +369,7 @@ mod tests {
             let any = PodInfo::new(Arc::new(
                 serde_json::from_value(json!({"metadata": {"namespace": "default"}})).unwrap(),
             ));
-            let cached = cluster.anti_affinity_counts(&any).pop().map(|(_, counts)| (*counts).clone());
+            let cached = cluster.matching_terms(&any).pop().map(|(_, _, counts)| (*counts).clone());
             assert_eq!(cached.unwrap_or_default(), owners, "step {step}");
         }
         assert!(fullest > 1, "the changes never filled every domain");

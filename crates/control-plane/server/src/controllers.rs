@@ -45,6 +45,7 @@ where
 #[must_use]
 pub fn controllers_config(root_ca_pem: &str, ranges: AddressRanges) -> coracle_controllers::Config {
     coracle_controllers::Config {
+        version: coracle_api::Version::CURRENT,
         cluster_cidr: ranges.pods,
         node_mask: ranges.node_mask(),
         load_balancer_range: None,

@@ -446,6 +446,7 @@ impl Server {
         let controls = config.test_controls.as_ref();
         let clock = controls.map(|controls| controls.clock.clone()).unwrap_or_default();
         let config = coracle_controllers::Config {
+            version: overrides.served_apis.version(),
             signer: Some(Arc::new(move |request, signing| sign_csr(&pki, request, signing))),
             token_signer: Some(token_signer),
             load_balancer_range: config.load_balancer_range,
@@ -464,7 +465,9 @@ impl Server {
         let options = ClientOptions::instrumented("scheduler", &self.client_metrics.scheduler);
         let client = self.client(UserInfo::new("system:kube-scheduler", NO_GROUPS), options);
         let election = elector(&client, SCHEDULER_LEASE, Component::Scheduler);
-        let config = coracle_scheduler::Config { clock, metrics: metrics.clone(), ..Default::default() };
+        let version = overrides.served_apis.version();
+        let config =
+            coracle_scheduler::Config { version, clock, metrics: metrics.clone(), ..Default::default() };
         let service = coracle_scheduler::Service::new(config, client, informers);
         self.spawn_leader_elected(SCHEDULER_LEASE, election, move |stop| service.clone().run(stop));
     }

@@ -109,7 +109,7 @@ pub struct MembershipArgs {
 pub struct EmulationArgs {
     /// Report an older Kubernetes version, such as 1.34, and serve only its APIs and fields.
     ///
-    /// Controller behavior is not emulated. Use the same value on all servers.
+    /// The controllers and the scheduler behave as in that version. Use the same value on all servers.
     #[arg(long, value_name = "VERSION", default_value_t)]
     pub emulated_version: Version,
 }

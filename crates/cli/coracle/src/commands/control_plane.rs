@@ -43,7 +43,8 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
         let ranges = address_ranges::fetch(&client).await.context("failed to fetch the address ranges")?;
         let cluster_cidr = ranges.pods;
         let node_mask = ranges.node_mask();
-        let config = coracle_controllers::Config { cluster_cidr, node_mask, metrics, ..config };
+        let version = server_version(&client).await?;
+        let config = coracle_controllers::Config { version, cluster_cidr, node_mask, metrics, ..config };
         coracle_controllers::Service::new(config, client, informers)
             .run(stop)
             .await
@@ -55,11 +56,21 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
 
 pub(super) async fn run_scheduler(arguments: StandaloneScheduler) -> Result<()> {
     let StandaloneScheduler { remote, metrics } = arguments;
-    let run = |client, informers, metrics, stop| {
-        let config = coracle_scheduler::Config { metrics, ..Default::default() };
-        coracle_scheduler::Service::new(config, client, informers).run(stop)
+    let run = |client: kube::Client, informers, metrics, stop| async move {
+        let version = server_version(&client).await?;
+        let config = coracle_scheduler::Config { version, metrics, ..Default::default() };
+        coracle_scheduler::Service::new(config, client, informers)
+            .run(stop)
+            .await
+            .map_err(anyhow::Error::from)
     };
     run_with_leader_election(Component::Scheduler, SCHEDULER_LEASE, &remote, &metrics, run).await
+}
+
+/// The release that the API server emulates, or the current one if that cannot be emulated.
+async fn server_version(client: &kube::Client) -> Result<coracle_api::Version> {
+    let reported = client.apiserver_version().await.context("failed to fetch the server version")?;
+    Ok(format!("{}.{}", reported.major, reported.minor).parse().unwrap_or_default())
 }
 
 /// Calls `run` once this process holds the leader Lease. Metrics are also served while it is on standby.

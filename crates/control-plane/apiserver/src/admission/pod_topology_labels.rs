@@ -1,5 +1,6 @@
 //! PodTopologyLabels: a pod carries the zone and the region of its node as labels.
 
+use coracle_api::Version;
 use coracle_api::status::Status;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
@@ -7,6 +8,8 @@ use serde_json::{Value, json};
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
+/// The first release that enables the plugin by default.
+const ENABLED_SINCE: Version = Version::v1(35);
 
 /// The plugin.
 pub(super) struct PodTopologyLabels;
@@ -16,6 +19,7 @@ impl Plugin for PodTopologyLabels {
         attributes.operation == Operation::Create
             && matches!(attributes.subresource, "" | "binding")
             && attributes.row.is("", "pods")
+            && attributes.row.release() >= ENABLED_SINCE
     }
 
     fn admit<'a>(

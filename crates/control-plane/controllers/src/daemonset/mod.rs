@@ -1,6 +1,9 @@
 //! DaemonSet: watches DaemonSets, their pods and revisions, and nodes.
 
+mod backoff;
 pub(crate) mod plan;
+
+use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
@@ -11,6 +14,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
+use self::backoff::Backoffs;
 use self::plan::Snapshot;
 use crate::{batching, owners};
 
@@ -21,6 +25,7 @@ pub(crate) struct DaemonSets {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
     revisions: Informer<ControllerRevision>,
+    backoffs: Arc<Backoffs>,
 }
 
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<DaemonSets> {
@@ -29,11 +34,13 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
     let pods = informers.get::<Pod>();
     let revisions = informers.get::<ControllerRevision>();
     owners::index_by_controller(&pods);
+    let backoffs = Arc::new(Backoffs::default());
     let controller = DaemonSets {
         sets: sets.clone(),
         nodes: nodes.clone(),
         pods: pods.clone(),
         revisions: revisions.clone(),
+        backoffs: Arc::clone(&backoffs),
     };
     let known = sets.clone();
     let all = sets.clone();
@@ -46,12 +53,28 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
         })
         .watch(&revisions, |change, queue| owners::enqueue_controllers(change, "DaemonSet", queue))
         .watch(&pods, move |change, queue| {
+            if let Delta::Updated { old, new } = change
+                && object::is_active(old)
+                && object::is_finished(new)
+                && !object::is_deleting(&new.metadata)
+            {
+                backoffs.record(new);
+            }
             owners::enqueue_controllers_batched(change, "DaemonSet", &siblings, queue);
             owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.selector));
         })
         .watch(&nodes, move |change, queue| {
-            if affects_placement(change) {
-                all.list().iter().for_each(|set| queue.add(ObjectKey::of(&**set)));
+            if !affects_placement(change) {
+                return;
+            }
+            for set in all.list() {
+                let reacts = match change {
+                    Delta::Updated { old, new } => plan::reacts_to(&set, old, new),
+                    _ => plan::may_run_on(&set, change.object()),
+                };
+                if reacts {
+                    queue.add(ObjectKey::of(&*set));
+                }
             }
         })
 }
@@ -78,10 +101,19 @@ impl Controller for DaemonSets {
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
-        let Some(set) = self.sets.get_key(key) else { return Ok(None) };
+        let Some(set) = self.sets.get_key(key) else {
+            self.backoffs.forget(key);
+            return Ok(None);
+        };
         let pods = owners::controlled_or_orphaned(&self.pods, object::uid(&set.metadata), &key.namespace);
         let revisions = self.revisions.list_in(&key.namespace);
-        Ok(Some(Snapshot { set, nodes: self.nodes.list(), pods, revisions }))
+        Ok(Some(Snapshot {
+            set,
+            nodes: self.nodes.list(),
+            pods,
+            revisions,
+            delays_s: self.backoffs.delays(key),
+        }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

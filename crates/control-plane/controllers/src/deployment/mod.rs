@@ -2,7 +2,8 @@
 
 pub(crate) mod plan;
 
-use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
+use coracle_api::Version;
+use coracle_client::driver::{Controller, Driver, PlanOutcome, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_device_rollout::prefetch::is_involved;
 use coracle_objects::action::Plan;
@@ -13,6 +14,7 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use self::plan::Snapshot;
+use crate::replicaset::Failures;
 use crate::{owners, prefetch};
 
 pub(crate) const NAME: &str = "deployment-controller";
@@ -22,9 +24,11 @@ pub(crate) struct Deployments {
     sets: Informer<ReplicaSet>,
     pods: Informer<Pod>,
     nodes: Informer<Node>,
+    failures: Failures,
+    version: Version,
 }
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Deployments> {
+pub(crate) fn driver(client: &kube::Client, informers: &Informers, version: Version) -> Driver<Deployments> {
     let deployments = informers.get::<Deployment>();
     let sets = informers.get::<ReplicaSet>();
     let pods = informers.get::<Pod>();
@@ -36,6 +40,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
         sets: sets.clone(),
         pods: pods.clone(),
         nodes: nodes.clone(),
+        failures: Failures::default(),
+        version,
     };
     let known = deployments.clone();
     let known_sets = sets.clone();
@@ -93,10 +99,13 @@ impl Controller for Deployments {
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
-        let Some(deployment) = self.deployments.get_key(key) else { return Ok(None) };
+        let Some(deployment) = self.deployments.get_key(key) else {
+            self.failures.forget(key);
+            return Ok(None);
+        };
         let uid = object::uid(&deployment.metadata);
         let replica_sets = owners::controlled_or_orphaned(&self.sets, uid, &key.namespace);
-        let similar = self.sets.list_prefixed(&key.namespace, &format!("{}-", key.name));
+        let similar = self.sets.list_prefixed(&key.namespace, &plan::name_prefix(&key.name));
         let taken_names = similar.iter().map(|set| object::name(&set.metadata).to_owned()).collect();
         let mut pods = Vec::new();
         if plan::stops_first(&deployment.spec) {
@@ -105,10 +114,17 @@ impl Controller for Deployments {
             }
         }
         let devices = prefetch::devices(&self.nodes, &pods);
-        Ok(Some(Snapshot { deployment, replica_sets, taken_names, pods, devices }))
+        let failure = self.failures.get(key).filter(|failure| failure.creating);
+        let creation_error = failure.map(|failure| failure.message);
+        let version = self.version;
+        Ok(Some(Snapshot { deployment, replica_sets, taken_names, pods, devices, creation_error, version }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan::plan(snapshot, now)
+    }
+
+    fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
+        self.failures.record(key, "ReplicaSet", outcome);
     }
 }

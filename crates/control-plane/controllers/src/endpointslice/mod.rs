@@ -131,7 +131,8 @@ fn zones(nodes: &Informer<Node>, pods: &[Arc<Pod>]) -> BTreeMap<String, String> 
     pods.iter().filter_map(zone).collect()
 }
 
-/// Whether all pod fields that endpoints depend on are unchanged.
+/// Whether a pod's update leaves its endpoints as they are. As in kube-controller-manager, the phase is not compared:
+/// a pod that is not ready when it finishes stays listed until the next reconcile.
 fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
     let addresses = |pod: &Pod| {
         let status = pod.status.as_ref();
@@ -145,7 +146,6 @@ fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
         && object::is_deleting(&old.metadata) == object::is_deleting(&new.metadata)
         && object::is_ready(old) == object::is_ready(new)
         && is_serving_offline(old) == is_serving_offline(new)
-        && object::is_finished(old) == object::is_finished(new)
         && addresses(old) == addresses(new)
         && location(old) == location(new)
 }

@@ -5,6 +5,7 @@ pub(crate) mod plan;
 
 use std::time::Duration;
 
+use coracle_api::Version;
 use coracle_client::driver::{Controller, Driver, PlanOutcome, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
@@ -28,15 +29,21 @@ pub(crate) struct Jobs {
     jobs: Informer<Job>,
     pods: Informer<Pod>,
     metrics: JobMetrics,
+    version: Version,
 }
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers, metrics: JobMetrics) -> Driver<Jobs> {
+pub(crate) fn driver(
+    client: &kube::Client,
+    informers: &Informers,
+    metrics: JobMetrics,
+    version: Version,
+) -> Driver<Jobs> {
     let jobs = informers.get::<Job>();
     let pods = informers.get::<Pod>();
     owners::index_by_controller(&pods);
     namespace_pods::index(&pods);
     pods.add_index(BY_TRACKING_JOB, |pod| tracking_job(pod).map(|key| key.to_string()).into_iter().collect());
-    let controller = Jobs { jobs: jobs.clone(), pods: pods.clone(), metrics: metrics.clone() };
+    let controller = Jobs { jobs: jobs.clone(), pods: pods.clone(), metrics: metrics.clone(), version };
     let known = jobs.clone();
     Driver::new(client.clone(), controller)
         .watch(&jobs, move |change, queue| {
@@ -87,7 +94,7 @@ impl Controller for Jobs {
             None => Vec::new(),
         };
         let namespace_pods = namespace_pods::count(&self.pods, &key.namespace);
-        Ok(Some(Snapshot { job, pods, namespace_pods, uncounted }))
+        Ok(Some(Snapshot { job, pods, namespace_pods, uncounted, version: self.version }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

@@ -5,6 +5,7 @@ pub(crate) mod plan;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use coracle_api::Version;
 use coracle_client::driver::{Controller, Driver, PlanOutcome, SnapshotError};
 use coracle_client::{Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
@@ -25,13 +26,14 @@ pub(crate) struct ReplicaSets {
     pods: Informer<Pod>,
     reports: Informer<Lease>,
     failures: Failures,
+    version: Version,
 }
 
-/// The last pod creation or deletion failure per owner; cleared on its next success or its deletion.
+/// The last failure to write a dependent, per owner; cleared on its next success or its deletion.
 #[derive(Default)]
 pub(crate) struct Failures(Mutex<HashMap<ObjectKey, ManageFailure>>);
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<ReplicaSets> {
+pub(crate) fn driver(client: &kube::Client, informers: &Informers, version: Version) -> Driver<ReplicaSets> {
     let sets = informers.get::<ReplicaSet>();
     let pods = informers.get::<Pod>();
     owners::index_by_controller(&sets);
@@ -44,6 +46,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Rep
         pods: pods.clone(),
         reports: reports.clone(),
         failures: Failures::default(),
+        version,
     };
     let pods_of_set = pods.clone();
     let siblings = pods.clone();
@@ -84,7 +87,15 @@ impl Controller for ReplicaSets {
         let requests = if shrinks { self.requests(&pods) } else { HashMap::new() };
         let failure = self.failures.get(key);
         let namespace_pods = namespace_pods::count(&self.pods, &key.namespace);
-        Ok(Some(Snapshot { replica_set, pods, namespace_pods, related_per_node, requests, failure }))
+        Ok(Some(Snapshot {
+            replica_set,
+            pods,
+            namespace_pods,
+            related_per_node,
+            requests,
+            failure,
+            version: self.version,
+        }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
@@ -92,7 +103,7 @@ impl Controller for ReplicaSets {
     }
 
     fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
-        self.failures.record(key, outcome);
+        self.failures.record(key, "Pod", outcome);
     }
 }
 
@@ -105,11 +116,11 @@ impl Failures {
         self.0.lock().remove(key);
     }
 
-    /// Records the outcome of a plan.
-    pub(crate) fn record(&self, key: &ObjectKey, outcome: &PlanOutcome) {
+    /// Records the outcome of a plan that manages objects of `kind`.
+    pub(crate) fn record(&self, key: &ObjectKey, kind: &str, outcome: &PlanOutcome) {
         let mut failures = self.0.lock();
         match &outcome.failure {
-            Some(failure) if failure.kind == "Pod" && failure.verb != "patch" => {
+            Some(failure) if failure.kind == kind && failure.verb != "patch" => {
                 let creating = failure.verb == "create";
                 failures.insert(key.clone(), ManageFailure { creating, message: failure.message() });
             }

@@ -71,6 +71,6 @@ impl Controller for ReplicationControllers {
     }
 
     fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
-        self.failures.record(key, outcome);
+        self.failures.record(key, "Pod", outcome);
     }
 }

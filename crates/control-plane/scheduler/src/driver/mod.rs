@@ -121,6 +121,7 @@ impl Sources {
 impl Scheduler {
     pub(crate) fn new(
         name: String,
+        version: coracle_api::Version,
         binder: Binder,
         reporter: Reporter,
         observer: Observer,
@@ -129,7 +130,7 @@ impl Scheduler {
         Self {
             name,
             framework: Framework::new(ALL),
-            cluster: Cluster::default(),
+            cluster: Cluster::new(version),
             queue: Queue::default(),
             binder,
             reporter,

@@ -70,7 +70,14 @@ fn scheduler_with_metrics(code: u16, written: &Written, metrics: &SchedulerMetri
     let informers = Informers::new(client.clone(), tokio_util::sync::CancellationToken::new());
     let observer = Observer::new(metrics.clone(), DEFAULT_NAME);
     let binder = Binder::new(client, &informers, observer.clone());
-    Scheduler::new(DEFAULT_NAME.to_owned(), binder, reporter, observer, &informers)
+    Scheduler::new(
+        DEFAULT_NAME.to_owned(),
+        coracle_api::Version::CURRENT,
+        binder,
+        reporter,
+        observer,
+        &informers,
+    )
 }
 
 fn assert_metrics(metrics: &SchedulerMetrics, expected: &[&str]) {

@@ -1,9 +1,9 @@
-//! InterPodAffinity: pod affinity and anti-affinity by topology domain, such as host or zone. The required
-//! anti-affinity of existing pods is honored too.
+//! InterPodAffinity: pod affinity and anti-affinity by topology domain, such as host or zone. The terms of
+//! existing pods apply too: their required anti-affinity filters nodes, and their other terms score them.
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PodAffinityTerm, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::PodAffinityTerm;
 
 use super::normalize_range;
 use crate::cluster::Cluster;
@@ -12,7 +12,7 @@ use crate::framework::{
     PreScored, Rejection, Score,
 };
 use crate::node_info::NodeInfo;
-use crate::pod_info::PodInfo;
+use crate::pod_info::{PodInfo, TermEffect};
 use crate::topology::{DomainCounts, PodSelector, Query};
 
 const NAME: &str = "InterPodAffinity";
@@ -37,7 +37,7 @@ struct AffinityCounts {
     affinity: Vec<TermCounts>,
     /// Whether the pod matches its own affinity terms, so that it may be the first of its group.
     matches_self: bool,
-    /// The pods that match its preferred terms, with weights that are negative for anti-affinity.
+    /// The pods that attract or repel it, with weights that are negative for anti-affinity.
     preferred: Vec<(TermCounts, i64)>,
 }
 
@@ -59,7 +59,7 @@ impl Plugin for InterPodAffinity {
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         // A newly assigned pod can only help a pod with required affinity.
-        !matches!(event, ClusterEvent::PodAssigned(_)) || !required_affinity(pod).is_empty()
+        !matches!(event, ClusterEvent::PodAssigned(_)) || !pod.required_affinity().is_empty()
     }
 }
 
@@ -131,21 +131,27 @@ impl AffinityCounts {
         };
         let of_term = |term| locate(vec![PodSelector::from_term(term, pod)], term);
         let required_selectors: Vec<_> =
-            required_affinity(pod).iter().map(|term| PodSelector::from_term(term, pod)).collect();
-        let terms = [(true, 1), (false, -1)].into_iter().flat_map(|(is_affinity, sign)| {
-            let terms = preferred(pod, is_affinity).iter();
-            terms.map(move |weighted| (&weighted.pod_affinity_term, sign * i64::from(weighted.weight)))
-        });
-        let preferences = terms.map(|(term, weight)| (of_term(term), weight));
+            pod.required_affinity().iter().map(|term| PodSelector::from_term(term, pod)).collect();
+
+        let mut preferred: Vec<_> = pod.preferences().map(|(term, weight)| (of_term(term), weight)).collect();
+        preferred.retain(|((_, counts), _)| !counts.is_empty());
+        let mut existing_anti_affinity = Vec::new();
+        for (effect, key, owners) in cluster.matching_terms(pod) {
+            match effect {
+                TermEffect::Excludes => existing_anti_affinity.push((key, owners)),
+                TermEffect::Weighs(weight) => preferred.push(((key, owners), weight)),
+            }
+        }
         Self {
-            existing_anti_affinity: cluster.anti_affinity_counts(pod),
+            existing_anti_affinity,
             anti_affinity: pod.anti_affinity().iter().map(of_term).collect(),
-            affinity: required_affinity(pod)
+            affinity: pod
+                .required_affinity()
                 .iter()
                 .map(|term| locate(required_selectors.clone(), term))
                 .collect(),
             matches_self: required_selectors.iter().all(|selector| cluster.selects(selector, pod)),
-            preferred: preferences.filter(|((_, counts), _)| !counts.is_empty()).collect(),
+            preferred,
         }
     }
 
@@ -164,32 +170,10 @@ fn count_at((key, counts): &TermCounts, node: &NodeInfo) -> usize {
     node.label(key).map_or(0, |domain| counts.get(domain))
 }
 
-fn required_affinity(pod: &PodInfo) -> &[PodAffinityTerm] {
-    let affinity = pod.spec().and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
-    affinity
-        .and_then(|all| all.required_during_scheduling_ignored_during_execution.as_deref())
-        .unwrap_or_default()
-}
-
-fn preferred(pod: &PodInfo, near: bool) -> &[WeightedPodAffinityTerm] {
-    let affinity = pod.spec().and_then(|spec| spec.affinity.as_ref());
-    let terms = affinity.and_then(|affinity| match near {
-        true => {
-            affinity.pod_affinity.as_ref()?.preferred_during_scheduling_ignored_during_execution.as_deref()
-        }
-        false => affinity
-            .pod_anti_affinity
-            .as_ref()?
-            .preferred_during_scheduling_ignored_during_execution
-            .as_deref(),
-    });
-    terms.unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use coracle_test_support::builders::{MakeNode, MakePod};
-    use k8s_openapi::api::core::v1::{PodAffinity, PodAntiAffinity, PodSpec};
+    use k8s_openapi::api::core::v1::{PodAffinity, PodAntiAffinity, PodSpec, WeightedPodAffinityTerm};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
     use super::*;

@@ -1,5 +1,6 @@
 //! The scheduler plugins, one file each, and the list of those in use.
 
+mod balanced_allocation;
 mod default_binder;
 mod default_preemption;
 mod dynamic_resources;
@@ -17,6 +18,7 @@ mod scheduling_gates;
 mod taint_toleration;
 mod volume_binding;
 mod volume_restrictions;
+mod volume_zone;
 
 use super::framework::{Plugin, SCORE_MAX};
 
@@ -33,10 +35,12 @@ pub const ALL: &[&dyn Plugin] = &[
     &node_resources_fit::NodeResourcesFit,
     &volume_restrictions::VolumeRestrictions,
     &volume_binding::VolumeBinding,
+    &volume_zone::VolumeZone,
     &pod_topology_spread::PodTopologySpread,
     &inter_pod_affinity::InterPodAffinity,
     &dynamic_resources::DynamicResources,
     &default_preemption::DefaultPreemption,
+    &balanced_allocation::BalancedAllocation,
     &image_locality::ImageLocality,
     &default_binder::DefaultBinder,
 ];

@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use coracle_objects::object::selects;
+use coracle_objects::object::{is_empty_selector, selects};
 use k8s_openapi::api::core::v1::{Affinity, PodSpec, TopologySpreadConstraint};
 
 use crate::cluster::Cluster;
@@ -222,8 +222,10 @@ fn default_constraints(pod: &PodInfo, nodes: &[&NodeInfo]) -> Vec<TopologySpread
 }
 
 fn query(constraint: &TopologySpreadConstraint, pod: &PodInfo) -> Query {
+    // kube-scheduler counts no pods for an empty selector, although it matches all of them.
+    let selector = constraint.label_selector.clone().filter(|selector| !is_empty_selector(selector));
     Query {
-        selectors: vec![PodSelector::in_namespace(pod.namespace(), constraint.label_selector.clone())],
+        selectors: vec![PodSelector::in_namespace(pod.namespace(), selector)],
         topology_key: constraint.topology_key.clone(),
         eligible: Some(eligible(constraint, pod)),
     }

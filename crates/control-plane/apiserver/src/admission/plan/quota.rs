@@ -146,6 +146,9 @@ pub fn compute_status<'a>(
     now: Timestamp,
 ) -> Value {
     let hard = amounts(quota.pointer("/spec/hard"));
+    if hard.is_empty() {
+        return json!({});
+    }
     let mut used: Amounts = hard.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
     for (group, plural, object) in objects {
         for (name, amount) in scoped_usage(quota, (group, plural), Some(object), now) {

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use coracle_device_rollout::status::{offline_count, set_offline_count};
 use coracle_device_rollout::{GENERATION_ANNOTATION, GENERATION_LABEL, REVISION_LABEL};
 use coracle_objects::action::{Action, OutcomeEvents, Plan, Severity, Write};
+use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_objects::work::decoded_size;
 use jiff::Timestamp;
@@ -33,9 +34,6 @@ use crate::{history, pod_creation};
 
 /// Pods created or deleted by one plan at most (kube-controller-manager's burst).
 const BURST_PODS_MAX: usize = 250;
-/// Minimum age of a finished pod before it is replaced, in seconds. Prevents a hot loop when pods fail
-/// immediately.
-const FAILED_BACKOFF_S: i64 = 10;
 
 /// What a DaemonSet's decision depends on.
 #[derive(Clone, Debug, Default)]
@@ -48,6 +46,8 @@ pub struct Snapshot {
     pub pods: Vec<Arc<Pod>>,
     /// The ControllerRevisions of the namespace.
     pub revisions: Vec<Arc<ControllerRevision>>,
+    /// The age in seconds that a finished pod must reach before it is replaced, by node name. The default is 0.
+    pub delays_s: BTreeMap<String, i64>,
 }
 
 /// A node and the set's pods there.
@@ -84,6 +84,7 @@ struct Cx<'a> {
     /// Hash of the current template's revision.
     hash: &'a str,
     fallback: Option<Fallback>,
+    delays_s: &'a BTreeMap<String, i64>,
     now: Timestamp,
 }
 
@@ -114,7 +115,8 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let Some(history) = History::ensure_revision(&subject, &snapshot.revisions, &mut plan) else {
         return plan;
     };
-    let mut cx = Cx { set, spec, fallback: None, hash: history::hash_of(&history.update), now };
+    let hash = history::hash_of(&history.update);
+    let mut cx = Cx { set, spec, hash, fallback: None, delays_s: &snapshot.delays_s, now };
     let pod_spec = node::daemon_spec(&spec.template);
     let (node_pods, stranded) = group_by_node(&snapshot.nodes, &pods, &pod_spec);
     cx.fallback = cx.find_fallback(&node_pods, &history, &mut plan);
@@ -160,6 +162,26 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
+/// Whether a DaemonSet can have a pod on a node, so that adding or deleting the node calls for a reconcile.
+#[must_use]
+pub fn may_run_on(set: &DaemonSet, node: &Node) -> bool {
+    is_autonomous(node)
+        || node::check_eligibility(&node::daemon_spec(&set.spec.template), node).may_keep_running
+}
+
+/// Whether an update of a node calls for a reconcile. As in kube-controller-manager, a new `NoSchedule` taint does
+/// not: the pod stays, and the status shows it as misscheduled only after the next reconcile.
+#[must_use]
+pub fn reacts_to(set: &DaemonSet, old: &Node, new: &Node) -> bool {
+    if is_autonomous(old) || is_autonomous(new) {
+        return true;
+    }
+    let pod_spec = node::daemon_spec(&set.spec.template);
+    let before = node::check_eligibility(&pod_spec, old);
+    let after = node::check_eligibility(&pod_spec, new);
+    before.may_keep_running != after.may_keep_running || (after.should_run && !before.should_run)
+}
+
 /// Groups pods by node, oldest first. Also returns the pods whose node no longer exists.
 fn group_by_node<'a>(
     nodes: &'a [Arc<Node>],
@@ -199,6 +221,9 @@ impl<'a> Cx<'a> {
                 self.replace_finished(pod, &mut changes, plan);
             }
             let running: Vec<&Pod> = entry.active().collect();
+            if running.is_empty() && self.surges() && entry.is_ordinary() && entry.is_terminating() {
+                changes.create.push((entry.node, NewPod::Current));
+            }
             changes.delete.extend(self.excess_pods(&running, plan));
         }
         changes
@@ -209,18 +234,21 @@ impl<'a> Cx<'a> {
             return;
         }
         let created_at = pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |time| time.0);
-        let at = object::after(created_at, FAILED_BACKOFF_S);
+        let node = node::target_node(pod).unwrap_or_default();
+        let at = object::after(created_at, self.delays_s.get(node).copied().unwrap_or(0));
         if at > self.now {
             plan.requeue(at);
             return;
         }
-        let (reason, word) = match object::phase(pod) {
-            "Failed" => ("FailedDaemonPod", "failed"),
-            _ => ("SucceededDaemonPod", "succeeded"),
+        let (severity, reason, state, verb) = match object::phase(pod) {
+            "Failed" => (Severity::Warning, "FailedDaemonPod", "failed", "kill"),
+            _ => (Severity::Normal, "SucceededDaemonPod", "succeeded", "delete"),
         };
-        let node = node::target_node(pod).unwrap_or_default();
-        let message = format!("Found {word} daemon pod {} on node {node}", object::name(&pod.metadata));
-        plan.event(object::reference(self.set), Severity::Warning, reason, message);
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let name = object::name(&pod.metadata);
+        let message =
+            format!("Found {state} daemon pod {namespace}/{name} on node {node}, will try to {verb} it");
+        plan.event(object::reference(self.set), severity, reason, message);
         changes.delete.push(pod);
     }
 
@@ -280,6 +308,10 @@ impl<'a> NodePods<'a> {
     /// Pods that are neither finished nor terminating.
     fn active(&self) -> impl Iterator<Item = &'a Pod> {
         self.pods.iter().copied().filter(|pod| object::is_active(pod))
+    }
+
+    fn is_terminating(&self) -> bool {
+        self.pods.iter().all(|pod| object::is_deleting(&pod.metadata))
     }
 }
 

@@ -32,7 +32,7 @@ impl<'a> Cx<'a> {
         strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete")
     }
 
-    fn surges(&self) -> bool {
+    pub(super) fn surges(&self) -> bool {
         let strategy = self.spec.update_strategy.as_ref().filter(|_| self.is_rolling());
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
         match rolling.and_then(|rolling| rolling.max_surge.as_ref()) {
@@ -43,7 +43,7 @@ impl<'a> Cx<'a> {
     }
 
     /// Returns the excess pods of one node. Two are allowed only during a surge, while the old pod is
-    /// available and the new one is not.
+    /// ready and the new one is not available.
     pub(super) fn excess_pods(&self, running: &[&'a Pod], plan: &mut Plan) -> Vec<&'a Pod> {
         if running.len() <= 1 {
             return Vec::new();
@@ -57,7 +57,7 @@ impl<'a> Cx<'a> {
         let new = running.iter().copied().find(|pod| self.is_updated(pod));
         let old = running.iter().copied().find(|pod| !self.is_updated(pod));
         let keeps_old = match (old, new) {
-            (Some(old), Some(new)) => self.is_available(old, plan) && !self.is_available(new, plan),
+            (Some(old), Some(new)) => object::is_ready(old) && !self.is_available(new, plan),
             _ => new.is_none(),
         };
         let kept = [new, old.filter(|_| keeps_old)];
@@ -78,6 +78,7 @@ impl<'a> Cx<'a> {
             changes
                 .create
                 .extend(self.surge(node_pods, budget, plan).into_iter().map(|node| (node, NewPod::Current)));
+            changes.delete = self.retire_misscheduled(node_pods, plan);
         } else {
             changes.delete = self.replace(node_pods, budget, plan);
         }
@@ -97,7 +98,7 @@ impl<'a> Cx<'a> {
         let mut down = 0;
         let mut broken = Vec::new();
         let mut healthy = Vec::new();
-        for entry in node_pods.iter().filter(|entry| entry.is_ordinary()) {
+        for entry in node_pods.iter().filter(|entry| entry.is_ordinary() || entry.is_misscheduled()) {
             match entry.active().next() {
                 None => down += 1,
                 Some(pod) if self.is_updated(pod) => down += usize::from(!self.is_available(pod, plan)),
@@ -116,6 +117,19 @@ impl<'a> Cx<'a> {
         broken
     }
 
+    /// Old pods on nodes that get no surge pod: all unavailable ones, and others while enough pods are available.
+    fn retire_misscheduled(&self, node_pods: &[NodePods<'a>], plan: &mut Plan) -> Vec<&'a Pod> {
+        let desired = node_pods.iter().filter(|entry| entry.fit.is_desired).count();
+        let serving = node_pods.iter().filter(|entry| entry.active().any(|pod| self.is_available(pod, plan)));
+        let spare = serving.count().saturating_sub(desired);
+
+        let misscheduled = node_pods.iter().filter(|entry| entry.is_misscheduled());
+        let old = misscheduled.flat_map(NodePods::active).filter(|pod| !self.is_updated(pod));
+        let (healthy, mut broken): (Vec<_>, Vec<_>) = old.partition(|pod| self.is_available(pod, plan));
+        broken.extend(healthy.into_iter().take(spare));
+        broken
+    }
+
     /// Nodes that get a surge pod: all whose old pod is unavailable, and others within `maxSurge`.
     fn surge(&self, node_pods: &[NodePods<'a>], surge: usize, plan: &mut Plan) -> Vec<&'a Node> {
         let mut surging = 0;
@@ -130,7 +144,7 @@ impl<'a> Cx<'a> {
                 (false, false) => broken.push(entry.node),
             }
         }
-        let budget = surge.saturating_sub(surging + broken.len());
+        let budget = surge.saturating_sub(surging);
         broken.extend(healthy.into_iter().take(budget));
         broken
     }
@@ -138,7 +152,12 @@ impl<'a> Cx<'a> {
 
 impl NodePods<'_> {
     /// Whether the node is eligible and is updated as in Kubernetes.
-    fn is_ordinary(&self) -> bool {
+    pub(super) fn is_ordinary(&self) -> bool {
         self.fit.should_run && !is_autonomous(self.node)
+    }
+
+    /// Whether a node that is not autonomous has a pod, but would not get a new one.
+    fn is_misscheduled(&self) -> bool {
+        !self.fit.should_run && !is_autonomous(self.node) && !self.pods.is_empty()
     }
 }

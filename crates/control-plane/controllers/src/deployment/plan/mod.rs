@@ -18,6 +18,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use coracle_api::Version;
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::object::Claim;
@@ -25,6 +26,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+pub use self::revision::name_prefix;
 
 /// The Deployment's replica count when the ReplicaSet was last scaled.
 pub const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
@@ -38,12 +41,16 @@ pub struct Snapshot {
     pub deployment: Arc<Deployment>,
     /// The ReplicaSets in its namespace that it controls or that are orphans; others are ignored.
     pub replica_sets: Vec<Arc<ReplicaSet>>,
-    /// The names of all ReplicaSets in the namespace that begin with the Deployment's.
+    /// The names of all ReplicaSets in the namespace that begin with its [`name_prefix`].
     pub taken_names: BTreeSet<String>,
     /// The pods of its ReplicaSets, if it [`stops_first`].
     pub pods: Vec<Arc<Pod>>,
     /// The autonomous nodes of those pods.
     pub devices: BTreeSet<String>,
+    /// Why the last plan failed to create a ReplicaSet, if it did.
+    pub creation_error: Option<String>,
+    /// The emulated release.
+    pub version: Version,
 }
 
 /// Whether a Deployment stops old pods before it creates new ones.

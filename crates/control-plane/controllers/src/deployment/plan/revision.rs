@@ -8,10 +8,13 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
 use super::{DESIRED_REPLICAS, Limits, MAX_REPLICAS, PlannedSet};
-use crate::history::short_hash;
+use crate::history::{HASH_CHARS, short_hash};
 
 /// The longest list of earlier revision numbers, in characters; the oldest are dropped.
 const HISTORY_CHARS_MAX: usize = 2000;
+
+/// The longest name of an object, in characters.
+const NAME_CHARS_MAX: usize = 253;
 
 /// Deployment annotations that are not copied to ReplicaSets.
 const SKIPPED_ANNOTATIONS: [&str; 6] = [
@@ -22,6 +25,13 @@ const SKIPPED_ANNOTATIONS: [&str; 6] = [
     DESIRED_REPLICAS,
     MAX_REPLICAS,
 ];
+
+/// The start of the names of a Deployment's ReplicaSets. A long name is shortened to leave space for the hash.
+#[must_use]
+pub fn name_prefix(deployment: &str) -> String {
+    let kept = deployment.chars().take(NAME_CHARS_MAX - HASH_CHARS - 1);
+    kept.chain(['-']).collect()
+}
 
 /// Whether two templates are the same but for the hash label.
 pub(super) fn same_template(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
@@ -63,7 +73,7 @@ pub(super) fn new_replica_set(deployment: &Deployment, spec: &DeploymentSpec, na
     match_labels.insert(HASH_LABEL.to_owned(), name_hash.to_owned());
     ReplicaSet {
         metadata: ObjectMeta {
-            name: Some(format!("{}-{name_hash}", object::name(&deployment.metadata))),
+            name: Some(name_prefix(object::name(&deployment.metadata)) + name_hash),
             namespace: deployment.metadata.namespace.clone(),
             labels: Some(set_labels),
             owner_references: Some(vec![object::controller_reference(deployment)]),

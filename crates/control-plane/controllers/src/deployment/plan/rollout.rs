@@ -171,7 +171,7 @@ impl<'a> Rollout<'a> {
             if size > self.limits.desired { self.limits.desired } else { self.scaled_up_size(size) };
         let limits = self.limits;
         let Some(new) = self.new.as_mut() else { return false };
-        resize(new, desired, limits);
+        resize_if_different(new, desired, limits);
         desired != size
     }
 
@@ -213,7 +213,7 @@ impl<'a> Rollout<'a> {
         let limits = self.limits;
         if self.old.iter().any(|planned| planned.size() > 0) {
             for planned in &mut self.old {
-                resize(planned, 0, limits);
+                resize_if_different(planned, 0, limits);
             }
             return;
         }
@@ -223,7 +223,7 @@ impl<'a> Rollout<'a> {
         }
         self.ensure_new();
         if let Some(new) = self.new.as_mut() {
-            resize(new, limits.desired, limits);
+            resize_if_different(new, limits.desired, limits);
         }
     }
 
@@ -252,7 +252,7 @@ impl<'a> Rollout<'a> {
         }
         if self.is_saturated() {
             for planned in &mut self.old {
-                resize(planned, 0, limits);
+                resize_if_different(planned, 0, limits);
             }
         } else if limits.rolling {
             self.scale_in_proportion();
@@ -302,6 +302,16 @@ impl<'a> Rollout<'a> {
     pub(super) fn into_plan(self, mut plan: Plan) -> Plan {
         let deployment = &*self.snapshot.deployment;
         let regarding = object::reference(deployment);
+        if let Some(error) = &self.snapshot.creation_error
+            && let Some(new) = &self.new
+            && new.old_size.is_none()
+        {
+            // A failed write ends a plan, so the report precedes the next attempt.
+            status::report_creation_error(&self, object::name(&new.set.metadata), error, &mut plan);
+            new.write(regarding, &mut plan);
+            return plan;
+        }
+
         // Scale down first, so that quotas and node capacity are not briefly exceeded.
         for planned in self.old.iter().chain(&self.new) {
             planned.write(regarding.clone(), &mut plan);
@@ -325,6 +335,13 @@ fn age_key(set: &ReplicaSet) -> (Option<Timestamp>, String) {
 fn resize(planned: &mut PlannedSet, size: i32, limits: Limits) {
     planned.set_size(size);
     revision::set_replicas_annotations(planned, limits);
+}
+
+/// Like [`resize`], but a ReplicaSet that has this size keeps its annotations.
+fn resize_if_different(planned: &mut PlannedSet, size: i32, limits: Limits) {
+    if planned.size() != size {
+        resize(planned, size, limits);
+    }
 }
 
 /// The replicas that a ReplicaSet gains or loses in proportional scaling.

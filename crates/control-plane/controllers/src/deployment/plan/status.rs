@@ -1,7 +1,7 @@
 //! A Deployment's status: sums over its ReplicaSets, and the three conditions `Available`,
 //! `Progressing` and `ReplicaFailure`.
 
-use coracle_objects::action::{Plan, Write};
+use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::well_known::REVISION;
 use jiff::Timestamp;
@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::revision;
 use super::rollout::Rollout;
+use crate::replicaset::plan::TERMINATING_REPLICAS_SINCE;
 
 const AVAILABLE: &str = "Available";
 const PROGRESSING: &str = "Progressing";
@@ -18,6 +19,7 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 const COMPLETE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
+const CREATE_ERROR: &str = "ReplicaSetCreateError";
 
 /// Adds the status update, if it changed, and requeues for the progress deadline. The revision annotation is
 /// written with the status so that it does not bump `metadata.generation`.
@@ -44,6 +46,25 @@ pub(super) fn update(rollout: &Rollout<'_>, plan: &mut Plan) {
     }
 }
 
+/// Reports that the ReplicaSet `name` could not be created. The rest of the status stays as it is.
+pub(super) fn report_creation_error(rollout: &Rollout<'_>, name: &str, error: &str, plan: &mut Plan) {
+    let deployment = &*rollout.snapshot.deployment;
+    let message = format!("Failed to create new replica set {name:?}: {error}");
+    if progress_deadline_s(rollout).is_some() {
+        let mut changed = deployment.clone();
+        let conditions = changed.status.get_or_insert_default().conditions.get_or_insert_default();
+        set_condition(conditions, condition(PROGRESSING, "False", CREATE_ERROR, &message, rollout.now));
+        if changed.status != deployment.status {
+            plan.write(Write::update_status(&changed));
+        }
+    }
+    plan.event(object::reference(deployment), Severity::Warning, CREATE_ERROR, message);
+}
+
+fn progress_deadline_s(rollout: &Rollout<'_>) -> Option<i32> {
+    rollout.spec.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX)
+}
+
 fn count(rollout: &Rollout<'_>) -> DeploymentStatus {
     let status = |planned: &super::PlannedSet| planned.set.status.clone().unwrap_or_default();
     let sum = |of: fn(&ReplicaSetStatus) -> i32| -> i32 {
@@ -59,7 +80,8 @@ fn count(rollout: &Rollout<'_>) -> DeploymentStatus {
         ready_replicas: some(sum(|status| status.ready_replicas.unwrap_or(0))),
         available_replicas: some(available),
         unavailable_replicas: some(desired - available),
-        terminating_replicas: Some(sum(|status| status.terminating_replicas.unwrap_or(0))),
+        terminating_replicas: (rollout.snapshot.version >= TERMINATING_REPLICAS_SINCE)
+            .then(|| sum(|status| status.terminating_replicas.unwrap_or(0))),
         collision_count: (rollout.collisions > 0).then_some(rollout.collisions),
         conditions: None,
     }
@@ -82,8 +104,7 @@ fn progress(
     conditions: &mut Vec<DeploymentCondition>,
     plan: &mut Plan,
 ) {
-    let deadline_s = rollout.spec.progress_deadline_seconds.filter(|s| *s != i32::MAX);
-    let Some(deadline_s) = deadline_s else {
+    let Some(deadline_s) = progress_deadline_s(rollout) else {
         conditions.retain(|existing| existing.type_.as_deref() != Some(PROGRESSING));
         return;
     };

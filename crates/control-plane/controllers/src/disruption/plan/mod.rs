@@ -99,12 +99,32 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     next.disrupted_pods = (!disrupted.is_empty()).then_some(disrupted);
     next.observed_generation = budget.metadata.generation;
     if next != old {
+        report_selection(budget, spec, &pods, &mut plan);
         plan.add_reason(Reason::AllowsDisruptions(next.disruptions_allowed.unwrap_or(0)));
         let mut changed = PodDisruptionBudget::clone(budget);
         changed.status = Some(next);
         plan.write(Write::update_status(&changed));
     }
     plan
+}
+
+/// Records an event if the budget selects no pods, or needs the scale of pods that have no controller.
+fn report_selection(
+    budget: &PodDisruptionBudget,
+    spec: &PodDisruptionBudgetSpec,
+    pods: &[&Pod],
+    plan: &mut Plan,
+) {
+    let regarding = object::reference(budget);
+    let needs_scale =
+        spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)));
+    if pods.is_empty() {
+        plan.event(regarding, Severity::Normal, "NoPods", "No matching pods found");
+    } else if needs_scale && pods.iter().any(|pod| object::controller_of(&pod.metadata).is_none()) {
+        let message = "Pods selected by this PodDisruptionBudget were found to be unmanaged, so its status does not \
+                       account for them. To include them, set \".spec.minAvailable\" to an integer.";
+        plan.event(regarding, Severity::Warning, "UnmanagedPods", message);
+    }
 }
 
 /// The evicted pods that are not terminating yet. Entries that timed out are dropped.
@@ -164,10 +184,7 @@ fn expected_pods(pods: &[&Pod], scales: &HashMap<String, Scale>) -> Result<i32, 
         let Some(owner) = object::controller_of(&pod.metadata) else { continue };
         let Some(scale) = scales.get(&owner.uid) else {
             let pod = object::name(&pod.metadata);
-            return Err(format!(
-                "failed to get the scale of {} {}, the controller of pod {pod}",
-                owner.kind, owner.name
-            ));
+            return Err(format!("found no controllers for pod {pod:?}"));
         };
         sizes.insert(&scale.uid, scale.replicas);
     }

@@ -13,9 +13,6 @@ const ADDRESSES_MAX: usize = 1000;
 /// Annotation on truncated Endpoints.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
-/// Ready and unready addresses behind the same ports.
-type SubsetAddresses = (Vec<EndpointAddress>, Vec<EndpointAddress>);
-
 /// Creates or updates the Endpoints to list `backends`, if needed.
 pub(super) fn reconcile(snapshot: &Snapshot, service: &Service, backends: &[Backend<'_>], plan: &mut Plan) {
     let (subsets, truncated) = subsets(service, backends);
@@ -60,38 +57,61 @@ fn subsets(service: &Service, backends: &[Backend<'_>]) -> (Vec<EndpointSubset>,
     let listed = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref());
     let wants_v6 = listed.and_then(|all| all.first()).is_some_and(|family| family == "IPv6");
     let has_ports = service.spec.as_ref().is_some_and(|spec| spec.ports.is_some());
-    let mut groups: BTreeMap<Vec<Port>, SubsetAddresses> = BTreeMap::new();
-    let mut count = 0;
-    let mut truncated = false;
     // A terminating pod is ready only with `publishNotReadyAddresses`.
     let published = backends.iter().filter(|backend| backend.ready || !backend.terminating);
-    for backend in published.filter(|backend| !has_ports || !backend.ports.is_empty()) {
-        let of_family = backend.addresses.iter().find(|address| address.is_ipv6() == wants_v6);
-        let Some(address) = of_family else { continue };
-        if count == ADDRESSES_MAX {
-            truncated = true;
-            break;
+    let reachable = published.filter(|backend| !has_ports || !backend.ports.is_empty());
+    let mut members: Vec<(String, &Backend<'_>)> = reachable
+        .filter_map(|backend| {
+            let address = backend.addresses.iter().find(|address| address.is_ipv6() == wants_v6)?;
+            Some((address.to_string(), backend))
+        })
+        .collect();
+    let truncated = members.len() > ADDRESSES_MAX;
+    members.truncate(ADDRESSES_MAX);
+    members.sort_by(|a, b| a.0.cmp(&b.0));
+
+    let subsets = group_ports(&members).into_iter().map(|(ports, indexes)| {
+        let side = |is_ready: bool| {
+            let chosen =
+                indexes.iter().map(|index| &members[*index]).filter(|(_, backend)| backend.ready == is_ready);
+            let addresses: Vec<_> = chosen.map(|(ip, backend)| address(ip, backend)).collect();
+            (!addresses.is_empty()).then_some(addresses)
+        };
+        EndpointSubset {
+            addresses: side(true),
+            not_ready_addresses: side(false),
+            ports: (!ports.is_empty()).then(|| ports.into_iter().cloned().map(subset_port).collect()),
         }
-        count += 1;
-        let (ready, unready) = groups.entry(backend.ports.clone()).or_default();
-        let side = if backend.ready { ready } else { unready };
-        side.push(EndpointAddress {
-            ip: address.to_string(),
-            node_name: backend.node(),
-            target_ref: Some(backend.reference()),
-            hostname: backend.hostname.clone(),
-        });
-    }
-    let some = |mut side: Vec<EndpointAddress>| {
-        side.sort_by(|a, b| a.ip.cmp(&b.ip));
-        (!side.is_empty()).then_some(side)
-    };
-    let subsets = groups.into_iter().map(|(ports, (ready, unready))| EndpointSubset {
-        addresses: some(ready),
-        not_ready_addresses: some(unready),
-        ports: (!ports.is_empty()).then(|| ports.into_iter().map(subset_port).collect()),
     });
     (subsets.collect(), truncated)
+}
+
+/// Groups the ports that the same members serve, with the indexes of those members. Each port is in one group.
+fn group_ports<'a>(members: &[(String, &'a Backend<'_>)]) -> BTreeMap<Vec<&'a Port>, Vec<usize>> {
+    let mut by_port: BTreeMap<Option<&Port>, Vec<usize>> = BTreeMap::new();
+    for (index, (_, backend)) in members.iter().enumerate() {
+        if backend.ports.is_empty() {
+            by_port.entry(None).or_default().push(index);
+        }
+        for port in &backend.ports {
+            by_port.entry(Some(port)).or_default().push(index);
+        }
+    }
+
+    let mut by_members: BTreeMap<Vec<usize>, Vec<&Port>> = BTreeMap::new();
+    for (port, indexes) in by_port {
+        by_members.entry(indexes).or_default().extend(port);
+    }
+    by_members.into_iter().map(|(indexes, ports)| (ports, indexes)).collect()
+}
+
+fn address(ip: &str, backend: &Backend<'_>) -> EndpointAddress {
+    EndpointAddress {
+        ip: ip.to_owned(),
+        node_name: backend.node(),
+        target_ref: Some(backend.reference()),
+        hostname: backend.hostname.clone(),
+    }
 }
 
 fn subset_port(port: Port) -> EndpointPort {

@@ -9,7 +9,9 @@ use coracle_objects::object;
 use coracle_objects::well_known::LAST_CHANGE_TRIGGER_TIME;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use k8s_openapi::api::discovery::v1::{
+    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::{Backend, MANAGED_BY, MANAGER, Port, SERVICE_NAME, Snapshot};
@@ -72,17 +74,24 @@ fn desired_endpoints(
                 continue;
             }
             let group = Group { family, ports: backend.ports.clone() };
-            desired.entry(group).or_default().push(endpoint(snapshot, backend, of_family));
+            desired.entry(group).or_default().push(endpoint(snapshot, service, backend, of_family));
         }
     }
     desired
 }
 
-fn endpoint(snapshot: &Snapshot, backend: &Backend<'_>, addresses: Vec<String>) -> Endpoint {
+fn endpoint(
+    snapshot: &Snapshot,
+    service: &Service,
+    backend: &Backend<'_>,
+    addresses: Vec<String>,
+) -> Endpoint {
     let node_name = backend.node();
     let zone = node_name.as_ref().and_then(|node| snapshot.zones.get(node)).cloned();
+    let hints = if backend.ready { hints(service, zone.as_ref(), node_name.as_ref()) } else { None };
     Endpoint {
         addresses,
+        hints,
         conditions: Some(EndpointConditions {
             ready: Some(backend.ready),
             serving: Some(backend.serving),
@@ -94,6 +103,20 @@ fn endpoint(snapshot: &Snapshot, backend: &Backend<'_>, addresses: Vec<String>) 
         zone,
         ..Endpoint::default()
     }
+}
+
+/// The hints that `spec.trafficDistribution` calls for.
+fn hints(service: &Service, zone: Option<&String>, node: Option<&String>) -> Option<EndpointHints> {
+    let node = match service.spec.as_ref()?.traffic_distribution.as_deref()? {
+        "PreferClose" | "PreferSameZone" => None,
+        "PreferSameNode" => node,
+        _ => return None,
+    };
+    let hints = EndpointHints {
+        for_zones: zone.map(|name| vec![ForZone { name: name.clone() }]),
+        for_nodes: node.map(|name| vec![ForNode { name: name.clone() }]),
+    };
+    (hints != EndpointHints::default()).then_some(hints)
 }
 
 /// Assigns `endpoints` to slices: existing ones stay put, others fill free space, then new slices.

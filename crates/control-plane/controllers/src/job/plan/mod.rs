@@ -15,6 +15,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use coracle_api::Version;
 use coracle_objects::action::{Action, Plan, Propagation, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
@@ -34,6 +35,8 @@ pub const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 pub const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// Pods created or deleted by one plan at most (kube-controller-manager's burst).
 pub const BURST_PODS_MAX: usize = 500;
+/// The first release in which a suspension clears `status.startTime`.
+const SUSPENSION_CLEARS_START_SINCE: Version = Version::v1(36);
 
 /// What a Job's decision depends on.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +49,8 @@ pub struct Snapshot {
     pub namespace_pods: NamespacePods,
     /// The pods tracked by a Job of that name ([`tracking_job_name`]), regardless of its uid.
     pub uncounted: Vec<Arc<Pod>>,
+    /// The emulated release.
+    pub version: Version,
 }
 
 /// The name of the Job that must still count this pod: its controller or, for an orphan, the Job in its
@@ -93,9 +98,16 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
         return;
     }
     let mut pods = claim(job, &snapshot.pods, spec, plan);
-    if object::is_deleting(&job.metadata) || is_finished(job) {
+    if is_finished(job) {
         remove_finalizers(&pods, plan);
         expire(job, spec, now, plan);
+        return;
+    }
+    if object::is_deleting(&job.metadata) {
+        let mut status = job.status.clone().unwrap_or_default();
+        Tally::of(spec, &pods, &mut status);
+        write_status(job, status, plan);
+        remove_finalizers(&pods, plan);
         return;
     }
     pod_creation::prune_finished(
@@ -121,6 +133,9 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
     match &verdict {
         Some(verdict) => finish(job, verdict, &tally, &mut status, now, &mut pod_writes, plan),
         None if suspended => {
+            if snapshot.version >= SUSPENSION_CLEARS_START_SINCE {
+                status.start_time = None;
+            }
             suspend(job, &mut status, now, plan);
             pod_writes = pods::stop_uncounted(job, &tally.active);
         }
@@ -130,16 +145,18 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
             pod_writes = pods::reconcile_active(job, spec, &pods, snapshot.namespace_pods, &tally, now, plan);
         }
     }
-    if job.status.as_ref() != Some(&status) {
-        let mut changed = job.clone();
-        changed.status = Some(status);
-        plan.write(Write::update_status(&changed));
-    }
+    write_status(job, status, plan);
     let counted: Vec<Write> = tally.to_release.iter().map(|pod| remove_finalizer(pod)).collect();
     if !counted.is_empty() {
         plan.actions.push(Action::Batch(counted));
     }
     plan.actions.extend(pod_writes);
+}
+
+fn write_status(job: &Job, status: JobStatus, plan: &mut Plan) {
+    if job.status.as_ref() != Some(&status) {
+        plan.write(Write::update_status(&Job { status: Some(status), ..job.clone() }));
+    }
 }
 
 fn claim<'a>(job: &Job, pods: &'a [Arc<Pod>], spec: &JobSpec, plan: &mut Plan) -> Vec<&'a Pod> {
@@ -241,7 +258,12 @@ fn finish(
             condition: interim.to_string(),
             pods: tally.active.len(),
         });
-        *pod_writes = pods::batch(pods::deletions(job, &tally.active));
+        // The pods that a successful Job no longer needs are not failures.
+        *pod_writes = if verdict.success {
+            pods::stop_uncounted(job, &tally.active)
+        } else {
+            pods::batch(pods::deletions(job, &tally.active))
+        };
         return;
     }
     set_condition(status, terminal, "True", verdict.reason, &verdict.message, now);
@@ -256,7 +278,6 @@ fn finish(
 }
 
 fn suspend(job: &Job, status: &mut JobStatus, now: Timestamp, plan: &mut Plan) {
-    status.start_time = None;
     if set_condition(status, "Suspended", "True", "JobSuspended", "Job suspended", now) {
         plan.event(object::reference(job), Severity::Normal, "Suspended", "Job suspended");
     }

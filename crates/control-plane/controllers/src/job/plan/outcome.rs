@@ -103,6 +103,9 @@ fn restarted_too_often(spec: &JobSpec, tally: &Tally<'_>, limit: i32) -> bool {
 }
 
 fn deadline(spec: &JobSpec, status: &JobStatus) -> Option<Timestamp> {
+    if spec.suspend == Some(true) {
+        return None;
+    }
     let seconds = spec.active_deadline_seconds?;
     Some(object::after(status.start_time.as_ref()?.0, seconds))
 }
@@ -143,11 +146,17 @@ fn succeeded(spec: &JobSpec, tally: &Tally<'_>) -> Option<Verdict> {
 fn failed_by_policy(spec: &JobSpec, pods: &[&Pod]) -> Option<Verdict> {
     let failed = pods.iter().filter(|pod| object::phase(pod) == "Failed");
     for pod in failed {
-        let Some((at, rule)) = matching_rule(spec, pod) else { continue };
+        let Some((at, rule, cause)) = matching_rule(spec, pod) else { continue };
         if rule.action == "FailJob" {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let name = object::name(&pod.metadata);
-            let message = format!("Pod {namespace}/{name} matched FailJob rule at index {at}");
+            let cause = match cause {
+                Cause::ExitCode { container, code } => {
+                    format!("Container {container} for pod {namespace}/{name} failed with exit code {code}")
+                }
+                Cause::Condition(kind) => format!("Pod {namespace}/{name} has condition {kind}"),
+            };
+            let message = format!("{cause} matching FailJob rule at index {at}");
             return Verdict::new(false, "PodFailurePolicy", message);
         }
     }
@@ -157,36 +166,44 @@ fn failed_by_policy(spec: &JobSpec, pods: &[&Pod]) -> Option<Verdict> {
 /// Whether the Job's failure policy ignores this pod's failure.
 pub(super) fn is_failure_ignored(spec: &JobSpec, pod: &Pod) -> bool {
     object::phase(pod) == "Failed"
-        && matching_rule(spec, pod).is_some_and(|(_, rule)| rule.action == "Ignore")
+        && matching_rule(spec, pod).is_some_and(|(_, rule, _)| rule.action == "Ignore")
 }
 
 /// Whether the pod matches a `FailIndex` rule of the pod failure policy.
 pub(super) fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
-    matching_rule(spec, pod).is_some_and(|(_, rule)| rule.action == "FailIndex")
+    matching_rule(spec, pod).is_some_and(|(_, rule, _)| rule.action == "FailIndex")
 }
 
-fn matching_rule<'a>(spec: &'a JobSpec, pod: &Pod) -> Option<(usize, &'a PodFailurePolicyRule)> {
+/// What makes a pod match a rule of the pod failure policy.
+enum Cause<'a> {
+    ExitCode { container: &'a str, code: i32 },
+    Condition(&'a str),
+}
+
+/// The first rule that matches, with its index.
+fn matching_rule<'a>(
+    spec: &'a JobSpec,
+    pod: &'a Pod,
+) -> Option<(usize, &'a PodFailurePolicyRule, Cause<'a>)> {
     let policy = spec.pod_failure_policy.as_ref()?;
-    policy.rules.iter().enumerate().find(|(_, rule)| matches_rule(rule, pod))
+    policy.rules.iter().enumerate().find_map(|(at, rule)| Some((at, rule, match_rule(rule, pod)?)))
 }
 
-fn matches_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> bool {
+fn match_rule<'a>(rule: &'a PodFailurePolicyRule, pod: &'a Pod) -> Option<Cause<'a>> {
     if let Some(codes) = &rule.on_exit_codes {
-        return container_statuses(pod).any(|container| {
-            let named = codes.container_name.as_ref().is_none_or(|name| *name == container.name);
-            let state = container.state.as_ref().and_then(|state| state.terminated.as_ref());
-            let code = state.map(|state| state.exit_code).filter(|code| *code != 0);
-            named
-                && code.is_some_and(|code| {
-                    let listed = codes.values.contains(&code);
-                    if codes.operator == "NotIn" { !listed } else { listed }
-                })
+        return container_statuses(pod).find_map(|container| {
+            let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
+            let is_named = codes.container_name.as_ref().is_none_or(|name| *name == container.name);
+            let is_selected = codes.values.contains(&code) != (codes.operator == "NotIn");
+            (code != 0 && is_named && is_selected)
+                .then_some(Cause::ExitCode { container: &container.name, code })
         });
     }
-    rule.on_pod_conditions.iter().flatten().any(|required| {
+    let matched = rule.on_pod_conditions.iter().flatten().find(|required| {
         let status = required.status.as_deref().unwrap_or("True");
         object::pod_condition(pod, &required.type_).is_some_and(|condition| condition.status == status)
-    })
+    })?;
+    Some(Cause::Condition(&matched.type_))
 }
 
 fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {

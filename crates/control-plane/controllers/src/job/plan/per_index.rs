@@ -11,10 +11,12 @@ use k8s_openapi::api::batch::v1::JobSpec;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::outcome;
-use super::tally::index_of;
+use super::tally::{index_of, is_failed, is_tracked};
 
 /// Pod annotation: the number of earlier failures of its index.
 pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
+/// Pod annotation: the number of earlier failures of its index that the failure policy ignored.
+const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 /// The `backoffLimitPerIndex` of an Indexed Job, if set.
 pub(super) fn backoff_limit(spec: &JobSpec) -> Option<i32> {
@@ -23,9 +25,25 @@ pub(super) fn backoff_limit(spec: &JobSpec) -> Option<i32> {
 
 /// The failure count of a pod's index, including this pod.
 pub(super) fn failure_count(spec: &JobSpec, pod: &Pod) -> i32 {
-    let before = object::annotation(&pod.metadata, FAILURES).and_then(|text| text.parse().ok()).unwrap_or(0);
-    let counts = object::phase(pod) == "Failed" && !outcome::is_failure_ignored(spec, pod);
-    i32::from(counts).saturating_add(before)
+    let counts = is_failed(spec, pod) && !outcome::is_failure_ignored(spec, pod);
+    i32::from(counts).saturating_add(inherited(pod, FAILURES))
+}
+
+/// The annotations that pass the counts of an index on to the pod that follows `predecessor`.
+pub(super) fn annotations(spec: &JobSpec, predecessor: Option<&Pod>) -> Vec<(String, String)> {
+    let failures = predecessor.map_or(0, |pod| failure_count(spec, pod));
+    let ignored = predecessor.map_or(0, |pod| {
+        i32::from(outcome::is_failure_ignored(spec, pod)).saturating_add(inherited(pod, IGNORED_FAILURES))
+    });
+    let mut annotations = vec![(FAILURES.to_owned(), failures.to_string())];
+    if ignored > 0 {
+        annotations.push((IGNORED_FAILURES.to_owned(), ignored.to_string()));
+    }
+    annotations
+}
+
+fn inherited(pod: &Pod, annotation: &str) -> i32 {
+    object::annotation(&pod.metadata, annotation).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// The indexes that these pods cause to fail permanently.
@@ -34,7 +52,7 @@ pub(super) fn failed_indexes<'a>(
     limit: i32,
     pods: &'a [&Pod],
 ) -> impl Iterator<Item = u32> + 'a {
-    let failed = pods.iter().filter(|pod| object::phase(pod) == "Failed");
+    let failed = pods.iter().filter(|pod| is_tracked(pod) && is_failed(spec, pod));
     let exhausted =
         failed.filter(move |pod| failure_count(spec, pod) > limit || outcome::fails_index(spec, pod));
     exhausted.filter_map(|pod| index_of(pod))

@@ -8,7 +8,7 @@ use coracle_objects::reason::Reason;
 use coracle_objects::work::decoded_size;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use k8s_openapi::api::core::v1::{EnvVar, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec};
 
 use super::tally::{Tally, index_of, is_in_range, is_tracked, replaces_only_failed};
 use super::{BURST_PODS_MAX, COMPLETION_INDEX, TRACKING_FINALIZER, per_index, remove_finalizer};
@@ -20,6 +20,10 @@ use crate::replicaset::plan;
 const BACKOFF_MIN_S: i64 = 10;
 /// The maximum backoff.
 const BACKOFF_MAX_S: i64 = 600;
+/// The API server cuts a longer `generateName`, which would remove the index.
+const GENERATE_NAME_CHARS_MAX: usize = 58;
+/// The environment variable with a pod's completion index.
+const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// The labels that identify a Job's pods, each with its legacy unprefixed key.
 const CONTROLLER_UID: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
 pub(super) const JOB_NAME: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
@@ -42,7 +46,7 @@ pub(super) fn reconcile_active(
             let left = usize::try_from(completions - tally.succeeded).unwrap_or(0);
             parallelism.min(left.saturating_sub(tally.failed_indexes.len()))
         }
-        None if tally.succeeded > 0 => active.min(parallelism),
+        None if tally.succeeded > 0 => active,
         None => parallelism,
     };
     let mut surplus = if indexed { invalid_index_pods(spec, tally) } else { Vec::new() };
@@ -82,9 +86,9 @@ pub(super) fn reconcile_active(
     plan.add_reason(Reason::TooFewPods { active, desired, created: missing });
     if indexed {
         let free = free_indexes(spec, tally).take(missing);
-        batch(free.map(|index| creation(job, spec, Some(index), None)).collect())
+        batch(free.map(|index| creation(job, spec, Some(index), Vec::new())).collect())
     } else {
-        batch(vec![creation(job, spec, None, None); missing])
+        batch(vec![creation(job, spec, None, Vec::new()); missing])
     }
 }
 
@@ -109,7 +113,8 @@ fn create_per_index(
     }
     let ready: Vec<u32> = ready.into_iter().take(missing).collect();
     plan.add_reason(Reason::RetriesIndexes { active: tally.active.len(), created: ready.len() });
-    ready.into_iter().map(|index| creation(job, spec, Some(index), Some(failures(index)))).collect()
+    let create = |index| creation(job, spec, Some(index), per_index::annotations(spec, before(index)));
+    ready.into_iter().map(create).collect()
 }
 
 /// The backoff after this many consecutive failures.
@@ -195,11 +200,10 @@ fn finished_at(pod: &Pod) -> Timestamp {
     finish_times.max().or(created_at).unwrap_or(Timestamp::MIN)
 }
 
-fn creation(job: &Job, spec: &JobSpec, index: Option<u32>, failures: Option<i32>) -> Write {
+fn creation(job: &Job, spec: &JobSpec, index: Option<u32>, annotations: Vec<(String, String)>) -> Write {
     let mut pod = pod(job, &spec.template, index);
-    if let Some(failures) = failures {
-        let annotations = pod.metadata.annotations.get_or_insert_default();
-        annotations.insert(per_index::FAILURES.to_owned(), failures.to_string());
+    if !annotations.is_empty() {
+        pod.metadata.annotations.get_or_insert_default().extend(annotations);
     }
     Write::create(&pod).with_events(OutcomeEvents {
         regarding: object::reference(job),
@@ -231,18 +235,26 @@ fn set_completion_index(pod: &mut Pod, job: &Job, index: u32) {
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(COMPLETION_INDEX.to_owned(), text.clone());
     let annotations = pod.metadata.annotations.get_or_insert_default();
-    annotations.insert(COMPLETION_INDEX.to_owned(), text.clone());
+    annotations.insert(COMPLETION_INDEX.to_owned(), text);
     let name = object::name(&job.metadata);
-    pod.metadata.generate_name = Some(format!("{name}-{index}-"));
+    let suffix = format!("-{index}-");
+    let kept: String = name.chars().take(GENERATE_NAME_CHARS_MAX - suffix.len()).collect();
+    pod.metadata.generate_name = Some(format!("{kept}{suffix}"));
     if let Some(spec) = pod.spec.as_mut() {
-        spec.hostname.get_or_insert_with(|| format!("{name}-{index}"));
+        spec.hostname = Some(format!("{name}-{index}"));
         let init = spec.init_containers.iter_mut().flatten();
         for container in init.chain(spec.containers.iter_mut()) {
             let env = container.env.get_or_insert_default();
-            if !env.iter().any(|known| known.name == "JOB_COMPLETION_INDEX") {
-                let name = "JOB_COMPLETION_INDEX".to_owned();
-                env.push(EnvVar { name, value: Some(text.clone()), value_from: None });
+            if !env.iter().any(|known| known.name == INDEX_VARIABLE) {
+                env.push(index_variable());
             }
         }
     }
+}
+
+fn index_variable() -> EnvVar {
+    let field_path = format!("metadata.labels['{COMPLETION_INDEX}']");
+    let field_ref = Some(ObjectFieldSelector { field_path, api_version: None });
+    let value_from = Some(EnvVarSource { field_ref, ..EnvVarSource::default() });
+    EnvVar { name: INDEX_VARIABLE.to_owned(), value: None, value_from }
 }

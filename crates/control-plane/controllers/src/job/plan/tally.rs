@@ -6,6 +6,7 @@ use coracle_objects::object;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus, UncountedTerminatedPods};
 use k8s_openapi::api::core::v1::Pod;
 
+use super::outcome::Verdict;
 use super::{COMPLETION_INDEX, TRACKING_FINALIZER, indexes, outcome, per_index};
 
 /// Pods that one status lists as uncounted at most; the rest wait for the next plan.
@@ -47,14 +48,19 @@ impl<'a> Tally<'a> {
 
         let mut tally = Self::with_indexes(spec, pods, status);
         let limit = per_index::backoff_limit(spec);
-        let counts_indexes = limit.is_some() && outcome::recorded_verdict(status).is_none();
+        let verdict = outcome::recorded_verdict(status);
+        let counts_indexes = limit.is_some() && verdict.is_none();
+        let has_failed = verdict.as_ref().is_some_and(|verdict| !verdict.success);
         for pod in pods.iter().copied() {
-            if !tally.classify(spec, pod) {
+            if !tally.classify(spec, pod, verdict.is_some()) {
                 continue;
             }
-            let phase = object::phase(pod);
+            // A pod that a failed Job has stopped counts as failed, even if it exits with code 0.
+            let phase =
+                if has_failed && object::is_deleting(&pod.metadata) { "Failed" } else { object::phase(pod) };
             let open = index_of(pod).is_some_and(|index| tally.is_index_open(spec, index));
-            if counts_indexes && phase == "Failed" && open && per_index::is_latest_attempt(spec, pod, pods) {
+            if counts_indexes && is_failed(spec, pod) && open && per_index::is_latest_attempt(spec, pod, pods)
+            {
                 tally.awaiting_replacement.push(pod);
                 continue;
             }
@@ -64,7 +70,7 @@ impl<'a> Tally<'a> {
                 tally.completed_indexes.extend(index_of(pod).filter(|index| is_in_range(*index, spec)));
             } else if phase == "Succeeded" {
                 tally.record(succeeded, pod);
-            } else if !outcome::is_failure_ignored(spec, pod) {
+            } else if counts_as_failure(spec, pod, verdict.as_ref()) {
                 tally.record(failed, pod);
             }
         }
@@ -99,7 +105,9 @@ impl<'a> Tally<'a> {
     fn with_indexes(spec: &JobSpec, pods: &[&Pod], status: &JobStatus) -> Self {
         let completed = indexes::parse(status.completed_indexes.as_deref().unwrap_or_default());
         let mut failed_indexes = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
-        if let Some(limit) = per_index::backoff_limit(spec) {
+        if let Some(limit) = per_index::backoff_limit(spec)
+            && outcome::recorded_verdict(status).is_none()
+        {
             failed_indexes.extend(
                 per_index::failed_indexes(spec, limit, pods).filter(|index| is_in_range(*index, spec)),
             );
@@ -110,14 +118,14 @@ impl<'a> Tally<'a> {
 
     /// Lists an active or terminating pod. Returns whether the pod has terminated and still has to be
     /// counted.
-    fn classify(&mut self, spec: &JobSpec, pod: &'a Pod) -> bool {
+    fn classify(&mut self, spec: &JobSpec, pod: &'a Pod, is_finishing: bool) -> bool {
         if object::is_active(pod) {
             self.active.push(pod);
             return false;
         }
         if !object::is_finished(pod) {
             self.terminating.push(pod);
-            if replaces_only_failed(spec) {
+            if replaces_only_failed(spec) && !is_finishing {
                 return false;
             }
         }
@@ -151,11 +159,33 @@ impl<'a> Tally<'a> {
     }
 }
 
+/// Whether a pod that has terminated, or is terminating, without success adds to `status.failed`.
+fn counts_as_failure(spec: &JobSpec, pod: &Pod, verdict: Option<&Verdict>) -> bool {
+    let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
+    if is_indexed && !index_of(pod).is_some_and(|index| is_in_range(index, spec)) {
+        return false;
+    }
+    let has_succeeded = verdict.is_some_and(|verdict| verdict.success);
+    if has_succeeded && !is_failed(spec, pod) {
+        return false;
+    }
+    !outcome::is_failure_ignored(spec, pod)
+}
+
 /// Removes the pods that no longer have the tracking finalizer from `uids`, and returns their number.
 fn remove_released(uids: &mut Vec<String>, tracked: &HashSet<&str>) -> i32 {
     let before = uids.len();
     uids.retain(|uid| tracked.contains(uid.as_str()));
     i32::try_from(before - uids.len()).unwrap_or(i32::MAX)
+}
+
+/// Whether a pod has failed, or is terminating and its Job does not wait for the result.
+pub(super) fn is_failed(spec: &JobSpec, pod: &Pod) -> bool {
+    match object::phase(pod) {
+        "Failed" => true,
+        "Succeeded" => false,
+        _ => object::is_deleting(&pod.metadata) && !replaces_only_failed(spec),
+    }
 }
 
 /// Whether the pod still has to be counted.

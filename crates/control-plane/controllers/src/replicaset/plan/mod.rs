@@ -15,6 +15,7 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use coracle_api::Version;
 use coracle_objects::action::{Action, OutcomeEvents, Plan, TypedObject, Write};
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
@@ -29,6 +30,9 @@ use crate::pod_creation::NamespacePods;
 
 /// Maximum pods created or deleted by one plan (kube-controller-manager's burst); the next plan continues.
 pub const BURST_PODS_MAX: usize = 500;
+
+/// The first release in which ReplicaSets and Deployments report `terminatingReplicas`.
+pub const TERMINATING_REPLICAS_SINCE: Version = Version::v1(35);
 
 /// What a ReplicaSet's decision depends on.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +49,8 @@ pub struct Snapshot {
     pub requests: HashMap<String, u64>,
     /// Why the last plan's creations or deletions failed, if they did.
     pub failure: Option<ManageFailure>,
+    /// The emulated release.
+    pub version: Version,
 }
 
 /// A failed creation or deletion, shown in the `ReplicaFailure` condition.

@@ -7,7 +7,7 @@ use k8s_openapi::api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::Snapshot;
+use super::{Snapshot, TERMINATING_REPLICAS_SINCE};
 
 /// The condition that reports failed creations and deletions.
 const REPLICA_FAILURE: &str = "ReplicaFailure";
@@ -54,7 +54,7 @@ pub(super) fn compute(
         fully_labeled_replicas: some(labelled),
         ready_replicas: some(ready),
         available_replicas: some(available),
-        terminating_replicas: Some(terminating),
+        terminating_replicas: (snapshot.version >= TERMINATING_REPLICAS_SINCE).then_some(terminating),
         observed_generation: set.metadata.generation,
         conditions: conditions(snapshot, now),
     }

@@ -9,9 +9,8 @@
 //! A pod whose node is [away](coracle_objects::autonomy) keeps its name and its revision until the node is back. No other pod waits
 //! for it.
 //!
-//! Unlike kube-controller-manager, `OrderedReady` does not wait forever for a stuck pod that a rolling
-//! update has another revision for. The pod is replaced, so `kubectl rollout undo` alone recovers from a
-//! broken rollout.
+//! As in kube-controller-manager, `OrderedReady` waits for a pod that never becomes ready, even after the template is
+//! corrected. The user must delete that pod.
 
 mod identity;
 mod retention;
@@ -27,7 +26,7 @@ use coracle_objects::action::{Action, Plan, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use self::rollout::Rollout;
@@ -63,9 +62,6 @@ pub struct Snapshot {
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let set = &*snapshot.set;
     let mut plan = Plan::default();
-    if object::is_deleting(&set.metadata) {
-        return plan;
-    }
     let spec = &set.spec;
     if object::is_empty_selector(&spec.selector) {
         let message = "This StatefulSet is selecting all pods. A non-empty selector is required.";
@@ -104,6 +100,13 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         namespace_pods: snapshot.namespace_pods,
         now,
     };
+    if object::is_deleting(&set.metadata) {
+        // Only the status is maintained, so the writes for revisions are dropped.
+        let mut plan = Plan::default();
+        let next = status::compute(&rollout, &pods, history.collisions, &mut plan);
+        write_status(set, next, &mut plan);
+        return plan;
+    }
     retention::update_claim_owners(
         set,
         spec,
@@ -117,10 +120,8 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     // Skip the status while creating or deleting pods, since the watch will soon trigger another reconcile.
     // But `kubectl rollout status` waits for a new `observedGeneration`.
     let is_new_generation = old.observed_generation != next.observed_generation;
-    if set.status.as_ref() != Some(&next) && (writes.is_empty() || is_new_generation) {
-        let mut changed = StatefulSet::clone(set);
-        changed.status = Some(next);
-        plan.write(Write::update_status(&changed));
+    if writes.is_empty() || is_new_generation {
+        write_status(set, next, &mut plan);
     }
     if writes.is_empty() {
         let mut in_use: BTreeSet<&str> = pods.iter().filter_map(|pod| revision_of(pod)).collect();
@@ -131,6 +132,12 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan.actions.push(Action::Batch(writes));
     }
     plan
+}
+
+fn write_status(set: &StatefulSet, status: StatefulSetStatus, plan: &mut Plan) {
+    if set.status.as_ref() != Some(&status) {
+        plan.write(Write::update_status(&StatefulSet { status: Some(status), ..set.clone() }));
+    }
 }
 
 fn revision_of(pod: &Pod) -> Option<&str> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coracle_objects::action::{OutcomeEvents, Plan, Severity, Write};
+use coracle_objects::action::{OutcomeEvents, Plan, Write};
 use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
@@ -69,8 +69,8 @@ impl Rollout<'_> {
         let mut positions: Vec<i32> = missing.take(BURST_PODS_MAX).collect();
         let allowed = self.allowed_creations(pods, positions.len(), plan);
         let is_limited = allowed < positions.len();
-        // A set that can create no pod never reaches its rolling update, which could fix its pending pods.
-        let may_replace_stuck = self.is_ordered() || (is_limited && allowed == 0);
+        // A parallel set that can create no pod never reaches its rolling update, which could fix its pending pods.
+        let may_replace_stuck = !self.is_ordered() && is_limited && allowed == 0;
         // An ordered set must still stop at its first missing pod.
         positions.truncate(allowed.max(1));
         for at in positions.into_iter().chain(existing.keys().copied()).collect::<BTreeSet<_>>() {
@@ -91,14 +91,6 @@ impl Rollout<'_> {
             if object::is_deleting(&pod.metadata) {
                 plan.add_wait(object::reference(self.set), Reason::WaitsForTermination(name.to_string()));
             } else if object::is_finished(pod) {
-                let (reason, word) = match object::phase(pod) {
-                    "Failed" => ("RecreatingFailedPod", "failed"),
-                    _ => ("RecreatingTerminatedPod", "terminated"),
-                };
-                let namespace = self.set.metadata.namespace.as_deref().unwrap_or_default();
-                let set = object::name(&self.set.metadata);
-                let message = format!("StatefulSet {namespace}/{set} is recreating {word} Pod {name}");
-                plan.event(object::reference(self.set), Severity::Warning, reason, message);
                 writes.push(self.delete(pod));
             } else if may_replace_stuck && self.is_updatable(at) && self.is_outdated(at, pod) && is_stuck(pod)
             {
@@ -269,11 +261,15 @@ impl Rollout<'_> {
         if at < self.partition() { self.current } else { self.update }
     }
 
-    /// Whether a pod is available. Requeues if it is only waiting for `minReadySeconds`.
-    pub(super) fn is_available(&self, pod: &Pod, plan: &mut Plan) -> bool {
+    fn is_available(&self, pod: &Pod, plan: &mut Plan) -> bool {
+        self.has_been_ready(pod, plan) && !object::is_deleting(&pod.metadata)
+    }
+
+    /// Whether a pod, even a terminating one, has been ready for `minReadySeconds`. Requeues for when it will be.
+    pub(super) fn has_been_ready(&self, pod: &Pod, plan: &mut Plan) -> bool {
         let min_ready_s = self.spec.min_ready_seconds.unwrap_or(0);
         match object::available_at(pod, min_ready_s) {
-            Some(at) if at <= self.now => !object::is_deleting(&pod.metadata),
+            Some(at) if at <= self.now => true,
             Some(at) => {
                 plan.requeue(at);
                 false

@@ -25,7 +25,7 @@ pub(super) fn compute(
     for pod in pods {
         replicas += 1;
         ready += i32::from(object::is_ready(pod));
-        available += i32::from(rollout.is_available(pod, plan));
+        available += i32::from(rollout.has_been_ready(pod, plan));
         if !object::is_deleting(&pod.metadata) {
             on_current += i32::from(revision_of(pod) == Some(current));
             on_update += i32::from(revision_of(pod) == Some(update));

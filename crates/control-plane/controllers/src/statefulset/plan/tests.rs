@@ -207,14 +207,14 @@ fn crash(fixture: &mut Fixture, name: &str) {
 }
 
 #[test]
-fn a_stuck_pod_is_replaced_only_where_the_update_reaches_it() {
+fn only_a_parallel_update_replaces_a_stuck_pod() {
     type Row = (&'static str, StatefulSetUpdateStrategy, &'static str, &'static [&'static str]);
     let rows: [Row; 7] = [
         ("OrderedReady", on_delete(), "web-1", &[]),
         ("Parallel", on_delete(), "web-1", &[]),
         ("OrderedReady", rolling(2, None), "web-1", &[]),
         ("Parallel", rolling(2, None), "web-1", &["delete web-2"]),
-        ("OrderedReady", rolling(0, None), "web-1", &["delete web-1"]),
+        ("OrderedReady", rolling(0, None), "web-1", &[]),
         ("Parallel", rolling(0, None), "web-1", &["delete web-2"]),
         ("Parallel", rolling(0, Some(1)), "web-1", &["delete web-1"]),
     ];
@@ -271,7 +271,7 @@ fn on_delete_strategy_waits_for_manual_deletion() {
 }
 
 #[test]
-fn rollback_restores_revision_and_repairs_broken_rollout() {
+fn rollback_restores_revision_and_waits_for_the_broken_pod() {
     let mut fixture = Fixture::new(2, |_| {});
     fixture.settle();
     fixture.image("broken");
@@ -282,7 +282,8 @@ fn rollback_restores_revision_and_repairs_broken_rollout() {
     let first = fixture.world.revisions.iter().min_by_key(|one| one.revision).unwrap().clone();
     assert_eq!(first.data.0["spec"]["template"]["$patch"], "replace");
     fixture.spec().template = history::template_of(&first).unwrap();
-    assert_eq!(fixture.step(), ["delete web-1"]);
+    assert!(fixture.step().is_empty(), "the user must delete the pod");
+    fixture.world.pods.retain(|pod| pod.metadata.name.as_deref() != Some("web-1"));
     fixture.settle();
     assert_eq!(fixture.images(), ["v1", "v1"]);
     let numbers: Vec<i64> = fixture.world.revisions.iter().filter_map(|one| one.revision).collect();

@@ -13,6 +13,7 @@ struct Fixture {
     set: DaemonSet,
     nodes: Vec<Node>,
     world: World,
+    delays_s: BTreeMap<String, i64>,
 }
 
 impl Fixture {
@@ -25,7 +26,7 @@ impl Fixture {
         change(&mut spec);
         let set = DaemonSet { metadata: meta("log"), spec, status: None };
         let nodes = nodes.iter().map(|name| Node { metadata: meta(name), ..Node::default() }).collect();
-        Fixture { set, nodes, world: World::default() }
+        Fixture { set, nodes, world: World::default(), delays_s: BTreeMap::new() }
     }
 
     /// Plans once and applies the writes. Pods are reported by node name.
@@ -35,6 +36,7 @@ impl Fixture {
             nodes: World::shared(&self.nodes),
             pods: World::shared(&self.world.pods),
             revisions: World::shared(&self.world.revisions),
+            delays_s: self.delays_s.clone(),
         };
         let before = self.world.pods.clone();
         let plan = plan(&snapshot, at(100));
@@ -218,6 +220,7 @@ fn replaces_broken_pods_first_and_backs_off_on_failed_ones() {
     assert_eq!(fixture.step(), ["delete a"], "b runs until a is ready");
 
     let mut failed = Fixture::new(&["a"], |_| {});
+    failed.delays_s.insert("a".to_owned(), 10);
     failed.step();
     let pod = MakePod::from(std::mem::take(&mut failed.world.pods[0])).phase("Failed");
     failed.world.pods[0] = Pod::clone(&pod.build());
