@@ -5,9 +5,12 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use coracle_hint::WithHint as _;
-use http::{Method, Response};
+use futures::StreamExt as _;
+use futures::stream::{self, LocalBoxStream};
+use http::{Method, Response, StatusCode};
+use serde_json::Value;
 
-use crate::client::Api;
+use crate::client::{Api, Format};
 use crate::programs::{Build, find_on_path};
 use crate::results::Subject;
 use crate::servers::{SERVICE_RANGE, Server};
@@ -59,10 +62,11 @@ impl ControlPlane {
         Ok(Self { api: server.admin().await?, server })
     }
 
-    /// Sends a request that accepts JSON, and returns the response, whatever its status.
+    /// Sends a request that accepts JSON, and returns the response, whatever its status. If the server resets the
+    /// stream, as kube-apiserver does when a handler panics, the status is 502.
     ///
     /// # Errors
-    /// If there is no response.
+    /// If a component has exited, or the request times out.
     pub async fn request(
         &self,
         method: Method,
@@ -70,11 +74,30 @@ impl ControlPlane {
         content_type: &str,
         body: Vec<u8>,
     ) -> Result<Response<Bytes>> {
-        let response = self.api.exchange(method, path, content_type, body).await;
-        if response.is_err() {
-            self.server.system.ensure_running()?;
+        match self.api.exchange(method, path, content_type, body).await {
+            Err(error) if error.is::<hyper::Error>() => {
+                self.server.system.ensure_running()?;
+                Ok(Response::builder().status(StatusCode::BAD_GATEWAY).body(format!("{error:#}").into())?)
+            }
+            response => response,
         }
-        response
+    }
+
+    /// Watches the collections at `paths`, each of which has a query, on a dedicated connection.
+    ///
+    /// # Errors
+    /// If a watch is rejected. The stream has an error if a watch closes, or has no event for two minutes.
+    pub async fn watch(&self, paths: &[String]) -> Result<LocalBoxStream<'static, Result<Value>>> {
+        let api = self.server.admin().await?;
+        let mut streams = Vec::new();
+        for path in paths {
+            let events = stream::try_unfold(api.watch(path, Format::Json).await?, async |mut watch| {
+                let event = serde_json::from_slice(&watch.next().await?)?;
+                anyhow::Ok(Some((event, watch)))
+            });
+            streams.push(events.boxed_local());
+        }
+        Ok(stream::select_all(streams).boxed_local())
     }
 
     /// Retries `attempt` until it succeeds.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_bench::{Components, ControlPlane};
+use futures::stream::LocalBoxStream;
 use http::Method;
 use serde_json::{Value, json};
 
@@ -107,6 +108,11 @@ impl Cluster {
             response.success().context("failed to create a ServiceAccount")?;
         }
         Ok(())
+    }
+
+    /// Returns the events of the collections at `paths`, each of which has a query.
+    pub async fn watch(&self, paths: &[String]) -> Result<LocalBoxStream<'static, Result<Value>>> {
+        self.control_plane.watch(paths).await
     }
 
     /// Retries `attempt` until it succeeds, a component exits, or two minutes pass.

@@ -10,9 +10,10 @@ use std::fmt;
 use serde_json::Value;
 
 /// The number of characters of a value that a report shows.
-const SHOWN_CHARACTERS_MAX: usize = 600;
+const SHOWN_CHARACTERS_MAX: usize = 2000;
 
 /// A place at which two observations differ.
+#[derive(PartialEq)]
 pub struct Difference {
     /// A JSON pointer.
     pub path: String,
@@ -28,6 +29,8 @@ pub struct Difference {
 pub struct Rejections {
     pub total: usize,
     pub with_same_message: usize,
+    /// Also counts messages that differ only in the objects that they quote.
+    pub with_same_wording: usize,
 }
 
 /// Returns the differences, and adds to `rejections`.
@@ -66,6 +69,24 @@ impl fmt::Display for Difference {
     }
 }
 
+/// Returns a message without the objects and diffs in it, which kube-apiserver prints in its internal types.
+fn wording(message: &Value) -> String {
+    let Some(message) = message.as_str() else { return message.to_string() };
+    let lines = message.lines().enumerate();
+    let lines = lines.filter(|(index, line)| *index == 0 || !line.starts_with(['@', ' ', '+', '-']));
+    let text: String = lines.map(|(_, line)| line).collect();
+
+    let mut wording = String::new();
+    let mut rest = text.as_str();
+    while let Some((before, after)) = rest.split_once(" value: ") {
+        wording += &format!("{before} value: ");
+        let mut values = serde_json::Deserializer::from_str(after).into_iter::<Value>();
+        let is_object = matches!(values.next(), Some(Ok(Value::Object(_) | Value::Array(_))));
+        rest = if is_object { &after[values.byte_offset()..] } else { after };
+    }
+    wording + rest
+}
+
 /// Splits a message into its causes, without the text in quotes.
 fn causes(message: &str) -> BTreeSet<String> {
     let unquoted: String = message.split('"').step_by(2).collect();
@@ -97,6 +118,7 @@ impl Comparison<'_> {
         if is_outcome && kubernetes["message"].is_string() {
             self.rejections.total += 1;
             self.rejections.with_same_message += usize::from(kubernetes["message"] == coracle["message"]);
+            self.rejections.with_same_wording += usize::from(wording(&kubernetes["message"]) == wording(&coracle["message"]));
         }
 
         match (kubernetes, coracle) {
@@ -128,10 +150,10 @@ impl Comparison<'_> {
         if kubernetes == coracle {
             return;
         }
-        let shown = [kubernetes, coracle].map(|value| match value {
-            Value::String(text) if is_wording => text.clone(),
-            other => other.to_string(),
-        });
+        let shown = [kubernetes, coracle].map(|value| if is_wording { wording(value) } else { value.to_string() });
+        if shown[0] == shown[1] {
+            return;
+        }
         self.differences.push(Difference {
             path: path.to_owned(),
             expected: kubernetes.clone(),
@@ -156,6 +178,7 @@ mod tests {
             (created(1), created(2), vec![("/object/a~1b/0", false)]),
             (rejected("a"), created(1), vec![("/code", false)]),
             (rejected("a"), rejected("b"), vec![("/message", true)]),
+            (rejected("a value: {\"A\":1}: b\n@@\n-c\n, d"), rejected("a value: {}: b, d"), vec![]),
             (json!({"message": "a"}), json!({}), vec![("/message", false)]),
             (
                 json!({"steps": [rejected("a"), rejected("a"), created(1)]}),

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::Options;
 use crate::cluster::Cluster;
 use crate::difference::Difference;
-use crate::suite::Suite;
+use crate::suite::{REPRODUCTIONS, Suite};
 
 #[derive(Serialize, Deserialize)]
 struct Regression<Case> {
@@ -76,7 +76,13 @@ async fn passes<S: Suite>(
     regression: &Regression<S::Case>,
 ) -> Result<bool> {
     let Regression { case, path, expected, .. } = regression;
-    let observation = S::observe(coracle, case).await.with_context(|| format!("failed to run {location}"))?;
+    let failed = || format!("failed to run {location}");
+    let mut observation = S::observe(coracle, case).await.with_context(failed)?;
+    for _ in 0..REPRODUCTIONS {
+        if S::DEPENDS_ON_TIMING && observation.pointer(path).unwrap_or(&Value::Null) != expected {
+            observation = S::observe_patiently(coracle, case).await.with_context(failed)?;
+        }
+    }
     let actual = observation.pointer(path).unwrap_or(&Value::Null);
     if actual != expected {
         println!("{location} {path}\n    Kubernetes: {expected}\n    Coracle:    {actual}");

@@ -9,10 +9,11 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use proptest::strategy::{BoxedStrategy, Strategy as _, ValueTree};
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use regex::RegexSet;
+use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::difference::{Difference, Rejections, compare};
-use crate::suite::Suite;
+use crate::suite::{REPRODUCTIONS, Suite};
 use crate::{Options, accepted, regressions};
 
 type Tree<S> = Box<dyn ValueTree<Value = <S as Suite>::Case>>;
@@ -56,12 +57,13 @@ pub async fn run<S: Suite>(options: &Options) -> Result<usize> {
 
     let Findings { cases, classes, rejections } = findings;
     println!(
-        "{}: {} differences in {cases} cases, with seeds {first_seed} to {seed}, in {} s. {} of {} errors have the same message.",
+        "{}: {} differences in {cases} cases, with seeds {first_seed} to {seed}, in {} s. Of {} errors, {} are identical, and {} apart from the objects that they quote.",
         S::NAME,
         classes.len(),
         started_at.elapsed().as_secs(),
-        rejections.with_same_message,
         rejections.total,
+        rejections.with_same_message,
+        rejections.with_same_wording,
     );
     Ok(classes.len())
 }
@@ -95,6 +97,7 @@ impl Search<'_> {
             findings.cases += 1;
             findings.rejections.total += rejections.total;
             findings.rejections.with_same_message += rejections.with_same_message;
+            findings.rejections.with_same_wording += rejections.with_same_wording;
 
             // Wording matters least, and a case is shrunk for only one difference.
             let first = differences.into_iter().min_by_key(|difference| difference.is_wording);
@@ -116,12 +119,37 @@ impl Search<'_> {
         case: &S::Case,
         rejections: &mut Rejections,
     ) -> Result<Vec<Difference>> {
-        let kubernetes = async { S::observe(&self.kubernetes, case).await.context("Kubernetes failed") };
-        let coracle = async { S::observe(&self.coracle, case).await.context("Coracle failed") };
+        let mut differences = self.run_case::<S>(case, S::observe, rejections).await?;
+        if !S::DEPENDS_ON_TIMING {
+            return Ok(differences);
+        }
+        for round in 0..REPRODUCTIONS {
+            if differences.is_empty() {
+                break;
+            }
+            let mut again =
+                self.run_case::<S>(case, S::observe_patiently, &mut Rejections::default()).await?;
+            // The first run may have been too hasty to compare with.
+            again.retain(|difference| round == 0 || differences.contains(difference));
+            differences = again;
+        }
+        Ok(differences)
+    }
+
+    /// Runs a case once on both clusters.
+    async fn run_case<S: Suite>(
+        &self,
+        case: &S::Case,
+        observe: impl AsyncFn(&Cluster, &S::Case) -> Result<Value>,
+        rejections: &mut Rejections,
+    ) -> Result<Vec<Difference>> {
+        let kubernetes = async { observe(&self.kubernetes, case).await.context("Kubernetes failed") };
+        let coracle = async { observe(&self.coracle, case).await.context("Coracle failed") };
         let input = serde_json::to_string(case)?;
-        let (kubernetes, coracle) =
+        let (kubernetes, mut coracle) =
             try_join(kubernetes, coracle).await.with_context(|| format!("failed to run {input}"))?;
 
+        S::ignore_chance(&kubernetes, &mut coracle);
         let mut differences = compare(&kubernetes, &coracle, rejections);
         differences.retain(|difference| {
             let report = format!("{} {} {difference} Case: {input}", S::NAME, S::label(case));

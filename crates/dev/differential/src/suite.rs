@@ -11,6 +11,9 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 
+/// How often a case that [depends on timing](Suite::DEPENDS_ON_TIMING) must differ again.
+pub const REPRODUCTIONS: usize = 3;
+
 /// A family of generated cases. Each suite has its own pair of clusters.
 pub trait Suite {
     /// The complete input. A regression test stores it as JSON, so it should be small and readable.
@@ -26,6 +29,9 @@ pub trait Suite {
     const CONCURRENCY: usize = 4;
     /// The number of smaller cases that are tried for each difference.
     const SHRINK_STEPS_MAX: usize = 100;
+    /// Whether a slow machine or a race can change an observation. If so, a difference counts only if
+    /// [`Self::observe_patiently`] reproduces it.
+    const DEPENDS_ON_TIMING: bool = false;
 
     /// Returns the generator, which may read the API's description from Kubernetes.
     async fn cases(kubernetes: &Cluster) -> Result<BoxedStrategy<Self::Case>>;
@@ -39,4 +45,12 @@ pub trait Suite {
     /// Runs a case, and returns a result that does not depend on time, chance, or earlier cases. See
     /// [`crate::difference`] for how results are compared.
     async fn observe(cluster: &Cluster, case: &Self::Case) -> Result<Value>;
+
+    /// Runs a case that has differed again, and waits longer for its result.
+    async fn observe_patiently(cluster: &Cluster, case: &Self::Case) -> Result<Value> {
+        Self::observe(cluster, case).await
+    }
+
+    /// Copies the parts of an observation that Kubernetes chose at random to that of Coracle.
+    fn ignore_chance(_kubernetes: &Value, _coracle: &mut Value) {}
 }
