@@ -108,6 +108,13 @@ fn validate_resource(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
         (!message.is_empty()).then(|| format!("may have mixed case, but should otherwise match: {message}"))
     });
     let mut found = FieldErrors::new();
+    if let Some(generation @ ..0) = object.pointer("/metadata/generation").and_then(Value::as_i64) {
+        found.push(FieldError::invalid(
+            "metadata.generation",
+            generation,
+            "must be greater than or equal to 0",
+        ));
+    }
     validate_embedded(object, &mut found);
     errors.extend(
         found.into_iter().map(|error| FieldError { path: path.child(&error.path).to_string(), ..error }),

@@ -280,15 +280,12 @@ fn defaults_must_match_schema() {
         let schema = schema(ty);
         let schema = schema.field("a").unwrap().schema();
         let found = validate_default(&default, schema, &Rules::compile(schema), &mut Budget::default());
-        found.iter().map(FieldError::message_without_path).collect()
+        let current = found.iter().filter(|error| error.releases.contains(&coracle_api::Version::CURRENT));
+        current.map(FieldError::message_without_path).collect()
     };
     assert_eq!(
         of(json!({"type": "integer"}), json!("ten")),
         ["Invalid value: \"string\":  in body must be of type integer: \"string\""]
-    );
-    assert_eq!(
-        of(json!({"type": "object", "properties": {"x": {"type": "string"}}}), json!({"b": 1})),
-        ["Invalid value: {\"b\":1}: must not have unknown fields"]
     );
     assert!(of(json!({"type": "integer", "minimum": 5}), json!(7)).is_empty());
     let ruled = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 1"}]});

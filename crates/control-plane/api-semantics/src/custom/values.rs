@@ -216,35 +216,28 @@ fn validate_range(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    if schema.ty == Type::Integer && whole.is_none() {
-        let message = format!("Checked value must be of type integer (default format) in {path}");
-        let error = FieldError::invalid(NIL_PATH, "", message);
-        let has_format = matches!(schema.format, Format::Int32 | Format::Int64);
-        errors.push(if has_format { error.before(NUMERIC_FORMATS_SINCE) } else { error });
-    }
     let format = schema.rules.as_ref().map_or("", |rules| rules.format.as_str());
-    let (ty, fits) = match (schema.ty, schema.format) {
+    let (expected, fits) = match (schema.ty, schema.format) {
         (Type::Integer, Format::Int32) => {
-            ("integer", whole.is_some_and(|whole| i32::try_from(whole).is_ok()))
+            ("integer with format int32", whole.is_some_and(|whole| i32::try_from(whole).is_ok()))
         }
-        (Type::Integer, Format::Int64) => ("integer", whole.is_some()),
-        (Type::Number, _) if format == "float" => ("number", number.abs() <= f64::from(f32::MAX)),
+        (Type::Integer, Format::Int64) => ("integer with format int64", whole.is_some()),
+        (Type::Integer, _) => ("integer (default format)", whole.is_some()),
+        (Type::Number, _) if format == "float" => {
+            ("number with format float", number.abs() <= f64::from(f32::MAX))
+        }
         _ => return,
     };
     if !fits {
-        let message = format!("Checked value must be of type {ty} with format {format} in {path}");
+        let message = format!("Checked value must be of type {expected} in {path}");
         errors.push(FieldError::invalid(NIL_PATH, "", message).since(NUMERIC_FORMATS_SINCE));
     }
 }
 
 fn is_nearly_whole(number: f64) -> bool {
-    exact_integer_range().contains(&number)
-        && (number - number.round()).abs() <= number.abs() * RELATIVE_TOLERANCE
-}
-
-fn exact_integer_range() -> std::ops::RangeInclusive<f64> {
-    let limit = 2_f64.powi(53) - 1.0;
-    -limit..=limit
+    let nearest = number.round();
+    Number::from_f64(nearest).as_ref().and_then(exact_integer).is_some()
+        && (number - nearest).abs() <= number.abs() * RELATIVE_TOLERANCE
 }
 
 /// Returns the first length or pattern error of a string.

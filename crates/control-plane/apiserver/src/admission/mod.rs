@@ -120,9 +120,12 @@ impl AdmissionOutput {
         self.0.lock().warnings.push(warning);
     }
 
-    /// All warnings.
+    /// All warnings, each once.
     pub(crate) fn into_warnings(self) -> Vec<String> {
-        self.0.into_inner().warnings
+        let mut warnings = self.0.into_inner().warnings;
+        let mut seen = std::collections::HashSet::new();
+        warnings.retain(|warning| seen.insert(warning.clone()));
+        warnings
     }
 
     /// Records the object as the policy or webhook `id` left it, to detect later mutations.

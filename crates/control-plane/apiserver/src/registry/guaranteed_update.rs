@@ -166,9 +166,13 @@ impl Registry {
                 }
                 Err(status) if current.confirmed => return Err(status),
                 // These outcomes skip the compare and swap, which is what detects a stale cache. Plan again
-                // from the stored object before reporting them.
-                Ok((UpdateAction::Unchanged, _)) | Err(_) => {
-                    current = self.read_from_store(target).await?;
+                // only if the stored object differs, since that calls the webhooks again.
+                outcome @ (Ok((UpdateAction::Unchanged, _)) | Err(_)) => {
+                    let stored = self.read_from_store(target).await?;
+                    if stored.revision == current.revision && !stored.is_stale {
+                        return outcome.map(|(_, warnings)| UpdateResult { body: stored.body, warnings });
+                    }
+                    current = stored;
                     continue;
                 }
                 Ok(other) => other,

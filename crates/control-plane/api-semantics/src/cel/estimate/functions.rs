@@ -180,7 +180,12 @@ fn function_cost(name: &str, arguments: &[Value<'_>]) -> Option<Cost> {
         }
         ("bytes", [operand]) if matches!(operand.ty, Type::String) => Cost::new(traversal_cost(size))
             .with_size(Range { min: size.min, max: size.max.saturating_mul(4) }),
-        ("string" | "bytes", [operand]) if is_dynamic(&operand.ty) => Cost::new(traversal_cost(size).max(1)),
+        // Of the overloads that can apply, only the conversion between strings and bytes has a size.
+        ("string", [operand]) if is_dynamic(&operand.ty) => {
+            Cost::new(traversal_cost(size).max(1)).with_size(Range { min: size.min / 4, max: size.max })
+        }
+        ("bytes", [operand]) if is_dynamic(&operand.ty) => Cost::new(traversal_cost(size).max(1))
+            .with_size(Range { min: size.min, max: size.max.saturating_mul(4) }),
         ("url" | "escapeKey", _) => Cost::new(traversal_cost(size)).with_size(size),
         ("ip" | "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver", _) => {
             Cost::new(traversal_cost(size))

@@ -232,8 +232,7 @@ impl Mutating {
                 attributes.output.record_invocation(id, object);
             }
         }
-        mutation::finish_pass(attributes);
-        Ok(())
+        mutation::finish_pass(attributes)
     }
 }
 

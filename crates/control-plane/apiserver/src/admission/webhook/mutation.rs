@@ -1,7 +1,7 @@
 //! Applies a mutating webhook's patch to the admitted object.
 
 use coracle_api::schema::Schema;
-use coracle_api::{FieldError, Gvk, Status, meta};
+use coracle_api::{FieldError, Status, meta};
 use coracle_api_semantics::{decode, patch};
 use serde_json::{Value, json};
 
@@ -20,7 +20,9 @@ pub(super) fn apply(
 ) -> Result<(), Status> {
     let (schema, gvk) = invocation.object_type(attributes)?;
     let current = presented(invocation, attributes, object);
-    let mut patched = patch::json(&current, body).map_err(|status| Status::internal(status.message))?;
+    let mut patched = patch::json(&current, body).map_err(|status| {
+        Status::internal(describe_failure(&current, body, &status).unwrap_or(status.message))
+    })?;
     // This includes changes that pruning or defaulting then undoes.
     if patched != current {
         attributes.output.require_reinvocation();
@@ -30,7 +32,10 @@ pub(super) fn apply(
     attributes.output.set_patched_type(changed.map(|(name, _)| (name, patched[name].clone())).collect());
 
     if schema.from_crd {
-        restore_custom_type(&mut patched, &gvk)?;
+        if meta::kind(&patched).is_empty() {
+            return Err(Status::internal("Object 'Kind' is missing in the patched object"));
+        }
+        meta::set_type(&mut patched, &gvk.api_version(), &gvk.kind);
         drop_malformed_metadata(&mut patched, schema);
     } else {
         decode::check_patched(&mut patched, schema).map_err(Status::internal)?;
@@ -39,6 +44,40 @@ pub(super) fn apply(
     let (mutated, _) = normalize_mutated(attributes, invocation.to_internal(attributes, patched)?)?;
     attributes.output.apply_mutation(object, mutated);
     Ok(())
+}
+
+/// Names the first operation of a patch that does not apply, in the words of kube-apiserver's library.
+fn describe_failure(object: &Value, body: &[u8], status: &Status) -> Option<String> {
+    if status.code != http::StatusCode::UNPROCESSABLE_ENTITY {
+        return None;
+    }
+    let operations: Vec<Value> = serde_json::from_slice(body).ok()?;
+    let apply_first =
+        |count: usize| patch::json(object, &serde_json::to_vec(&operations[..count]).ok()?).ok();
+    let counts: Vec<usize> = (1..=operations.len()).collect();
+    let applied = counts.partition_point(|count| apply_first(*count).is_some());
+
+    let operation = operations.get(applied)?;
+    let path = meta::text(operation, "path");
+    let (parent, key) = path.rsplit_once('/').unwrap_or_default();
+    let has_parent = apply_first(applied)?.pointer(parent).is_some();
+    Some(match meta::text(operation, "op") {
+        "remove" if has_parent => {
+            format!(
+                "error in remove for path: '{path}': Unable to remove nonexistent key: {key}: missing value"
+            )
+        }
+        "replace" => {
+            let missing = if has_parent { "key" } else { "path" };
+            format!("replace operation does not apply: doc is missing {missing}: {path}: missing value")
+        }
+        "test" => format!("testing value {path} failed: test failed"),
+        name @ ("add" | "remove" | "copy" | "move") => {
+            format!("{name} operation does not apply: doc is missing path: {path:?}: missing value")
+        }
+        "" => "Unexpected kind: unknown".to_owned(),
+        other => format!("Unexpected kind: {other}"),
+    })
 }
 
 /// Returns the object that a mutating webhook receives.
@@ -56,12 +95,25 @@ pub(super) fn presented(invocation: &PolicyInvocation, attributes: &Attributes<'
 }
 
 /// Ends a pass over the mutating webhooks. Conversion then restores the type, except for a custom resource's kind.
-pub(super) fn finish_pass(attributes: &Attributes<'_>) {
-    let mut fields = attributes.output.patched_type();
-    fields.retain(|(name, _)| {
-        *name == "kind" && attributes.row.is_custom() && attributes.subresource != "scale"
-    });
-    attributes.output.set_patched_type(fields);
+///
+/// # Errors
+/// If a custom resource is in another group.
+pub(super) fn finish_pass(attributes: &Attributes<'_>) -> Result<(), Status> {
+    let mut retained = Vec::new();
+    if attributes.row.is_custom() && attributes.subresource != "scale" {
+        for (name, value) in attributes.output.patched_type() {
+            let text = value.as_str().unwrap_or_default();
+            if name == "kind" {
+                retained.push((name, value));
+            } else if text.split_once('/').is_none_or(|(group, _)| group != attributes.row.resource.group) {
+                return Err(Status::internal(format_args!(
+                    "request to convert CR from an invalid group/version: {text}"
+                )));
+            }
+        }
+    }
+    attributes.output.set_patched_type(retained);
+    Ok(())
 }
 
 /// Rejects a custom resource whose kind the webhooks have changed. A status update ignores such a change.
@@ -74,21 +126,6 @@ pub(super) fn check_kind(attributes: &Attributes<'_>) -> Result<(), Status> {
         }
         _ => Ok(()),
     }
-}
-
-/// Rejects a custom resource without a kind, or in another group.
-fn restore_custom_type(patched: &mut Value, gvk: &Gvk) -> Result<(), Status> {
-    if meta::kind(patched).is_empty() {
-        return Err(Status::internal("Object 'Kind' is missing in the patched object"));
-    }
-    let api_version = meta::api_version(patched);
-    if api_version.split_once('/').is_none_or(|(group, _)| group != gvk.group) {
-        return Err(Status::internal(format_args!(
-            "request to convert CR from an invalid group/version: {api_version}"
-        )));
-    }
-    meta::set_type(patched, &gvk.api_version(), &gvk.kind);
-    Ok(())
 }
 
 /// Removes the metadata fields that have the wrong type, which kube-apiserver treats as absent in a custom resource.

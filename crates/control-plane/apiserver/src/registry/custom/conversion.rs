@@ -77,8 +77,10 @@ enum ConversionError {
 /// Invalid labels or annotations of a converted object.
 #[derive(Debug, thiserror::Error)]
 enum MetadataError {
-    #[error("invalid metadata.{0} in converted object: expected a map of strings")]
-    Type(&'static str),
+    #[error("invalid metadata.{field} of type {found} in converted object")]
+    NotMap { field: &'static str, found: &'static str },
+    #[error("metadata.{field}[{key}] must be a string, but is {found} in converted object")]
+    NotString { field: &'static str, key: String, found: &'static str },
     #[error("{0}")]
     Value(FieldError),
 }
@@ -203,10 +205,13 @@ fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), Metadata
     let mut metadata = input.get("metadata").cloned().unwrap_or_default();
     for field in ["labels", "annotations"] {
         let given = converted.pointer(&format!("/metadata/{field}")).cloned().unwrap_or_default();
-        if !given.is_null() && !given.as_object().is_some_and(|map| map.values().all(Value::is_string)) {
-            return Err(MetadataError::Type(field));
+        if !given.is_null() && !given.is_object() {
+            return Err(MetadataError::NotMap { field, found: go_type(&given) });
         }
         for (key, value) in given.as_object().into_iter().flatten() {
+            if !value.is_string() {
+                return Err(MetadataError::NotString { field, key: key.clone(), found: go_type(value) });
+            }
             // Only annotations may have capitals in their prefix.
             let mut errors =
                 names::qualified_name(&if field == "labels" { key.clone() } else { key.to_lowercase() });
@@ -226,6 +231,19 @@ fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), Metadata
     }
     converted["metadata"] = metadata;
     Ok(())
+}
+
+/// The type of a decoded JSON value in Go.
+fn go_type(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "<nil>",
+        Value::Bool(_) => "bool",
+        Value::Number(number) if number.is_i64() => "int64",
+        Value::Number(_) => "float64",
+        Value::String(_) => "string",
+        Value::Array(_) => "[]interface {}",
+        Value::Object(_) => "map[string]interface {}",
+    }
 }
 
 /// The `Webhook` conversion strategy.

@@ -59,12 +59,14 @@ impl Registry {
         )?;
 
         let namespace = meta::namespace(old);
-        let mut old_scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, old));
-        let scale_managers = old_scale.as_mut().map(|old_scale| {
+        let old_scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, old));
+        // Only mutating admission sees the managers of a Scale.
+        let mut managed_old_scale = old_scale.clone();
+        let scale_managers = managed_old_scale.as_mut().map(|old_scale| {
             meta::set(old_scale, "managedFields", managers_of_scale(row, &old["metadata"]["managedFields"]));
             managers_of_scale(row, &managed_fields)
         });
-        let attributes = Attributes {
+        let mut attributes = Attributes {
             operation: Operation::Update,
             row,
             subresource: target.part.as_str(),
@@ -75,13 +77,17 @@ impl Registry {
             dry_run: target.dry_run,
             options: target.options,
             managed_fields: scale_managers.as_ref().unwrap_or(&managed_fields),
-            old: Some(old_scale.as_ref().unwrap_or(&old.0)),
+            old: Some(managed_old_scale.as_ref().unwrap_or(&old.0)),
             output: AdmissionOutput::default(),
         };
 
         // Policies and webhooks see and mutate the Scale, not its parent object.
         let mut scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, &new));
         self.0.admission.admit(&attributes, scale.as_mut().unwrap_or(&mut new.0)).await?;
+        if old_scale.is_some() {
+            attributes.managed_fields = &Value::Null;
+            attributes.old = old_scale.as_ref();
+        }
         if let Some(scale) = scale.as_ref().filter(|scale| **scale != scale_of(row, &new)) {
             set_scale(row, &mut new, scale);
         }
