@@ -161,7 +161,7 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
 fn may_be_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
     match (name, base) {
         (GeneralName::DNSName(pattern), GeneralName::DNSName(host)) => {
-            is_within(name, base) || covers(pattern, host.trim_start_matches('.'))
+            is_within(name, base) || covers(pattern, host)
         }
         (GeneralName::IPAddress(_), _) => is_within(name, base),
         _ => true,
