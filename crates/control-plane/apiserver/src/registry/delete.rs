@@ -178,7 +178,9 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Vec<String>, Status> {
         let mut options_value = options.to_value();
-        if let Some(seconds) = self.strategy(row).grace_period_s(stored, options) {
+        if !options.is_collection
+            && let Some(seconds) = self.strategy(row).grace_period_s(stored, options)
+        {
             options_value["gracePeriodSeconds"] = seconds.into();
         }
         if row.is("", "namespaces") {

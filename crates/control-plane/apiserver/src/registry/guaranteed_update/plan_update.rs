@@ -84,6 +84,13 @@ impl Registry {
         // Policies and webhooks see and mutate the Scale, not its parent object.
         let mut scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, &new));
         self.0.admission.admit(&attributes, scale.as_mut().unwrap_or(&mut new.0)).await?;
+        if target.part == ObjectPart::Object && meta::name(&new).is_empty() {
+            let errors = vec![
+                coracle_api::FieldError::required("metadata.name", "name or generateName is required"),
+                coracle_api::FieldError::invalid("metadata.name", "", "field is immutable"),
+            ];
+            return Err(Status::invalid(&row.stored.group, &row.stored.kind, "", errors));
+        }
         if old_scale.is_some() {
             attributes.managed_fields = &Value::Null;
             attributes.old = old_scale.as_ref();
