@@ -123,11 +123,9 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     if writes.is_empty() || is_new_generation {
         write_status(set, next, &mut plan);
     }
-    if writes.is_empty() {
-        let mut in_use: BTreeSet<&str> = pods.iter().filter_map(|pod| revision_of(pod)).collect();
-        in_use.insert(object::name(&rollout.current.metadata));
-        history.prune(&in_use, spec.revision_history_limit, &mut plan);
-    }
+    let mut in_use: BTreeSet<&str> = pods.iter().filter_map(|pod| revision_of(pod)).collect();
+    in_use.insert(object::name(&rollout.current.metadata));
+    history.prune(&in_use, spec.revision_history_limit, &mut plan);
     if !writes.is_empty() {
         plan.actions.push(Action::Batch(writes));
     }
