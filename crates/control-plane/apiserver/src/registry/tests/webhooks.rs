@@ -565,5 +565,5 @@ async fn a_conversion_response_that_is_not_an_object_is_an_error() {
     send(&registry, Method::POST, uri, definition).await.unwrap();
     let lamp = json!({"apiVersion": "gold.test/v2", "kind": "Lamp", "metadata": {"name": "desk"}});
     let result = send(&registry, Method::POST, "/apis/gold.test/v2/namespaces/ns/lamps", lamp).await;
-    assert!(result.unwrap_err().message.contains("expected response.uid"));
+    assert!(result.unwrap_err().message.contains("cannot unmarshal"));
 }
