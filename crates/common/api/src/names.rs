@@ -69,7 +69,8 @@ fn check(text: &str, max: usize, rule: &str, is_valid: bool) -> Vec<String> {
 
 /// An RFC 1123 label, such as the name of a namespace.
 pub fn dns1123_label(text: &str) -> Vec<String> {
-    check(text, LABEL_BYTES_MAX, LABEL_RULE, is_label(text))
+    let rule = if dns1123_subdomain(text).is_empty() { "must not contain dots" } else { LABEL_RULE };
+    check(text, LABEL_BYTES_MAX, rule, is_label(text))
 }
 
 /// An RFC 1123 subdomain, such as the name of a pod.

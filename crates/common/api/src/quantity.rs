@@ -47,9 +47,6 @@ pub struct Quantity {
 /// An error parsing a quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// The input is empty.
-    #[error("quantities must be non-empty")]
-    Empty,
     /// The input is malformed.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Shape,
@@ -251,7 +248,7 @@ impl FromStr for Quantity {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         if text.is_empty() {
-            return Err(ParseError::Empty);
+            return Err(ParseError::Shape);
         }
         if text.len() > TEXT_BYTES_MAX {
             return Err(ParseError::Bounds);

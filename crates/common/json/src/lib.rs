@@ -146,6 +146,7 @@ impl_json! {
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
     storage::v1::StorageClass,
+    storage::v1::VolumeAttributesClass,
     storagemigration::v1::StorageVersionMigration,
     DynamicObject,
 }

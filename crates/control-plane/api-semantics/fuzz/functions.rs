@@ -215,6 +215,7 @@ impl Kind {
             subresource: "",
             reset: ResetFields::for_resource(group, plural, "", has_status),
             now: Timestamp::UNIX_EPOCH,
+            release: coracle_api::Version::CURRENT,
         }
     }
 

@@ -120,14 +120,36 @@ pub(crate) fn endpoint_ip(ip: &str, endpoint: &Value, path: &FieldPath<'_>, erro
 /// An IP address must be valid, unless it is among the `existing` ones.
 pub(crate) fn ip(ip: &str, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !existing.contains(ip) {
-        report_invalid(ip, names::ip(ip), path, errors);
+        report_address(ip, names::ip(ip), names::parse_ip(ip).is_some(), path, errors);
     }
 }
 
 /// A CIDR must be valid, unless it is among the `existing` ones.
 pub(crate) fn cidr(cidr: &str, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !existing.contains(cidr) {
-        report_invalid(cidr, names::cidr(cidr), path, errors);
+        report_address(cidr, names::cidr(cidr), names::Cidr::parse(cidr).is_some(), path, errors);
+    }
+}
+
+/// Before Kubernetes 1.36, any address that could be parsed was valid (KEP-4858).
+fn report_address(
+    address: &str,
+    messages: Vec<String>,
+    can_be_parsed: bool,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
+    for message in messages {
+        let error = FieldError::invalid(path, address, message);
+        errors.push(if can_be_parsed { error.since(36) } else { error });
+    }
+}
+
+/// Before Kubernetes 1.36, the name of a Service had to start with a letter (KEP-5311).
+pub(crate) fn service_name_before_1_36(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if names::dns1123_label(name).is_empty() {
+        let messages = names::dns1035_label(name).into_iter();
+        errors.extend(messages.map(|message| FieldError::invalid(path, name, message).before(36)));
     }
 }
 

@@ -115,7 +115,7 @@ mod tests {
             ("/spec/containers/0/livenessProbe/httpGet/path", json!("/")),
             ("/spec/containers/0/resources", json!({})),
             ("/spec/volumes/0/secret/defaultMode", json!(420)),
-            ("/status/phase", json!("Pending")),
+            ("/status", json!({})),
         ];
         for (pointer, expected) in rows {
             assert_eq!(pod.pointer(pointer), Some(&expected), "{pointer}");
@@ -133,7 +133,7 @@ mod tests {
             reset_field(&mut object, "status", schema);
             object
         };
-        assert_eq!(renewed("core.v1.Pod"), json!({"status": {"phase": "Pending"}, "spec": 1}));
+        assert_eq!(renewed("core.v1.Pod"), json!({"status": {}, "spec": 1}));
         assert_eq!(renewed("core.v1.ConfigMap"), json!({"spec": 1}));
     }
 

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use coracle_api::history::{Absence, Missing};
 use coracle_api::schema::Schema;
-use coracle_api::{FieldPath, Status};
+use coracle_api::{FieldPath, Status, Version};
 use serde_json::Value;
 
 use crate::decode::{FieldValidation, cannot_handle};
@@ -44,7 +44,8 @@ pub fn prune_unknown(
 
 /// Silently drops every field that the release does not store. Runs after mutating admission, which may add some.
 pub fn drop_disabled(object: &mut Value, old: Option<&Value>, schema: &Schema, missing: &Missing) {
-    let uses = new_uses(object, old, schema, missing);
+    let mut uses = new_uses(object, old, schema, missing);
+    uses.retain(|found| !is_stored_by_mistake(found, schema, missing.version()));
     let (volumes, others): (Vec<_>, Vec<_>) = uses.iter().partition(|found| found.field == IMAGE_VOLUME);
     others.iter().for_each(|found| found.remove_from(object));
     // An object has at most one pod spec.
@@ -54,20 +55,32 @@ pub fn drop_disabled(object: &mut Value, old: Option<&Value>, schema: &Schema, m
     }
 }
 
+/// Kubernetes 1.34 does not check the feature gates of some fields in claims and claim templates.
+fn is_stored_by_mistake(found: &Use<'_>, schema: &Schema, version: Version) -> bool {
+    version == Version::v1(34)
+        && matches!(
+            (schema.short_definition(), found.field.1),
+            ("ResourceClaim" | "ResourceClaimTemplate", "tolerations")
+                | ("ResourceClaimTemplate", "distinctAttribute")
+        )
+}
+
 fn drop_image_volumes(spec: &mut Value) {
     let volumes = list(spec, "volumes").iter().filter(|volume| has(volume, "image"));
     let names: HashSet<String> = volumes.map(|volume| text(volume, "name").to_owned()).collect();
-    let drop_named = |owner: &mut Value, field: &str| {
+    let drop_items = |owner: &mut Value, field: &str, is_dropped: &dyn Fn(&Value) -> bool| {
         let Some(owner) = owner.as_object_mut() else { return };
         let Some(Value::Array(items)) = owner.get_mut(field) else { return };
-        items.retain(|item| !names.contains(text(item, "name")));
+        items.retain(|item| !is_dropped(item));
         if items.is_empty() {
             owner.remove(field);
         }
     };
-    drop_named(spec, "volumes");
+    drop_items(spec, "volumes", &|volume| has(volume, "image"));
     for containers in ["containers", "initContainers", "ephemeralContainers"] {
-        list_mut(spec, containers).iter_mut().for_each(|container| drop_named(container, "volumeMounts"));
+        for container in list_mut(spec, containers) {
+            drop_items(container, "volumeMounts", &|mount| names.contains(text(mount, "name")));
+        }
     }
 }
 
@@ -151,7 +164,7 @@ fn is_container(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use coracle_api::{Version, schema};
+    use coracle_api::schema;
     use serde_json::json;
 
     use super::*;

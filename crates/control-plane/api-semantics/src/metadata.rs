@@ -12,17 +12,41 @@ use crate::view::{at, entries, flag, has, list, restore_field, text};
 /// Maximum total size of an object's annotations, keys and values together.
 pub(crate) const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 static METADATA: FieldPath<'static> = FieldPath::new("metadata");
+/// The API groups whose finalizers can have any name.
+const UNQUALIFIED_FINALIZER_GROUPS: [&str; 6] = [
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "apiregistration.k8s.io",
+    "coordination.k8s.io",
+    "node.k8s.io",
+    "policy",
+];
+/// The fields that the metadata of a claim's template cannot have.
+const NOT_IN_TEMPLATES: [&str; 13] = [
+    "name",
+    "generateName",
+    "namespace",
+    "selfLink",
+    "uid",
+    "resourceVersion",
+    "generation",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "ownerReferences",
+    "finalizers",
+    "managedFields",
+];
 /// Fields that the server sets and clients do not.
 const SERVER_SET: [&str; 6] =
     ["creationTimestamp", "deletionGracePeriodSeconds", "deletionTimestamp", "generation", "selfLink", "uid"];
 
-/// Removes the server-set fields from a new object.
-pub(crate) fn clear_system_fields(object: &mut Value) {
+/// Removes the server-set fields from a new object. A client can set the generation of a kind that does not count it.
+pub fn clear_system_fields(object: &mut Value) {
     if let Some(metadata) = meta::metadata_mut(object) {
-        for name in SERVER_SET {
+        for name in SERVER_SET.into_iter().filter(|name| *name != "generation") {
             metadata.remove(name);
         }
-        metadata.remove("managedFields");
     }
 }
 
@@ -73,6 +97,7 @@ pub(crate) fn validate(
         }
         (false, true) => {}
     }
+    check::not_negative(at(object, "metadata"), "generation", &METADATA, errors);
     common(object, errors);
     finalizers(object, errors);
 }
@@ -86,7 +111,13 @@ pub(crate) fn validate_name(
     let name = meta::name(object);
     let prefix = meta::generate_name(object);
     if !prefix.is_empty() {
-        let masked = prefix.strip_suffix('-').map_or_else(|| prefix.to_owned(), |p| format!("{p}a"));
+        // Kubernetes replaces a trailing dash and the character before it, so a name of any length can be a prefix.
+        let mut masked = prefix.to_owned();
+        if masked.len() > 1 && masked.ends_with('-') {
+            masked.pop();
+            masked.pop();
+            masked.push('a');
+        }
         check::report_invalid(prefix, name_errors(&masked), &METADATA.child("generateName"), errors);
     }
     if name.is_empty() {
@@ -115,6 +146,19 @@ pub(crate) fn validate_embedded(object: &Value, errors: &mut FieldErrors) {
     }
     common(object, errors);
     finalizers(object, errors);
+}
+
+/// Validates the `metadata` at `path` of a claim's template, which can have only labels and annotations.
+pub(crate) fn validate_template(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    validate_annotations(metadata, path, errors);
+    validate_labels(metadata, path, errors);
+    for name in NOT_IN_TEMPLATES.into_iter().filter(|name| has(metadata, name)) {
+        // `uid` is reported as `uID`, as in kube-apiserver.
+        errors.push(FieldError::forbidden(
+            path.child(if name == "uid" { "uID" } else { name }),
+            "cannot be set",
+        ));
+    }
 }
 
 /// Rejects changes to immutable metadata, and validates the mutable fields.
@@ -195,9 +239,9 @@ fn finalizers(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Finalizers of built-in kinds must be standard or fully qualified; custom resources are exempt.
+/// Finalizers of most built-in kinds must be standard or fully qualified; custom resources are exempt.
 pub(crate) fn validate_qualified_finalizers(resource: &Resource, object: &Value, errors: &mut FieldErrors) {
-    if resource.schema.is_empty() {
+    if resource.schema.is_empty() || UNQUALIFIED_FINALIZER_GROUPS.contains(&&*resource.group) {
         return;
     }
     let path = METADATA.child("finalizers");

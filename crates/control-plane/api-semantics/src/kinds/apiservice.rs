@@ -32,11 +32,13 @@ impl Kind for ApiService {
         let path = FieldPath::new("spec");
         let group = text(spec, "group");
         let version = text(spec, "version");
-        let name = text(object, "metadata.name");
         let expected = format!("{version}.{group}");
-        if !name.is_empty() && names::path_segment(name).is_empty() && name != expected {
-            let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");
-            errors.push(FieldError::invalid("metadata.name", name, detail));
+        for field in ["metadata.generateName", "metadata.name"] {
+            let name = text(object, field);
+            if !name.is_empty() && names::path_segment(name).is_empty() && name != expected {
+                let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");
+                errors.push(FieldError::invalid(field, name, detail));
+            }
         }
         if group.is_empty() && version != "v1" {
             let detail = "only v1 may have an empty group and it better be legacy kube";

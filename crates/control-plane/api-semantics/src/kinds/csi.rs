@@ -160,9 +160,11 @@ impl Kind for CsiNode {
             list(new, "spec.drivers").iter().map(|driver| (text(driver, "name"), driver)).collect();
         for before in list(old, "spec.drivers") {
             if let Some(&driver) = drivers.get(text(before, "name"))
-                && immutable_fields(driver).ne(immutable_fields(before))
+                && driver != before
             {
-                errors.push(FieldError::invalid("spec.drivers", driver.clone(), check::IMMUTABLE));
+                let error = FieldError::invalid("spec.drivers", driver.clone(), check::IMMUTABLE);
+                let changes_only_count = immutable_fields(driver).eq(immutable_fields(before));
+                errors.push(if changes_only_count { error.before(35) } else { error });
             }
         }
     }
@@ -347,7 +349,7 @@ mod tests {
         let changed = |new: Value| {
             let mut errors = FieldErrors::new();
             CsiNode.validate_update(&node(new), &node(json!([driver("a", "1")])), &mut errors);
-            errors.len()
+            errors.iter().filter(|error| error.releases.contains(&coracle_api::Version::CURRENT)).count()
         };
         assert_eq!(changed(json!([driver("a", "1"), driver("b", "2")])), 0);
         assert_eq!(changed(json!([driver("b", "2")])), 0);

@@ -1,5 +1,7 @@
 //! `core/v1 Endpoints`.
 
+use std::collections::HashSet;
+
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
@@ -49,7 +51,7 @@ fn subsets(object: &Value, errors: &mut FieldErrors) {
 
 fn subset_address(address: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let ip = text(address, "ip");
-    check::report_invalid(ip, names::ip(ip), &path.child("ip"), errors);
+    check::ip(ip, &HashSet::new(), &path.child("ip"), errors);
     let hostname = text(address, "hostname");
     if !hostname.is_empty() {
         check::report_invalid(hostname, names::dns1123_label(hostname), &path.child("hostname"), errors);

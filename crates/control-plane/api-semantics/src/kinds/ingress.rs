@@ -201,6 +201,7 @@ fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let name = check::required(service, "name", &at_service, errors);
     if !name.is_empty() {
         check::report_invalid(name, names::dns1123_label(name), &at_service.child("name"), errors);
+        check::service_name_before_1_36(name, &at_service.child("name"), errors);
     }
     let port = text(service, "port.name");
     let number = int(service, "port.number").unwrap_or_default();

@@ -13,6 +13,7 @@ use crate::{defaults, view};
 /// timestamps.
 pub fn prepare_create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
     metadata::clear_system_fields(object);
+    meta::set(object, "managedFields", Value::Null);
     if rules.has_status() {
         defaults::reset_field(object, "status", schema);
     }

@@ -69,6 +69,7 @@ mod template;
 mod tokenrequest;
 mod webhooks;
 
+pub use crate::metadata::clear_system_fields;
 pub use customresourcedefinition::api_approval_condition;
 pub use flow_fixed::fixed_flow_spec;
 pub use lifecycle::{

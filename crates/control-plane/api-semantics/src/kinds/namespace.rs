@@ -84,7 +84,7 @@ impl Kind for Namespace {
     }
 
     fn name_errors(&self, name: &str) -> Vec<String> {
-        if name.contains('.') { vec!["must not contain dots".to_owned()] } else { names::dns1123_label(name) }
+        names::dns1123_label(name)
     }
 
     fn field_names(&self) -> &'static [&'static str] {

@@ -59,7 +59,7 @@ impl Kind for Node {
         let ranges = list(object, "spec.podCIDRs");
         for (i, cidr) in ranges.iter().enumerate() {
             let cidr = cidr.as_str().unwrap_or_default();
-            check::report_invalid(cidr, names::cidr(cidr), &path.index(i), errors);
+            check::cidr(cidr, &HashSet::new(), &path.index(i), errors);
         }
         let ipv6_count = ranges.iter().filter(|cidr| cidr.as_str().is_some_and(|c| c.contains(':'))).count();
         if ranges.len() > 2 || ipv6_count > 1 || ranges.len() - ipv6_count > 1 {

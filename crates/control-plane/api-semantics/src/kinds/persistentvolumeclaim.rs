@@ -20,22 +20,6 @@ const RESIZE_STATUSES: [&str; 5] = [
     "NodeResizeInfeasible",
     "NodeResizePending",
 ];
-/// Metadata fields that an ephemeral volume's claim template must not set.
-const NOT_IN_TEMPLATES: [&str; 13] = [
-    "name",
-    "generateName",
-    "namespace",
-    "selfLink",
-    "uid",
-    "resourceVersion",
-    "generation",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-    "ownerReferences",
-    "finalizers",
-    "managedFields",
-];
 
 /// `core/v1 PersistentVolumeClaim`.
 pub(super) struct PersistentVolumeClaim;
@@ -131,15 +115,7 @@ pub(super) fn validate_template(source: &Value, path: &FieldPath<'_>, errors: &m
         errors.push(FieldError::required(path, ""));
         return;
     }
-    let metadata = at(template, "metadata");
-    let at_metadata = path.child("metadata");
-    metadata::validate_annotations(metadata, &at_metadata, errors);
-    metadata::validate_labels(metadata, &at_metadata, errors);
-    for name in NOT_IN_TEMPLATES.into_iter().filter(|name| has(metadata, name)) {
-        // `uid` is reported as `uID`, as in kube-apiserver.
-        let at_field = at_metadata.child(if name == "uid" { "uID" } else { name });
-        errors.push(FieldError::forbidden(at_field, "cannot be set for an ephemeral volume"));
-    }
+    metadata::validate_template(at(template, "metadata"), &path.child("metadata"), errors);
     validate_spec(at(template, "spec"), &path.child("spec"), errors);
 }
 
@@ -182,8 +158,7 @@ fn validate_status(status: &Value, errors: &mut FieldErrors) {
     for (name, size) in entries(status, "capacity") {
         resource::not_negative(size, &capacity.key(name), errors);
     }
-    // The error path is singular, as in kube-apiserver.
-    let at_field = path.child("allocatedResourceStatus");
+    let at_field = path.child("allocatedResourceStatuses");
     for (name, reported) in entries(status, "allocatedResourceStatuses") {
         resource_name(name, &at_field, errors);
         if !reported.as_str().is_some_and(|reported| RESIZE_STATUSES.contains(&reported)) {
@@ -396,7 +371,7 @@ mod tests {
             (json!({"allocatedResources": {"cpu": "1"}}), vec!["status.allocatedResources"]),
             (
                 json!({"allocatedResourceStatuses": {"storage": "Foo"}}),
-                vec!["status.allocatedResourceStatus"],
+                vec!["status.allocatedResourceStatuses"],
             ),
         ];
         for (status, expected) in rows {

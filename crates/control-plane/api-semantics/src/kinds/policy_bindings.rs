@@ -37,10 +37,8 @@ impl Kind for Binding {
         if has(spec, "paramRef") {
             param_ref(at(spec, "paramRef"), &path.child("paramRef"), errors);
         }
-        // The name that kube-apiserver gives the field in errors about validating bindings.
-        let field = if self.mutating { "matchResources" } else { "matchResouces" };
         let selection = at(spec, "matchResources");
-        let at_selection = path.child(field);
+        let at_selection = path.child("matchResources");
         if !selection.is_null() {
             match_rules::validate_match_resources(selection, &at_selection, errors);
         }

@@ -142,11 +142,9 @@ pub(super) fn validate_huge_pages(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let Some(size) = name.strip_prefix("hugepages-").and_then(|size| size.parse::<Quantity>().ok()) else {
-        return;
-    };
-    let pages = size.units();
-    if pages > 0 && quantity.units() % pages != 0 {
+    let Some(size) = name.strip_prefix("hugepages-") else { return };
+    let page_bytes = size.parse::<Quantity>().map_or(0, |size| size.units());
+    if page_bytes <= 0 || quantity.units() % page_bytes != 0 {
         let detail = format!("{quantity} is not positive integer multiple of {name}");
         errors.push(FieldError::invalid(path, quantity.to_string(), detail));
     }

@@ -1,6 +1,6 @@
 //! `apps/v1 StatefulSet`.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 use coracle_api::schema;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
@@ -42,14 +42,13 @@ fn effective_template(spec: &Value) -> Value {
     pod.remove("subdomain");
     let claims = list(spec, "volumeClaimTemplates");
     if !claims.is_empty() {
-        let names: Vec<&str> = claims.iter().map(|claim| text(claim, "metadata.name")).collect();
+        let names: BTreeSet<&str> = claims.iter().map(|claim| text(claim, "metadata.name")).collect();
         let mut volumes: Vec<Value> = names
             .iter()
             .map(|name| json!({ "name": name, "persistentVolumeClaim": { "claimName": name } }))
             .collect();
-        let replaced: HashSet<&str> = names.into_iter().collect();
         let own = pod.get("volumes").and_then(Value::as_array).into_iter().flatten();
-        volumes.extend(own.filter(|volume| !replaced.contains(text(volume, "name"))).cloned());
+        volumes.extend(own.filter(|volume| !names.contains(text(volume, "name"))).cloned());
         pod.insert("volumes".to_owned(), volumes.into());
     }
     template
@@ -66,8 +65,8 @@ impl Kind for StatefulSet {
         }
         for claim in list_mut(spec, "volumeClaimTemplates") {
             if let Some(claim) = claim.as_object_mut() {
-                set_default(claim, "kind", || "PersistentVolumeClaim".into());
-                set_default(claim, "apiVersion", || "v1".into());
+                claim.insert("kind".to_owned(), "PersistentVolumeClaim".into());
+                claim.insert("apiVersion".to_owned(), "v1".into());
             }
             if let Some(schema) = schema::builtin(CLAIM) {
                 defaults::apply(claim, schema);
@@ -89,6 +88,7 @@ impl Kind for StatefulSet {
         // A stored template that newer rules reject must not block other changes.
         let mut before = FieldErrors::new();
         self::spec(at(old, "spec"), Strictness::Update, &mut before);
+        before.retain(|error| error.releases.contains(&coracle_api::Version::CURRENT));
         let strictness = if before.is_empty() { Strictness::Update } else { Strictness::Relaxed };
         self::spec(at(new, "spec"), strictness, errors);
     }

@@ -177,11 +177,11 @@ impl ApplyRequest<'_> {
         let Some((object, schema)) = other else {
             let all_owned =
                 managers.0.values().fold(applied_fields.clone(), |all, owner| all.union(&owner.fields));
-            return prune(merged, &last.fields, &all_owned, context);
+            return prune(merged, &last.fields, &all_owned, context, self.writer.release);
         };
         let others = managers.0.values().filter(|owner| owner.api_version == last.api_version);
         let owned = others.fold(FieldSet::default(), |all, owner| all.union(&owner.fields));
-        let pruned = prune(object, &last.fields, &owned, FieldContext::root(schema));
+        let pruned = prune(object, &last.fields, &owned, FieldContext::root(schema), self.writer.release);
         match convert::to_version(&pruned, self.writer.api_version) {
             // Merge again: pruning in the other version may have removed fields that are applied now.
             Some((object, _)) => merge(&object, self.applied, context),

@@ -87,7 +87,14 @@ mod tests {
 
     fn writer<'a>(manager: &'a str, api_version: &'a str) -> Writer<'a> {
         let reset = ResetFields::for_resource("autoscaling", "horizontalpodautoscalers", "", true);
-        Writer { manager, api_version, subresource: "", reset, now: Timestamp::UNIX_EPOCH }
+        Writer {
+            manager,
+            api_version,
+            subresource: "",
+            reset,
+            now: Timestamp::UNIX_EPOCH,
+            release: coracle_api::Version::CURRENT,
+        }
     }
 
     /// A write in v2 takes a field from a manager that owns it under its v1 name.

@@ -125,9 +125,14 @@ mod tests {
         for (object, want) in rows {
             assert_eq!(check(&object, schema), [want]);
         }
-        assert!(
-            check(&json!({"spec": {"containers": [{}]}}), schema)[0]
-                .contains("omits all key fields [\"name\"]")
-        );
+    }
+
+    #[test]
+    fn list_key_without_default_is_required() {
+        let item = json!({"type": "object", "properties": {"name": {"type": "string"}}});
+        let list = json!({"type": "array", "items": item,
+            "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]});
+        let schema = schema::from_crd(&json!({"type": "object", "properties": {"list": list}})).unwrap();
+        assert!(check(&json!({"list": [{}]}), &schema)[0].contains("omits all key fields [\"name\"]"));
     }
 }

@@ -1,36 +1,37 @@
 //! Prunes fields that a manager applied previously and now omits, unless another manager owns them.
 
+use coracle_api::Version;
 use serde_json::Value;
 
 use super::element::PathElement;
 use super::owned::field_set;
 use super::set::{Branch, FieldSet};
-use super::shape::{FieldContext, MergeShape, item_element, value_element};
+use super::shape::{FieldContext, MergeShape, is_null_or_empty, item_element, value_element};
 
 /// Removes from `merged` the fields in `last` but not in `others`, which includes the current apply.
-pub(super) fn prune(merged: Value, last: &FieldSet, others: &FieldSet, context: FieldContext<'_>) -> Value {
+pub(super) fn prune(
+    merged: Value,
+    last: &FieldSet,
+    others: &FieldSet,
+    context: FieldContext<'_>,
+    release: Version,
+) -> Value {
     if last.is_empty() {
         return merged;
     }
+    let pruner = Pruner { nullifies: release < Version::v1(36) };
     let last = with_parent_fields(last, context);
     let all = with_parent_fields(&field_set(&merged, context), context);
     // Keep fields that some manager owns, and those that this one never owned.
-    let kept = remaining_fields(&merged, &last, context).union(&with_parent_fields(others, context));
+    let kept = pruner.remaining_fields(&merged, &last, context).union(&with_parent_fields(others, context));
     let abandoned = all.difference(&kept);
     if abandoned.is_empty() {
         return merged;
     }
-    let removed = all.difference(&remaining_fields(&merged, &abandoned, context)).intersection(&last);
+    let removed = all.difference(&pruner.remaining_fields(&merged, &abandoned, context)).intersection(&last);
     let mut out = merged;
-    remove_members(&mut out, &removed, context);
+    pruner.remove_members(&mut out, &removed, context);
     out
-}
-
-/// The field set of `value` after removing the members of `without`.
-fn remaining_fields(value: &Value, without: &FieldSet, context: FieldContext<'_>) -> FieldSet {
-    let mut rest = value.clone();
-    remove_members(&mut rest, without, context);
-    with_parent_fields(&field_set(&rest, context), context)
 }
 
 /// Adds the declared fields that lead to the set's members, but not map entries or list items: the owner of
@@ -49,50 +50,71 @@ fn with_parent_fields(set: &FieldSet, context: FieldContext<'_>) -> FieldSet {
     out
 }
 
-/// Removes the members of a set from a value. Emptied parents stay, since they may have an owner.
-fn remove_members(value: &mut Value, set: &FieldSet, context: FieldContext<'_>) {
-    match (context.shape(value), &mut *value) {
-        (MergeShape::Fields(context), Value::Object(map)) => {
-            let before = std::mem::take(map);
-            *map = before
-                .into_iter()
-                .filter_map(|(name, value)| keep_field(name, value, set, context))
-                .collect();
-        }
-        (shape @ (MergeShape::Set | MergeShape::Items(..)), Value::Array(items)) => {
-            items.retain_mut(|item| keep_item(item, set, &shape));
-        }
-        _ => {}
-    }
+#[derive(Clone, Copy)]
+struct Pruner {
+    /// Whether an emptied parent becomes `null`, as before Kubernetes 1.36. A custom resource is then invalid.
+    nullifies: bool,
 }
 
-fn keep_field(
-    name: String,
-    mut value: Value,
-    set: &FieldSet,
-    context: FieldContext<'_>,
-) -> Option<(String, Value)> {
-    let Some(node) = set.find(&PathElement::Field(name.clone().into())) else { return Some((name, value)) };
-    if node.member {
-        return None;
+impl Pruner {
+    /// The field set of `value` after removing the members of `without`.
+    fn remaining_fields(self, value: &Value, without: &FieldSet, context: FieldContext<'_>) -> FieldSet {
+        let mut rest = value.clone();
+        self.remove_members(&mut rest, without, context);
+        with_parent_fields(&field_set(&rest, context), context)
     }
-    remove_members(&mut value, &node.children, context.child(&name));
-    Some((name, value))
-}
 
-fn keep_item(item: &mut Value, set: &FieldSet, shape: &MergeShape<'_>) -> bool {
-    let element = match shape {
-        MergeShape::Items(keys, schema, _) => item_element(item, keys, schema),
-        _ => value_element(item),
-    };
-    let Some(node) = element.ok().and_then(|element| set.find(&element)) else { return true };
-    if node.member {
-        return false;
+    /// Removes the members of a set from a value.
+    fn remove_members(self, value: &mut Value, set: &FieldSet, context: FieldContext<'_>) {
+        match (context.shape(value), &mut *value) {
+            (MergeShape::Fields(context), Value::Object(map)) => {
+                let before = std::mem::take(map);
+                *map = before
+                    .into_iter()
+                    .filter_map(|(name, value)| self.keep_field(name, value, set, context))
+                    .collect();
+            }
+            (shape @ (MergeShape::Set | MergeShape::Items(..)), Value::Array(items)) => {
+                items.retain_mut(|item| self.keep_item(item, set, &shape));
+            }
+            _ => return,
+        }
+        if self.nullifies && is_null_or_empty(Some(value)) {
+            *value = Value::Null;
+        }
     }
-    if let MergeShape::Items(_, _, context) = shape {
-        remove_members(item, &node.children, *context);
+
+    fn keep_field(
+        self,
+        name: String,
+        mut value: Value,
+        set: &FieldSet,
+        context: FieldContext<'_>,
+    ) -> Option<(String, Value)> {
+        let Some(node) = set.find(&PathElement::Field(name.clone().into())) else {
+            return Some((name, value));
+        };
+        if node.member {
+            return None;
+        }
+        self.remove_members(&mut value, &node.children, context.child(&name));
+        Some((name, value))
     }
-    true
+
+    fn keep_item(self, item: &mut Value, set: &FieldSet, shape: &MergeShape<'_>) -> bool {
+        let element = match shape {
+            MergeShape::Items(keys, schema, _) => item_element(item, keys, schema),
+            _ => value_element(item),
+        };
+        let Some(node) = element.ok().and_then(|element| set.find(&element)) else { return true };
+        if node.member {
+            return false;
+        }
+        if let MergeShape::Items(_, _, context) = shape {
+            self.remove_members(item, &node.children, *context);
+        }
+        true
+    }
 }
 
 #[cfg(test)]
@@ -104,7 +126,7 @@ mod tests {
     fn run(definition: &str, merged: Value, last: Value, others: Value) -> Value {
         let schema = schema::builtin(definition).unwrap();
         let set = |fields: &Value| FieldSet::decode(fields).unwrap();
-        prune(merged, &set(&last), &set(&others), FieldContext::root(schema))
+        prune(merged, &set(&last), &set(&others), FieldContext::root(schema), Version::CURRENT)
     }
 
     #[test]
@@ -138,7 +160,13 @@ mod tests {
         ];
         for (others, want) in rows {
             let set = |fields: &Value| FieldSet::decode(fields).unwrap();
-            let got = prune(merged.clone(), &set(&last), &set(&others), FieldContext::root(&schema));
+            let got = prune(
+                merged.clone(),
+                &set(&last),
+                &set(&others),
+                FieldContext::root(&schema),
+                Version::CURRENT,
+            );
             assert_eq!(got, want, "{others}");
         }
     }

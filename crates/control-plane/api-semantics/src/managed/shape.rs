@@ -14,6 +14,12 @@ use super::element::PathElement;
 /// Its `name` is a list key, although Go omits it when empty.
 const REFERENCE: &str = "LocalObjectReference";
 
+/// A volume's `claimRef` is the only field that overrides the atomicity of its type.
+static CLAIM_REFERENCE: std::sync::LazyLock<Schema> = std::sync::LazyLock::new(|| {
+    let reference =
+        coracle_api::schema::builtin("io.k8s.api.core.v1.ObjectReference").cloned().unwrap_or_default();
+    Schema { map_type: MapType::Granular, ..reference }
+});
 static EMPTY_STRING: Value = Value::String(String::new());
 static EMPTY: std::sync::LazyLock<Value> = std::sync::LazyLock::new(|| Value::Object(Map::new()));
 static NULL: Value = Value::Null;
@@ -150,6 +156,9 @@ pub(super) struct Member<'a> {
 impl<'a> Member<'a> {
     /// The context of its value.
     pub(super) fn context(self) -> FieldContext<'a> {
+        if self.field.is_some_and(|field| field.name == "claimRef") && !self.parent.custom {
+            return self.parent.at(&CLAIM_REFERENCE);
+        }
         let additional = || self.parent.schema.and_then(|schema| schema.additional.as_ref());
         match self.field.map(|field| &field.node).or_else(additional) {
             Some(node) => self.parent.at(node.schema()),

@@ -19,6 +19,7 @@ fn writer(manager: &str, second: i64) -> Writer<'_> {
         subresource: "",
         reset,
         now: Timestamp::from_second(second).unwrap(),
+        release: coracle_api::Version::CURRENT,
     }
 }
 
@@ -232,6 +233,7 @@ fn scale_manager_owns_replicas() {
             subresource,
             reset,
             now: Timestamp::from_second(1).unwrap(),
+            release: coracle_api::Version::CURRENT,
         }
     };
     let deployment = |replicas: i64| {

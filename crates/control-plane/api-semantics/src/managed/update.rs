@@ -23,6 +23,8 @@ pub struct Writer<'a> {
     pub reset: ResetFields,
     /// The time of the write.
     pub now: Timestamp,
+    /// The Kubernetes release whose behavior applies.
+    pub release: coracle_api::Version,
 }
 
 impl Writer<'_> {

@@ -6,7 +6,7 @@
 //! a merged list is that of the patch (or of its `$setElementOrder`), with items that only the
 //! object has placed among them by the object's own order.
 //!
-//! A value that the object lacks is copied from the patch, without nulls, directives, or anything that has
+//! A value that the object lacks is copied from the patch, without nulls or anything that has
 //! its own `$patch`. Status codes match kube-apiserver's, since clients depend on them: 400 or 422 for some
 //! mistakes, 500 without a reason for others.
 
@@ -72,10 +72,25 @@ fn merge_objects(
     for name in directives {
         let value = patch.remove(&name).unwrap_or_default();
         if let Some(field) = directive_field(&name, DELETE_FROM, "invalid patch format of primitive list")? {
-            delete_from_list(&mut original, field, &value);
+            if schema.and_then(|schema| schema.field(field)).is_some_and(|field| !field.merge_key.is_empty())
+            {
+                // kube-apiserver merges a list of objects as if there were no directive.
+                if original.contains_key(field) {
+                    patch.entry(field).or_insert(value);
+                }
+            } else {
+                delete_from_list(&mut original, field, &value)?;
+            }
         } else if let Some(field) =
             directive_field(&name, SET_ORDER, "invalid patch format of setElementOrder list")?
         {
+            for other in [original.get(field), patch.get(field)]
+                .into_iter()
+                .flatten()
+                .filter(|other| !other.is_array())
+            {
+                list(other.clone())?;
+            }
             orders.insert(field.to_owned(), list(value)?);
         }
     }
@@ -153,14 +168,14 @@ fn without_directives(mut value: Value) -> Option<Value> {
     strip_directives(&mut value).then_some(value)
 }
 
-/// Removes directives and nulls. Returns `false` if the value itself must be dropped.
+/// Removes nulls and objects with `$patch`. Other directives become unknown fields. Returns `false` if the value itself must be dropped.
 fn strip_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(object) => {
             if object.get(DIRECTIVE).is_some_and(|directive| !directive.is_null()) {
                 return false;
             }
-            object.retain(|name, value| !is_directive(name) && !value.is_null() && strip_directives(value));
+            object.retain(|_, value| !value.is_null() && strip_directives(value));
         }
         Value::Array(items) => items.retain_mut(strip_directives),
         _ => {}
@@ -341,17 +356,21 @@ fn retain_keys(original: &mut Object, patch: &Object) -> Result<(), Status> {
 }
 
 /// Applies `$deleteFromPrimitiveList`. `null` deletes the whole list; any other non-list is ignored.
-fn delete_from_list(original: &mut Object, field: &str, values: &Value) {
+fn delete_from_list(original: &mut Object, field: &str, values: &Value) -> Result<(), Status> {
     match (original.get_mut(field), values) {
         (Some(_), Value::Null) => {
             original.remove(field);
         }
         (Some(Value::Array(items)), Value::Array(values)) => {
+            if items.iter().chain(values).any(Value::is_object) {
+                return Err(internal_error("cannot merge lists without merge key for struct".to_owned()));
+            }
             let values: HashSet<&Value> = values.iter().collect();
             items.retain(|item| !values.contains(item));
         }
         _ => {}
     }
+    Ok(())
 }
 
 fn is_directive(name: &str) -> bool {

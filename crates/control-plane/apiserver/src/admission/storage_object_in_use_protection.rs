@@ -1,4 +1,4 @@
-//! StorageObjectInUseProtection: new volumes and claims get the finalizer that keeps them while they are in use.
+//! StorageObjectInUseProtection: new volumes, claims and attribute classes get the finalizer that keeps them while they are in use.
 //! The volume protection controller removes it.
 
 use coracle_api::status::Status;
@@ -36,9 +36,10 @@ impl Plugin for StorageObjectInUseProtection {
 
 fn finalizer(attributes: &Attributes<'_>) -> Option<&'static str> {
     [
-        ("persistentvolumes", "kubernetes.io/pv-protection"),
-        ("persistentvolumeclaims", "kubernetes.io/pvc-protection"),
+        ("", "persistentvolumes", "kubernetes.io/pv-protection"),
+        ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
+        ("storage.k8s.io", "volumeattributesclasses", "kubernetes.io/vac-protection"),
     ]
     .into_iter()
-    .find_map(|(plural, name)| attributes.is(Operation::Create, "", plural).then_some(name))
+    .find_map(|(group, plural, name)| attributes.is(Operation::Create, group, plural).then_some(name))
 }

@@ -166,6 +166,7 @@ impl VirtualResources {
         sent: &mut Decoded,
     ) -> Result<Value, Status> {
         *sent = decode_body(call, group, kind)?;
+        coracle_api_semantics::kinds::clear_system_fields(&mut sent.value);
         let mut object = sent.value.clone();
         decode::check_type(&mut object, &Gvk::new(group, "v1", kind))?;
         sent.warnings.append(&mut admit_posted(&self.registry, call, &mut object).await?);
@@ -183,7 +184,6 @@ fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
         return;
     }
     let Some(schema) = schema::builtin(&Resource::definition_name(group, version, kind)) else { return };
-    defaults::apply(&mut object, schema);
     kinds::rules(group, kind).default(&mut object);
     let writer = Writer {
         manager: &call.field_manager,
@@ -191,6 +191,7 @@ fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
         subresource: call.info.subresource.as_deref().unwrap_or_default(),
         reset: ResetFields::for_resource(group, &call.info.plural, "", true),
         now: Timestamp::now(),
+        release: coracle_api::Version::CURRENT,
     };
     managed::update(None, &mut object, schema, &writer);
     managed::parse_fields_v1(&mut object);
@@ -210,5 +211,7 @@ fn decode_body(call: &Call, group: &'static str, kind: &'static str) -> Result<D
     let schema = schema::builtin(&definition)
         .ok_or_else(|| Status::internal(format_args!("schema {definition} not found")))?;
     let format = body_format(call.content_type.as_deref())?;
-    decode::object(&call.body, format, schema, call.field_validation)
+    let mut decoded = decode::object(&call.body, format, schema, call.field_validation)?;
+    defaults::apply(&mut decoded.value, schema);
+    Ok(decoded)
 }

@@ -183,7 +183,13 @@ async fn load_custom_resources(registry: &Registry, shutdown: CancellationToken)
     for object in snapshot.objects {
         match object.value().filter(|definition| is_synced(definition, &index)) {
             Some(definition) => {
-                rows.extend(rows_of(&definition, false, &registry.0.encryption, &registry.0.outbound));
+                rows.extend(rows_of(
+                    &definition,
+                    false,
+                    &registry.0.encryption,
+                    &registry.0.outbound,
+                    registry.resources().served_apis().version(),
+                ));
                 revisions.lock().insert(object.name().to_owned(), object.revision);
             }
             None => pending.push(object),
@@ -335,7 +341,13 @@ async fn try_sync_crd(registry: &Registry, name: &str) -> Result<bool, StorageEr
     let mut definition = row.stored.decode(&stored)?.0.value()?;
     revisions.lock().insert(name.to_owned(), kv);
     if meta::is_deleting(&definition) {
-        let rows = rows_of(&definition, true, &registry.0.encryption, &registry.0.outbound);
+        let rows = rows_of(
+            &definition,
+            true,
+            &registry.0.encryption,
+            &registry.0.outbound,
+            registry.resources().served_apis().version(),
+        );
         replace_rows(registry, name, rows);
         tokio::spawn(clean_up(registry.clone(), name.to_owned()));
         return Ok(true);
@@ -367,7 +379,13 @@ async fn try_sync_crd(registry: &Registry, name: &str) -> Result<bool, StorageEr
         registry,
         name,
         if is_established {
-            rows_of(&definition, false, &registry.0.encryption, &registry.0.outbound)
+            rows_of(
+                &definition,
+                false,
+                &registry.0.encryption,
+                &registry.0.outbound,
+                registry.resources().served_apis().version(),
+            )
         } else {
             Vec::new()
         },
@@ -615,7 +633,8 @@ mod tests {
         assert_eq!(definition["spec"]["names"]["listKind"], "LampList");
         assert!(accept_names(&mut definition, &index, Timestamp::UNIX_EPOCH));
         assert_eq!(condition(&definition, "Established"), Some("True"));
-        let rows = rows_of(&definition, false, &Encryption::default(), registry.outbound());
+        let rows =
+            rows_of(&definition, false, &Encryption::default(), registry.outbound(), Default::default());
         assert!(rows[0].has_status_subresource() && rows[0].is_storage_version());
 
         let index = index.with_definition("lamps.gold.test", rows);

@@ -8,8 +8,8 @@
 use crate::registry::kind_settings::{DefaultObject, GarbageCollection, KindSettings, ResetPhase, kind};
 use crate::registry::permissions::{devices, grants, parameters, pod_certificates};
 use crate::registry::{
-    binding, components, csr, custom, device_taints, jobs, namespaces, pods, priority_classes, quotas,
-    secrets, services,
+    binding, components, csr, custom, device_taints, jobs, limit_ranges, namespaces, persistent_volumes,
+    pods, priority_classes, quotas, secrets, services,
 };
 
 const ADMISSION: &str = "admissionregistration.k8s.io";
@@ -33,13 +33,18 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind("", "configmaps").preserving(DefaultObject::InEveryNamespace("kube-root-ca.crt")),
     kind("", "endpoints").preserving(KUBERNETES_SERVICE).created_on_update(),
     kind("", "events").created_on_update().gc_policy(GarbageCollection::Unsupported).with_ttl(),
-    kind("", "limitranges").created_on_update().read_by_admission(),
+    kind("", "limitranges")
+        .created_on_update()
+        .read_by_admission()
+        .with(|_| Box::new(limit_ranges::LimitRangeStrategy)),
     kind("", "namespaces")
         .updated_through(&["finalize"])
         .read_by_admission()
         .with(|_| Box::new(namespaces::NamespaceStrategy)),
     kind("", "persistentvolumeclaims").returned_when_deleted(),
-    kind("", "persistentvolumes").returned_when_deleted(),
+    kind("", "persistentvolumes")
+        .returned_when_deleted()
+        .with(|_| Box::new(persistent_volumes::PersistentVolumeStrategy)),
     kind("", "pods")
         .updated_through(&["ephemeralcontainers", "resize"])
         .reset(ResetPhase::Last)

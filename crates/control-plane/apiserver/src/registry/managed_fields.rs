@@ -4,8 +4,8 @@
 //! the object is stored, so that neither admission nor a kind's rules can change it.
 
 use coracle_api::field::{FieldError, FieldErrors};
-use coracle_api::meta;
 use coracle_api::status::Status;
+use coracle_api::{Version, meta};
 use coracle_api_semantics::defaults;
 use coracle_api_semantics::managed::{self, ResetFields, Writer};
 use serde_json::Value;
@@ -30,7 +30,11 @@ pub(super) fn writer<'a>(row: &'a ResourceRow, manager: &'a str, subresource: &'
         api_version: &row.api_version,
         subresource,
         reset: match subresource {
-            "status" if row.is_custom() => ResetFields::Only(&[&["status"]]),
+            // Earlier releases track the metadata of a status update, although they do not store it.
+            "status" if row.is_custom() && row.release() >= Version::v1(36) => {
+                ResetFields::Except(&[&["metadata"], &["spec"]])
+            }
+            "status" if row.is_custom() => ResetFields::Except(&[&["spec"]]),
             _ => ResetFields::for_resource(
                 &resource.group,
                 &resource.plural,
@@ -39,6 +43,7 @@ pub(super) fn writer<'a>(row: &'a ResourceRow, manager: &'a str, subresource: &'
             ),
         },
         now: crate::clock::now(),
+        release: row.release(),
     }
 }
 

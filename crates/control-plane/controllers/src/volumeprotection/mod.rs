@@ -1,5 +1,6 @@
 //! Volume protection: watches claims, volumes, and the pods that use claims.
 
+pub(crate) mod classes;
 pub(crate) mod plan;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};

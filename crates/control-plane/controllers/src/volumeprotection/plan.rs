@@ -9,10 +9,12 @@ use coracle_objects::object;
 use coracle_objects::storage::claim::pod_claim_names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 const PVC_FINALIZER: &str = "kubernetes.io/pvc-protection";
 const PV_FINALIZER: &str = "kubernetes.io/pv-protection";
+const CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
 
 /// The object to reconcile.
 #[derive(Clone, Debug)]
@@ -21,6 +23,8 @@ pub enum Snapshot {
     Claim(Arc<PersistentVolumeClaim>, Vec<Arc<Pod>>),
     /// A volume.
     Volume(Arc<PersistentVolume>),
+    /// A VolumeAttributesClass, and all claims and volumes.
+    Class(Arc<VolumeAttributesClass>, Vec<Arc<PersistentVolumeClaim>>, Vec<Arc<PersistentVolume>>),
 }
 
 /// Plans the removal of the finalizer from a deleted object that is no longer in use.
@@ -46,8 +50,31 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
                 plan.write(Write::update(&free));
             }
         }
+        Snapshot::Class(class, claims, volumes) => {
+            let of_claims = claims.iter().flat_map(|claim| attribute_classes(claim));
+            let of_volumes = volumes
+                .iter()
+                .filter_map(|volume| volume.spec.as_ref()?.volume_attributes_class_name.as_deref());
+            let is_used = of_claims.chain(of_volumes).any(|name| name == object::name(&class.metadata));
+            if is_deletion_candidate(&class.metadata, CLASS_FINALIZER) && !is_used {
+                let mut free = (**class).clone();
+                remove_finalizer(&mut free.metadata, CLASS_FINALIZER);
+                plan.write(Write::update(&free));
+            }
+        }
     }
     plan
+}
+
+/// The VolumeAttributesClasses that a claim requests, has, and is changing to.
+fn attribute_classes(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &str> {
+    let status = claim.status.as_ref();
+    let requested = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let current = status.and_then(|status| status.current_volume_attributes_class_name.as_deref());
+    let target = status.and_then(|status| {
+        status.modify_volume_status.as_ref()?.target_volume_attributes_class_name.as_deref()
+    });
+    [requested, current, target].into_iter().flatten()
 }
 
 /// Whether an object is being deleted and still has `finalizer`.
@@ -127,6 +154,22 @@ mod tests {
             volume.metadata = deleted("v", PV_FINALIZER);
             let plan = plan(&Snapshot::Volume(Arc::new(volume)), at(2));
             assert_eq!(plan.writes().count(), usize::from(goes), "{phase}");
+        }
+    }
+
+    #[test]
+    fn class_stays_while_a_claim_refers_to_it() {
+        let metadata = json!({"name": "fast", "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [CLASS_FINALIZER]});
+        let class = Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap());
+        for (claim, is_released) in [
+            (json!({"spec": {"volumeAttributesClassName": "slow"}}), true),
+            (json!({"spec": {"volumeAttributesClassName": "fast"}}), false),
+            (json!({"status": {"currentVolumeAttributesClassName": "fast"}}), false),
+        ] {
+            let claims = vec![Arc::new(serde_json::from_value(claim.clone()).unwrap())];
+            let planned =
+                plan(&Snapshot::Class(Arc::clone(&class), claims, Vec::new()), Timestamp::UNIX_EPOCH);
+            assert_eq!(planned != Plan::default(), is_released, "{claim}");
         }
     }
 }

@@ -46,7 +46,9 @@ fn result(result: &Value, requests: &RequestNames<'_>, path: &FieldPath<'_>, err
     let name = text(result, "device");
     check::report_invalid(name, names::dns1123_label(name), &path.child("device"), errors);
     device::validate_binding_conditions(result, path, errors);
-    taint::validate_tolerations(result, path, errors);
+    let mut tolerations = FieldErrors::new();
+    taint::validate_tolerations(result, path, &mut tolerations);
+    errors.extend(tolerations.into_iter().map(|error| error.since(36)));
     validate_share_id(result, path, errors);
 }
 

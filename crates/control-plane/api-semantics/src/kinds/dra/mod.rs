@@ -103,9 +103,7 @@ impl Kind for ResourceClaimTemplate {
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
         let spec = at(object, "spec");
         let path = FieldPath::new("spec");
-        let at_metadata = path.child("metadata");
-        metadata::validate_labels(at(spec, "metadata"), &at_metadata, errors);
-        metadata::validate_annotations(at(spec, "metadata"), &at_metadata, errors);
+        metadata::validate_template(at(spec, "metadata"), &path.child("metadata"), errors);
         let at_spec = path.child("spec");
         claim::validate_devices(at(spec, "spec.devices"), &at_spec.child("devices"), errors);
     }

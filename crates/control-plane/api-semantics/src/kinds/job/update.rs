@@ -11,17 +11,32 @@ use crate::view::{at, flag, has, int, list_mut, text};
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     completions(new, old, errors);
     check::immutable(new, old, "spec.selector", errors);
-    if is_template_mutable(old) {
-        let pod = at(new, "spec.template.spec");
-        let before = at(old, "spec.template.spec");
-        if pod != before && immutable_part(pod) != immutable_part(before) {
-            errors.push(FieldError::invalid("spec.template.spec", pod.clone(), check::IMMUTABLE));
-        }
-    } else {
-        check::immutable(new, old, "spec.template", errors);
-    }
+    template(new, old, errors);
     for name in ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"] {
         check::immutable(new, old, &format!("spec.{name}"), errors);
+    }
+}
+
+/// Kubernetes 1.36 allowed changes to the resources (KEP-5440), and changes after a job has run.
+fn template(new: &Value, old: &Value, errors: &mut FieldErrors) {
+    let template = at(new, "spec.template");
+    if template == at(old, "spec.template") {
+        return;
+    }
+    let error = FieldError::invalid("spec.template", template.clone(), check::IMMUTABLE);
+    if !is_template_mutable(old) {
+        errors.push(error);
+        return;
+    }
+
+    let pod = without_scheduling(at(template, "spec"));
+    let before = without_scheduling(at(old, "spec.template.spec"));
+    if pod != before || has(old, "status.startTime") {
+        errors.push(error.before(36));
+    }
+    if without_resources(pod) != without_resources(before) {
+        let pod = at(template, "spec").clone();
+        errors.push(FieldError::invalid("spec.template.spec", pod, check::IMMUTABLE).since(36));
     }
 }
 
@@ -34,14 +49,17 @@ fn is_template_mutable(job: &Value) -> bool {
         && count(status, "active") == 0
 }
 
-/// Returns the pod spec without the fields that a suspended job may change.
-fn immutable_part(pod: &Value) -> Value {
-    let mut pod = pod.clone();
+fn without_resources(mut pod: Value) -> Value {
     for kind in ["containers", "initContainers"] {
         for container in list_mut(&mut pod, kind).iter_mut().filter_map(Value::as_object_mut) {
             container.remove("resources");
         }
     }
+    pod
+}
+
+fn without_scheduling(pod: &Value) -> Value {
+    let mut pod = pod.clone();
     let Some(spec) = pod.as_object_mut() else { return pod };
     for name in ["nodeSelector", "tolerations", "schedulingGates"] {
         spec.remove(name);
@@ -88,6 +106,7 @@ mod tests {
             let old = job(suspend, status.clone(), json!({}));
             let mut errors = FieldErrors::new();
             validate(&job(suspend, status.clone(), change.clone()), &old, &mut errors);
+            errors.retain(|error| error.releases.contains(&coracle_api::Version::CURRENT));
             errors.into_iter().map(|error| error.path).collect::<Vec<_>>()
         };
         let started = json!({"startTime": "2031-01-02T03:04:05Z"});

@@ -63,6 +63,10 @@ fn regular(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) 
         unique_name(container, &mut names, &item, errors);
         handlers::validate(container, pod.spec, &item, errors);
         restart_policy(container, &item, errors);
+        if has_policy_without_rules(container) {
+            let detail = "may not be set for non-init containers";
+            errors.push(FieldError::forbidden(item.child("restartPolicy"), detail).before(35));
+        }
     }
     host_ports(containers, path, errors);
 }
@@ -77,6 +81,11 @@ fn init(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let item = path.index(i);
         common(container, pod, &item, errors);
         restart_policy(container, &item, errors);
+        let policy = text(container, "restartPolicy");
+        if has_policy_without_rules(container) && policy != "Always" {
+            errors
+                .push(FieldError::not_supported(item.child("restartPolicy"), policy, &["Always"]).before(35));
+        }
         unique_name(container, &mut names, &item, errors);
         // Init containers run one at a time, so their host ports cannot conflict. The error path lacks the
         // real index, as in kube-apiserver.
@@ -199,13 +208,19 @@ pub(super) fn validate_image_trimmed(container: &Value, path: &FieldPath<'_>, er
     }
 }
 
+/// Before Kubernetes 1.35, only a sidecar had a restart policy (KEP-5307). Rules show that the feature gate is enabled,
+/// because they are dropped otherwise.
+fn has_policy_without_rules(container: &Value) -> bool {
+    has(container, "restartPolicy") && !has(container, "restartPolicyRules")
+}
+
 /// Validates a container's own `restartPolicy` and `restartPolicyRules`.
 fn restart_policy(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rules = list(container, "restartPolicyRules");
     if has(container, "restartPolicy") {
         let policy = text(container, "restartPolicy");
         if !POLICIES.contains(&policy) {
-            errors.push(FieldError::not_supported(path.child("restartPolicy"), policy, &POLICIES));
+            errors.push(FieldError::not_supported(path.child("restartPolicy"), policy, &POLICIES).since(35));
         }
     } else if !rules.is_empty() {
         let detail = "must specify restartPolicy when restart rules are used";

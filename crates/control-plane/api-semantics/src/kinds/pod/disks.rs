@@ -121,7 +121,11 @@ fn iscsi(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     check::required(source, "targetPortal", path, errors);
     let target = check::required(source, "iqn", path, errors);
     if !target.is_empty() && !is_iscsi_name(target) {
-        errors.push(FieldError::invalid(path.child("iqn"), target, "must be valid format"));
+        errors.push(FieldError::invalid(
+            path.child("iqn"),
+            target,
+            "must be valid format starting with iqn, eui, or naa",
+        ));
     }
     lun(int(source, "lun").unwrap_or_default(), path, errors);
     let authenticates = flag(source, "chapAuthDiscovery") || flag(source, "chapAuthSession");
@@ -130,7 +134,11 @@ fn iscsi(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     let initiator = text(source, "initiatorName");
     if has(source, "initiatorName") && !is_iscsi_name(initiator) {
-        errors.push(FieldError::invalid(path.child("initiatorname"), initiator, "must be valid format"));
+        errors.push(FieldError::invalid(
+            path.child("initiatorname"),
+            initiator,
+            "must be valid format starting with iqn, eui, or naa",
+        ));
     }
 }
 

@@ -30,12 +30,7 @@ pub(in crate::kinds) fn validate_container(
 
 /// Validates a pod's `overhead`.
 pub(super) fn validate_overhead(overhead: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let limits = path.child("limits");
-    for (name, value) in overhead.as_object().into_iter().flatten() {
-        let at_field = limits.key(name);
-        resource::validate_container_name(name, &at_field, errors);
-        resource::validate_quantity(name, value, &at_field, errors);
-    }
+    validate_container(&serde_json::json!({"limits": overhead}), &BTreeSet::new(), path, errors);
 }
 
 /// Validates the pod-level resources; `at_spec` is the spec's path.
@@ -103,8 +98,9 @@ fn covers_containers(spec: &Value, kind: &str, path: &FieldPath<'_>, errors: &mu
 
 /// Only CPU, memory and huge pages are allowed at pod level.
 fn pod_resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let before = errors.len();
     resource::validate_name(name, path, errors);
-    if !matches!(name, "cpu" | "memory") && !resource::is_huge_pages(name) {
+    if errors.len() == before && !matches!(name, "cpu" | "memory") && !resource::is_huge_pages(name) {
         errors.push(FieldError::not_supported(path, name, &["cpu", "hugepages-", "memory"]));
     }
 }

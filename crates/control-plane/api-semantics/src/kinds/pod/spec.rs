@@ -1,5 +1,7 @@
 //! Validation of pod specs, in pods and in templates.
 
+use std::collections::HashSet;
+
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Map, Value};
 
@@ -190,7 +192,7 @@ fn aliases(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, alias) in list(spec, "hostAliases").iter().enumerate() {
         let item = path.index(i);
         let ip = text(alias, "ip");
-        check::report_invalid(ip, names::ip(ip), &item.child("ip"), errors);
+        check::ip(ip, &HashSet::new(), &item.child("ip"), errors);
         let hostnames = item.child("hostnames");
         for (j, name) in list(alias, "hostnames").iter().enumerate() {
             let name = name.as_str().unwrap_or_default();
@@ -234,7 +236,7 @@ fn nameservers(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     for (i, server) in servers.iter().enumerate() {
         let server = server.as_str().unwrap_or_default();
-        check::report_invalid(server, names::ip(server), &path.index(i), errors);
+        check::ip(server, &HashSet::new(), &path.index(i), errors);
     }
 }
 

@@ -62,7 +62,33 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     }
     claims(new, &path.child("resourceClaimStatuses"), errors);
     ip_addresses(status, before, &path, errors);
+    users(new, &path, errors);
     devices(new, errors);
+}
+
+/// Validates the users that the containers run as.
+fn users(pod: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    for kind in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"] {
+        let path = path.child(kind);
+        for (i, status) in list(at(pod, "status"), kind).iter().enumerate() {
+            let user = at(status, "user.linux");
+            let item = path.index(i);
+            let at_user = item.child("user.linux");
+            if !user.is_null() && text(pod, "spec.os.name") == "windows" {
+                errors.push(FieldError::forbidden(at_user, "cannot be set for a windows pod"));
+                continue;
+            }
+            check::user_or_group(user, "uid", &at_user, errors);
+            check::user_or_group(user, "gid", &at_user, errors);
+
+            let at_groups = at_user.child("supplementalGroups");
+            for (j, group) in list(user, "supplementalGroups").iter().filter_map(Value::as_i64).enumerate() {
+                let messages = names::in_range(group, 0, i64::from(i32::MAX)).into_iter();
+                errors
+                    .extend(messages.map(|message| FieldError::invalid(at_groups.index(j), group, message)));
+            }
+        }
+    }
 }
 
 fn nominated_node_name(status: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
@@ -72,7 +98,7 @@ fn nominated_node_name(status: &Value, old: &Value, path: &FieldPath<'_>, errors
         check::report_invalid(nominated, names::dns1123_subdomain(nominated), &at_field, errors);
         if !text(old, "spec.nodeName").is_empty() {
             let detail = "may not be set on pods that are already bound to a node";
-            errors.push(FieldError::forbidden(at_field, detail));
+            errors.push(FieldError::forbidden(at_field, detail).since(35));
         }
     }
 }

@@ -64,6 +64,14 @@ impl Kind for Service {
         rules::validate(object, &Value::Null, errors);
     }
 
+    fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
+        crate::check::service_name_before_1_36(
+            coracle_api::meta::name(object),
+            &coracle_api::FieldPath::new("metadata.name"),
+            errors,
+        );
+    }
+
     fn validate_changed(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         rules::validate(new, old, errors);
     }
@@ -167,7 +175,9 @@ fn needs_health_check(spec: &Value) -> bool {
 
 /// `internalTrafficPolicy` does not apply to `ExternalName`. A manager that set it keeps owning it.
 fn drop_internal_traffic_policy(spec: &mut Value) {
+    // Validation rejects any other value.
     if is_external_name(spec)
+        && matches!(text(spec, "internalTrafficPolicy"), "Cluster" | "Local")
         && let Some(spec) = spec.as_object_mut()
     {
         spec.remove("internalTrafficPolicy");

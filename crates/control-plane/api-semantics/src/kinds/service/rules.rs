@@ -176,7 +176,7 @@ fn source_ranges(object: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut
         for (i, range) in
             ranges.iter().map(trimmed).enumerate().filter(|(_, range)| !existing.contains(range))
         {
-            check::report_invalid(&range, names::cidr(&range), &at_field.index(i), errors);
+            check::cidr(&range, &HashSet::new(), &at_field.index(i), errors);
         }
         return;
     }
@@ -189,7 +189,7 @@ fn source_ranges(object: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut
     }
     let is_new = meta::annotation(old, RANGES) != Some(annotation);
     for range in annotation.split(',').filter(|_| is_new && !annotation.trim().is_empty()).map(str::trim) {
-        check::report_invalid(range, names::cidr(range), &at_field, errors);
+        check::cidr(range, &HashSet::new(), &at_field, errors);
     }
 }
 

@@ -234,6 +234,7 @@ fn apply_configuration(
         subresource: "",
         reset: ResetFields::Except(&[]),
         now: crate::clock::now(),
+        release: coracle_api::Version::CURRENT,
     };
     meta::set(&mut object, "managedFields", Value::Null);
     let mutated = managed::apply(Some(&object), &configuration, schema, &gvk, &writer, true);

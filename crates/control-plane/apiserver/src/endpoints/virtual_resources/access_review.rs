@@ -4,7 +4,7 @@
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta::text;
 use coracle_api::names;
-use coracle_api::selector::{Operator, Requirement};
+use coracle_api::selector::{FieldSelector, LabelSelector, Operator, Requirement};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_authorization::rbac::{Attributes, Target};
@@ -180,12 +180,33 @@ fn decide(authorizer: &Authorizer, user: &str, groups: &[String], mut review: Va
     if !decision.reason.is_empty() {
         review["status"]["reason"] = decision.reason.into();
     }
+    let ignored = ignored_selectors(&review);
+    if !ignored.is_empty() {
+        review["status"]["evaluationError"] = ignored.join("; ").into();
+    }
     review["kind"] = kind.into();
     review["apiVersion"] = "authorization.k8s.io/v1".into();
-    if review.get("metadata").is_none() {
-        review["metadata"] = json!({});
-    }
     review
+}
+
+/// Describes the selectors that do not narrow the request, or only partly.
+fn ignored_selectors(review: &Value) -> Vec<String> {
+    let mut messages = Vec::new();
+    for kind in ["fieldSelector", "labelSelector"] {
+        let selector = &review["spec"]["resourceAttributes"][kind];
+        let raw = text(selector, "rawSelector");
+        let requirements = selector["requirements"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let (is_raw_valid, valid) = if kind == "fieldSelector" {
+            (FieldSelector::parse(raw).is_ok(), requirements.iter().filter_map(field_term).count())
+        } else {
+            (LabelSelector::parse(raw).is_ok(), requirements.iter().filter_map(label_term).count())
+        };
+        if !is_raw_valid || valid < requirements.len() {
+            let extent = if valid == 0 { "ignored" } else { "partially ignored" };
+            messages.push(format!("spec.resourceAttributes.{kind} {extent} due to parse error"));
+        }
+    }
+    messages
 }
 
 /// Consults the authorization webhook, if any, about a review that was not allowed locally.

@@ -32,6 +32,7 @@ pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> 
             Ok(user) if is_for_us => {
                 json!({ "authenticated": true, "user": user, "audiences": [issuer] })
             }
+            _ if token.split('.').count() != 3 => json!({ "user": {}, "error": "invalid bearer token" }),
             _ => json!({ "user": {}, "error": error.to_string() }),
         },
     };

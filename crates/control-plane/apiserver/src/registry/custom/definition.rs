@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use coracle_api::Version;
 use coracle_api::meta::{self, text};
 use coracle_api::resource::{Column, Resource, Scope, Str, Subresource};
 use coracle_api_semantics::jsonpath::JsonPath;
@@ -23,7 +24,10 @@ static EMBEDDED: LazyLock<[Value; 2]> = LazyLock::new(coracle_apps_types::defini
 
 /// Builds the rows of Apps and Releases.
 pub(crate) fn embedded_rows(encryption: &Encryption, outbound: &Outbound) -> Vec<Arc<ResourceRow>> {
-    EMBEDDED.iter().flat_map(|definition| rows_of(definition, false, encryption, outbound)).collect()
+    EMBEDDED
+        .iter()
+        .flat_map(|definition| rows_of(definition, false, encryption, outbound, Version::CURRENT))
+        .collect()
 }
 
 /// The definition of one of [`embedded_rows`].
@@ -38,6 +42,7 @@ pub(super) fn rows_of(
     terminating: bool,
     encryption: &Encryption,
     outbound: &Outbound,
+    release: Version,
 ) -> Vec<Arc<ResourceRow>> {
     let webhook = Webhook::from_spec(definition.get("spec").unwrap_or(&Value::Null), outbound);
     let Some(storage) = versions(definition).iter().find(|version| flag(version, "storage")) else {
@@ -63,7 +68,14 @@ pub(super) fn rows_of(
         let resource = resource_of(definition, version);
         let webhook = webhook.as_ref().filter(|_| is_mixed || !is_storage);
         let conversion = conversion::for_served_version(&stored, &resource, &schema, webhook);
-        rows.push(Arc::new(ResourceRow::custom(resource, schema, stored.clone(), custom, conversion)));
+        rows.push(Arc::new(ResourceRow::custom(
+            resource,
+            schema,
+            stored.clone(),
+            custom,
+            conversion,
+            release,
+        )));
     }
     rows
 }

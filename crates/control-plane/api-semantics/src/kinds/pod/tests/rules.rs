@@ -216,7 +216,10 @@ fn validates_annotations_on_update() {
     let reported = |key: &str, value: &str| {
         let mut new = old.clone();
         new["metadata"]["annotations"] = json!({ key: value });
-        validate_update(&Pod, row(), &new, &old).into_iter().map(|e| e.path).collect::<Vec<_>>()
+        validate_update(&Pod, row(), coracle_api::Version::CURRENT, &new, &old)
+            .into_iter()
+            .map(|e| e.path)
+            .collect::<Vec<_>>()
     };
     let at_field = |key: &str| format!("metadata.annotations[{key}]");
     let cost = "controller.kubernetes.io/pod-deletion-cost";
@@ -231,7 +234,7 @@ fn update_tolerates_legacy_invalid_values() {
     let old = prepared(with(json!({"securityContext": {"seLinuxChangePolicy": "MountOption"}})));
     let mut new = old.clone();
     new["spec"]["containers"][0]["image"] = json!("x:2");
-    assert!(validate_update(&Pod, row(), &new, &old).is_empty());
+    assert!(validate_update(&Pod, row(), coracle_api::Version::CURRENT, &new, &old).is_empty());
 }
 
 #[test]
@@ -243,7 +246,7 @@ fn only_cpu_and_memory_are_resizable() {
         let mut new = old.clone();
         *new.pointer_mut(pointer).unwrap() = value;
         prepare_subresource(&Pod, pod_schema(), "resize", &mut new, &old);
-        let errors = validate_subresource(&Pod, row(), "resize", &new, &old);
+        let errors = validate_subresource(&Pod, row(), coracle_api::Version::CURRENT, "resize", &new, &old);
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new)
     };
     let (errors, new) = change("/spec/resources/requests/cpu", json!("2"));
@@ -263,7 +266,10 @@ fn status_references_must_match_spec() {
         let mut new = old.clone();
         new["status"] = status;
         prepare_status(&Pod, pod_schema(), &mut new, &old);
-        validate_status(&Pod, row(), &new, &old).into_iter().map(|e| e.path).collect::<Vec<_>>()
+        validate_status(&Pod, row(), coracle_api::Version::CURRENT, &new, &old)
+            .into_iter()
+            .map(|e| e.path)
+            .collect::<Vec<_>>()
     };
     let devices = |name: &str| {
         json!({"containerStatuses": [{"name": "a", "allocatedResourcesStatus": [{"name": name,
