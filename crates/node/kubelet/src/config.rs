@@ -104,7 +104,9 @@ pub struct Settings {
     /// Taints that the Node first registers with.
     pub taints: Vec<k8s_openapi::api::core::v1::Taint>,
     /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
-    pub exposed_host_ports: Vec<u16>,
+    pub exposed_host_ports: coracle_dialer::HostPorts,
+    /// How much longer each pod takes to start and to stop, so that tests can observe the states in between.
+    pub pod_delay: Duration,
     /// Image garbage collection policy.
     pub image_gc: image_gc::Policy,
     /// Container log rotation policy.

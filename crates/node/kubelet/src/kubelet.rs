@@ -104,7 +104,7 @@ impl Kubelet {
             pods: Arc::clone(&self.pods),
             prober: Arc::clone(&self.prober),
             mirrors: Arc::clone(&self.mirrors),
-            objects: ObjectFetcher::new(self.client.clone()),
+            objects: ObjectFetcher::new(self.client.clone(), &self.pods),
             certificates: PodCertificates::new(self.client.clone()),
             services: self.services.clone(),
             status_writes: Default::default(),

@@ -75,10 +75,10 @@ struct Token {
 }
 
 impl ObjectFetcher {
-    pub(crate) fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client, pods: &Arc<crate::pods::PodManager>) -> Self {
         Self {
-            config_map_watches: ObjectWatches::new(client.clone()),
-            secret_watches: ObjectWatches::new(client.clone()),
+            config_map_watches: ObjectWatches::new(client.clone(), Arc::clone(pods)),
+            secret_watches: ObjectWatches::new(client.clone(), Arc::clone(pods)),
             client,
             config_maps: Cache::new(),
             secrets: Cache::new(),
@@ -116,7 +116,20 @@ impl ObjectFetcher {
         Ok(sources)
     }
 
-    /// Like [`Self::fetch`], but watches the objects, and fetches only those that may have changed.
+    /// Refreshes a pod's volumes as soon as one of the objects in `sources` changes. Nearly every pod mounts the root
+    /// CA, which rarely changes, so that is watched only if `includes_root_ca`.
+    pub(crate) fn watch(&self, pod: &PodId, sources: &Sources, includes_root_ca: bool) {
+        for (name, found) in
+            sources.config_maps.iter().filter(|(name, _)| includes_root_ca || *name != ROOT_CA_NAME)
+        {
+            self.config_map_watches.watch(pod, name, found.as_ref());
+        }
+        for (name, found) in &sources.secrets {
+            self.secret_watches.watch(pod, name, found.as_ref());
+        }
+    }
+
+    /// Like [`Self::fetch`], but fetches only the objects that are not watched, or may have changed.
     pub(crate) async fn fetch_changed(
         &self,
         pod: &PodId,

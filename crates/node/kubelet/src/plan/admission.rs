@@ -97,10 +97,43 @@ pub fn sysctl_rejection(spec: &PodSpec) -> Option<Eviction> {
     Some(rejection("SysctlForbidden", &format!("forbidden sysctl: {message}")))
 }
 
-/// The error for a container with `runAsUser: 0` and `runAsNonRoot`. A guest has no user, so an unset
-/// `runAsUser` is accepted.
+/// The error for a container with `runAsUser: 0` and `runAsNonRoot`.
 #[must_use]
 pub fn non_root_violation(pod: &Pod, container: &Container) -> Option<String> {
+    (non_root_user(pod, container) == Some(Some(0))).then(|| {
+        let pod = full_name(pod);
+        let name = &container.name;
+        format!("container's runAsUser breaks non-root policy (pod: {pod:?}, container: {name})")
+    })
+}
+
+/// Whether the image's user decides if a container satisfies `runAsNonRoot`.
+#[must_use]
+pub fn depends_on_image_user(pod: &Pod, container: &Container) -> bool {
+    non_root_user(pod, container) == Some(None)
+}
+
+/// The error for such a container if its image has this user. Most WebAssembly images have none, which is accepted.
+#[must_use]
+pub fn image_user_violation(
+    pod: &Pod,
+    container: &Container,
+    uid: Option<i64>,
+    username: &str,
+) -> Option<String> {
+    let problem = match uid {
+        Some(0) => "image will run as root".to_owned(),
+        None if !username.is_empty() => {
+            format!("image has non-numeric user ({username}), cannot verify user is non-root")
+        }
+        _ => return None,
+    };
+    let pod = full_name(pod);
+    Some(format!("container has runAsNonRoot and {problem} (pod: {pod:?}, container: {})", container.name))
+}
+
+/// The `runAsUser` of a container with `runAsNonRoot`.
+fn non_root_user(pod: &Pod, container: &Container) -> Option<Option<i64>> {
     let own = container.security_context.as_ref();
     let pod_context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let non_root = own
@@ -108,11 +141,7 @@ pub fn non_root_violation(pod: &Pod, container: &Container) -> Option<String> {
         .or(pod_context.and_then(|pod_context| pod_context.run_as_non_root));
     let user =
         own.and_then(|own| own.run_as_user).or(pod_context.and_then(|pod_context| pod_context.run_as_user));
-    (non_root == Some(true) && user == Some(0)).then(|| {
-        let pod = full_name(pod);
-        let name = &container.name;
-        format!("container's runAsUser breaks non-root policy (pod: {pod:?}, container: {name})")
-    })
+    (non_root == Some(true)).then_some(user)
 }
 
 /// Normalizes a sysctl name to dots. In the slash-separated form, dots and slashes are swapped.
@@ -206,6 +235,16 @@ mod tests {
                 sysctl_rejection(&serde_json::from_value(spec).unwrap()).map(|denial| denial.message);
             let expected = expected.map(|why| format!("Pod was rejected: forbidden sysctl: {why}"));
             assert_eq!(message, expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn run_as_non_root_needs_a_numeric_image_user() {
+        for (uid, name, is_rejected) in
+            [(Some(0), "", true), (None, "nonroot", true), (Some(1), "", false), (None, "", false)]
+        {
+            let violation = image_user_violation(&Pod::default(), &Container::default(), uid, name);
+            assert_eq!(violation.is_some(), is_rejected, "{uid:?} {name}");
         }
     }
 

@@ -193,6 +193,14 @@ pub(super) fn announce(
 ) {
     let message = rule.describe(container.image.as_deref().unwrap_or_default());
     workers.events.pod_event(id, state.field_path(&container.name), Type::Normal, APPLIED, &message);
+
+    // Simulated containers are recorded when they start.
+    if let Some(file) = &workers.config.settings.simulation_report
+        && !matches!(rule.action, Action::Simulate(_))
+        && let Err(error) = report::append_replaced(file, container.image.as_deref().unwrap_or_default())
+    {
+        tracing::warn!(%error, "failed to record a replaced image");
+    }
 }
 
 /// Removes all access to the host from the sandbox of a pod in which nothing runs.

@@ -90,3 +90,10 @@ impl PodWorkers {
         self.pods.forget(uid);
     }
 }
+
+/// Waits for [`Settings::pod_delay`](crate::Settings::pod_delay).
+async fn delay(config: &Config) {
+    if !config.settings.pod_delay.is_zero() {
+        tokio::time::sleep(config.settings.pod_delay).await;
+    }
+}

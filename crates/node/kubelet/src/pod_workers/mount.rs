@@ -113,6 +113,8 @@ async fn volume_sources(
     } else {
         objects.fetch(&entry.id, &references, since).await?
     };
+    // On an autonomous node, a watch also saves the traffic of the periodic refresh.
+    objects.watch(&entry.id, &sources, config.settings.autonomous);
     for bundle in bundle_references(spec) {
         let found = objects.trust_bundles(&bundle, since).await?;
         sources.trust_bundles.insert(bundle, found);

@@ -50,6 +50,7 @@ pub(super) async fn create(
     // Creation would fail until the node has its pod CIDR. The sender outlives the workers, so this wait
     // cannot end early.
     let _ = workers.node.ready.subscribe().wait_for(|ready| *ready).await;
+    super::delay(&workers.config).await;
     let Some(spec) = state.pod.spec.as_ref() else {
         return Err(SandboxError::NoSpecification);
     };

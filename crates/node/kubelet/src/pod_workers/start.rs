@@ -105,6 +105,15 @@ pub(super) async fn create(
             Some(_) => {}
         }
     }
+    if admission::depends_on_image_user(&state.pod, container)
+        && let Some(image) = sync_context.images.get(name)
+    {
+        let image = workers.runtime.image_status(image).await.map_err(config_error)?.unwrap_or_default();
+        let uid = image.uid.map(|uid| uid.value);
+        if let Some(reason) = admission::image_user_violation(&state.pod, container, uid, &image.username) {
+            return Err(config_error(reason));
+        }
+    }
     let sandbox = ready_sandbox(state)?;
     let mut environment = match simulation {
         Some(options) if !options.check_references => Vec::new(),

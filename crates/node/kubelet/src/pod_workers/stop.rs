@@ -31,6 +31,9 @@ pub(super) async fn stop_containers(
         let path = state.field_path(&stop.container);
         workers.events.pod_event(&entry.id, path, Type::Normal, "Killing", &stop.message);
     }
+    if state.is_terminating() && stops.iter().any(|stop| stop.grace_s > 0) {
+        super::delay(&workers.config).await;
+    }
     // A hook runs only once, even if the stop is restarted with another grace period.
     let fresh: Vec<bool> = stops.iter().map(|stop| state.stopping.insert(stop.id.clone())).collect();
     let view: &PodState = state;

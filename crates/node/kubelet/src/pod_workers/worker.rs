@@ -321,6 +321,9 @@ async fn execute_plan(
     let probed =
         (stops && state.is_terminating() && !state.memory.probes.is_empty()).then(|| Box::new(state.clone()));
     let deadline = state.update.deadline();
+    // The purpose of a pod delay is that clients see the interim status.
+    let pod_delay = workers.config.settings.pod_delay;
+    let interim_delay = if pod_delay.is_zero() { INTERIM_DELAY } else { INTERIM_DELAY.min(pod_delay / 2) };
 
     // The outcome is `None` if the actions were interrupted. Slow actions, such as an image pull, continue
     // while an interim status is written.
@@ -330,7 +333,7 @@ async fn execute_plan(
             biased;
             done = &mut task => Some(done),
             _ = urgent.changed(), if interruptible => None,
-            () = tokio::time::sleep(INTERIM_DELAY) => {
+            () = tokio::time::sleep(interim_delay) => {
                 let finished = CancellationToken::new();
                 let report = async {
                     if let Some(status) = &next.status {
@@ -498,6 +501,9 @@ impl PodState {
             self.pod = pod;
         }
 
+        if update.has_changed_sources {
+            self.refresh_at = self.refresh_at.map(|_| self.clock.now());
+        }
         self.deleted |= update.deleted;
         if update.relisted.is_some() {
             self.relisted = update.relisted;

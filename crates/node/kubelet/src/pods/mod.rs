@@ -137,6 +137,8 @@ pub(crate) struct PodUpdate {
     /// Whether to undo an eviction that the API server has not recorded.
     pub(crate) resume: bool,
     pub(crate) prune: bool,
+    /// Whether a ConfigMap or Secret that the pod mounts has changed.
+    pub(crate) has_changed_sources: bool,
     /// The ids of containers to restart.
     pub(crate) restarts: Vec<String>,
 }
@@ -290,6 +292,13 @@ impl PodManager {
     pub(crate) fn request_container_removal(&self, uid: &str) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |update| update.prune = true);
+        }
+    }
+
+    /// Requests that a pod's volumes get the current ConfigMaps and Secrets.
+    pub(crate) fn refresh_volumes(&self, uid: &str) {
+        if let Some(entry) = self.get(uid) {
+            self.update(&entry, false, |update| update.has_changed_sources = true);
         }
     }
 
