@@ -7,6 +7,7 @@
 
 mod artifact;
 mod cache;
+pub mod dockerfile;
 pub mod files;
 pub mod go;
 mod javascript;

@@ -48,6 +48,20 @@ impl Entries {
         }))
     }
 
+    /// The URL of the API server.
+    pub fn server(&self) -> &str {
+        self.0["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default()
+    }
+
+    /// Returns the entries with another URL of the API server.
+    pub fn with_server(&self, url: &str) -> Self {
+        let mut config = self.0.clone();
+        if let Some(server) = config.pointer_mut("/clusters/0/cluster/server") {
+            *server = url.into();
+        }
+        Self(config)
+    }
+
     /// Formats the entries as a kubeconfig file.
     pub fn to_yaml(&self) -> Result<String> {
         to_yaml(&self.0)

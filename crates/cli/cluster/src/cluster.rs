@@ -133,6 +133,9 @@ impl Cluster {
             .map(|controls| (controls.clock.clone(), controls.power_states.clone()))
             .unwrap_or_default();
         let images = puller(images, dir.path());
+        if config.pulls_loaded_images {
+            images.pull_loaded_images();
+        }
         // Boxed, since callers would otherwise exceed the compiler's limit on the nesting of futures.
         let servers = Box::pin(start_servers(&config, &dir, controls, progress)).await?;
         let settings = node_settings(&config, dir.path(), images.store());

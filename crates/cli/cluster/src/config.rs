@@ -53,6 +53,8 @@ pub struct ClusterConfig {
     pub fake_spec: FakeSpec,
     /// Whether to add kind's `standard` StorageClass, and mirror pods for the built-in components.
     pub kind_compat: KindCompat,
+    /// Whether `imagePullPolicy: Always` needs a registry even for an image that was loaded, as in kind.
+    pub pulls_loaded_images: bool,
     /// Whether to run the cert-manager test controller.
     pub cert_manager: bool,
     /// The loopback port of the proxy for host processes; 0 chooses one, `None` disables it.
@@ -119,6 +121,7 @@ impl Default for ClusterConfig {
             fake_nodes: 0,
             fake_spec: FakeSpec::default(),
             kind_compat: KindCompat::Off,
+            pulls_loaded_images: false,
             cert_manager: false,
             proxy_port: None,
             snapshot: None,

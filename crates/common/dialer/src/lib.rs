@@ -7,12 +7,14 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod dialer;
+mod host_ports;
 mod local_kubelet;
 mod relay;
 mod tcp;
 mod untrusted;
 
 pub use dialer::{Dialed, Dialer};
+pub use host_ports::HostPorts;
 pub use local_kubelet::LocalKubelet;
 pub use relay::Relay;
 pub use tcp::{API_DEAD_PEER_TIMEOUT, DEAD_PEER_TIMEOUT, bare_host, connect, connect_with_heartbeat};

@@ -70,7 +70,7 @@ pub struct Config {
     /// Whether `hostNetwork` pods are allowed.
     pub allow_host_network: bool,
     /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
-    pub exposed_host_ports: Vec<u16>,
+    pub exposed_host_ports: coracle_dialer::HostPorts,
     /// The cluster's CIDRs. Traffic to them never leaves the cluster, even without a route.
     pub cluster_ranges: Vec<IpNet>,
     /// Upstream name servers for names outside the cluster. If empty, those in the node's `/etc/resolv.conf`
@@ -148,7 +148,7 @@ impl Config {
             tunnel: None,
             egress: Egress::default(),
             allow_host_network: false,
-            exposed_host_ports: Vec::new(),
+            exposed_host_ports: coracle_dialer::HostPorts::default(),
             cluster_ranges: vec![Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8).into()],
             name_servers: Vec::new(),
             gateway_ports: Vec::new(),

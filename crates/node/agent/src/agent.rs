@@ -141,7 +141,7 @@ impl Agent {
             coracle_telemetry::Service::new(config.telemetry.clone(), &config.node_name, &config.metrics);
 
         let (socket, own, capacity) = match &config.runtime_endpoint {
-            Some(_) if !config.settings.exposed_host_ports.is_empty() => {
+            Some(_) if !config.settings.exposed_host_ports.listed.is_empty() => {
                 anyhow::bail!(
                     anyhow!("--expose-host-ports cannot be used with an external runtime")
                         .hint("pass the flag to `coracle runtime`")
@@ -300,7 +300,7 @@ fn runtime_config<'a>(
         ranges: config.ranges,
         dir: &config.dir,
         allow_host_network: config.settings.allow_host_network,
-        exposed_host_ports: &config.settings.exposed_host_ports,
+        exposed_host_ports: config.settings.exposed_host_ports.clone(),
         gateway_ports: config.gateway.reserved_ports(config.node_ip),
         allow_privileged: config.settings.allow_host_path,
         host_commands: config.host_commands.clone(),

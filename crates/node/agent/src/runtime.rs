@@ -27,7 +27,7 @@ pub(crate) struct RuntimeConfig<'a> {
     /// Whether `hostNetwork` pods are allowed.
     pub(crate) allow_host_network: bool,
     /// Ports of this machine's loopback that pods may reach.
-    pub(crate) exposed_host_ports: &'a [u16],
+    pub(crate) exposed_host_ports: coracle_dialer::HostPorts,
     /// The ports that are reserved for the gateway.
     pub(crate) gateway_ports: Vec<SocketAddr>,
     /// Whether to accept privileged containers. Pods with `hostPath` volumes often request this.
@@ -85,7 +85,7 @@ impl RuntimeConfig<'_> {
             egress: Egress::Allow,
             cluster_ranges: self.ranges.all().map(ipnet::IpNet::V4).to_vec(),
             allow_host_network: self.allow_host_network,
-            exposed_host_ports: self.exposed_host_ports.to_vec(),
+            exposed_host_ports: self.exposed_host_ports.clone(),
             gateway_ports: self.gateway_ports.clone(),
             port_owners_file: Some(self.dir.join("port-owners")),
             ..coracle_pod_network::Config::new(self.node_name, self.node_ip)

@@ -133,7 +133,7 @@ mod tests {
         let built = BuiltImages::write(dir.path()).unwrap();
         let add = |entrypoint: &str, tag: &str| {
             let mut bundle = Bundle::of_module(Bytes::from_static(b"\0asm\x01\0\0\0")).unwrap();
-            bundle.entrypoint = vec![entrypoint.to_owned()];
+            bundle.settings.entrypoint = vec![entrypoint.to_owned()];
             built.add(&AppImage::from_bundle(bundle).unwrap(), vec![tag.parse().unwrap()]).unwrap()
         };
         add("/old", "a");

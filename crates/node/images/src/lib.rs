@@ -76,8 +76,11 @@ pub use inspect::{InspectError, ModuleInfo, ModuleReport};
 pub use module_size::{describe_module_limit, module_bytes_max, set_module_bytes_max};
 pub use oci::{Document, ManifestError, media, spin_application};
 pub use oci_spec::image::{Config as RunConfig, Platform};
-pub use pack::{AppImage, AppKind, Bundle, PackError, Selector};
-pub use program::{NoProgram, PATH_DEFAULT, PROJECT_DIRECTORY, PROJECT_MARKER, find_module, resolve_command};
+pub use pack::{AppImage, AppKind, Bundle, ImageSettings, PackError, Selector};
+pub use program::{
+    NoProgram, PATH_DEFAULT, PROGRAMS_LABEL, PROJECT_DIRECTORY, PROJECT_MARKER, ROOT_OWNED_LABEL,
+    find_module, resolve_command,
+};
 pub use pull::assemble::verify;
 pub use pull::blobs::download_code;
 pub use pull::download::{Blob, Source, SourceResponse};

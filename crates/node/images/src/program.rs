@@ -7,6 +7,11 @@ pub const PROJECT_DIRECTORY: &str = "/app";
 /// The empty file that marks an image whose project is in [`PROJECT_DIRECTORY`]. A module that is pushed as one file has
 /// no configuration with a working directory.
 pub const PROJECT_MARKER: &str = "/app/.coracle/project";
+/// The label of a built image that lists the paths which its Dockerfile installs, separated by colons. A command must be
+/// at or below one of them.
+pub const PROGRAMS_LABEL: &str = "dev.coracle.programs";
+/// The label of a built image whose files belong to root, and not to its user.
+pub const ROOT_OWNED_LABEL: &str = "dev.coracle.root-owned";
 /// The default `PATH`.
 pub const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Maximum modules listed in the error message.
@@ -14,11 +19,11 @@ const LISTED_MAX: usize = 10;
 
 /// The command matches no module of the image.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("command {command:?} not found in the image; available WebAssembly modules: {available}")]
+#[error("command {command:?} not found in the image; {available}")]
 pub struct NoProgram {
     /// The requested command.
     pub command: String,
-    /// The image's modules, as a list for the message.
+    /// What the image has instead.
     pub available: String,
 }
 
@@ -33,6 +38,12 @@ impl Image {
         search_path: &str,
         working_dir: &str,
     ) -> Result<&Module, NoProgram> {
+        if let Some(programs) = self.run.labels().as_ref().and_then(|labels| labels.get(PROGRAMS_LABEL))
+            && !is_installed(command, programs)
+        {
+            let available = format!("the Dockerfile installs only {}", programs.replace(':', ", "));
+            return Err(NoProgram { command: command.to_owned(), available });
+        }
         resolve_command(&self.modules, command, search_path, working_dir)
     }
 
@@ -67,10 +78,18 @@ pub fn resolve_command<'a>(
         modules => {
             let names: Vec<&str> =
                 modules.iter().take(LISTED_MAX).map(|module| module.path.as_str()).collect();
-            let available = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            let available = format!("available WebAssembly modules: {names}");
             Err(NoProgram { command: command.to_owned(), available })
         }
     }
+}
+
+/// Whether a command can name one of `programs`. The directory of a relative one depends on settings that a build ignores.
+fn is_installed(command: &str, programs: &str) -> bool {
+    let path = std::path::PathBuf::from(format!("/{}", normalize(command)));
+    !command.starts_with('/')
+        || programs.split(':').any(|program| !program.is_empty() && path.starts_with(program))
 }
 
 /// Like [`resolve_command`], but without the fallback.
@@ -121,6 +140,21 @@ mod tests {
             paths.iter().map(|path| Module { path: (*path).into(), digest: Digest::of(path.as_bytes()) });
         let (run, platform) = Default::default();
         Image { id: Digest::of(b""), modules: modules.collect(), run, platform, root: None, spin: None }
+    }
+
+    #[test]
+    fn command_of_a_built_image_must_be_installed() {
+        let mut image = image(&[""]);
+        image.run.set_labels(Some([(PROGRAMS_LABEL.to_owned(), "/operator:/opt/bin".to_owned())].into()));
+        for (command, exists) in [
+            ("/operator", true),
+            ("/opt/bin/a", true),
+            ("a", true),
+            ("/manager", false),
+            ("/operator2", false),
+        ] {
+            assert_eq!(image.resolve_command(command, PATH_DEFAULT, "/").is_ok(), exists, "{command}");
+        }
     }
 
     #[test]

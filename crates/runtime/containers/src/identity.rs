@@ -22,10 +22,11 @@ impl Identity {
     pub(crate) fn new(config: &ContainerConfig, image: &GuestImage) -> Result<Self, SpecError> {
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let number = |value: i64| u32::try_from(value).unwrap_or(NOBODY);
-        let image_owner = resolve_user(&image.user, image);
+        let image_user = resolve_user(&image.user, image);
+        let image_owner = if image.is_root_owned { (0, 0) } else { image_user };
         let username =
             security.map(|security| security.run_as_username.as_str()).filter(|name| !name.is_empty());
-        let (mut user, mut group) = username.map_or(image_owner, |name| resolve_user(name, image));
+        let (mut user, mut group) = username.map_or(image_user, |name| resolve_user(name, image));
         if let Some(requested) = security.and_then(|security| security.run_as_user.as_ref()) {
             user = number(requested.value);
             group = primary_group(number(requested.value), image);
@@ -126,9 +127,16 @@ mod tests {
             modules: Vec::new(),
             name: String::new(),
             user: user.to_owned(),
+            is_root_owned: false,
             root: None,
             builtin: Vec::new(),
         };
+        for (is_root_owned, owner) in [(false, (5, 6)), (true, (0, 0))] {
+            let identity =
+                Identity::new(&ContainerConfig::default(), &GuestImage { is_root_owned, ..image("5:6") })
+                    .unwrap();
+            assert_eq!((identity.credentials.user, identity.image_owner), (5, owner));
+        }
         let who = |user: &str, requested: Option<i64>, non_root: bool| {
             let run_as_user = requested.map(|value| Int64Value { value });
             let security = LinuxContainerSecurityContext {

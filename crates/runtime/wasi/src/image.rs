@@ -16,6 +16,8 @@ pub struct GuestImage {
     pub modules: Vec<Module>,
     /// The image's `USER`; empty if it has none.
     pub user: String,
+    /// Whether its files belong to root, and not to that user.
+    pub is_root_owned: bool,
     /// The canonical host directory of the image's files, if it has any.
     pub root: Option<PathBuf>,
     /// The paths in a built-in image, with the text of those that are files.

@@ -1,11 +1,12 @@
 //! Drop-in replacements selected by the program name: `etcd` and `kube-apiserver` for envtest; `k3s` and
-//! `ctr` for Testcontainers; and `kind`. Each accepts the original's command line. [`envtest`] implements
+//! `ctr` for Testcontainers; and `kind`, with the `docker` commands for its nodes. Each accepts the original's command line. [`envtest`] implements
 //! `coracle envtest`, which provides the binary under the first two names.
 //!
 //! The `coracle` binary calls [`run`], and provides the commands that it shares with the drop-ins as a [`Cli`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod docker;
 mod emulated_version;
 pub mod envtest;
 mod etcd;
@@ -56,6 +57,9 @@ pub trait Cli {
     /// Compiles a loaded image into the cluster's code cache.
     fn compile_image(&self, cluster: &Named, name: &str) -> Result<()>;
 
+    /// Stops or starts a node of the cluster that uses `data_dir`.
+    fn set_node_running(&self, data_dir: &Path, node: &str, is_running: bool) -> Result<()>;
+
     /// Saves the diagnostics of a cluster, and returns their directory.
     fn dump(&self, cluster: &Named, output: &Path) -> Result<PathBuf>;
 }
@@ -76,6 +80,7 @@ pub fn run(arguments: &[OsString], cli: &dyn Cli) -> Option<Result<()>> {
     match Path::new(program).file_name()?.to_str()? {
         "etcd" => Some(etcd::run(rest, cli)),
         "kube-apiserver" => Some(kube_apiserver::run(rest, cli)),
+        "docker" => docker::run(rest, cli),
         "kubectl" => Some(envtest::missing_kubectl()),
         "k3s" => Some(k3s::run(rest, cli)),
         "ctr" => Some(k3s::ctr::run(rest, cli)),

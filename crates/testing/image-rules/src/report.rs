@@ -1,7 +1,7 @@
-//! The record of simulated containers, which outlives their pods, so that a test run can end by listing them.
+//! The record of simulated containers and replaced images, which outlives their pods, so that a test run can end by listing them.
 //!
 //! It is a file in the cluster's data directory with one line per start: the image and the container, separated by a
-//! space. Kubelets append whole lines with one write.
+//! space. A replaced image has no container. Kubelets append whole lines with one write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,15 +20,27 @@ const CONTAINERS_SHOWN_MAX: usize = 10;
 /// # Errors
 /// If the file cannot be written.
 pub fn append(file: &Path, image: &str, container: &str) -> io::Result<()> {
+    append_line(file, &format!("{image} {container}"))
+}
+
+/// Records that a module or a host command runs in place of `image`.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn append_replaced(file: &Path, image: &str) -> io::Result<()> {
+    append_line(file, image)
+}
+
+fn append_line(file: &Path, line: &str) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().create(true).append(true).open(file)?;
     if file.metadata()?.len() >= FILE_BYTES_MAX {
         return Ok(());
     }
-    file.write_all(format!("{image} {container}\n").as_bytes())
+    file.write_all(format!("{line}\n").as_bytes())
 }
 
-/// Lists the containers that a cluster has simulated, by image, as a warning for the terminal. Returns `None` if there
-/// were none.
+/// Lists the containers that a cluster has simulated and the images that it has replaced, as warnings for the
+/// terminal. Returns `None` if there were none.
 ///
 /// # Errors
 /// If the record exists but cannot be read.
@@ -45,7 +57,10 @@ fn summarize(text: &str) -> Option<String> {
     for (image, container) in text.lines().filter_map(|line| line.split_once(' ')) {
         by_image.entry(image).or_default().insert(container);
     }
-    let mut lines = vec!["warning: these containers were simulated, so their code did not run:".to_owned()];
+    let mut lines = Vec::new();
+    if !by_image.is_empty() {
+        lines.push("warning: these containers were simulated, so their code did not run:".to_owned());
+    }
     for (image, containers) in &by_image {
         lines.push(format!("  {image}"));
         lines.extend(containers.iter().take(CONTAINERS_SHOWN_MAX).map(|name| format!("    {name}")));
@@ -53,10 +68,19 @@ fn summarize(text: &str) -> Option<String> {
             lines.push(format!("    and {} more", containers.len() - CONTAINERS_SHOWN_MAX));
         }
     }
+    let replaced: BTreeSet<&str> =
+        text.lines().filter(|line| !line.is_empty() && !line.contains(' ')).collect();
+    if !replaced.is_empty() {
+        lines.push(
+            "warning: these images were replaced, so their tags, users and commands were not checked:"
+                .to_owned(),
+        );
+        lines.extend(replaced.iter().map(|image| format!("  {image}")));
+    }
     if text.len() as u64 >= FILE_BYTES_MAX {
         lines.push("  and others that exceeded the size of the record".to_owned());
     }
-    (!by_image.is_empty()).then(|| lines.join("\n"))
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 #[cfg(test)]
@@ -76,5 +100,13 @@ mod tests {
         let lines: Vec<&str> = summary.lines().collect();
         assert_eq!(lines[1..5], ["  curl", "    db/test/check", "  redis:8", "    db/cache-00/redis"]);
         assert_eq!(lines[14..], ["    and 2 more"]);
+    }
+
+    #[test]
+    fn lists_each_replaced_image_once() {
+        let summary = summarize("curl:typo\ncurl:typo\n").unwrap();
+        assert!(
+            summary.starts_with("warning: these images were replaced") && summary.ends_with(":\n  curl:typo")
+        );
     }
 }

@@ -339,10 +339,15 @@ fn may_hold(pid: Pid, lock: &fs::Metadata) -> bool {
 }
 
 fn root() -> Result<PathBuf> {
+    Ok(state_dir()?.join("clusters"))
+}
+
+/// The directory for the user's state, `$XDG_STATE_HOME/coracle`.
+pub fn state_dir() -> Result<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let state = set("XDG_STATE_HOME").or_else(|| Some(set("HOME")?.join(".local/state")));
     let state = state.context("failed to locate the named clusters").hint("set HOME or XDG_STATE_HOME")?;
-    Ok(std::path::absolute(state)?.join("coracle/clusters"))
+    Ok(std::path::absolute(state)?.join("coracle"))
 }
 
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -14,10 +14,8 @@ use super::{ClusterArgs, LoginArgs};
 const COMMANDS: [&str; 6] = ["build", "images", "push", "rmi", "save", "tag"];
 
 /// The flags of `docker build` that have no effect: the long name, the short name, and whether there is a value.
-const IGNORED_FLAGS: [(&str, Option<char>, bool); 20] = [
-    ("file", Some('f'), true),
+const IGNORED_FLAGS: [(&str, Option<char>, bool); 18] = [
     ("build-arg", None, true),
-    ("target", None, true),
     ("platform", None, true),
     ("label", None, true),
     ("progress", None, true),
@@ -44,10 +42,17 @@ pub struct BuildImageArgs {
     /// Build an image with this name, for `kind load docker-image` or `coracle push`. Repeatable.
     #[arg(long, short, value_name = "IMAGE", value_parser = tagged, conflicts_with = "output")]
     pub tag: Vec<Reference>,
+    /// Dockerfile of a Go image, for its user, entry point and program paths [default: DIR/Dockerfile].
+    #[arg(long, short, value_name = "FILE", requires = "tag", overrides_with = "file")]
+    pub file: Option<PathBuf>,
+    /// Stage of the Dockerfile to read [default: the last one].
+    #[arg(long, value_name = "STAGE", requires = "tag", overrides_with = "target")]
+    pub target: Option<String>,
     /// Add a file or directory to the image. SOURCE is relative to the project, and PATH defaults to /SOURCE.
     #[arg(long, env = "CORACLE_BUILD_COPY", value_name = "SOURCE[:PATH],...", value_delimiter = ',')]
     pub copy: Vec<String>,
-    /// Program path and first arguments, separated by spaces, for containers without a `command` [default: /app.wasm].
+    /// Program path and first arguments, separated by spaces, for containers without a `command` [default: the
+    /// Dockerfile's, or /app.wasm].
     #[arg(long, env = "CORACLE_BUILD_ENTRYPOINT", value_name = "COMMAND")]
     pub entrypoint: Option<String>,
 }
@@ -125,12 +130,36 @@ pub(super) fn normalize(arguments: &mut Vec<OsString>) -> Result<()> {
     {
         arguments.remove(1);
     }
+    if arguments.get(1).is_some_and(|command| command == "build") {
+        remove_image_output(arguments)?;
+    }
     let command = arguments.get(1).and_then(|argument| argument.to_str()).unwrap_or_default();
     ensure!(
         !is_docker || COMMANDS.contains(&command) || matches!(command, "version" | "--version"),
-        "unsupported command {command:?}: docker is a link to Coracle, which supports only {}",
+        "unsupported command {command:?}: docker is a link to Coracle, which supports only {}, and stopping and starting kind's nodes",
         COMMANDS.join(", ")
     );
+    Ok(())
+}
+
+/// Removes an `--output` that selects one of Docker's exporters, if that only stores the image.
+fn remove_image_output(arguments: &mut Vec<OsString>) -> Result<()> {
+    let exporter = |index: usize| {
+        let flag = arguments[index].to_str()?;
+        let (value, words) = match flag.split_once('=') {
+            Some(("--output" | "-o", value)) => (value, 1),
+            None if matches!(flag, "--output" | "-o") => (arguments.get(index + 1)?.to_str()?, 2),
+            _ => return None,
+        };
+        value.starts_with("type=").then(|| (value.to_owned(), index..index + words))
+    };
+    if let Some((value, range)) = (0..arguments.len()).find_map(exporter) {
+        ensure!(
+            matches!(value.trim_end_matches(",push=false"), "type=image" | "type=docker"),
+            "unsupported --output {value}: expected type=image or type=docker"
+        );
+        arguments.drain(range);
+    }
     Ok(())
 }
 

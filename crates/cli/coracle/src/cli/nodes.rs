@@ -295,7 +295,8 @@ impl NodeArgs {
             devices: self.devices.clone(),
             labels: self.node_label.iter().cloned().collect(),
             taints: self.node_taint.clone(),
-            exposed_host_ports: self.expose_host_ports.clone(),
+            exposed_host_ports: self.expose_host_ports.clone().into(),
+            pod_delay: defaults.pod_delay,
             image_gc: self.image_gc.policy(defaults.image_gc),
             log_rotation: log_rotation::Policy {
                 max_bytes: self.container_log_max_size,

@@ -35,7 +35,7 @@ pub struct BuildArgs {
 }
 
 /// The flags of `coracle build` for Go projects.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct GoArgs {
     /// Go package to build, e.g. `./cmd/manager` [default: the module's only main package].
     #[arg(long, env = "CORACLE_BUILD_PACKAGE")]

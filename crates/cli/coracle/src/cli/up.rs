@@ -75,6 +75,10 @@ pub struct Up {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     #[arg(help_heading = "Testing")]
     pub kind_compat: Option<bool>,
+    /// Make each pod take this much longer to start and to stop, so that tests can observe the states in between
+    /// [default: 0s, or 1s in `kind`].
+    #[arg(long, value_name = "DURATION", value_parser = coracle_api::time::parse_duration, help_heading = "Testing")]
+    pub pod_delay: Option<std::time::Duration>,
     /// Run a stand-in for cert-manager, with self-signed and CA issuers and CA injection.
     #[arg(long, help_heading = "Testing")]
     pub cert_manager: bool,

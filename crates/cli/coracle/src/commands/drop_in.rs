@@ -12,7 +12,9 @@ use coracle_store::{EmbeddedConfig, etcd};
 use futures::future::LocalBoxFuture;
 
 use super::{block_on, cluster, image, store};
-use crate::cli::{ClusterArgs, DataDirArg, ImageArgs, ImageCommand, KubeconfigFlag};
+use crate::cli::{
+    ClusterArgs, ControlCommand, DataDirArg, FaultCommand, ImageArgs, ImageCommand, KubeconfigFlag,
+};
 
 /// Runs the drop-in that the program name in `arguments[0]` selects. Returns `None` if invoked as Coracle itself.
 #[must_use]
@@ -43,9 +45,7 @@ impl Cli for Commands {
             coracle_drop_ins::ImageCommand::Load(file) => ImageCommand::Load { file, reference: None },
             coracle_drop_ins::ImageCommand::List => ImageCommand::Ls,
         };
-        let kubeconfig = KubeconfigFlag { prefers_data_dir: true, ..KubeconfigFlag::default() };
-        let cluster = ClusterArgs { dir: DataDirArg { data_dir }, kubeconfig };
-        block_on(image::run(ImageArgs { cluster, command }))
+        block_on(image::run(ImageArgs { cluster: cluster_in(data_dir), command }))
     }
 
     fn load_images(&self, data_dir: &Path, archive: &Path) -> Result<Vec<String>> {
@@ -60,7 +60,23 @@ impl Cli for Commands {
         cluster::block_on(image::compile_for(&cluster.running()?.ready, name))
     }
 
+    fn set_node_running(&self, data_dir: &Path, node: &str, is_running: bool) -> Result<()> {
+        let name = node.to_owned();
+        let command =
+            if is_running { FaultCommand::NodeUp { name } } else { FaultCommand::NodeDown { name } };
+        block_on(super::controls::run(ControlCommand::Fault {
+            cluster: cluster_in(data_dir.to_owned()),
+            command,
+        }))
+    }
+
     fn dump(&self, cluster: &Named, output: &Path) -> Result<PathBuf> {
         cluster::dump_named(cluster, output)
     }
+}
+
+/// Selects the cluster that uses `data_dir`, whatever the current context is.
+fn cluster_in(data_dir: PathBuf) -> ClusterArgs {
+    let kubeconfig = KubeconfigFlag { prefers_data_dir: true, ..KubeconfigFlag::default() };
+    ClusterArgs { dir: DataDirArg { data_dir }, kubeconfig }
 }

@@ -79,6 +79,7 @@ pub(super) async fn run(arguments: Up, launch: Option<Launch>) -> Result<()> {
             None if arguments.ephemeral && arguments.agents > 0 => KindCompat::Background,
             Some(false) | None => KindCompat::Off,
         },
+        pulls_loaded_images: false,
         cert_manager: arguments.cert_manager,
         proxy_port: arguments.proxy_port,
         snapshot: arguments.from,
@@ -105,6 +106,7 @@ pub(super) async fn run(arguments: Up, launch: Option<Launch>) -> Result<()> {
     } else {
         remote_access::configure(&mut config, &arguments.membership, arguments.node_ip.is_some())?;
     }
+    config.node.pod_delay = arguments.pod_delay.unwrap_or(config.node.pod_delay);
     // Where loopback has a single address, as on macOS, clusters would compete for the gateway's default ports.
     let shares_address = block.is_some() && node_ip == std::net::Ipv4Addr::LOCALHOST;
     if shares_address && config.nodes.iter().all(|node| node.port_mappings.is_empty()) {

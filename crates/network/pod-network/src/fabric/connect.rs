@@ -316,7 +316,7 @@ impl Fabric {
         if to.ip() == crate::egress::HOST_ADDRESS {
             // Only for pods: an Ingress to an ExternalName must not open the port to the world.
             if !matches!(originator, Originator::Pod(_))
-                || !self.inner.config.exposed_host_ports.contains(&to.port())
+                || !self.inner.config.exposed_host_ports.contains(to.port()).await
             {
                 return Err(Error::AccessDenied {
                     to,

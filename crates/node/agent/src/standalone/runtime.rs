@@ -112,7 +112,7 @@ async fn start_runtime_inner(
         ranges,
         dir: &node_dir,
         allow_host_network: config.allow_host_network,
-        exposed_host_ports: &config.exposed_host_ports,
+        exposed_host_ports: config.exposed_host_ports.clone().into(),
         gateway_ports: Vec::new(),
         allow_privileged: config.allow_privileged,
         host_commands: None,

@@ -41,11 +41,26 @@ pub struct Bundle {
     pub(super) files: BTreeMap<String, Bytes>,
     /// What to tell the user about files that were left out.
     pub warnings: Vec<String>,
-    /// The entry point of a module's image, unless empty. Archives do not include it.
-    pub entrypoint: Vec<String>,
+    /// The settings of a module's image. Archives do not include them.
+    pub settings: ImageSettings,
     /// The sizes of all contents and names that were inserted.
     bytes: u64,
     name_bytes: usize,
+}
+
+/// What a Dockerfile can set. Empty values are the defaults.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ImageSettings {
+    /// The program and its first arguments.
+    pub entrypoint: Vec<String>,
+    /// The user, and optionally the group, as names or numbers.
+    pub user: Option<String>,
+    /// The working directory.
+    pub working_dir: Option<String>,
+    /// A directory that every user can write to.
+    pub writable_dir: Option<String>,
+    /// The labels, such as [`PROGRAMS_LABEL`](crate::PROGRAMS_LABEL).
+    pub labels: BTreeMap<String, String>,
 }
 
 impl Bundle {
@@ -60,6 +75,12 @@ impl Bundle {
         let mut bundle = Self::default();
         bundle.insert(MODULE, module)?;
         Ok(bundle)
+    }
+
+    /// Whether the bundle has other files than a module.
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        self.files.keys().any(|name| name != MODULE)
     }
 
     /// Starts the bundle of a static site.
@@ -256,14 +277,15 @@ pub(super) fn normalize(path: &str) -> String {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
 }
 
-/// Creates an archive that depends only on the names and contents.
+/// Creates an archive that depends only on the names and contents. A name that ends in a slash is a writable directory.
 pub(super) fn to_tar(files: BTreeMap<String, Bytes>) -> Result<Vec<u8>, PackError> {
     let mut tar = tar::Builder::new(Vec::new());
     for (name, content) in files {
         let mut header = tar::Header::new_gnu();
-        header.set_entry_type(EntryType::Regular);
+        let is_directory = name.ends_with('/');
+        header.set_entry_type(if is_directory { EntryType::Directory } else { EntryType::Regular });
         header.set_size(content.len() as u64);
-        header.set_mode(0o644);
+        header.set_mode(if is_directory { 0o777 } else { 0o644 });
         tar.append_data(&mut header, name, &content[..]).map_err(corrupt)?;
     }
     tar.into_inner().map_err(corrupt)

@@ -29,7 +29,7 @@ use crate::registry::http::Payload;
 use crate::store::check_load;
 use crate::{Credentials, Digest, ImageInfo, LoadError, builtin, embedded, module_bytes_max};
 use crate::{PROJECT_DIRECTORY, PROJECT_MARKER};
-pub use bundle::Bundle;
+pub use bundle::{Bundle, ImageSettings};
 use bundle::{METADATA_DIR, MODULE, gzip, normalize, to_tar};
 pub use error::PackError;
 pub use select::Selector;
@@ -70,7 +70,7 @@ impl AppImage {
     /// See [`PackError`].
     pub fn from_body(body: Bytes) -> Result<Self, PackError> {
         if !Bundle::is_archive(&body) {
-            return Self::of_module(body, BTreeMap::new(), Vec::new());
+            return Self::of_module(body, BTreeMap::new(), ImageSettings::default());
         }
         let bundle = Bundle::from_archive(&body, module_bytes_max() as u64)?;
         drop(body);
@@ -102,7 +102,7 @@ impl AppImage {
         }
         let name = if let [only] = modules[..] { only } else { MODULE };
         let module = files.remove(name).ok_or(PackError::NoApplication)?;
-        Self::of_module(module, files, bundle.entrypoint)
+        Self::of_module(module, files, bundle.settings)
     }
 
     /// The digest of the manifest.
@@ -129,20 +129,28 @@ impl AppImage {
     /// By default, the files are in the root, because wasi-libc resolves relative paths there, whatever the working directory.
     fn of_module(
         module: Bytes,
-        files: BTreeMap<String, Bytes>,
-        mut entrypoint: Vec<String>,
+        mut files: BTreeMap<String, Bytes>,
+        settings: ImageSettings,
     ) -> Result<Self, PackError> {
         let (module, embedded) = embedded::split(module)?;
-        if files.is_empty() && embedded.is_empty() && entrypoint.is_empty() {
+        if files.is_empty() && embedded.is_empty() && settings == ImageSettings::default() {
             let ModuleArtifact { manifest, blobs } = ModuleArtifact::of(module.clone());
             let kind = AppKind::Module(blobs[1].0, module);
             return Ok(Self { kind, manifest, blobs: blobs.into(), names: Vec::new() });
         }
+        let ImageSettings { mut entrypoint, user, working_dir, writable_dir, labels } = settings;
         // The entry point names no file, so it selects the module's layer even if some files are modules too.
         if entrypoint.is_empty() {
             entrypoint.push(format!("/{MODULE}"));
         }
-        let run = json!({"Entrypoint": entrypoint, "WorkingDir": "/"});
+        let mut run = json!({"Entrypoint": entrypoint, "WorkingDir": working_dir.as_deref().unwrap_or("/")});
+        if let Some(user) = user {
+            run["User"] = user.into();
+        }
+        if !labels.is_empty() {
+            run["Labels"] = json!(labels);
+        }
+        files.extend(writable_dir.map(|dir| (format!("{}/", normalize(&dir)), Bytes::new())));
         let digest = Digest::of(&module);
         Self::new(
             AppKind::Module(digest, module.clone()),
@@ -181,7 +189,8 @@ impl AppImage {
         }
 
         let directory = project_directory(&names);
-        let in_image = |(name, content)| (normalize(&format!("{directory}/{name}")), content);
+        let in_image =
+            |(name, content)| (format!("{directory}/{name}").trim_start_matches('/').to_owned(), content);
         let files: BTreeMap<_, _> = files.into_iter().map(in_image).collect();
         names.extend(files.keys().cloned());
         if !files.is_empty() {
@@ -212,7 +221,7 @@ impl Puller {
             return self.store().load(&module, reference);
         }
         let name = check_load(&module, reference)?;
-        let app = AppImage::of_module(wasm, BTreeMap::new(), Vec::new())
+        let app = AppImage::of_module(wasm, BTreeMap::new(), ImageSettings::default())
             .map_err(|error| LoadError::Layers(error.into()))?;
         let names = references_to_store(&name, app.digest(), app.digest());
         assemble::load(self.store(), &app.manifest, &app.blobs, names)

@@ -148,6 +148,7 @@ pub(crate) struct Inner {
     pub(crate) config: PullConfig,
     cluster: OnceLock<(ServerUrls, HttpClient)>,
     uses_deltas: AtomicBool,
+    pulls_loaded_images: AtomicBool,
     /// The shared client for servers with default TLS settings.
     default_http: OnceLock<HttpClient>,
     pulls: Mutex<HashMap<Key, SharedPull>>,
@@ -172,9 +173,19 @@ impl Puller {
     /// Pulls into `store`.
     #[must_use]
     pub fn new(store: Store, config: PullConfig) -> Self {
-        let (cluster, uses_deltas, default_http, pulls, blob_locks) = Default::default();
+        let (cluster, uses_deltas, pulls_loaded_images, default_http, pulls, blob_locks) = Default::default();
         let rejected = Mutex::new(lru::new(REJECTED_MAX));
-        let inner = Inner { store, config, cluster, uses_deltas, default_http, pulls, rejected, blob_locks };
+        let inner = Inner {
+            store,
+            config,
+            cluster,
+            uses_deltas,
+            pulls_loaded_images,
+            default_http,
+            pulls,
+            rejected,
+            blob_locks,
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -187,6 +198,11 @@ impl Puller {
         servers: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) {
         let _ = self.inner.cluster.set((Box::new(servers), HttpClient::with_dialer(dialer, tls)));
+    }
+
+    /// Makes a pull contact the registry even if an image of that name was loaded, as containerd does.
+    pub fn pull_loaded_images(&self) {
+        self.inner.pulls_loaded_images.store(true, Ordering::Relaxed);
     }
 
     /// Requests [deltas](crate::delta) from [`CLUSTER_REGISTRY`], which saves bytes and costs the server CPU time.
@@ -214,7 +230,9 @@ impl Puller {
     }
 
     fn start_for(&self, name: &str, credentials: &Credentials, purpose: Purpose) -> Pull {
-        if let Some(image) = self.inner.store.resolve_local(name) {
+        if let Some(image) = self.inner.store.resolve_local(name)
+            && (image.builtin || !self.inner.pulls_loaded_images.load(Ordering::Relaxed))
+        {
             let running = future::ready(Ok(image)).boxed().shared();
             return Pull { running, progress: Arc::default() };
         }

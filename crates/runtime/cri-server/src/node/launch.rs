@@ -91,6 +91,11 @@ impl NodeRuntime {
             id: image.id,
             name: name.to_owned(),
             modules: image.modules,
+            is_root_owned: image
+                .run
+                .labels()
+                .as_ref()
+                .is_some_and(|labels| labels.contains_key(coracle_images::ROOT_OWNED_LABEL)),
             user: image.run.user().clone().unwrap_or_default(),
             root: root
                 .map_err(|error| SpecError::Mount { what: name.to_owned(), problem: error.to_string() })?,

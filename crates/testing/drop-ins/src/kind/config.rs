@@ -25,6 +25,8 @@ const API_VERSION: &str = "kind.x-k8s.io/v1alpha4";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// More nodes are rejected, as by `coracle up`.
 const NODES_MAX: usize = 100;
+/// About as long as a container takes to start or to stop in kind.
+const POD_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 const CONTROL_PLANES_MAX: usize = 5;
 
 /// A `Cluster` document.
@@ -128,6 +130,10 @@ impl Config {
         let version = version::select(&images, explicit, &mut warnings)?;
         let unsupported =
             extra_args::apply(&args, version, cluster).context("invalid API server settings")?;
+        cluster.security.tls_sans.push(super::internal::HOST.to_owned());
+        cluster.node.exposed_host_ports.is_exposed = Some(std::sync::Arc::new(super::internal::is_api_port));
+        cluster.pulls_loaded_images = true;
+        cluster.node.pod_delay = POD_DELAY;
         for (spec, node) in cluster.nodes.iter_mut().zip(&self.nodes) {
             spec.port_mappings = node.port_mappings(&cluster.overrides.node_ports, &mut warnings)?;
         }
@@ -145,6 +151,16 @@ impl Config {
             warnings.push(Message::new("ignoring containerdConfigPatches: Coracle does not use containerd"));
         }
         Ok(warnings)
+    }
+
+    /// Replaces the images from `kind build node-image` with the published ones of the same release.
+    pub(super) fn resolve_built_images(&mut self) -> Result<()> {
+        for node in self.nodes.iter_mut().filter(|node| !node.image.is_empty()) {
+            if let Some(image) = super::node_image::published_equivalent(&node.image)? {
+                node.image = image;
+            }
+        }
+        Ok(())
     }
 
     /// The flags that kind derives from `featureGates` and `runtimeConfig`.

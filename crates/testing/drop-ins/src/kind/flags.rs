@@ -58,6 +58,9 @@ pub(super) struct Kind {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
+    /// Build an image.
+    #[command(subcommand)]
+    Build(Build),
     /// Create a cluster.
     #[command(subcommand)]
     Create(Create),
@@ -75,6 +78,27 @@ pub(super) enum Command {
     Load(Load),
     /// Print the version.
     Version,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Build {
+    /// Name a node image that selects an emulated Kubernetes release.
+    NodeImage {
+        /// Kubernetes release, e.g. `v1.34.0`.
+        source: Option<String>,
+        /// Name of the resulting image.
+        #[arg(long, default_value = "kindest/node:latest")]
+        image: String,
+        /// Type of the source.
+        #[arg(long = "type", value_name = "TYPE", value_parser = ["release"])]
+        _kind: Option<String>,
+        /// Ignored: nodes have no base image.
+        #[arg(long = "base-image", value_name = "IMAGE")]
+        _base_image: Option<String>,
+        /// Ignored: nodes have the architecture of this machine.
+        #[arg(long = "arch", value_name = "ARCH")]
+        _arch: Option<String>,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -141,7 +165,7 @@ pub(super) enum Get {
     Kubeconfig {
         #[command(flatten)]
         name: NameFlag,
-        /// Ignored with a warning: a cluster has only one address.
+        /// Use the address for the pods of other clusters.
         #[arg(long)]
         internal: bool,
     },
@@ -155,7 +179,7 @@ pub(super) enum Export {
         name: NameFlag,
         #[command(flatten)]
         kubeconfig: KubeconfigFlag,
-        /// Ignored with a warning: a cluster has only one address.
+        /// Use the address for the pods of other clusters.
         #[arg(long)]
         internal: bool,
     },

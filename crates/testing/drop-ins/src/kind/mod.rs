@@ -3,7 +3,9 @@
 
 pub(crate) mod config;
 mod flags;
+mod internal;
 mod load;
+mod node_image;
 mod nodes;
 mod patches;
 mod version;
@@ -17,10 +19,10 @@ use clap::Parser as _;
 use coracle_cli_support::kubeconfig;
 use coracle_cli_support::{logs, terminal};
 use coracle_hint::WithHint as _;
-use coracle_named_clusters::named::{Named, NewCluster, Record, Status};
+use coracle_named_clusters::named::{Named, NewCluster, Status};
 
 use self::config::Config;
-use self::flags::{Command, Create, CreateFlags, Delete, Export, Get, Kind, NameFlag, VERSION};
+use self::flags::{Build, Command, Create, CreateFlags, Delete, Export, Get, Kind, NameFlag, VERSION};
 use crate::Cli;
 
 /// Whether a program name is kind's. Installers add a version or a platform, as in `kind-v0.17.0`.
@@ -37,6 +39,10 @@ pub(super) fn run(arguments: &[OsString], cli: &dyn Cli) -> Result<()> {
         }
     };
     match &kind.command {
+        Command::Build(Build::NodeImage { source, image, .. }) => {
+            node_image::build(source.as_deref(), image)?;
+            status(format!("Image {image:?} build completed."));
+        }
         Command::Create(Create::Cluster(flags)) => create(flags, kind.verbosity, status)?,
         Command::Delete(Delete::Cluster { name, kubeconfig }) => {
             let cluster = name.cluster()?;
@@ -63,8 +69,13 @@ pub(super) fn run(arguments: &[OsString], cli: &dyn Cli) -> Result<()> {
         Command::Get(get) => print(get, status)?,
         Command::Export(Export::Kubeconfig { name, kubeconfig, internal }) => {
             let cluster = name.cluster()?;
-            let mut record = running(&cluster, *internal)?;
-            cluster.export(&mut record, &kubeconfig::path_to_update(kubeconfig.path())?)?;
+            let mut record = cluster.running()?;
+            let path = kubeconfig::path_to_update(kubeconfig.path())?;
+            if *internal {
+                internal::entries(&record)?.add_to(&path)?;
+            } else {
+                cluster.export(&mut record, &path)?;
+            }
             status(format!("Set kubectl context to {:?}", record.context));
         }
         Command::Export(Export::Logs { name, output }) => {
@@ -88,6 +99,7 @@ fn create(flags: &CreateFlags, verbosity: u32, status: impl Fn(String)) -> Resul
         Some(path) => Config::read(path.as_ref())?,
     };
     config.override_with(flags.name.given(), flags.image.as_deref().filter(|image| !image.is_empty()));
+    config.resolve_built_images()?;
     let cluster = Named::new(config.name())?;
     status(format!("Creating cluster {:?} ...", cluster.name()));
     let mut file = tempfile::NamedTempFile::new().context("failed to create a temporary file")?;
@@ -148,7 +160,9 @@ fn print(get: &Get, status: impl Fn(String)) -> Result<()> {
             if_none = format!("No kind nodes found for cluster {:?}.", cluster.name());
         }
         Get::Kubeconfig { name, internal } => {
-            print!("{}", running(&name.cluster()?, *internal)?.entries.to_yaml()?);
+            let record = name.cluster()?.running()?;
+            let entries = if *internal { internal::entries(&record)? } else { record.entries };
+            print!("{}", entries.to_yaml()?);
             return Ok(());
         }
     }
@@ -174,15 +188,6 @@ fn export_logs(
     status(format!("Exporting logs for cluster {:?} to:", cluster.name()));
     println!("{}", cli.dump(cluster, &output)?.display());
     Ok(())
-}
-
-fn running(cluster: &Named, is_internal: bool) -> Result<Record> {
-    if is_internal {
-        terminal::warning(
-            "ignoring --internal: there is no container network, so the address is the external one",
-        );
-    }
-    cluster.running()
 }
 
 fn running_nodes(cluster: &Named) -> Result<Vec<String>> {

@@ -45,7 +45,11 @@ pub(super) async fn run(
     if is_image {
         tagged::announce(ignored_flags);
         let copied = tagged::copied(&absolute, &image.copy)?;
-        return tagged::store(bundle(&source, &selection, go, true).await?, copied, image);
+        // The Dockerfile of another language describes an interpreter or a Linux program that the image lacks.
+        let is_go =
+            open(&source, &selection, go.clone()).is_ok_and(|project| project.language == Language::Go);
+        let stage = if is_go { tagged::final_stage(&absolute, &image)? } else { Default::default() };
+        return tagged::store(bundle(&source, &selection, go, true).await?, copied, stage, image);
     }
     // An earlier output is not one of the project's files.
     selection.exclude.extend(output.as_deref().and_then(|output| pattern_for(output, &selection.base)));

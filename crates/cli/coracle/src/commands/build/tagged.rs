@@ -1,17 +1,19 @@
 //! `coracle build --tag`: stores an application as an image, in place of `docker build`.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use coracle_build::dockerfile::FinalStage;
 use coracle_build::files::Files;
 use coracle_hint::Message;
-use coracle_images::{AppImage, AppKind, Bundle, Selector};
+use coracle_images::{AppImage, AppKind, Bundle, ImageSettings, PROGRAMS_LABEL, ROOT_OWNED_LABEL, Selector};
 
 use crate::cli::BuildImageArgs;
 use crate::commands::image::built;
 use crate::terminal;
 
-/// The program path in a container's arguments. Any path selects the image's module.
+/// The program path in a container's arguments. It names no file, so it selects the image's module.
 const ENTRYPOINT_DEFAULT: &str = "/app.wasm";
 
 /// Reports how the build differs from Docker's.
@@ -45,12 +47,69 @@ pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
     Ok(files)
 }
 
+/// Reads the Dockerfile of the project in `dir`, if it has one.
+pub(super) fn final_stage(dir: &Path, arguments: &BuildImageArgs) -> Result<FinalStage> {
+    let path = arguments.file.clone().unwrap_or_else(|| dir.join("Dockerfile"));
+    let source = if path == Path::new("-") { Path::new("/dev/stdin") } else { &path };
+    let text = match std::fs::read_to_string(source) {
+        Err(error) if error.kind() == ErrorKind::NotFound && arguments.file.is_none() => {
+            return Ok(FinalStage::default());
+        }
+        text => text.with_context(|| format!("failed to read {}", path.display()))?,
+    };
+    let stage = FinalStage::parse(&text, arguments.target.as_deref())
+        .with_context(|| format!("failed to parse {}", path.display()))?;
+
+    let checks = [
+        ("user", stage.user.is_some()),
+        ("commands", stage.programs.is_some()),
+        ("file owners", stage.layout.is_some()),
+    ];
+    let unchecked: Vec<_> = checks.iter().filter(|(_, is_known)| !is_known).map(|(name, _)| *name).collect();
+    if !unchecked.is_empty() {
+        terminal::note(format!(
+            "Not checked, because the Dockerfile leaves them uncertain: {}",
+            unchecked.join(", ")
+        ));
+    }
+    Ok(stage)
+}
+
+fn settings(stage: FinalStage, entrypoint: Option<&str>, has_files: bool) -> ImageSettings {
+    let mut settings = ImageSettings { user: stage.user, ..ImageSettings::default() };
+    let mut programs = stage.programs;
+    settings.entrypoint = match (entrypoint, stage.entrypoint) {
+        (None, Some(words)) => words,
+        (words, _) => {
+            let words: Vec<_> =
+                words.unwrap_or(ENTRYPOINT_DEFAULT).split_whitespace().map(str::to_owned).collect();
+            programs.iter_mut().for_each(|programs| programs.extend(words.first().cloned()));
+            words
+        }
+    };
+    settings.labels.extend(programs.map(|programs| (PROGRAMS_LABEL.to_owned(), programs.join(":"))));
+
+    // The files from `--copy` are relative to the root, so a container that has them must start there.
+    if let Some(layout) = stage.layout.filter(|layout| !(layout.starts_at_home && has_files)) {
+        settings.labels.insert(ROOT_OWNED_LABEL.to_owned(), "true".to_owned());
+        settings.writable_dir = layout.home.map(str::to_owned);
+        if layout.starts_at_home {
+            settings.working_dir.clone_from(&settings.writable_dir);
+        }
+    }
+    settings
+}
+
 /// Stores the image, and prints its ID.
-pub(super) fn store(mut bundle: Bundle, copied: Files, arguments: BuildImageArgs) -> Result<()> {
+pub(super) fn store(
+    mut bundle: Bundle,
+    copied: Files,
+    stage: FinalStage,
+    arguments: BuildImageArgs,
+) -> Result<()> {
     let entrypoint = arguments.entrypoint.as_deref().filter(|entrypoint| !entrypoint.trim().is_empty());
     let needs_module = entrypoint.is_some() || !copied.is_empty();
-    bundle.entrypoint =
-        entrypoint.unwrap_or(ENTRYPOINT_DEFAULT).split_whitespace().map(str::to_owned).collect();
+    bundle.settings = settings(stage, entrypoint, !copied.is_empty() || bundle.has_data());
     for name in copied.keys() {
         ensure!(!bundle.contains(name), "invalid --copy: the image already contains /{name}");
     }

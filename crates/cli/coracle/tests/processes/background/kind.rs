@@ -204,3 +204,54 @@ fn rejects_public_port_mappings_with_host_commands() {
     user.run("kind export logs logs");
     assert!(user.read("logs/coracle.log").contains("bound to loopback"));
 }
+
+#[test]
+fn pods_see_what_they_see_in_kind() {
+    let Some(_) = tool("kubectl") else { return };
+    let user = User::new();
+    user.write(
+        "objects.yaml",
+        "---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {key: old}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: reader}, spec: {restartPolicy: Never, volumes: [{name: v, configMap: {name: a}}],
+  containers: [{name: c, image: busybox, volumeMounts: [{name: v, mountPath: /v}],
+    command: [sh, -c, 'until grep new /v/key; do sleep 1; done']}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: loaded}, spec: {containers: [{name: c, image: '127.0.0.1:1/a:latest'}]}}",
+    );
+    user.run(&format!(
+        "ln -s coracle bin/docker; kind create cluster --name spoke
+        kind build node-image v1.34.0 --image local/node:test; kind create cluster --image local/node:test
+        env $(coracle cluster env kind) coracle image load {HELLO} 127.0.0.1:1/a:latest
+        kubectl apply -f objects.yaml; kubectl wait pod/reader --for=condition=Ready --timeout=120s"
+    ));
+    assert!(user.run("kubectl version").contains("Server Version: v1.34."));
+
+    // The periodic refresh would take a minute.
+    user.run(
+        r#"kubectl patch configmap a -p '{"data": {"key": "new"}}'
+        kubectl wait pod/reader --for=jsonpath={.status.phase}=Succeeded --timeout=40s"#,
+    );
+    // The tag implies `imagePullPolicy: Always`.
+    let events = "kubectl get events --field-selector involvedObject.name=loaded";
+    user.run(&format!(
+        "for _ in $(seq 60); do {events} | grep 'Failed to pull' && exit; sleep 1; done; exit 1"
+    ));
+
+    let ready = user.run(
+        r#"server=$(kind get kubeconfig --internal --name spoke | grep -o 'https://[^" ]*')
+        kubectl run curl --image coracle.local/samples/toolbox --restart Never --command -- curl -sSk "$server/readyz" >&2
+        kubectl wait pod/curl --for=jsonpath={.status.phase}=Succeeded --timeout=60s >&2; kubectl logs curl"#,
+    );
+    assert_eq!(ready.trim(), "ok");
+
+    assert_eq!(user.run("docker stop -t 1 kind-control-plane"), "kind-control-plane\n");
+    assert!(user.run("coracle fault ls").contains("kind-control-plane"));
+    user.run("docker container start kind-control-plane");
+    assert!(!user.run("coracle fault ls").contains("kind-control-plane"));
+    assert!(user.expect(1, "docker stop other").1.contains("No such container"));
+
+    user.run("mkdir site; touch site/index.html; docker buildx build -t a --output=type=image --load site");
+    assert!(user.expect(2, "docker build -t a -o type=local,dest=a site").1.contains("unsupported --output"));
+}

@@ -99,7 +99,7 @@ fn builds_an_image_from_vendored_modules_without_a_cluster() -> Result<()> {
         command.env("XDG_CACHE_HOME", root.join("cache")).env_remove("GOWORK");
         stdout(command.env("CORACLE_BUILD_TAGS", "e2e").current_dir(root))
     };
-    let id = run("build -t app:v1 -f Dockerfile app");
+    let id = run("build -t app:v1 --build-arg A=b app");
     assert_eq!(run("build -t app:v2 --package app/cmd ."), id);
     assert_ne!(run("build -t app:v3 --ldflags=-X=main.v=3 app"), id);
     assert_eq!(run("images").matches("/app:v").count(), 3);
