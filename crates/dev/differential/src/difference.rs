@@ -118,7 +118,8 @@ impl Comparison<'_> {
         if is_outcome && kubernetes["message"].is_string() {
             self.rejections.total += 1;
             self.rejections.with_same_message += usize::from(kubernetes["message"] == coracle["message"]);
-            self.rejections.with_same_wording += usize::from(wording(&kubernetes["message"]) == wording(&coracle["message"]));
+            self.rejections.with_same_wording +=
+                usize::from(wording(&kubernetes["message"]) == wording(&coracle["message"]));
         }
 
         match (kubernetes, coracle) {
@@ -150,7 +151,8 @@ impl Comparison<'_> {
         if kubernetes == coracle {
             return;
         }
-        let shown = [kubernetes, coracle].map(|value| if is_wording { wording(value) } else { value.to_string() });
+        let shown =
+            [kubernetes, coracle].map(|value| if is_wording { wording(value) } else { value.to_string() });
         if shown[0] == shown[1] {
             return;
         }

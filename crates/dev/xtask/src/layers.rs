@@ -78,7 +78,7 @@ pub const PURE_CRATES: [&str; 14] = [
 const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", "redb", "tonic"];
 
 /// The only crates that may depend on clap. Libraries accept plain configuration types.
-const COMMAND_LINES: [&str; 5] = ["coracle", "bench", "cli-support", "drop-ins", "xtask"];
+const COMMAND_LINES: [&str; 6] = ["coracle", "bench", "cli-support", "differential", "drop-ins", "xtask"];
 /// Crates that the agent-only build must not depend on, even indirectly.
 const FULL_BUILD_ONLY: [&str; 5] =
     ["coracle-apiserver", "coracle-drop-ins", "coracle-host-commands", "openraft", "redb"];

@@ -16,9 +16,10 @@ use coracle_hint::Message;
 use crate::{cargo_command, compiler, failures, time_limit};
 
 /// Test targets and name filters for tests that take minutes on two cores. They run only with `--slow`.
-pub const SLOW_TESTS: [(&str, &str); 14] = [
+pub const SLOW_TESTS: [(&str, &str); 15] = [
     ("store", "a_large_store_stays_small_in_memory_and_on_disk"),
     ("processes", "bench::soak_"),
+    ("processes", "differential::new_seeds_"),
     ("processes", "host_functions::component_calls_"),
     ("processes", "inflation::pairs_of_fields_"),
     ("processes", "inflation::schema_fields_"),
@@ -131,6 +132,7 @@ fn install_hint(tool: &str) -> String {
         "node-modules" => "install the packages that .ci/run lists, and set CORACLE_NODE_MODULES".into(),
         "openapi-typescript" => "run `npm install -g openapi-typescript openapi-fetch typescript@5`".into(),
         "initdb" => "install PostgreSQL and add its programs to PATH, as .ci/run does".into(),
+        "kube-apiserver" => "install kubernetes-server from conda-forge".into(),
         "kubectl" => "install kubectl from https://kubernetes.io/docs/tasks/tools/".into(),
         "python" | "pytest" => "run `pip install kubernetes pyyaml -r packaging/requirements.txt`".into(),
         "unshare" => "install util-linux and allow unprivileged user namespaces".into(),

@@ -28,6 +28,7 @@ mod corruption;
 mod databases;
 mod devices;
 mod diagnostics;
+mod differential;
 mod edge;
 mod envtest;
 mod failover;

@@ -150,6 +150,11 @@ impl Suite for Objects {
                 response.body = serde_json::from_str(&response.body.to_string().replace(name, "GENERATED"))?;
             }
         }
+        if let Some(metadata) = response.body.get_mut("metadata").and_then(Value::as_object_mut) {
+            // Only a dry run returns these as they were sent. The storage replaces them.
+            metadata.remove("resourceVersion");
+            metadata.remove("selfLink");
+        }
         Ok(response.outcome())
     }
 }

@@ -72,6 +72,10 @@ impl Mutator {
             if rng.random_bool(0.3) && !self.used_paths.is_empty() { &self.used_paths } else { &self.paths };
         let Some(focus) = candidates.choose(&mut rng) else { return Vec::new() };
 
+        // Each kind has its own rule for names.
+        let name = ["metadata", "name"].map(|field| Segment::Field(field.to_owned())).to_vec();
+        let focus = if self.paths.contains(&name) && rng.random_bool(0.1) { &name } else { focus };
+
         let mut object = self.object.clone();
         let mut mutations = Vec::new();
         for choice in choices {
