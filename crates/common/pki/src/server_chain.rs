@@ -6,14 +6,11 @@
 
 mod names;
 
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use time::OffsetDateTime;
 use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
-
-use crate::tls::split_bundle;
 
 /// The number of issuers that are tried for one chain, which bounds the work and the recursion that a server can cause.
 const SIGNATURE_CHECKS_MAX: usize = 100;
@@ -57,14 +54,6 @@ pub(crate) enum ChainError {
     TooManyChecks,
 }
 
-/// Returns the certificates of a PEM bundle, and skips everything else.
-pub(crate) fn parse_bundle(pem: &str) -> Vec<CertificateDer<'static>> {
-    let blocks =
-        split_bundle(pem).filter_map(|part| Some(&part[part.rfind("-----BEGIN CERTIFICATE-----")?..]));
-    let certificates = blocks.filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok());
-    certificates.filter(|der| parse(der).is_ok()).collect()
-}
-
 /// Checks that `leaf` is valid for a server called `name`, and is one of `roots` or chains to one.
 pub(crate) fn verify(
     leaf: &CertificateDer<'_>,
@@ -87,7 +76,7 @@ pub(crate) fn verify(
     Search { roots: &roots, intermediates: &intermediates, now, checks: 0 }.complete(&[&leaf])
 }
 
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, ChainError> {
+pub(crate) fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, ChainError> {
     let Ok(([], certificate)) = X509Certificate::from_der(der) else { return Err(ChainError::Malformed) };
     // This rules out errors from the accessors of the extensions that restrict a certificate.
     let is_well_formed = certificate.extensions_map().is_ok()
@@ -95,6 +84,8 @@ fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, ChainEr
         && certificate.key_usage().is_ok()
         && certificate.extended_key_usage().is_ok()
         && certificate.name_constraints().is_ok()
+        && certificate.extensions().iter().all(names::is_fully_parsed)
+        && (certificate.version() == X509Version::V3 || certificate.extensions().is_empty())
         && certificate.subject_alternative_name().is_ok()
         && certificate.signature_algorithm == certificate.tbs_certificate.signature;
     if is_well_formed { Ok(certificate) } else { Err(ChainError::Malformed) }
@@ -136,8 +127,10 @@ impl<'a> Search<'a> {
                 continue;
             }
             let longer = [chain, &[issuer]].concat();
+            // Name constraints are expensive, so they are evaluated only after the issuer has proved to be trusted.
             let outcome = check_issuer(issuer, is_root, chain, self.now)
-                .and_then(|()| if is_root { check_purpose(&longer) } else { self.complete(&longer) });
+                .and_then(|()| if is_root { check_purpose(&longer) } else { self.complete(&longer) })
+                .and_then(|()| names::check_constraints(issuer, chain));
             match outcome {
                 Ok(()) => return Ok(()),
                 Err(error) => failure = error,
@@ -155,7 +148,7 @@ fn is_same_entity(one: &X509Certificate<'_>, other: &X509Certificate<'_>) -> boo
 
 /// Checks what applies to every certificate of a chain, including the root.
 fn check_usable(certificate: &X509Certificate<'_>, now: i64) -> Result<(), ChainError> {
-    if certificate.extensions().iter().any(|extension| extension.critical && !is_understood(extension)) {
+    if certificate.extensions().iter().any(|extension| is_binding(extension) && !is_understood(extension)) {
         return Err(ChainError::CriticalExtension);
     }
     let start = certificate.validity().not_before.timestamp();
@@ -166,6 +159,13 @@ fn check_usable(certificate: &X509Certificate<'_>, now: i64) -> Result<(), Chain
     let limit =
         if now < start { format!("before {}", rfc3339(start)) } else { format!("after {}", rfc3339(end)) };
     Err(ChainError::Validity(format!("current time {} is {limit}", rfc3339(now))))
+}
+
+/// Go enforces a required policy even if its extension is not critical.
+fn is_binding(extension: &X509Extension<'_>) -> bool {
+    extension.critical
+        || matches!(extension.parsed_extension(),
+            ParsedExtension::PolicyConstraints(constraints) if constraints.require_explicit_policy.is_some())
 }
 
 fn is_understood(extension: &X509Extension<'_>) -> bool {
@@ -214,7 +214,6 @@ fn check_issuer(
     now: i64,
 ) -> Result<(), ChainError> {
     check_usable(issuer, now)?;
-    names::check_constraints(issuer, below)?;
     if !is_root && !issuer.is_ca() {
         return Err(ChainError::NotCa);
     }
@@ -236,4 +235,50 @@ fn check_purpose(chain: &[&X509Certificate<'_>]) -> Result<(), ChainError> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{BasicConstraints, CertificateParams, CustomExtension, IsCa, Issuer, KeyPair};
+
+    const NAME_CONSTRAINTS: [u64; 4] = [2, 5, 29, 30];
+    const POLICY_CONSTRAINTS: [u64; 4] = [2, 5, 29, 36];
+
+    /// Verifies a certificate for `name` as that of `10.0.0.1`. Its CA has a non-critical `extension`.
+    fn verdict(name: &str, extension: Option<(&[u64], &[u8])>) -> Result<(), ChainError> {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params
+            .custom_extensions
+            .extend(extension.map(|(id, der)| CustomExtension::from_oid_content(id, der.into())));
+        let key = KeyPair::generate().unwrap();
+        let root = params.self_signed(&key).unwrap();
+        let leaf = CertificateParams::new([name.to_owned()]).unwrap();
+        let leaf = leaf.signed_by(&KeyPair::generate().unwrap(), &Issuer::new(params, key)).unwrap();
+        verify(leaf.der(), &[], &[root.der().clone()], &"10.0.0.1".try_into().unwrap(), UnixTime::now())
+    }
+
+    #[test]
+    fn constraints_cannot_be_evaded() {
+        assert_eq!(verdict("10.0.0.1", None), Ok(()));
+
+        let excluded = [0xa1, 12, 0x30, 10, 0x87, 8, 10, 0, 0, 0, 255, 0, 0, 0];
+        let only_excluded = [&[0x30, 14], &excluded[..]].concat();
+        let constraints = Some((&NAME_CONSTRAINTS[..], &only_excluded[..]));
+        assert!(matches!(verdict("10.0.0.1", constraints), Err(ChainError::NameConstraint(_))));
+        assert!(matches!(verdict("::ffff:10.0.0.1", constraints), Err(ChainError::Name(_))));
+
+        let after_empty_list = [&[0x30, 16, 0xa0, 0], &excluded[..]].concat();
+        assert_eq!(
+            verdict("10.0.0.1", Some((&NAME_CONSTRAINTS, &after_empty_list))),
+            Err(ChainError::Malformed)
+        );
+
+        let requires_policy = [0x30, 3, 0x80, 1, 0];
+        assert_eq!(
+            verdict("10.0.0.1", Some((&POLICY_CONSTRAINTS, &requires_policy))),
+            Err(ChainError::CriticalExtension)
+        );
+    }
 }

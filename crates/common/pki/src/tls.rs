@@ -287,7 +287,7 @@ pub fn third_party_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Res
 /// # Errors
 /// If `ca_pem` has no valid certificate.
 pub fn webhook_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
-    let roots = server_chain::parse_bundle(ca_pem);
+    let roots = parse_bundle(ca_pem);
     if roots.is_empty() {
         return Err(Error::Pem { what: "CA certificate" });
     }
@@ -629,6 +629,14 @@ pub fn key_sha256(cert_pem: &str) -> Result<String, Error> {
 /// Splits a PEM bundle after each certificate. The last part holds any trailing text.
 pub(crate) fn split_bundle(bundle: &str) -> impl Iterator<Item = &str> {
     bundle.split_inclusive("-----END CERTIFICATE-----")
+}
+
+/// Returns the well-formed certificates of a PEM bundle, and skips everything else, as Go does.
+fn parse_bundle(pem: &str) -> Vec<CertificateDer<'static>> {
+    let blocks =
+        split_bundle(pem).filter_map(|part| Some(&part[part.rfind("-----BEGIN CERTIFICATE-----")?..]));
+    let certificates = blocks.filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok());
+    certificates.filter(|der| server_chain::parse(der).is_ok()).collect()
 }
 
 /// Parses the first certificate in `cert_pem` and passes it to `read`.

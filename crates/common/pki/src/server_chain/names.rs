@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 
 use rustls::pki_types::ServerName;
-use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
+use x509_parser::asn1_rs::{Any, FromDer as _};
+use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints, ParsedExtension, X509Extension};
 use x509_parser::prelude::X509Certificate;
 
 use super::ChainError;
@@ -31,7 +32,7 @@ pub(super) fn check_server_name(
     let names = alternative_names(leaf);
     let candidates = names.iter().filter_map(|name| match name {
         GeneralName::DNSName(name) if !is_address => Some((*name).to_owned()),
-        GeneralName::IPAddress(bytes) if is_address => Some(address(bytes)?.to_canonical().to_string()),
+        GeneralName::IPAddress(bytes) if is_address => Some(address(bytes)?.to_string()),
         _ => None,
     });
     let candidates: Vec<String> = candidates.collect();
@@ -67,6 +68,21 @@ fn covers(pattern: &str, host: &str) -> bool {
 fn address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+/// Whether no name constraint was lost. x509-parser skips a list of subtrees that it cannot parse, and those after it.
+pub(super) fn is_fully_parsed(extension: &X509Extension<'_>) -> bool {
+    let ParsedExtension::NameConstraints(constraints) = extension.parsed_extension() else { return true };
+    let Ok((_, sequence)) = Any::from_der(extension.value) else { return false };
+    let mut rest = sequence.data;
+    for subtrees in constraints.permitted_subtrees.iter().chain(&constraints.excluded_subtrees) {
+        let Ok((next, _)) = Any::from_der(rest) else { return false };
+        if subtrees.iter().any(|subtree| matches!(subtree.base, GeneralName::Invalid(..))) {
+            return false;
+        }
+        rest = next;
+    }
+    rest.is_empty()
 }
 
 /// Whether all constraints are on kinds of names that [`check_constraints`] enforces.
