@@ -93,10 +93,10 @@ fn rule(rule: &Value, namespaced: bool, path: &FieldPath<'_>, errors: &mut Field
 
 impl Kind for Binding {
     fn default(&self, object: &mut Value) {
-        if let Some(reference) = object_mut(object, "roleRef") {
-            if reference.get("apiGroup").is_none_or(|group| group == "") {
-                reference.insert("apiGroup".to_owned(), GROUP.into());
-            }
+        if let Some(reference) = object_mut(object, "roleRef")
+            && reference.get("apiGroup").is_none_or(|group| group == "")
+        {
+            reference.insert("apiGroup".to_owned(), GROUP.into());
         }
         for subject in list_mut(object, "subjects").iter_mut().filter_map(Value::as_object_mut) {
             if matches!(subject.get("kind").and_then(Value::as_str), Some("User" | "Group")) {
