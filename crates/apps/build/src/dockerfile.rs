@@ -3,12 +3,14 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use anyhow::{Context as _, Result};
-use parse_dockerfile::{Command, CopyInstruction, Instruction, Source};
+use anyhow::Result;
+use parse_dockerfile::{Command, CopyInstruction, Instruction, Source, Stage};
 
 /// The user and the home directory in the `nonroot` variants of distroless images.
 const NONROOT: &str = "65532";
 const NONROOT_HOME: &str = "/home/nonroot";
+/// Programs that run the program in their arguments.
+const LAUNCHERS: [&str; 5] = ["catatonit", "dlv", "dumb-init", "tini", "tini-static"];
 
 /// The facts about an image. What is uncertain is `None`.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -52,21 +54,20 @@ struct Copied {
 }
 
 impl FinalStage {
-    /// Reads the stage named `target`, or else the last one.
+    /// Reads the stage named `target`, or else the last one. Returns `None` if there is no such stage.
     ///
     /// # Errors
-    /// If the syntax is invalid, or there is no such stage.
-    pub fn parse(text: &str, target: Option<&str>) -> Result<Self> {
+    /// If the syntax is invalid or unsupported. Docker accepts more, such as a here-document after a command.
+    pub fn parse(text: &str, target: Option<&str>) -> Result<Option<Self>> {
         let dockerfile = parse_dockerfile::parse(text)?;
-        let stage = match target {
-            Some(name) => {
-                dockerfile.stage(name).with_context(|| format!("there is no stage named {name}"))?
-            }
-            None => dockerfile.stages().last().context("there is no stage")?,
+        let is_target = |stage: &Stage<'_, '_>| {
+            let name = stage.from.as_.as_ref().map(|(_, name)| &name.value);
+            target.is_none_or(|target| name.is_some_and(|name| name.eq_ignore_ascii_case(target)))
         };
+        let Some(stage) = dockerfile.stages().filter(is_target).last() else { return Ok(None) };
         let mut state = State::of_base(&stage.from.image.value);
         stage.instructions.iter().for_each(|instruction| state.apply(instruction));
-        Ok(state.into())
+        Ok(Some(state.into()))
     }
 }
 
@@ -158,8 +159,11 @@ impl From<State> for FinalStage {
             program.as_ref().is_some_and(|program| places.iter().any(|place| program.starts_with(place)));
         let is_complete = !state.has_other_files && places.iter().all(|place| place.parent().is_some());
 
-        let is_launcher =
-            |words: &Vec<String>| words.iter().any(|word| word == "--" || word.ends_with(".sh"));
+        let is_launcher = |words: &Vec<String>| {
+            let name = words.first().and_then(|path| path.rsplit('/').next());
+            name.is_some_and(|name| LAUNCHERS.contains(&name))
+                || words.iter().any(|word| word == "--" || word.ends_with(".sh"))
+        };
         let is_usable =
             |words: &Vec<String>| !words.is_empty() && (is_copied || is_complete) && !is_launcher(words);
 
@@ -189,7 +193,7 @@ mod tests {
     /// The user, the entry point, the programs, and whether root owns the files. `?` is uncertain.
     fn describe(text: &str) -> String {
         let text = format!("FROM golang AS build\nUSER builder\n{}", text.replace("; ", "\n"));
-        let stage = FinalStage::parse(&text, None).unwrap();
+        let stage = FinalStage::parse(&text, None).unwrap().unwrap();
         let list = |words: Option<Vec<String>>| words.map_or("?".to_owned(), |words| words.join(","));
         let owner =
             stage.layout.map_or("?", |layout| if layout.starts_at_home { "root,home" } else { "root" });
@@ -219,6 +223,7 @@ mod tests {
             (r#"FROM gcr.io/distroless/static:debug; COPY a /a; ENTRYPOINT ["/a"]"#, "? /a ? ?"),
             (r#"FROM ${BASE}; COPY a /a; USER app; ENTRYPOINT ["/sbin/tini", "--", "/a"]"#, "app ? ? ?"),
             (r#"FROM scratch; COPY a /a; RUN ["/a"]; ENTRYPOINT ["/b"]"#, "0 ? ? ?"),
+            (r#"FROM scratch; COPY tini a /; ENTRYPOINT ["/tini", "/a"]"#, "0 ? ? ?"),
             ("FROM build", "? ? ? ?"),
         ] {
             assert_eq!(describe(text), expected, "{text}");
@@ -228,7 +233,7 @@ mod tests {
     #[test]
     fn target_selects_the_stage() {
         let text = "FROM scratch AS first\nUSER a\nFROM scratch\nUSER b";
-        assert_eq!(FinalStage::parse(text, Some("first")).unwrap().user.as_deref(), Some("a"));
-        assert!(FinalStage::parse(text, Some("missing")).is_err());
+        assert_eq!(FinalStage::parse(text, Some("First")).unwrap().unwrap().user.as_deref(), Some("a"));
+        assert_eq!(FinalStage::parse(text, Some("missing")).unwrap(), None);
     }
 }

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+/// Held while a port is tested, so that pods cannot occupy more than one blocking thread.
+static CHECK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// A list of TCP ports, and a test for ports that change while the node runs.
 #[derive(Clone, Default)]
 pub struct HostPorts {
@@ -17,7 +20,14 @@ impl HostPorts {
     pub async fn contains(&self, port: u16) -> bool {
         match self.is_exposed.clone() {
             _ if self.listed.contains(&port) => true,
-            Some(is_exposed) => tokio::task::spawn_blocking(move || is_exposed(port)).await.unwrap_or(false),
+            Some(is_exposed) => {
+                let turn = CHECK.lock().await;
+                let check = move || {
+                    let _turn = turn;
+                    is_exposed(port)
+                };
+                tokio::task::spawn_blocking(check).await.unwrap_or(false)
+            }
             None => false,
         }
     }

@@ -61,16 +61,28 @@ fn resolve_user(text: &str, image: &GuestImage) -> (u32, u32) {
         Ok(number) => (number, primary_group(number, image)),
         Err(_) => {
             let found = find_entry(image, "/etc/passwd", |fields| fields.first() == Some(&user));
-            found.map_or((NOBODY, NOBODY), |fields| (id_field(&fields, 2), id_field(&fields, 3)))
+            found.map_or((conventional_id(user), conventional_id(user)), |fields| {
+                (id_field(&fields, 2), id_field(&fields, 3))
+            })
         }
     };
     let group = group.map(|group| {
         group.parse().unwrap_or_else(|_| {
             let found = find_entry(image, "/etc/group", |fields| fields.first() == Some(&group));
-            found.map_or(NOBODY, |fields| id_field(&fields, 2))
+            found.map_or(conventional_id(group), |fields| id_field(&fields, 2))
         })
     });
     (user, group.unwrap_or(own_group))
+}
+
+/// The ID of a user or group that the image does not list. Built images lack the account files of their base image.
+fn conventional_id(name: &str) -> u32 {
+    match name {
+        "root" => 0,
+        // The user of the distroless images.
+        "nonroot" => 65532,
+        _ => NOBODY,
+    }
 }
 
 /// The user's primary group in the image's `/etc/passwd`, or 0 if not listed.
@@ -155,6 +167,8 @@ mod tests {
         assert_eq!(who("", None, false), (0, 0));
         assert_eq!(who("", None, true), (NOBODY, NOBODY));
         assert_eq!(who("1000:50", None, true), (1000, 50));
+        assert_eq!(who("root", None, false), (0, 0));
+        assert_eq!(who("nonroot:nonroot", None, false), (65532, 65532));
         assert_eq!(who("somebody", None, false), (NOBODY, NOBODY));
         assert_eq!(who("1000", Some(2000), false), (2000, 0));
     }

@@ -71,10 +71,10 @@ pub(super) fn run(arguments: &[OsString], cli: &dyn Cli) -> Result<()> {
             let cluster = name.cluster()?;
             let mut record = cluster.running()?;
             let path = kubeconfig::path_to_update(kubeconfig.path())?;
-            if *internal {
-                internal::entries(&record)?.add_to(&path)?;
-            } else {
-                cluster.export(&mut record, &path)?;
+            let internal = internal.then(|| internal::entries(&record)).transpose()?;
+            cluster.export(&mut record, &path)?;
+            if let Some(entries) = internal {
+                entries.add_to(&path)?;
             }
             status(format!("Set kubectl context to {:?}", record.context));
         }

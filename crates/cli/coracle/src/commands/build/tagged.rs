@@ -51,14 +51,23 @@ pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
 pub(super) fn final_stage(dir: &Path, arguments: &BuildImageArgs) -> Result<FinalStage> {
     let path = arguments.file.clone().unwrap_or_else(|| dir.join("Dockerfile"));
     let source = if path == Path::new("-") { Path::new("/dev/stdin") } else { &path };
-    let text = match std::fs::read_to_string(source) {
+    let bytes = match std::fs::read(source) {
         Err(error) if error.kind() == ErrorKind::NotFound && arguments.file.is_none() => {
             return Ok(FinalStage::default());
         }
-        text => text.with_context(|| format!("failed to read {}", path.display()))?,
+        Ok(bytes) if bytes.is_empty() => return Ok(FinalStage::default()),
+        bytes => bytes.with_context(|| format!("failed to read {}", path.display()))?,
     };
-    let stage = FinalStage::parse(&text, arguments.target.as_deref())
-        .with_context(|| format!("failed to parse {}", path.display()))?;
+    let target = arguments.target.as_deref();
+    let stage = match FinalStage::parse(&String::from_utf8_lossy(&bytes), target) {
+        Ok(stage) => stage.with_context(|| {
+            format!("{} has no stage named {}", path.display(), target.unwrap_or_default())
+        })?,
+        Err(error) => {
+            terminal::warning(format!("ignoring {}, which Coracle cannot parse: {error}", path.display()));
+            return Ok(FinalStage::default());
+        }
+    };
 
     let checks = [
         ("user", stage.user.is_some()),
@@ -90,7 +99,9 @@ fn settings(stage: FinalStage, entrypoint: Option<&str>, has_files: bool) -> Ima
     settings.labels.extend(programs.map(|programs| (PROGRAMS_LABEL.to_owned(), programs.join(":"))));
 
     // The files from `--copy` are relative to the root, so a container that has them must start there.
-    if let Some(layout) = stage.layout.filter(|layout| !(layout.starts_at_home && has_files)) {
+    if has_files && stage.layout.as_ref().is_some_and(|layout| layout.starts_at_home) {
+        terminal::note("Not checked, because the image has copied files and no WORKDIR: file owners");
+    } else if let Some(layout) = stage.layout {
         settings.labels.insert(ROOT_OWNED_LABEL.to_owned(), "true".to_owned());
         settings.writable_dir = layout.home.map(str::to_owned);
         if layout.starts_at_home {
