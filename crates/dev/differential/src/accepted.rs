@@ -26,7 +26,7 @@ fn pattern_of(row: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn every_row_has_a_reason_and_a_pattern() {
-        super::patterns().unwrap();
+    fn every_row_has_a_reason_and_a_pattern() -> anyhow::Result<()> {
+        super::patterns().map(drop)
     }
 }
