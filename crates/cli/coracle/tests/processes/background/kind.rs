@@ -220,12 +220,14 @@ fn pods_see_what_they_see_in_kind() {
 ---
 {apiVersion: v1, kind: Pod, metadata: {name: loaded}, spec: {containers: [{name: c, image: '127.0.0.1:1/a:latest'}]}}",
     );
-    user.run(&format!(
+    user.run(
         "ln -s coracle bin/docker; kind create cluster --name spoke
-        kind build node-image v1.34.0 --image local/node:test; kind create cluster --image local/node:test
-        env $(coracle cluster env kind) coracle image load {HELLO} 127.0.0.1:1/a:latest
-        kubectl apply -f objects.yaml; kubectl wait pod/reader --for=condition=Ready --timeout=120s"
-    ));
+        kind build node-image v1.34.0 --image local/node:test
+        CORACLE_IMAGE_RULES=builtin kind create cluster --image local/node:test
+        mkdir site; touch site/index.html
+        docker buildx build -t 127.0.0.1:1/a --output=type=image --load site; kind load docker-image 127.0.0.1:1/a
+        kubectl apply -f objects.yaml; kubectl wait pod/reader --for=condition=Ready --timeout=120s",
+    );
     assert!(user.run("kubectl version").contains("Server Version: v1.34."));
 
     // The periodic refresh would take a minute.
@@ -241,7 +243,7 @@ fn pods_see_what_they_see_in_kind() {
 
     let ready = user.run(
         r#"server=$(kind get kubeconfig --internal --name spoke | grep -o 'https://[^" ]*')
-        kubectl run curl --image coracle.local/samples/toolbox --restart Never --command -- curl -sSk "$server/readyz" >&2
+        kubectl run curl --image curlimages/curl --restart Never -- -sSk "$server/readyz" >&2
         kubectl wait pod/curl --for=jsonpath={.status.phase}=Succeeded --timeout=60s >&2; kubectl logs curl"#,
     );
     assert_eq!(ready.trim(), "ok");
@@ -252,6 +254,5 @@ fn pods_see_what_they_see_in_kind() {
     assert!(!user.run("coracle fault ls").contains("kind-control-plane"));
     assert!(user.expect(1, "docker stop other").1.contains("No such container"));
 
-    user.run("mkdir site; touch site/index.html; docker buildx build -t a --output=type=image --load site");
     assert!(user.expect(2, "docker build -t a -o type=local,dest=a site").1.contains("unsupported --output"));
 }
