@@ -88,9 +88,20 @@ pub fn strategic_patch(data: &[u8]) {
         return;
     }
     let Ok(again) = patch::strategic(&once, patch.clone(), kind.schema) else { return };
-    // Lists that are not merged keep the patch's directives until the object is decoded.
-    let bare = |object: &Value| patch::strategic(&json!({}), object.clone(), kind.schema);
-    assert_eq!(bare(&again), bare(&once), "patch {patch} is not idempotent");
+    // Values that are copied from the patch keep its directives until the object is decoded.
+    let bare = |object: Value| patch::strategic(&json!({}), object, kind.schema).map(without_directives);
+    assert_eq!(bare(again), bare(once), "patch {patch} is not idempotent");
+}
+
+fn without_directives(value: Value) -> Value {
+    match value {
+        Value::Object(map) => {
+            let fields = map.into_iter().filter(|(name, _)| !name.starts_with('$'));
+            fields.map(|(name, value)| (name, without_directives(value))).collect()
+        }
+        Value::Array(items) => items.into_iter().map(without_directives).collect(),
+        scalar => scalar,
+    }
 }
 
 fn is_contradictory(patch: &Value, schema: Option<&Schema>) -> bool {
