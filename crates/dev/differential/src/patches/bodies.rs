@@ -122,7 +122,9 @@ fn add_directive(fields: &mut Map<String, Value>, rng: &mut StdRng) {
             (format!("$deleteFromPrimitiveList/{name}"), items.into())
         }
         (3, _) => {
-            ("$retainKeys".to_owned(), fields.keys().filter(|_| rng.random_bool(0.9)).cloned().collect())
+            let mut retained: Vec<String> = fields.keys().cloned().collect();
+            retained.retain(|_| rng.random_bool(0.9));
+            ("$retainKeys".to_owned(), retained.into())
         }
         _ => ("$patch".to_owned(), ["delete", "delete", "replace", "merge"].choose(rng).copied().into()),
     };
