@@ -155,7 +155,8 @@ pub(crate) fn exact_integer(number: &Number) -> Option<i64> {
 }
 
 /// How Go names the JSON type of a value.
-pub(crate) fn go_json_type(value: &Value) -> &'static str {
+#[must_use]
+pub fn go_json_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",

@@ -26,4 +26,6 @@ pub mod pattern;
 pub mod protobuf;
 pub mod table;
 pub mod type_checking;
+
+pub use fit::go_json_type;
 mod view;

@@ -168,7 +168,8 @@ fn without_directives(mut value: Value) -> Option<Value> {
     strip_directives(&mut value).then_some(value)
 }
 
-/// Removes nulls and objects with `$patch`. Other directives become unknown fields. Returns `false` if the value itself must be dropped.
+/// Removes nulls and objects with `$patch`. Other directives become unknown fields.
+/// Returns `false` if the value itself must be dropped.
 fn strip_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(object) => {

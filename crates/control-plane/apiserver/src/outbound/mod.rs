@@ -42,7 +42,7 @@ pub(crate) use error::{CallError, ConnectError, SendError};
 pub(crate) use kubeconfig::ReviewWebhook;
 pub use kubeconfig::{ConfigFile, KubeconfigError};
 pub(crate) use resolver::ServiceResolver;
-pub(crate) use review::{ReviewError, ReviewKind, json_type};
+pub(crate) use review::{ReviewError, ReviewKind};
 
 /// A larger response body is an error.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;

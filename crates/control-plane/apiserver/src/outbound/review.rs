@@ -4,6 +4,7 @@
 
 use coracle_api::encoding::{Base64Error, decode_base64};
 use coracle_api::meta;
+use coracle_api_semantics::go_json_type;
 use serde_json::Value;
 
 use GoType::{Any, Bool, Bytes, Int32, List, Map, Struct, Text};
@@ -95,12 +96,12 @@ impl ReviewKind {
     pub(crate) fn check(&self, body: &Value, version: &str) -> Result<(), ReviewError> {
         if !body.is_object() && !body.is_null() {
             let target = r#"value of type struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
-            return Err(ReviewError::TypeMeta { found: json_type(body), target: target.to_owned() });
+            return Err(ReviewError::TypeMeta { found: go_json_type(body), target: target.to_owned() });
         }
         for name in ["apiVersion", "kind"] {
             if !body[name].is_string() && !body[name].is_null() {
                 let target = format!("struct field .{name} of type string");
-                return Err(ReviewError::TypeMeta { found: json_type(&body[name]), target });
+                return Err(ReviewError::TypeMeta { found: go_json_type(&body[name]), target });
             }
         }
 
@@ -130,7 +131,7 @@ impl GoType {
         let mismatch = |value: &Value, name: &str| {
             let is_local = name.starts_with(char::is_uppercase);
             let expected = if is_local { format!("{version}.{name}") } else { name.to_owned() };
-            ReviewError::Field { found: json_type(value), field: format!("{owner}{path}"), expected }
+            ReviewError::Field { found: go_json_type(value), field: format!("{owner}{path}"), expected }
         };
         match (self, value) {
             (Any, _) | (_, Value::Null) | (Bool, Value::Bool(_)) | (Text(_), Value::String(_)) => Ok(()),
@@ -162,17 +163,5 @@ impl GoType {
             Bytes => "[]uint8",
             Text(name) | List(name, _) | Map(name, _) | Struct(name, _) => name,
         }
-    }
-}
-
-/// How Go's decoder names the type of a value.
-pub(crate) fn json_type(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "bool",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
     }
 }

@@ -7,13 +7,14 @@ use coracle_api::encoding::decode_base64;
 use coracle_api::meta::text;
 use coracle_api::status::{Details, Status};
 use coracle_api_semantics::decode;
+use coracle_api_semantics::go_json_type;
 use serde_json::{Value, json};
 
 use super::{Backend, Webhook, mutation};
 use crate::admission::policy::PolicyInvocation;
 use crate::admission::{Attributes, Handles, PolicyRuntimeError, items, review};
 use crate::audit;
-use crate::outbound::{ReviewKind, json_type};
+use crate::outbound::ReviewKind;
 
 /// The status code of a denial that has no valid error code.
 const DENIAL_CODE_DEFAULT: u16 = 400;
@@ -176,7 +177,7 @@ fn decode_patch(response: &Value, is_v1: bool) -> Result<Option<Vec<u8>>, String
     let mismatch = |value: &Value, name: &str| {
         undecodable(format!(
             "json: cannot unmarshal {} into Go value of type jsonpatch.{name}",
-            json_type(value)
+            go_json_type(value)
         ))
     };
     let operations = match decode::json(&bytes).map_err(|status| undecodable(status.message))? {

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use crate::outbound::{self, AddressError, CallError, Outbound, ReviewError, ReviewKind, Server};
+use crate::resources::custom::go_type;
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::{StoredKind, failure};
 
@@ -231,19 +232,6 @@ fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), Metadata
     }
     converted["metadata"] = metadata;
     Ok(())
-}
-
-/// The type of a decoded JSON value in Go.
-fn go_type(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "<nil>",
-        Value::Bool(_) => "bool",
-        Value::Number(number) if number.is_i64() => "int64",
-        Value::Number(_) => "float64",
-        Value::String(_) => "string",
-        Value::Array(_) => "[]interface {}",
-        Value::Object(_) => "map[string]interface {}",
-    }
 }
 
 /// The `Webhook` conversion strategy.
