@@ -12,6 +12,7 @@
 mod ca;
 mod ca_renewal;
 pub mod code;
+mod ecdsa_p521;
 mod encryption;
 mod error;
 pub mod integrity;

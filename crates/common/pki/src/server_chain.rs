@@ -12,6 +12,8 @@ use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
+use crate::ecdsa_p521;
+
 /// The number of issuers that are tried for one chain, which bounds the work and the recursion that a server can cause.
 const SIGNATURE_CHECKS_MAX: usize = 100;
 
@@ -198,6 +200,9 @@ fn check_signature(child: &X509Certificate<'_>, issuer: &X509Certificate<'_>) ->
     if [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&child.signature_algorithm.algorithm) {
         return Err(ChainError::InsecureAlgorithm);
     }
+    if ecdsa_p521::has_signed(issuer, child) {
+        return Ok(());
+    }
     child.verify_signature(Some(issuer.public_key())).map_err(|_| {
         ChainError::Signature(match issuer.public_key().parsed() {
             Ok(x509_parser::public_key::PublicKey::EC(_)) => "ECDSA",
@@ -257,6 +262,28 @@ mod tests {
         let leaf = CertificateParams::new([name.to_owned()]).unwrap();
         let leaf = leaf.signed_by(&KeyPair::generate().unwrap(), &Issuer::new(params, key)).unwrap();
         verify(leaf.der(), &[], &[root.der().clone()], &"10.0.0.1".try_into().unwrap(), UnixTime::now())
+    }
+
+    /// Each file has a leaf for 127.0.0.1 and its CA, from `openssl req -x509`. rcgen cannot generate such keys.
+    #[test]
+    fn verifies_rsa_and_p521_signatures() {
+        use rustls::pki_types::pem::PemObject as _;
+
+        for pem in
+            [include_str!("server_chain/testdata/rsa.pem"), include_str!("server_chain/testdata/p521.pem")]
+        {
+            let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect();
+            // 2030-01-01.
+            let now = UnixTime::since_unix_epoch(std::time::Duration::from_hours(525_960));
+            let verdict = |leaf: &CertificateDer<'_>| {
+                verify(leaf, &[], &chain[1..], &"127.0.0.1".try_into().unwrap(), now)
+            };
+            assert_eq!(verdict(&chain[0]), Ok(()));
+
+            let mut forged = chain[0].to_vec();
+            *forged.last_mut().unwrap() ^= 1;
+            assert!(matches!(verdict(&forged.into()), Err(ChainError::InvalidAuthority { .. })));
+        }
     }
 
     #[test]

@@ -555,7 +555,10 @@ pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 #[expect(deprecated, reason = "the post-quantum provider needs aws-lc; see deny.toml")]
 pub fn ring_provider() -> rustls::crypto::CryptoProvider {
     let kx_groups = vec![X25519, SECP256R1, SECP384R1];
-    rustls::crypto::CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() }
+    let ring = rustls::crypto::ring::default_provider();
+    let signature_verification_algorithms =
+        crate::ecdsa_p521::added_to(ring.signature_verification_algorithms);
+    rustls::crypto::CryptoProvider { kx_groups, signature_verification_algorithms, ..ring }
 }
 
 /// The provider for servers. It omits P-384, which rustls clients offer first, so they retry with a group

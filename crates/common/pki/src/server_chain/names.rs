@@ -153,16 +153,14 @@ fn describe(name: &GeneralName<'_>) -> Option<(&'static str, String)> {
     }
 }
 
-/// Whether `name` is certainly in the subtree `base`. Email addresses and URIs are not evaluated.
+/// Whether `name` is certainly in the subtree `base`.
 fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
     match (name, base) {
-        (GeneralName::DNSName(name), GeneralName::DNSName(base)) => {
-            // A leading dot stands for at least one more label.
-            let Some(front) = name.len().checked_sub(base.len()) else { return false };
-            let (front, suffix) = name.as_bytes().split_at(front);
-            let is_at_label =
-                base.is_empty() || base.starts_with('.') || front.is_empty() || front.ends_with(b".");
-            is_at_label && suffix.eq_ignore_ascii_case(base.as_bytes())
+        (GeneralName::RFC822Name(address), GeneralName::RFC822Name(base)) if base.contains('@') => {
+            address == base
+        }
+        (_, GeneralName::DNSName(base) | GeneralName::RFC822Name(base) | GeneralName::URI(base)) => {
+            domain(name).is_some_and(|name| is_in_domain(name, base))
         }
         (GeneralName::IPAddress(address), GeneralName::IPAddress(subnet)) => {
             let (network, mask) = subnet.split_at(subnet.len() / 2);
@@ -180,6 +178,63 @@ fn may_be_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
             is_within(name, base) || covers(pattern, host)
         }
         (GeneralName::IPAddress(_), _) => is_within(name, base),
-        _ => true,
+        (GeneralName::RFC822Name(address), GeneralName::RFC822Name(base)) if base.contains('@') => {
+            domain(name).is_none() || address.eq_ignore_ascii_case(base)
+        }
+        _ => domain(name).is_none() || is_within(name, base),
+    }
+}
+
+/// The domain name that constraints apply to. `None` if an email address or a URI is not in its plainest form.
+fn domain<'a>(name: &GeneralName<'a>) -> Option<&'a str> {
+    let is_plain =
+        |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._+".contains(&byte));
+    let host = match *name {
+        GeneralName::DNSName(name) => return Some(name),
+        GeneralName::RFC822Name(address) => address.split_once('@').filter(|(local, _)| is_plain(local))?.1,
+        GeneralName::URI(uri) => {
+            let (_, rest) = uri.split_once("://").filter(|(scheme, _)| is_plain(scheme))?;
+            let authority = rest.split(['/', '?', '#']).next()?;
+            authority
+                .rsplit_once(':')
+                .filter(|(_, port)| port.parse::<u16>().is_ok())
+                .map_or(authority, |(host, _)| host)
+        }
+        _ => return None,
+    };
+    let is_domain = is_plain(host) && !host.split('.').any(str::is_empty) && host.parse::<IpAddr>().is_err();
+    is_domain.then_some(host)
+}
+
+/// A leading dot in `base` stands for at least one more label.
+fn is_in_domain(name: &str, base: &str) -> bool {
+    let Some(front) = name.len().checked_sub(base.len()) else { return false };
+    let (front, suffix) = name.as_bytes().split_at(front);
+    let is_at_label = base.is_empty() || base.starts_with('.') || front.is_empty() || front.ends_with(b".");
+    is_at_label && suffix.eq_ignore_ascii_case(base.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use GeneralName::{RFC822Name, URI};
+
+    #[test]
+    fn constrains_the_domains_of_uris_and_email_addresses() {
+        for (name, base, certainly, possibly) in [
+            (URI("spiffe://a.example:8/ns/b"), URI("example"), true, true),
+            (URI("spiffe://other/a.example"), URI("example"), false, false),
+            (URI("spiffe://a.example:x@other/"), URI("example"), false, true),
+            (URI("urn:a"), URI("example"), false, true),
+            (RFC822Name("a@b.example"), RFC822Name(".example"), true, true),
+            (RFC822Name("a@b.example"), RFC822Name("c@b.example"), false, false),
+            (RFC822Name("\"c\"@b.example"), RFC822Name("c@b.example"), false, true),
+        ] {
+            assert_eq!(
+                (is_within(&name, &base), may_be_within(&name, &base)),
+                (certainly, possibly),
+                "{name}"
+            );
+        }
     }
 }
