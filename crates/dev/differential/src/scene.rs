@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, JSON, MERGE_PATCH, Response};
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Each kind, and its collection. `*` stands for the namespace.
-const COLLECTIONS: [(&str, &str); 19] = [
+const COLLECTIONS: [(&str, &str); 20] = [
     ("ConfigMap", "/api/v1/*/configmaps"),
     ("ControllerRevision", "/apis/apps/v1/*/controllerrevisions"),
     ("CronJob", "/apis/batch/v1/*/cronjobs"),
@@ -35,6 +35,7 @@ const COLLECTIONS: [(&str, &str); 19] = [
     ("Pod", "/api/v1/*/pods"),
     ("PodDisruptionBudget", "/apis/policy/v1/*/poddisruptionbudgets"),
     ("ReplicaSet", "/apis/apps/v1/*/replicasets"),
+    ("ReplicationController", "/api/v1/*/replicationcontrollers"),
     ("ResourceQuota", "/api/v1/*/resourcequotas"),
     ("Secret", "/api/v1/*/secrets"),
     ("Service", "/api/v1/*/services"),

@@ -3,6 +3,8 @@
 pub(crate) mod metrics;
 pub(crate) mod plan;
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_api::Version;
@@ -13,9 +15,10 @@ use coracle_objects::object;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 
 use self::metrics::JobMetrics;
-use self::plan::Snapshot;
+use self::plan::{Backoff, Snapshot};
 use crate::{namespace_pods, owners};
 
 pub(crate) const NAME: &str = "job-controller";
@@ -30,6 +33,8 @@ pub(crate) struct Jobs {
     pods: Informer<Pod>,
     metrics: JobMetrics,
     version: Version,
+    /// The backoff of each unfinished Job, with the Job's uid.
+    backoffs: Mutex<HashMap<ObjectKey, (String, Backoff)>>,
 }
 
 pub(crate) fn driver(
@@ -43,7 +48,13 @@ pub(crate) fn driver(
     owners::index_by_controller(&pods);
     namespace_pods::index(&pods);
     pods.add_index(BY_TRACKING_JOB, |pod| tracking_job(pod).map(|key| key.to_string()).into_iter().collect());
-    let controller = Jobs { jobs: jobs.clone(), pods: pods.clone(), metrics: metrics.clone(), version };
+    let controller = Jobs {
+        jobs: jobs.clone(),
+        pods: pods.clone(),
+        metrics: metrics.clone(),
+        version,
+        backoffs: Mutex::default(),
+    };
     let known = jobs.clone();
     Driver::new(client.clone(), controller)
         .watch(&jobs, move |change, queue| {
@@ -65,6 +76,26 @@ pub(crate) fn driver(
 fn tracking_job(pod: &Pod) -> Option<ObjectKey> {
     let name = plan::tracking_job_name(pod)?;
     Some(ObjectKey::new(pod.metadata.namespace.clone().unwrap_or_default(), name))
+}
+
+impl Jobs {
+    /// Updates the backoff of a Job, or forgets it if the Job creates no more pods.
+    fn record_backoff(&self, key: &ObjectKey, job: Option<&Job>, pods: &[Arc<Pod>]) -> Backoff {
+        let previous = self.backoffs.lock().remove(key);
+        let Some(job) = job.filter(|job| !plan::is_finished(job)) else { return Backoff::default() };
+        let Some(spec) = &job.spec else { return Backoff::default() };
+
+        let uid = object::uid(&job.metadata);
+        let mut backoff = match previous {
+            Some((owner, backoff)) if owner == uid => backoff,
+            _ => Backoff::default(),
+        };
+        let pods = pods.iter().map(|pod| &**pod);
+        let controlled: Vec<&Pod> = pods.filter(|pod| object::is_controlled_by(&pod.metadata, uid)).collect();
+        backoff.record(spec, &controlled);
+        self.backoffs.lock().insert(key.clone(), (uid.to_owned(), backoff.clone()));
+        backoff
+    }
 }
 
 impl Controller for Jobs {
@@ -90,11 +121,14 @@ impl Controller for Jobs {
             Some(job) => {
                 owners::controlled_or_orphaned(&self.pods, object::uid(&job.metadata), &key.namespace)
             }
-            None if uncounted.is_empty() => return Ok(None),
             None => Vec::new(),
         };
+        let backoff = self.record_backoff(key, job.as_deref(), &pods);
+        if job.is_none() && uncounted.is_empty() {
+            return Ok(None);
+        }
         let namespace_pods = namespace_pods::count(&self.pods, &key.namespace);
-        Ok(Some(Snapshot { job, pods, namespace_pods, uncounted, version: self.version }))
+        Ok(Some(Snapshot { job, pods, namespace_pods, uncounted, backoff, version: self.version }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

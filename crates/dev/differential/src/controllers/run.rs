@@ -203,7 +203,7 @@ impl Run<'_> {
             }
             "Pod" => object["spec"]["nodeName"].is_null() && condition(object, "PodScheduled").is_none(),
             "Job" => status["ready"] != self.count_ready_pods(object),
-            "ReplicaSet" | "StatefulSet" => {
+            "ReplicaSet" | "ReplicationController" | "StatefulSet" => {
                 let ready = status["readyReplicas"].as_u64().unwrap_or(0);
                 is_unobserved || json!(ready) != self.count_ready_pods(object)
             }

@@ -71,6 +71,43 @@ deployment:
   endings:
     exceed the deadline: [{do: patch, with: {spec: {minReadySeconds: 0, progressDeadlineSeconds: 1}}}, {do: settle}]
 
+replicaset:
+  include: [deletion, pods, scaling]
+  kinds: [ReplicaSet, Pod]
+  nodes: {a: {}}
+  objects:
+    - kind: ReplicaSet
+      metadata: {name: main}
+      spec:
+        replicas: 3
+        selector: {matchLabels: {app: a}}
+        template:
+          metadata: {labels: {app: a}}
+          spec: {nodeSelector: {case: CASE}, containers: [{name: c, image: a}]}
+  options: &replica-options
+    never available: {spec: {minReadySeconds: 500}}
+    missing account: {spec: {template: {spec: {serviceAccountName: missing}}}}
+    more labels: {spec: {template: {metadata: {labels: {team: a}}}}}
+    name of 250: {metadata: {name: NAME250}}
+  steps: &replica-steps
+    orphan and adopt: [{do: delete, policy: Orphan}, {do: settle}, {do: recreate}]
+
+replicationcontroller:
+  include: [deletion, pods, scaling]
+  kinds: [ReplicationController, Pod]
+  nodes: {a: {}}
+  objects:
+    - kind: ReplicationController
+      metadata: {name: main}
+      spec:
+        replicas: 3
+        selector: {app: a}
+        template:
+          metadata: {labels: {app: a}}
+          spec: {nodeSelector: {case: CASE}, containers: [{name: c, image: a}]}
+  options: *replica-options
+  steps: *replica-steps
+
 statefulset:
   include: [deletion, pods, templates, scaling]
   kinds: [StatefulSet, ControllerRevision, Pod]
@@ -185,6 +222,11 @@ jobs:
     finish stopping pods: [{do: stopPods, code: 0}]
   endings:
     exceed the deadline: [{do: patch, with: {spec: {activeDeadlineSeconds: 1}}}]
+    # The backoff starts with the deletion, and outlasts the step.
+    delete a running pod:
+      - {do: pod, index: 0, action: {patch: {metadata: {annotations: {kubelet: slow}}}}}
+      - {do: settle}
+      - {do: pod, index: 0, action: delete}
 
 job:
   include: [deletion, pods, jobs]

@@ -5,6 +5,7 @@
 //! `SuccessCriteriaMet` or `FailureTarget` and deletes its remaining pods. It becomes `Complete` or `Failed`
 //! once all have terminated and are counted.
 
+mod backoff;
 mod indexes;
 mod outcome;
 mod per_index;
@@ -24,6 +25,7 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
+pub use self::backoff::Backoff;
 use self::outcome::Verdict;
 use self::tally::Tally;
 use crate::pod_creation;
@@ -49,6 +51,8 @@ pub struct Snapshot {
     pub namespace_pods: NamespacePods,
     /// The pods tracked by a Job of that name ([`tracking_job_name`]), regardless of its uid.
     pub uncounted: Vec<Arc<Pod>>,
+    /// Its recent failures, including those in `pods`.
+    pub backoff: Backoff,
     /// The emulated release.
     pub version: Version,
 }
@@ -117,7 +121,7 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
         plan,
     );
 
-    // A pod that was stopped on purpose ends as `Failed`, but must not trigger a failure policy or a backoff.
+    // A pod that was stopped on purpose ends as `Failed`, but must not trigger a failure policy.
     pods.retain(|pod| {
         tally::is_tracked(pod) || !object::is_deleting(&pod.metadata) || !object::is_finished(pod)
     });
@@ -142,7 +146,7 @@ fn plan_job(job: &Job, spec: &JobSpec, snapshot: &Snapshot, now: Timestamp, plan
         None => {
             resume(job, &mut status, now, plan);
             outcome::requeue_at_deadline(spec, &status, plan);
-            pod_writes = pods::reconcile_active(job, spec, &pods, snapshot.namespace_pods, &tally, now, plan);
+            pod_writes = pods::reconcile_active(job, spec, &pods, snapshot, &tally, now, plan);
         }
     }
     write_status(job, status, plan);

@@ -10,16 +10,12 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec};
 
+use super::backoff::{delay_s, finished_at};
 use super::tally::{Tally, index_of, is_in_range, is_tracked, replaces_only_failed};
-use super::{BURST_PODS_MAX, COMPLETION_INDEX, TRACKING_FINALIZER, per_index, remove_finalizer};
+use super::{BURST_PODS_MAX, COMPLETION_INDEX, Snapshot, TRACKING_FINALIZER, per_index, remove_finalizer};
 use crate::pod_creation;
-use crate::pod_creation::NamespacePods;
 use crate::replicaset::plan;
 
-/// The backoff after a failed pod; it doubles with each consecutive failure.
-const BACKOFF_MIN_S: i64 = 10;
-/// The maximum backoff.
-const BACKOFF_MAX_S: i64 = 600;
 /// The API server cuts a longer `generateName`, which would remove the index.
 const GENERATE_NAME_CHARS_MAX: usize = 58;
 /// The environment variable with a pod's completion index.
@@ -33,7 +29,7 @@ pub(super) fn reconcile_active(
     job: &Job,
     spec: &JobSpec,
     pods: &[&Pod],
-    namespace: NamespacePods,
+    snapshot: &Snapshot,
     tally: &Tally<'_>,
     now: Timestamp,
     plan: &mut Plan,
@@ -71,14 +67,14 @@ pub(super) fn reconcile_active(
     let held = if replaces_only_failed(spec) { active + tally.terminating.len() } else { active };
     let missing = desired.saturating_sub(held).min(BURST_PODS_MAX);
     let template_bytes = decoded_size(&(&spec.template, &spec.selector));
-    let missing = pod_creation::allowed(job, template_bytes, pods, namespace, missing, plan);
+    let missing = pod_creation::allowed(job, template_bytes, pods, snapshot.namespace_pods, missing, plan);
     if missing == 0 {
         return Vec::new();
     }
     if per_index::backoff_limit(spec).is_some() {
         return batch(create_per_index(job, spec, tally, missing, now, plan));
     }
-    if let Some(at) = backoff_until(pods).filter(|at| *at > now) {
+    if let Some(at) = snapshot.backoff.until().filter(|at| *at > now) {
         plan.add_wait(object::reference(job), Reason::BacksOffUntil(at));
         plan.requeue(at);
         return Vec::new();
@@ -103,7 +99,7 @@ fn create_per_index(
 ) -> Vec<Write> {
     let before = |index| per_index::predecessor(&tally.awaiting_replacement, index);
     let failures = |index| before(index).map_or(0, |pod| per_index::failure_count(spec, pod));
-    let until = |index| Some(object::after(finished_at(before(index)?), backoff_s(failures(index))));
+    let until = |index| Some(object::after(finished_at(before(index)?), delay_s(failures(index))));
     // Only indexes with a failed pod can be backing off.
     let candidates = free_indexes(spec, tally).take(missing + tally.awaiting_replacement.len());
     let (ready, next) = per_index::indexes_past_backoff(candidates.collect(), now, until);
@@ -115,12 +111,6 @@ fn create_per_index(
     plan.add_reason(Reason::RetriesIndexes { active: tally.active.len(), created: ready.len() });
     let create = |index| creation(job, spec, Some(index), per_index::annotations(spec, before(index)));
     ready.into_iter().map(create).collect()
-}
-
-/// The backoff after this many consecutive failures.
-fn backoff_s(failures: i32) -> i64 {
-    let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(0).min(16);
-    (BACKOFF_MIN_S << doublings).min(BACKOFF_MAX_S)
 }
 
 /// The action that runs independent writes concurrently, if there are any.
@@ -175,29 +165,6 @@ fn free_indexes(spec: &JobSpec, tally: &Tally<'_>) -> impl Iterator<Item = u32> 
         let ended = tally.completed_indexes.contains(index) || tally.failed_indexes.contains(index);
         !taken.contains(index) && !ended
     })
-}
-
-/// When the backoff expires. It grows with the number of failures since the last success.
-fn backoff_until(pods: &[&Pod]) -> Option<Timestamp> {
-    let ended = |phase: &str| {
-        let of_phase = pods.iter().filter(|pod| object::phase(pod) == phase);
-        of_phase.map(|pod| finished_at(pod)).collect::<Vec<Timestamp>>()
-    };
-    let success = ended("Succeeded").into_iter().max().unwrap_or(Timestamp::MIN);
-    let failures: Vec<Timestamp> = ended("Failed").into_iter().filter(|at| *at > success).collect();
-    let last = failures.iter().max().copied()?;
-    Some(object::after(last, backoff_s(i32::try_from(failures.len()).unwrap_or(i32::MAX))))
-}
-
-/// When the pod's last container finished, or else its creation time.
-fn finished_at(pod: &Pod) -> Timestamp {
-    let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
-    let finish_times = statuses.into_iter().flatten().filter_map(|container| {
-        let terminated = container.state.as_ref()?.terminated.as_ref()?;
-        terminated.finished_at.as_ref().map(|time| time.0)
-    });
-    let created_at = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    finish_times.max().or(created_at).unwrap_or(Timestamp::MIN)
 }
 
 fn creation(job: &Job, spec: &JobSpec, index: Option<u32>, annotations: Vec<(String, String)>) -> Write {

@@ -56,10 +56,23 @@ fn indexed(pod: MakePod, index: u32) -> MakePod {
 
 /// Plans, and gives the Job the status that the plan wrote.
 fn step(job: &mut Job, pods: Vec<MakePod>, now: i64) -> (Plan, Vec<String>) {
+    step_with(&mut Backoff::default(), job, pods, now)
+}
+
+fn step_with(backoff: &mut Backoff, job: &mut Job, pods: Vec<MakePod>, now: i64) -> (Plan, Vec<String>) {
     let pods: Vec<Arc<Pod>> = pods.into_iter().map(MakePod::build).collect();
+    backoff.record(job.spec.as_ref().unwrap(), &pods.iter().map(|pod| &**pod).collect::<Vec<_>>());
     let uncounted = pods.iter().filter(|pod| tracking_job_name(pod).is_some()).cloned().collect();
-    let plan =
-        plan(&Snapshot { job: Some(Arc::new(job.clone())), pods, uncounted, ..Snapshot::default() }, at(now));
+    let plan = plan(
+        &Snapshot {
+            job: Some(Arc::new(job.clone())),
+            pods,
+            uncounted,
+            backoff: backoff.clone(),
+            ..Snapshot::default()
+        },
+        at(now),
+    );
     for write in plan.writes() {
         if let Write::Update { object, .. } = write {
             job.status = serde_json::from_value(object["status"].clone()).unwrap();
@@ -130,6 +143,30 @@ fn retries_failures_up_to_backoff_limit() {
     step(&mut one, vec![released(first), released(second)], 122);
     assert_eq!(conditions(&one), ["FailureTarget BackoffLimitExceeded", "Failed BackoffLimitExceeded"]);
     assert_eq!(one.status.as_ref().unwrap().failed, Some(2));
+}
+
+#[test]
+fn deleted_pods_cause_a_backoff_until_a_pod_succeeds() {
+    let mut two = job(1, Some(2));
+    let mut backoff = Backoff::default();
+    let deleted = |pod: MakePod, when: i64| {
+        pod.with(|pod| {
+            pod.metadata.deletion_timestamp = Some(Time(at(when + 30)));
+            pod.metadata.deletion_grace_period_seconds = Some(30);
+        })
+    };
+
+    // The second plan sees the same pod again, and the third no pod.
+    let first = deleted(pod(&two, "a", "Running"), 100);
+    for pods in [vec![first.clone()], vec![first], vec![]] {
+        assert_eq!(step_with(&mut backoff, &mut two, pods, 101).0.requeue_at, Some(at(110)));
+    }
+    let second = deleted(pod(&two, "b", "Running"), 200);
+    assert_eq!(step_with(&mut backoff, &mut two, vec![second], 201).0.requeue_at, Some(at(220)));
+
+    let succeeded = exited(pod(&two, "c", "Succeeded"), 0, 205);
+    let (_, writes) = step_with(&mut backoff, &mut two, vec![succeeded], 206);
+    assert!(writes.contains(&"create job-".to_owned()), "{writes:?}");
 }
 
 #[test]
