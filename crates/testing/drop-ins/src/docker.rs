@@ -37,10 +37,7 @@ pub(crate) fn run(arguments: &[OsString], cli: &dyn Cli) -> Option<Result<()>> {
 }
 
 fn change(command: &str, node: &str, cli: &dyn Cli) -> Result<()> {
-    let clusters = Named::all()?;
-    let mut records = clusters.iter().filter_map(|cluster| cluster.running().ok());
-    let record = records
-        .find(|record| record.ready.nodes.iter().any(|name| name == node))
+    let record = Named::find_running(|record| record.ready.nodes.iter().any(|name| name == node))?
         .with_context(|| format!("No such container: {node}"))
         .hint("docker is a link to Coracle, whose only containers are the nodes in `kind get nodes -A`")?;
 

@@ -112,6 +112,22 @@ impl Named {
         Ok(all)
     }
 
+    /// Returns the record of a running cluster that satisfies `predicate`.
+    ///
+    /// # Errors
+    /// If there is none and a record is unreadable, because that might have been the one.
+    pub fn find_running(predicate: impl Fn(&Record) -> bool) -> Result<Option<Record>> {
+        let mut outcome = Ok(None);
+        for cluster in Self::all()? {
+            match cluster.record_if_running() {
+                Ok(Some(record)) if predicate(&record) => return Ok(Some(record)),
+                Ok(_) => {}
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome
+    }
+
     /// The cluster's name.
     pub fn name(&self) -> &str {
         &self.name
@@ -141,10 +157,14 @@ impl Named {
         read().with_context(|| format!("failed to read {}", path.display()))
     }
 
+    /// `None` unless the cluster is running.
+    pub fn record_if_running(&self) -> Result<Option<Record>> {
+        if self.status()? == Status::Running { self.record() } else { Ok(None) }
+    }
+
     /// Returns the record of a running cluster, and fails for any other.
     pub fn running(&self) -> Result<Record> {
-        let record = if self.status()? == Status::Running { self.record()? } else { None };
-        record
+        self.record_if_running()?
             .with_context(|| format!("cluster {:?} is not running", self.name))
             .hint("list the clusters with `coracle cluster list`")
     }

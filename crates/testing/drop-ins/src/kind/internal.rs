@@ -18,9 +18,15 @@ pub(super) fn entries(record: &Record) -> Result<Entries> {
 
 /// Whether the API server of a running cluster that `kind` created has this port. Blocking.
 pub(super) fn is_api_port(port: u16) -> bool {
-    let clusters = Named::all().unwrap_or_default();
-    let mut records = clusters.iter().filter_map(|cluster| cluster.running().ok());
-    records.any(|record| record.context.starts_with("kind-") && loopback_port(&record) == Some(port))
+    let has_port =
+        |record: &Record| record.context.starts_with("kind-") && loopback_port(record) == Some(port);
+    match Named::find_running(has_port) {
+        Ok(record) => record.is_some(),
+        Err(error) => {
+            tracing::warn!(port, "denied a connection to the host: {error:#}");
+            false
+        }
+    }
 }
 
 fn loopback_port(record: &Record) -> Option<u16> {

@@ -191,7 +191,7 @@ fn export_logs(
 }
 
 fn running_nodes(cluster: &Named) -> Result<Vec<String>> {
-    let record = if cluster.status()? == Status::Running { cluster.record()? } else { None };
+    let record = cluster.record_if_running()?;
     Ok(record.map(|record| record.ready.nodes).unwrap_or_default())
 }
 

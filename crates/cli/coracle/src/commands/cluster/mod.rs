@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use coracle_hint::WithHint as _;
 use coracle_named_clusters::launch;
-use coracle_named_clusters::named::{Named, NewCluster, Status};
+use coracle_named_clusters::named::{Named, NewCluster};
 use coracle_util::datadir::create_private_dir;
 
 use crate::cli::{ClusterCommand, StartArgs};
@@ -113,7 +113,7 @@ fn up_flags(start: &StartArgs) -> Vec<OsString> {
 /// Saves the diagnostics of a named cluster, and returns their directory. A stopped cluster has only its log.
 pub(super) fn dump_named(cluster: &Named, output: &Path) -> Result<PathBuf> {
     let log = cluster.log()?;
-    let record = if cluster.status()? == Status::Running { cluster.record()? } else { None };
+    let record = cluster.record_if_running()?;
     block_on(dump(record.as_ref().map(|record| record.ready.kubeconfig.as_path()), &log, output))
 }
 

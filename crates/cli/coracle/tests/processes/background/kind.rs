@@ -253,6 +253,13 @@ fn pods_see_what_they_see_in_kind() {
     user.run("docker container start kind-control-plane");
     assert!(!user.run("coracle fault ls").contains("kind-control-plane"));
     assert!(user.expect(1, "docker stop other").1.contains("No such container"));
+    let (_, errors) = user.expect(
+        1,
+        r#"record=$XDG_STATE_HOME/coracle/clusters/kind/cluster.json
+        mv "$record" saved.json; echo corrupt >"$record"; trap 'mv saved.json "$record"' EXIT
+        docker stop kind-control-plane"#,
+    );
+    assert!(errors.contains("failed to read"), "{errors}");
 
     assert!(user.expect(2, "docker build -t a -o type=local,dest=a site").1.contains("unsupported --output"));
 }
