@@ -122,7 +122,12 @@ fn is_contradictory(patch: &Value, schema: Option<&Schema>) -> bool {
             map.iter().any(|one| deleted(one) || repeated(one))
                 || map.iter().any(|(name, value)| is_contradictory(value, schema.and_then(|s| s.child(name))))
         }
-        Value::Array(items) => items.iter().any(|item| is_contradictory(item, schema.and_then(Schema::item))),
+        Value::Array(items) => items.iter().any(|item| {
+            // An item is added with its directives, which only the second patch applies.
+            let mut fields = item.as_object().into_iter().flat_map(|fields| fields.values());
+            fields.any(|field| field.to_string().contains("\"$"))
+                || is_contradictory(item, schema.and_then(Schema::item))
+        }),
         _ => false,
     }
 }

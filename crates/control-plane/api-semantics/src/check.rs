@@ -205,8 +205,7 @@ pub(crate) fn descending_path(target: &str, path: &FieldPath<'_>, errors: &mut F
 /// Like `descending_path`, and the path must not start with the reserved prefix `..`.
 pub(crate) fn unreserved_path(target: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     descending_path(target, path, errors);
-    let upwards = target.split('/').any(|part| part == "..");
-    if target.starts_with("..") && !upwards {
+    if target.starts_with("..") && !target.starts_with("../") {
         errors.push(FieldError::invalid(path, target, "must not start with '..'"));
     }
 }

@@ -12,10 +12,11 @@ use serde_json::Value;
 
 use crate::decode::{FieldValidation, cannot_handle};
 use crate::fit::UNKNOWN_MAX;
-use crate::view::{has, list, list_mut, text};
+use crate::view::{has, list, list_mut, pod_spec, pod_spec_mut, text};
 
 /// The volume source that is dropped together with its volume and mounts.
 const IMAGE_VOLUME: (&str, &str) = ("io.k8s.api.core.v1.Volume", "image");
+const CONTAINERS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
 
 /// Prunes the fields that the release does not know, and returns warnings about them. `old` is the stored object.
 ///
@@ -53,6 +54,47 @@ pub fn drop_disabled(object: &mut Value, old: Option<&Value>, schema: &Schema, m
     if let Some(spec) = spec.and_then(|(pointer, _)| object.pointer_mut(pointer)) {
         drop_image_volumes(spec);
     }
+    if missing.version() == Version::v1(34) && !old.is_some_and(|old| has_restart_policies(pod_spec(old))) {
+        drop_restart_policies(object);
+    }
+}
+
+/// Applies a kind's defaults with `default`, except for those that depend on a feature that the release has disabled.
+pub fn apply_defaults(object: &mut Value, missing: &Missing, default: impl FnOnce(&mut Value)) {
+    let (definition, source) = IMAGE_VOLUME;
+    let is_disabled = missing.fields(definition).iter().any(|(name, _)| *name == source);
+    let volumes = list(pod_spec(object), "volumes").iter();
+    let images: Vec<Option<Value>> = volumes.map(|volume| volume.get(source).cloned()).collect();
+    default(object);
+
+    let Some(spec) = pod_spec_mut(object).filter(|_| is_disabled) else { return };
+    for (volume, image) in list_mut(spec, "volumes").iter_mut().zip(images) {
+        if let Some(image) = image {
+            volume[source] = image;
+        }
+    }
+}
+
+/// Whether a container of this kind has a restart policy that does not make it a sidecar (KEP-5307).
+fn has_restart_policy(container: &Value, kind: &str) -> bool {
+    has(container, "restartPolicy") && (kind != "initContainers" || container["restartPolicy"] != "Always")
+}
+
+fn has_restart_policies(spec: &Value) -> bool {
+    CONTAINERS.iter().any(|kind| list(spec, kind).iter().any(|container| has_restart_policy(container, kind)))
+}
+
+fn drop_restart_policies(object: &mut Value) {
+    let Some(spec) = pod_spec_mut(object) else { return };
+    for kind in CONTAINERS {
+        for container in list_mut(spec, kind) {
+            if has_restart_policy(container, kind)
+                && let Some(container) = container.as_object_mut()
+            {
+                container.remove("restartPolicy");
+            }
+        }
+    }
 }
 
 /// Kubernetes 1.34 does not check the feature gates of some fields in claims and claim templates.
@@ -77,7 +119,7 @@ fn drop_image_volumes(spec: &mut Value) {
         }
     };
     drop_items(spec, "volumes", &|volume| has(volume, "image"));
-    for containers in ["containers", "initContainers", "ephemeralContainers"] {
+    for containers in CONTAINERS {
         for container in list_mut(spec, containers) {
             drop_items(container, "volumeMounts", &|mount| names.contains(text(mount, "name")));
         }

@@ -10,6 +10,9 @@ use coracle_api::schema::{Field, Format, Schema, Type};
 use coracle_api::time::UtcTime;
 use serde_json::{Map, Number, Value};
 
+mod custom;
+pub(crate) mod empty;
+
 /// A value does not fit its schema. The messages are those of Go's JSON decoder and unstructured converter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
@@ -28,6 +31,16 @@ pub enum ValueError {
         field: String,
         /// The field's Go type.
         go_type: String,
+    },
+    /// The `apiVersion`, `kind` or `metadata` of an embedded resource has the wrong type.
+    #[error("{path}: Invalid value: {value}: {cause}")]
+    Embedded {
+        /// The field's path.
+        path: String,
+        /// The field's value, as JSON.
+        value: String,
+        /// Why it is invalid.
+        cause: String,
     },
     /// A byte string is not base64.
     #[error(transparent)]
@@ -87,10 +100,25 @@ pub enum ValueError {
     },
 }
 
-/// Prunes unknown fields from a stored object, ignoring type errors.
+/// Prunes unknown fields, ignoring type errors.
 pub fn prune(value: &mut Value, schema: &Schema) {
-    // The object was valid when stored; if its CRD has changed since, the rest is served as it is.
-    let _ = check_and_prune(value, schema);
+    let _ = prune_stored(value, schema);
+}
+
+/// Prunes unknown fields from a stored object. It was valid when stored; if its CRD has changed since, values of the
+/// wrong type are served as they are.
+///
+/// # Errors
+/// If the metadata of an embedded resource is not an object, which kube-apiserver cannot read either.
+pub fn prune_stored(value: &mut Value, schema: &Schema) -> Result<(), ValueError> {
+    let outcome = fit(value, schema, true);
+    if schema.from_crd {
+        normalize_numbers(value);
+    }
+    match outcome {
+        Err(error @ ValueError::Embedded { .. }) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Maximum number of unknown fields reported; further ones are only pruned.
@@ -106,12 +134,14 @@ const SCHEMA_PROPS_SUFFIX: &str = ".JSONSchemaProps";
 /// Fits `value` to `schema`. Returns messages for the unknown fields that were pruned, or the first type
 /// error, worded as by Go's decoder.
 pub(crate) fn check_and_prune(value: &mut Value, schema: &Schema) -> Result<Vec<String>, ValueError> {
-    if schema.from_crd {
-        normalize_numbers(value);
-    } else {
+    fit(value, schema, false)
+}
+
+fn fit(value: &mut Value, schema: &Schema, drops_invalid: bool) -> Result<Vec<String>, ValueError> {
+    if !schema.from_crd {
         preserve_managed_fields_reset(value);
     }
-    let mut walk = Walk { unknown: Vec::new(), list_objects: 0 };
+    let mut walk = Walk { root: schema, drops_invalid, unknown: Vec::new(), list_objects: 0 };
     let context = ValueContext { path: FieldPath::ROOT, owner: schema };
     walk.value(value, schema, &context).map_err(|error| *error)?;
     if schema.from_crd {
@@ -167,7 +197,10 @@ pub fn go_json_type(value: &Value) -> &'static str {
     }
 }
 
-struct Walk {
+struct Walk<'a> {
+    root: &'a Schema,
+    /// Whether invalid standard fields of custom and embedded resources are dropped, instead of rejected.
+    drops_invalid: bool,
     unknown: Vec<String>,
     /// Objects in lists so far.
     list_objects: usize,
@@ -182,7 +215,9 @@ struct ValueContext<'a> {
 impl ValueContext<'_> {
     fn type_error(&self, value: &Value, schema: &Schema) -> Box<ValueError> {
         let number = match value {
-            Value::Number(n) if matches!(schema.ty, Type::Integer | Type::Number) => format!(" {n}"),
+            Value::Number(n) if matches!(schema.ty, Type::Integer | Type::Number | Type::IntOrString) => {
+                format!(" {n}")
+            }
             _ => String::new(),
         };
         let struct_name = self.owner.short_definition();
@@ -190,13 +225,14 @@ impl ValueContext<'_> {
         Box::new(ValueError::Field {
             found: format!("{}{number}", go_json_type(value)),
             field: format!("{struct_name}{dot}{}", self.path.without_subscripts()),
-            go_type: schema.go_type(),
+            // Go decodes anything but a string as the integer.
+            go_type: if schema.ty == Type::IntOrString { "int32".to_owned() } else { schema.go_type() },
         })
     }
 }
 
 // Errors are boxed to keep the stack frames of this recursion small.
-impl Walk {
+impl Walk<'_> {
     fn value(
         &mut self,
         value: &mut Value,
@@ -204,13 +240,13 @@ impl Walk {
         context: &ValueContext<'_>,
     ) -> Result<(), Box<ValueError>> {
         match (schema.ty, &mut *value) {
+            _ if schema.from_crd => return self.custom(value, Some(schema), false, &context.path),
             (Type::Any, _) => return Ok(()),
             (_, Value::Null) => return Ok(()),
             (Type::Object, Value::Object(map)) => return self.object(map, schema, context),
             (Type::Array, Value::Array(items)) => return self.array(items, schema, context),
             (Type::String, Value::String(text)) => {
                 match schema.format {
-                    _ if schema.from_crd => {}
                     Format::Byte => {
                         canonicalize_base64(text).map_err(|error| Box::new(ValueError::Base64(error)))?
                     }
@@ -220,7 +256,7 @@ impl Walk {
                 }
                 return Ok(());
             }
-            (Type::String, Value::Array(items)) if schema.format == Format::Byte && !schema.from_crd => {
+            (Type::String, Value::Array(items)) if schema.format == Format::Byte => {
                 if let Some(bytes) = bytes_from_array(items) {
                     *value = Value::String(STANDARD.encode(bytes));
                     return Ok(());
@@ -244,10 +280,26 @@ impl Walk {
                 );
                 return Ok(());
             }
+            (Type::Quantity, _) => {
+                // Go parses the JSON text of any value.
+                if let Err(error) = value.to_string().parse::<Quantity>() {
+                    return Err(Box::new(ValueError::Quantity(error)));
+                }
+            }
             _ => {}
         }
-        // For custom resources, validation checks the types and reports all errors.
-        if schema.from_crd { Ok(()) } else { Err(context.type_error(value, schema)) }
+        Err(context.type_error(value, schema))
+    }
+
+    fn count_list_objects(&mut self, count: usize) -> Result<(), Box<ValueError>> {
+        self.list_objects += count;
+        if self.list_objects > LIST_OBJECTS_MAX { Err(Box::new(ValueError::TooManyObjects)) } else { Ok(()) }
+    }
+
+    fn report_unknown(&mut self, path: &FieldPath<'_>) {
+        if self.unknown.len() < UNKNOWN_MAX {
+            self.unknown.push(format!("unknown field {:?}", path.with_dotted_keys()));
+        }
     }
 
     fn array(
@@ -257,15 +309,11 @@ impl Walk {
         context: &ValueContext<'_>,
     ) -> Result<(), Box<ValueError>> {
         let Some(child) = schema.item() else { return Ok(()) };
-        if child.ty == Type::Object && (!child.from_crd || child.has_defaults) {
-            let counts = |item: &&Value| !child.from_crd || item.as_object().is_some_and(Map::is_empty);
-            self.list_objects += items.iter().filter(counts).count();
-            if self.list_objects > LIST_OBJECTS_MAX {
-                return Err(Box::new(ValueError::TooManyObjects));
-            }
+        if child.ty == Type::Object {
+            self.count_list_objects(items.len())?;
         }
         for (i, item) in items.iter_mut().enumerate() {
-            if item.is_null() && !child.from_crd {
+            if item.is_null() {
                 *item = zero(child);
             }
             let context = ValueContext { path: context.path.index(i), owner: context.owner };
@@ -289,19 +337,24 @@ impl Walk {
         for (name, value) in map.iter_mut() {
             let path = context.path.child(name);
             if let Some(field) = schema.field(name) {
+                let was_text = value.is_string();
                 self.value(value, field.schema(), &ValueContext { path, owner })?;
                 if has_schemas {
                     fit_schema_union(name, value, schema)?;
                 }
-                if field.is_disabled || is_omitted(value, field) {
+                let is_retained = || match value {
+                    // The zero time is serialized as `null`, unlike an absent one.
+                    Value::Null => was_text && !self.root.from_crd && name != "creationTimestamp",
+                    Value::Array(_) | Value::Object(_) => empty::is_retained(self.root, &path),
+                    _ => false,
+                };
+                if field.is_disabled || (is_omitted(value, field) && !is_retained()) {
                     drop.push(name.clone());
                 }
             } else if let Some(additional) = &schema.additional {
                 self.value(value, additional.schema(), &ValueContext { path, owner })?;
             } else if !schema.preserve_unknown {
-                if self.unknown.len() < UNKNOWN_MAX {
-                    self.unknown.push(format!("unknown field {:?}", path.with_dotted_keys()));
-                }
+                self.report_unknown(&path);
                 drop.push(name.clone());
             }
         }
@@ -322,7 +375,7 @@ impl Walk {
             return Ok(());
         };
         for (key, value) in map.iter_mut() {
-            if value.is_null() && !child.from_crd {
+            if value.is_null() {
                 *value = zero(child);
             }
             self.value(value, child, &ValueContext { path: context.path.key(key), owner: context.owner })?;
@@ -423,23 +476,34 @@ fn is_omitted(value: &Value, field: &Field) -> bool {
 
 /// Returns a time as Go serializes it: in UTC and whole seconds, or `null` for the zero time.
 fn canonical_time(text: &str) -> Result<Value, Box<ValueError>> {
-    let time = UtcTime::parse(text).ok_or_else(|| time_error(text, "", text, "2006"))?;
+    let time = UtcTime::parse(text).ok_or_else(|| time_error(text, ""))?;
     Ok(if time.is_zero() { Value::Null } else { time.format_seconds().into() })
 }
 
 /// Like [`canonical_time`], for a `MicroTime`.
 fn canonical_micro_time(text: &str) -> Result<Value, Box<ValueError>> {
     const FRACTION: &str = ".000000";
-    match (UtcTime::parse_micros(text), text.get("2006-01-02T15:04:05".len()..)) {
-        (Some(time), _) => Ok(if time.is_zero() { Value::Null } else { time.format_micros().into() }),
-        (None, Some(rest)) if UtcTime::parse(text).is_some() => {
-            Err(time_error(text, FRACTION, rest, FRACTION))
-        }
-        (None, _) => Err(time_error(text, FRACTION, text, "2006")),
-    }
+    let time = UtcTime::parse_micros(text).ok_or_else(|| time_error(text, FRACTION))?;
+    Ok(if time.is_zero() { Value::Null } else { time.format_micros().into() })
 }
 
-fn time_error(text: &str, fraction: &str, unread: &str, expected: &'static str) -> Box<ValueError> {
+/// Names the first part of the layout that `text` does not match.
+fn time_error(text: &str, fraction: &'static str) -> Box<ValueError> {
+    const ZONE: &str = "Z07:00";
+    let mut unread = text;
+    let mut expected = ZONE;
+    for part in ["2006", "-", "01", "-", "02", "T", "15", ":", "04", ":", "05", fraction] {
+        let matches = |(given, wanted): (u8, u8)| {
+            given == wanted || (given.is_ascii_digit() && wanted.is_ascii_digit())
+        };
+        match unread.get(part.len()..) {
+            Some(rest) if unread.bytes().zip(part.bytes()).all(matches) => unread = rest,
+            _ => {
+                expected = part;
+                break;
+            }
+        }
+    }
     let layout = format!("2006-01-02T15:04:05{fraction}Z07:00");
     Box::new(ValueError::Time { text: text.to_owned(), layout, unread: unread.to_owned(), expected })
 }

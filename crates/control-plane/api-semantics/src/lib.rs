@@ -15,6 +15,7 @@ pub mod defaults;
 mod duration;
 pub mod emulation;
 mod fit;
+mod formats;
 pub mod jsonpath;
 pub mod kinds;
 pub mod managed;
@@ -24,6 +25,7 @@ pub mod partial;
 pub mod patch;
 pub mod pattern;
 pub mod protobuf;
+pub mod quote;
 pub mod table;
 pub mod type_checking;
 

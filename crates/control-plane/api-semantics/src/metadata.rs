@@ -185,7 +185,7 @@ pub(crate) fn validate_update(resource: &Resource, new: &Value, old: &Value, err
         }
     }
     for name in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
-        if at(metadata, name) != at(stored, name) {
+        if metadata.get(name) != stored.get(name) {
             errors.push(FieldError::invalid(METADATA.child(name), at(metadata, name).clone(), IMMUTABLE));
         }
     }

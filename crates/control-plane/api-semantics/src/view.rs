@@ -56,6 +56,21 @@ pub(crate) fn has(value: &Value, path: &str) -> bool {
     !at(value, path).is_null()
 }
 
+/// The pod spec of a built-in object: its own, or that of its template.
+pub(crate) fn pod_spec(object: &Value) -> &Value {
+    pod_spec_path(object).map_or(&Value::Null, |path| at(object, path))
+}
+
+/// Like [`pod_spec`], for changes.
+pub(crate) fn pod_spec_mut(object: &mut Value) -> Option<&mut Value> {
+    pod_spec_path(object)?.split('.').try_fold(object, |value, name| value.get_mut(name))
+}
+
+fn pod_spec_path(object: &Value) -> Option<&'static str> {
+    let paths = ["spec", "spec.template.spec", "spec.jobTemplate.spec.template.spec", "template.spec"];
+    paths.into_iter().find(|path| at(object, path).get("containers").is_some())
+}
+
 /// Returns those of `names` that are set in `object`, in the order of `names`. Most objects have few fields,
 /// so iterating over them is cheaper than looking up each name.
 pub(crate) fn present_fields<'a>(object: &Value, names: &[&'a str]) -> Vec<&'a str> {

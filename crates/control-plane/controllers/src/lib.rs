@@ -84,6 +84,11 @@ use crate::registry::CONTROLLERS;
 pub use crate::selection::{Selection, UnknownController};
 pub use crate::serviceaccounttoken::TokenSigner;
 
+/// The controller that calculates quota usage. The API server does that work if this name is selected.
+pub const RESOURCE_QUOTA: &str = "resourcequota-controller";
+/// The controller that reports the status of FlowSchemas. kube-apiserver has it built in.
+pub const FLOW_SCHEMA: &str = flowschema::NAME;
+
 /// The metrics that this crate defines.
 pub const METRICS: &[&[Definition]] =
     &[JobMetrics::DEFINITIONS, CronJobMetrics::DEFINITIONS, ZoneMetrics::DEFINITIONS];

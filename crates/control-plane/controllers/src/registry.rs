@@ -59,6 +59,7 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     (podgc::NAME, |m| m.start(podgc::driver(&m.client, &m.informers, m.config.clock.clone()))),
     (replicaset::NAME, |m| m.start(replicaset::driver(&m.client, &m.informers, m.config.version))),
     (replicationcontroller::NAME, |m| m.start(replicationcontroller::driver(&m.client, &m.informers))),
+    (crate::RESOURCE_QUOTA, |_| {}),
     (scaletozero::NAME, |m| m.start(scaletozero::driver(&m.client, &m.informers))),
     (loadbalancer::NAME, |m| {
         m.start(loadbalancer::driver(&m.client, &m.informers, m.config.load_balancer_range))

@@ -132,7 +132,7 @@ mod tests {
             crate::spinapp::NAME,
             crate::storageversionmigration::NAME,
         ];
-        for name in names().filter(|name| !started_later.contains(name)) {
+        for name in names().filter(|name| !started_later.contains(name) && *name != crate::RESOURCE_QUOTA) {
             let metrics = coracle_metrics::Registry::default();
             let config = Config { metrics: metrics.clone(), ..config.clone() };
             let service = Service::new(config, client.clone(), informers.clone()).only(name.parse().unwrap());

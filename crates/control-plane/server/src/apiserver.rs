@@ -189,6 +189,7 @@ fn api_config(
         served_apis: overrides.served_apis.clone(),
         event_ttl_s: overrides.event_ttl_s,
         disabled_admission_plugins: overrides.disabled_admission_plugins.clone(),
+        initializes_quotas: overrides.controllers.has(coracle_controllers::RESOURCE_QUOTA),
         always_allow: overrides.always_allow,
         simulated_services: overrides.simulated_services.clone(),
         compact_every: store.is_external().then_some(COMPACT_EVERY),

@@ -223,6 +223,9 @@ impl Server {
             let identity = election_identity((!config.ephemeral).then_some(config.dir.as_path()))?;
             server.start_controllers(&identity, token_signer, &config);
         }
+        if !config.controllers || !config.overrides.controllers.has(coracle_controllers::FLOW_SCHEMA) {
+            server.start_flow_schema_controller()?;
+        }
         Ok(server)
     }
 
@@ -470,6 +473,18 @@ impl Server {
             coracle_scheduler::Config { version, clock, metrics: metrics.clone(), ..Default::default() };
         let service = coracle_scheduler::Service::new(config, client, informers);
         self.spawn_leader_elected(SCHEDULER_LEASE, election, move |stop| service.clone().run(stop));
+    }
+
+    /// Reports the status of FlowSchemas without the other controllers, as kube-apiserver does.
+    fn start_flow_schema_controller(&mut self) -> Result<()> {
+        let options =
+            ClientOptions::instrumented("controller-manager", &self.client_metrics.controller_manager);
+        let client = self.client(controller_manager_user(), options);
+        let config = controllers_config(self.pki.ca_pem(), self.ranges);
+        let service = coracle_controllers::Service::new(config, client, self.informers.clone());
+        let running = service.only(coracle_controllers::FLOW_SCHEMA.parse()?).run(self.stop.clone());
+        self.tasks.spawn(coracle_controllers::FLOW_SCHEMA, running);
+        Ok(())
     }
 
     /// Runs `component` whenever this process holds the Lease `name`. If the store rejects writes for a while

@@ -56,8 +56,9 @@ impl ControlPlane {
     /// If it does not become ready.
     pub async fn coracle(binary: &Path, components: Components, version: &str) -> Result<Self> {
         let build = Build { subject: Subject::Coracle, path: std::path::absolute(binary)? };
-        let command = if components == Components::All { "server" } else { "apiserver" };
-        let arguments = [command, "--emulated-version", version, "--service-cidr", SERVICE_RANGE];
+        let mut arguments =
+            if components == Components::All { vec!["server"] } else { vec!["apiserver", "--controllers="] };
+        arguments.extend(["--emulated-version", version, "--service-cidr", SERVICE_RANGE]);
         let server = Server::coracle(System::new()?, &build, &arguments).await?;
         Ok(Self { api: server.admin().await?, server })
     }

@@ -35,6 +35,9 @@ pub struct Server {
     /// Controllers, the scheduler and scheduled backups do not run on this server.
     #[arg(long, help_heading = "API server")]
     pub safe_mode: bool,
+    /// The controllers to run. The differential tests omit those that are built into the API server.
+    #[arg(long = "controllers", default_value = "*", hide = true)]
+    pub selected_controllers: String,
     /// The emulated Kubernetes version.
     #[command(flatten)]
     pub emulation: EmulationArgs,

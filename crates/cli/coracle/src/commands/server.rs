@@ -69,6 +69,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         overrides: arguments.emulation.overrides(arguments.network),
         metrics: Default::default(),
     };
+    config.overrides.controllers = arguments.selected_controllers.parse()?;
     let name = config.name.clone();
     let on_ready = |server: &Server| {
         println!("ready in {} ms", progress.elapsed_ms());

@@ -27,7 +27,11 @@ const SCHEME: &str = "pkg/api/legacyscheme/scheme.go:30";
 /// filled in.
 pub fn check_type(value: &mut Value, gvk: &Gvk) -> Result<(), Status> {
     let expected = gvk.api_version();
-    let api_version = meta::api_version(value);
+    let api_version = match meta::api_version(value) {
+        // A part that is empty gets its default, but the core group's name is also empty.
+        given if given.strip_suffix('/').is_some_and(|group| group.is_empty() || group == gvk.group) => "",
+        given => given.strip_prefix('/').unwrap_or(given),
+    };
     let kind = meta::kind(value);
     if (api_version == expected || api_version.is_empty()) && (kind == gvk.kind || kind.is_empty()) {
         meta::set_type(value, &expected, &gvk.kind);
@@ -52,6 +56,35 @@ pub fn check_type(value: &mut Value, gvk: &Gvk) -> Result<(), Status> {
         "{kind} in version {version:?} cannot be handled as a {}: {reason}",
         gvk.kind
     )))
+}
+
+/// Why an object's type cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum HeaderError {
+    /// This field has a JSON type other than string.
+    #[error(
+        "couldn't get version/kind; json parse error: json: cannot unmarshal {1} into Go struct field .{0} of type string"
+    )]
+    NotString(&'static str, &'static str),
+    /// The `apiVersion` has more than two parts.
+    #[error("unexpected GroupVersion string: {0}")]
+    Version(String),
+}
+
+/// Checks the syntax of `apiVersion` and `kind`, which kube-apiserver reads before the other fields.
+///
+/// # Errors
+/// If either is malformed.
+pub fn check_header(value: &Value) -> Result<(), HeaderError> {
+    for name in ["apiVersion", "kind"] {
+        if !value[name].is_string() && !value[name].is_null() {
+            return Err(HeaderError::NotString(name, crate::go_json_type(&value[name])));
+        }
+    }
+    match meta::api_version(value) {
+        version if version.matches('/').count() > 1 => Err(HeaderError::Version(version.to_owned())),
+        _ => Ok(()),
+    }
 }
 
 /// Like [`check_type`], for the result of a patch, which may name a retired version.

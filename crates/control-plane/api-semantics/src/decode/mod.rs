@@ -3,7 +3,7 @@
 //! A value of the wrong type is rejected. Unknown fields are pruned; they and duplicate fields are errors
 //! (`Strict`), warnings (`Warn`) or ignored (`Ignore`). `null` means unset, and what Go would omit (empty
 //! lists and maps, zero values of non-pointer fields) is dropped, so stored objects have one form. Quantities,
-//! times and base64 are canonicalized.
+//! times and base64 are canonicalized. For the empty values that are retained, see [`take_empty_fields`].
 
 mod kind;
 mod parse;
@@ -20,10 +20,11 @@ use crate::fit;
 use crate::protobuf;
 use parse::{DEPTH_MAX, DuplicateObject};
 
-pub use crate::fit::{ValueError, normalize_numbers, prune};
+pub use crate::fit::empty::{EmptyField, restore_empty_fields, take_empty_fields};
+pub use crate::fit::{ValueError, normalize_numbers, prune, prune_stored};
 pub(crate) use crate::fit::{exact_integer, go_json_type};
 pub use crate::view::depth_of;
-pub use kind::{check_patched_type, check_type};
+pub use kind::{HeaderError, check_header, check_patched_type, check_type};
 pub use parse::SyntaxError;
 pub use stored::{BUILT_IN_DEPTH_MAX, CUSTOM_DEPTH_MAX, stored, stored_if_too_deep};
 pub use strict::StrictErrors;
@@ -115,10 +116,23 @@ pub fn object(
         Format::Protobuf => parse::Parsed { value: from_protobuf(bytes, schema)?, has_duplicates: false },
     };
     let mut value = require_object(parsed.value).map_err(|error| unrecognized(expected, &error, bytes))?;
+    if !schema.from_crd {
+        check_header(&value).map_err(|error| {
+            let of = must_be(expected);
+            Status::bad_request(format!(
+                "the object provided is unrecognized{of}: {error} ({})",
+                excerpt(bytes)
+            ))
+        })?;
+    }
     let reject = |value: &Value, error: &str| cannot_handle(value, schema, error);
     let unknown =
         fit::check_and_prune(&mut value, schema).map_err(|error| reject(&value, &error.to_string()))?;
     drop_nulls(&mut value, schema);
+    if format == Format::Yaml && schema.from_crd {
+        // Kubernetes converts YAML to JSON first, in which `2.0` becomes `2`.
+        normalize_numbers(&mut value);
+    }
     if validation == FieldValidation::Ignore {
         return Ok(Decoded { value, warnings: Vec::new() });
     }

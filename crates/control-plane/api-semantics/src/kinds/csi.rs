@@ -245,7 +245,7 @@ impl Kind for VolumeAttachment {
         let is_inline = has(source, "inlineVolumeSpec");
         match (is_named, is_inline) {
             (false, false) => {
-                let detail = "must specify one of inlineVolumeSpec and persistentVolumeName";
+                let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
                 errors.push(FieldError::required(at_source, detail));
             }
             (true, true) => {

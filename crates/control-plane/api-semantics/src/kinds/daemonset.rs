@@ -41,6 +41,11 @@ impl Kind for DaemonSet {
                 set_default(rolling, "maxSurge", || 0.into());
             }
         }
+        // With another strategy, conversion turns the missing limits into zeros.
+        if let Some(Value::Object(rolling)) = strategy.get_mut("rollingUpdate") {
+            set_default(rolling, "maxUnavailable", || 0.into());
+            set_default(rolling, "maxSurge", || 0.into());
+        }
     }
 
     fn prepare_create(&self, object: &mut Value) {
@@ -109,9 +114,8 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         "RollingUpdate" => {
             rolling_update(at(strategy, "rollingUpdate"), &path.child("rollingUpdate"), errors)
         }
-        kind => {
-            let shown = json!({"Type": kind, "RollingUpdate": at(strategy, "rollingUpdate")});
-            errors.push(FieldError::not_supported(path, shown, &["RollingUpdate", "OnDelete"]));
+        _ => {
+            errors.push(FieldError::not_supported(path, strategy.clone(), &["RollingUpdate", "OnDelete"]));
         }
     }
 }

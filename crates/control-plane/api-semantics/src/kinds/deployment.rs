@@ -122,9 +122,8 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             }
             at_most_100_percent(unavailable, &path.child("maxUnavailable"), errors);
         }
-        kind => {
-            let shown = json!({"Type": kind, "RollingUpdate": at(strategy, "rollingUpdate")});
-            errors.push(FieldError::not_supported(path, shown, &["Recreate", "RollingUpdate"]));
+        _ => {
+            errors.push(FieldError::not_supported(path, strategy.clone(), &["Recreate", "RollingUpdate"]));
         }
     }
 }

@@ -154,7 +154,7 @@ impl Kind for EventsV1Event {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        &[ValidationStep::Fields, ValidationStep::Changes]
+        &[ValidationStep::Fields, ValidationStep::MetadataChanges, ValidationStep::Changes]
     }
 }
 

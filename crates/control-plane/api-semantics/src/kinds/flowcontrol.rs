@@ -236,7 +236,7 @@ pub(super) fn validate_conditions(object: &Value, errors: &mut FieldErrors) {
             errors.push(FieldError::duplicate(item.child("type"), kind));
         }
         if kind.is_empty() {
-            errors.push(FieldError::required(item.child("type"), "must not be empty"));
+            errors.push(FieldError::required(item.child("type"), ""));
         }
     }
 }

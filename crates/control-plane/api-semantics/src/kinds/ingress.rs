@@ -192,16 +192,17 @@ pub(super) fn validate_local_reference(reference: &Value, path: &FieldPath<'_>, 
         let group = text(reference, "apiGroup");
         check::report_invalid(group, names::dns1123_subdomain(group), &path.child("apiGroup"), errors);
     }
-    naming::validate_path_segment(text(reference, "kind"), "kind is required", &path.child("kind"), errors);
-    naming::validate_path_segment(text(reference, "name"), "name is required", &path.child("name"), errors);
+    naming::validate_path_segment(text(reference, "kind"), "", &path.child("kind"), errors);
+    naming::validate_path_segment(text(reference, "name"), "", &path.child("name"), errors);
 }
 
 fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_service = path.child("service");
     let name = check::required(service, "name", &at_service, errors);
     if !name.is_empty() {
-        check::report_invalid(name, names::dns1123_label(name), &at_service.child("name"), errors);
-        check::service_name_before_1_36(name, &at_service.child("name"), errors);
+        let invalid = |message| FieldError::invalid(at_service.child("name"), name, message);
+        errors.extend(names::dns1123_label(name).into_iter().map(|message| invalid(message).since(36)));
+        errors.extend(names::dns1035_label(name).into_iter().map(|message| invalid(message).before(36)));
     }
     let port = text(service, "port.name");
     let number = int(service, "port.number").unwrap_or_default();

@@ -6,7 +6,7 @@ use coracle_api::schema::Schema;
 use coracle_api::{FieldErrors, Resource, Version, meta, names};
 use serde_json::Value;
 
-use super::{Kind, ValidationStep, metadata};
+use super::{Kind, ValidationStep, metadata, pod};
 use crate::{defaults, view};
 
 /// Prepares a new object for storage. Schema defaults are already applied; the caller sets the name, UID and
@@ -18,6 +18,7 @@ pub fn prepare_create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
         defaults::reset_field(object, "status", schema);
     }
     rules.default(object);
+    pod::drop_stop_signals(object);
     rules.prepare_create(object);
     defaults::nullify_empty_lists(object, schema);
     if rules.has_generation() {
@@ -33,6 +34,7 @@ pub fn prepare_update(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &
     }
     defaults::apply(new, schema);
     rules.default(new);
+    pod::drop_stop_signals(new);
     rules.prepare_update(new, old);
     defaults::nullify_empty_lists(new, schema);
     update_generation(rules, new, old);
@@ -63,6 +65,7 @@ pub fn prepare_subresource(
     new: &mut Value,
     old: &Value,
 ) {
+    pod::drop_stop_signals(new);
     rules.prepare_subresource_update(subresource, new, old);
     metadata::restore_system_fields(new, old);
     defaults::apply(new, schema);

@@ -7,8 +7,7 @@
 use crate::{check, metadata};
 use std::borrow::Cow;
 
-use coracle_api::FieldErrors;
-use coracle_api::names;
+use coracle_api::{FieldErrors, Version, names};
 use serde_json::Value;
 
 mod apiservice;
@@ -77,7 +76,7 @@ pub use lifecycle::{
     validate_subresource, validate_update,
 };
 pub use priorityclass::is_system_class;
-pub use scale::{scale_of, set_scale, validate_scale};
+pub use scale::{scale_of, set_scale, validate_scale, validate_scale_metadata};
 pub use service::init_ip_families;
 
 /// A kind's create and update strategy. The default methods suit a kind without custom rules.
@@ -91,6 +90,9 @@ pub trait Kind: Sync {
 
     /// Sets fields derived from a new object's name and UID, which the API server assigns after [`prepare_create`].
     fn derive_from_identity(&self, _object: &mut Value) {}
+
+    /// Corrects the server-controlled fields of a new object that an older release computes differently.
+    fn emulate_create(&self, _object: &mut Value, _release: Version) {}
 
     /// Fills in the fields that a new object gets only after validation.
     fn finish_create(&self, _object: &mut Value) {}

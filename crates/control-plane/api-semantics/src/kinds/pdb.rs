@@ -1,7 +1,7 @@
 //! `policy/v1 PodDisruptionBudget`.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, counts, deployment, selector};
 use crate::view::{at, has, list};
@@ -14,14 +14,8 @@ impl Kind for PodDisruptionBudget {
         let spec = at(object, "spec");
         let path = FieldPath::new("spec");
         if has(spec, "minAvailable") && has(spec, "maxUnavailable") {
-            let shown = json!({
-                "MinAvailable": at(spec, "minAvailable"),
-                "Selector": at(spec, "selector"),
-                "MaxUnavailable": at(spec, "maxUnavailable"),
-                "UnhealthyPodEvictionPolicy": at(spec, "unhealthyPodEvictionPolicy"),
-            });
             let detail = "minAvailable and maxUnavailable cannot be both set";
-            errors.push(FieldError::invalid(path, shown, detail));
+            errors.push(FieldError::invalid(path, spec.clone(), detail));
         }
         for name in ["minAvailable", "maxUnavailable"] {
             check::count_or_percent(at(spec, name), &path.child(name), errors);

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::persistentvolumeclaim::{BETA_CLASS_ANNOTATION, validate_access_modes, validate_class_name};
 use super::{Kind, ValidationStep, check, pod, resource};
-use crate::view::{at, entries, has, list, list_mut, map, object_mut, text};
+use crate::view::{at, entries, has, list, list_mut, map, object_mut, set_default, text};
 
 mod sources;
 
@@ -24,6 +24,13 @@ const BETA_TO_GA_LABELS: [(&str, &str); 5] = [
 pub(super) struct PersistentVolume;
 
 impl Kind for PersistentVolume {
+    /// These are not schema defaults, because the same spec in a VolumeAttachment does not get them.
+    fn default(&self, object: &mut Value) {
+        let Some(spec) = object_mut(object, "spec") else { return };
+        set_default(spec, "persistentVolumeReclaimPolicy", || "Retain".into());
+        set_default(spec, "volumeMode", || "Filesystem".into());
+    }
+
     fn derive_from_identity(&self, object: &mut Value) {
         let now = meta::creation_timestamp(object).unwrap_or_default().to_owned();
         if let (false, Some(status)) = (now.is_empty(), object_mut(object, "status")) {
@@ -67,7 +74,8 @@ impl Kind for PersistentVolume {
         let before = at(old, "spec");
         if !sources::are_unchanged(after, before) {
             let detail = "spec.persistentvolumesource is immutable after creation";
-            errors.push(FieldError::forbidden("spec.persistentvolumesource", detail));
+            let path = "spec.persistentvolumesource";
+            errors.push(crate::quote::forbidden_change(path, detail, before.clone(), after.clone()));
         }
         // These two are reported without the `spec` prefix, as in kube-apiserver.
         check::immutable(after, before, "volumeMode", errors);

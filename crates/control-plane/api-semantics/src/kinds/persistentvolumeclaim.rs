@@ -48,9 +48,10 @@ impl Kind for PersistentVolumeClaim {
             let at_field = format!("metadata.annotations.{BETA_CLASS_ANNOTATION}");
             errors.push(FieldError::invalid(at_field, after.unwrap_or_default(), check::IMMUTABLE));
         }
-        if mask_mutable_fields(new, old) != *at(old, "spec") {
+        let masked = mask_mutable_fields(new, old);
+        if masked != *at(old, "spec") {
             let detail = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-            errors.push(FieldError::forbidden("spec", detail));
+            errors.push(crate::quote::forbidden_change("spec", detail, at(old, "spec").clone(), masked));
         }
         if is_too_small(new, old) {
             let detail = "field can not be less than status.capacity";
@@ -137,7 +138,11 @@ pub(super) fn validate_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Fie
     for name in ["dataSource", "dataSourceRef"].into_iter().filter(|name| has(spec, name)) {
         data_source(at(spec, name), &path.child(name), errors);
     }
-    if !is_same_source(at(spec, "dataSource"), at(spec, "dataSourceRef")) {
+    if !text(spec, "dataSourceRef.namespace").is_empty() && has(spec, "dataSource") {
+        let at_field = path.child("dataSource").to_string();
+        let detail = "may not be specified when dataSourceRef.namespace is specified";
+        errors.push(FieldError::invalid(path, at_field, detail));
+    } else if !is_same_source(at(spec, "dataSource"), at(spec, "dataSourceRef")) {
         let at_field = path.child("dataSource").to_string();
         errors.push(FieldError::invalid(path, at_field, "must match dataSourceRef"));
     }
@@ -199,7 +204,8 @@ fn known_modes(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::not_supported(path, mode, &MODES));
     }
     let alone = modes.iter().filter(|mode| *mode == "ReadWriteOncePod").count();
-    if alone > 0 && alone < modes.len() {
+    let known = modes.iter().filter_map(Value::as_str).filter(|mode| MODES.contains(mode)).count();
+    if alone > 0 && alone < known {
         errors.push(FieldError::forbidden(path, "may not use ReadWriteOncePod with other access modes"));
     }
 }
@@ -214,6 +220,10 @@ fn data_source(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     if !group.is_empty() {
         check::report_invalid(group, names::dns1123_subdomain(group), &path.child("apiGroup"), errors);
+    }
+    let namespace = text(source, "namespace");
+    if !namespace.is_empty() {
+        check::report_invalid(namespace, names::dns1123_label(namespace), &path.child("namespace"), errors);
     }
 }
 

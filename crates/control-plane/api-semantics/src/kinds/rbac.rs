@@ -1,7 +1,7 @@
 //! `rbac.authorization.k8s.io/v1`: roles and bindings, in a namespace and of the cluster.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, selector};
 use crate::view::{at, has, list, list_mut, object_mut, set_default, text};
@@ -128,10 +128,7 @@ impl Kind for Binding {
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         let role = at(new, "roleRef");
         if role != at(old, "roleRef") {
-            let shown = json!({
-                "APIGroup": text(role, "apiGroup"), "Kind": text(role, "kind"), "Name": text(role, "name"),
-            });
-            errors.push(FieldError::invalid("roleRef", shown, "cannot change roleRef"));
+            errors.push(FieldError::invalid("roleRef", role.clone(), "cannot change roleRef"));
         }
     }
 

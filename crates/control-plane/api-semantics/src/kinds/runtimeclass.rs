@@ -32,7 +32,7 @@ impl Kind for RuntimeClass {
         let mut seen: HashSet<[&str; 4]> = HashSet::new();
         for (i, one) in tolerations.iter().enumerate() {
             if !seen.insert(key(one)) {
-                errors.push(FieldError::duplicate(path.index(i), as_go_value(one)));
+                errors.push(FieldError::duplicate(path.index(i), one.clone()));
             }
         }
     }
@@ -57,10 +57,4 @@ impl Kind for RuntimeClass {
 /// A toleration's identity: all fields but `tolerationSeconds`.
 fn key(toleration: &Value) -> [&str; 4] {
     ["key", "operator", "value", "effect"].map(|name| text(toleration, name))
-}
-
-fn as_go_value(toleration: &Value) -> Value {
-    let [key, operator, value, effect] = key(toleration);
-    json!({"Key": key, "Operator": operator, "Value": value, "Effect": effect,
-        "TolerationSeconds": at(toleration, "tolerationSeconds")})
 }

@@ -44,6 +44,17 @@ pub fn validate_scale(scale: &Value) -> FieldErrors {
     errors
 }
 
+/// Validates the metadata of a Scale. Only admission can make it invalid.
+pub fn validate_scale_metadata(scale: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    // Like a Deployment, a Scale is namespaced and its name is a subdomain.
+    if let Some(resource) = coracle_api::resource::by_kind(&coracle_api::Gvk::new("apps", "v1", "Deployment"))
+    {
+        crate::metadata::validate(&coracle_api::names::dns1123_subdomain, resource, scale, &mut errors);
+    }
+    errors
+}
+
 /// A selector as query text: that of a workload, or the plain labels of a
 /// ReplicationController.
 fn selector_text(selector: &Value) -> Option<String> {

@@ -42,9 +42,11 @@ fn effective_template(spec: &Value) -> Value {
     pod.remove("subdomain");
     let claims = list(spec, "volumeClaimTemplates");
     if !claims.is_empty() {
-        let names: BTreeSet<&str> = claims.iter().map(|claim| text(claim, "metadata.name")).collect();
-        let mut volumes: Vec<Value> = names
+        let mut names = BTreeSet::new();
+        let mut volumes: Vec<Value> = claims
             .iter()
+            .map(|claim| text(claim, "metadata.name"))
+            .filter(|name| names.insert(*name))
             .map(|name| json!({ "name": name, "persistentVolumeClaim": { "claimName": name } }))
             .collect();
         let own = pod.get("volumes").and_then(Value::as_array).into_iter().flatten();
@@ -212,14 +214,13 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         "" => errors.push(FieldError::required(path, "")),
         "OnDelete" if !rolling.is_null() => {
             let detail = "only allowed for updateStrategy 'RollingUpdate'";
-            errors.push(FieldError::invalid(at_rolling, rolling_as_go_value(rolling), detail));
+            errors.push(FieldError::invalid(at_rolling, rolling.clone(), detail));
         }
         "OnDelete" => {}
         "RollingUpdate" => rolling_update(rolling, &at_rolling, errors),
-        kind => {
+        _ => {
             let detail = "must be 'RollingUpdate' or 'OnDelete'";
-            let shown = json!({"Type": kind, "RollingUpdate": rolling_as_go_value(rolling)});
-            errors.push(FieldError::invalid(path, shown, detail));
+            errors.push(FieldError::invalid(path, strategy.clone(), detail));
         }
     }
 }
@@ -236,15 +237,6 @@ fn rolling_update(rolling: &Value, path: &FieldPath<'_>, errors: &mut FieldError
         errors.push(FieldError::invalid(at_field, unavailable.clone(), "cannot be 0"));
     }
     deployment::at_most_100_percent(unavailable, &at_field, errors);
-}
-
-/// `rollingUpdate` as Go prints it in errors.
-fn rolling_as_go_value(rolling: &Value) -> Value {
-    if rolling.is_null() {
-        return Value::Null;
-    }
-    let partition = int(rolling, "partition").unwrap_or_default();
-    json!({"Partition": partition, "MaxUnavailable": at(rolling, "maxUnavailable")})
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ impl Kind for VolumeAttributesClass {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        &[ValidationStep::MetadataChanges, ValidationStep::Changes]
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 }
 

@@ -9,7 +9,7 @@ use coracle_api::{Gvk, Status, meta};
 use serde_json::{Map, Value};
 
 use super::changes::Changes;
-use super::check::check;
+use super::check::{check, check_stored};
 use super::conflict::{Conflict, conflict_status};
 use super::entries::{ManagerEntry, Managers, Operation};
 use super::last_applied;
@@ -46,6 +46,12 @@ pub fn apply(
     let mut managers = Managers::from_object(&bare);
     meta::set(&mut bare, "managedFields", Value::Null);
     if managers.is_empty() && live.is_some() {
+        if let Some(problems) = describe_problems(&check_stored(&bare, schema)) {
+            return Err(internal_error(format!(
+                "failed to create manager for existing fields: failed to convert new object ({}) to smd typed: {problems}",
+                describe_object(&bare)
+            )));
+        }
         let before = Writer { manager: BEFORE_FIRST_APPLY, ..*writer };
         track(&mut managers, &Value::Object(Map::new()), &bare, schema, &before);
     }
@@ -84,18 +90,19 @@ pub fn check_applied(applied: &Value, schema: &Schema, gvk: &Gvk) -> Result<(), 
     if applied.pointer("/metadata/managedFields").is_some_and(|fields| !fields.is_null()) {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
-    let problems = check(applied, schema);
-    if problems.is_empty() {
-        return Ok(());
-    }
-    let problems = match problems.as_slice() {
-        [one] => one.clone(),
-        all => format!("errors:\n{}", all.iter().map(|p| format!("  {p}")).collect::<Vec<_>>().join("\n")),
-    };
+    let Some(problems) = describe_problems(&check(applied, schema)) else { return Ok(()) };
     Err(internal_error(format!(
         "failed to create typed patch object ({}): {problems}",
         describe_object(applied)
     )))
+}
+
+fn describe_problems(problems: &[String]) -> Option<String> {
+    match problems {
+        [] => None,
+        [one] => Some(one.clone()),
+        all => Some(format!("errors:\n  {}", all.join("\n  "))),
+    }
 }
 
 /// The error for an apply result that does not convert to its kind. `reason` comes from

@@ -1,5 +1,5 @@
-//! Validates an applied configuration before merging: known fields, matching types, and no duplicate list
-//! keys.
+//! Checks that an object fits its merge schema: known fields, matching types, and list items with keys. An applied
+//! configuration must not have duplicate keys either.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,65 @@ const PROBLEMS_MAX: usize = 100;
 
 /// Returns the problems of an applied configuration, as `path: problem`.
 pub(super) fn check(applied: &Value, schema: &Schema) -> Vec<String> {
-    let mut check = Check { problems: Vec::new() };
+    let mut check = Check { problems: Vec::new(), allows_duplicates: false };
     check.value(applied, FieldContext::root(schema), "");
     check.problems
 }
 
+/// Returns the problems of a stored object, which may have duplicate keys.
+pub(super) fn check_stored(object: &Value, schema: &Schema) -> Vec<String> {
+    let mut check = Check { problems: Vec::new(), allows_duplicates: true };
+    if !fits(object, &Value::Null, FieldContext::root(schema)) {
+        check.value(object, FieldContext::root(schema), "");
+    }
+    check.problems
+}
+
+/// Whether a pruned value has no problems, given that `known` has none. Every write calls this, so it skips what is
+/// unchanged and builds no messages.
+pub(super) fn fits(value: &Value, known: &Value, context: FieldContext<'_>) -> bool {
+    let Some(schema) = context.schema() else { return true };
+    match (schema.ty, value) {
+        (Type::Object, Value::Object(fields)) => {
+            // Decoding has checked the types in a built-in object.
+            let can_differ = |field: &Value| schema.from_crd || field.is_object() || field.is_array();
+            let mut fields = fields.iter().filter(|(_, field)| can_differ(field));
+            fields
+                .all(|(name, field)| *field == known[name] || fits(field, &known[name], context.child(name)))
+        }
+        (Type::Array, Value::Array(items)) => {
+            let shape = context.shape(value);
+            let has_key = |item: &Value| match shape {
+                MergeShape::Items(keys, schema, _) => {
+                    keys.iter().any(|key| item.get(&**key).is_some())
+                        || item_element(item, keys, schema).is_ok()
+                }
+                MergeShape::Set => item.is_string() || value_element(item).is_ok(),
+                _ => true,
+            };
+            items.iter().enumerate().all(|(at, item)| has_key(item) && fits(item, &known[at], context.item()))
+        }
+        _ => !has_wrong_type(value, schema.ty),
+    }
+}
+
+fn has_wrong_type(value: &Value, expected: Type) -> bool {
+    match (expected, value) {
+        (_, Value::Null)
+        | (Type::Any, _)
+        | (Type::Object, Value::Object(_))
+        | (Type::Array, Value::Array(_))
+        | (Type::String, Value::String(_))
+        | (Type::Boolean, Value::Bool(_))
+        | (Type::Integer | Type::Number, Value::Number(_)) => false,
+        (Type::IntOrString | Type::Quantity, _) => value.is_object() || value.is_array(),
+        _ => true,
+    }
+}
+
 struct Check {
     problems: Vec<String>,
+    allows_duplicates: bool,
 }
 
 impl Check {
@@ -33,17 +85,9 @@ impl Check {
     fn value(&mut self, value: &Value, context: FieldContext<'_>, path: &str) {
         let Some(schema) = context.schema() else { return };
         match (schema.ty, value) {
-            (_, Value::Null) | (Type::Any, _) => {}
             (Type::Object, Value::Object(map)) => self.fields(map, schema, context, path),
-            (Type::Object, other) => self.problem(path, format!("expected map, got {}", go_repr(other))),
             (Type::Array, Value::Array(items)) => self.items(value, items, context, path),
-            (Type::Array, other) => self.problem(path, format!("expected list, got {}", go_repr(other))),
-            (_, Value::Object(_) | Value::Array(_)) => {
-                self.problem(path, format!("expected {}, got {}", type_name(schema.ty), go_repr(value)));
-            }
-            (Type::String, Value::Number(_) | Value::Bool(_))
-            | (Type::Boolean, Value::Number(_) | Value::String(_))
-            | (Type::Integer | Type::Number, Value::String(_) | Value::Bool(_)) => {
+            _ if has_wrong_type(value, schema.ty) => {
                 self.problem(path, format!("expected {}, got {}", type_name(schema.ty), go_repr(value)));
             }
             _ => {}
@@ -77,7 +121,7 @@ impl Check {
                 Err(message) => self.problem(path, format!("element {at}: {message}")),
                 Ok(element) => {
                     self.value(item, context.item(), &format!("{path}{element}"));
-                    if seen.contains(&element) {
+                    if !self.allows_duplicates && seen.contains(&element) {
                         self.problem(path, format!("duplicate entries for key {element}"));
                     }
                     seen.insert(element);
@@ -89,6 +133,8 @@ impl Check {
 
 fn type_name(ty: Type) -> &'static str {
     match ty {
+        Type::Object => "map",
+        Type::Array => "list",
         Type::Boolean => "boolean",
         Type::Integer | Type::Number => "numeric",
         Type::String => "string",

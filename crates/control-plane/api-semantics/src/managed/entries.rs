@@ -15,6 +15,35 @@ const ANCIENT: &str = "ancient-changes";
 /// The only supported `fieldsType`.
 const FIELDS_TYPE: &str = "FieldsV1";
 
+/// Why an entry is invalid, in the words of kube-apiserver.
+#[derive(Debug, thiserror::Error)]
+pub enum EntryError {
+    /// The operation is unknown.
+    #[error("operation must be `Apply` or `Update`")]
+    Operation,
+    /// The version is missing.
+    #[error("apiVersion must not be empty")]
+    ApiVersion,
+    /// The entry with this index has no `fieldsType`.
+    #[error("missing fieldsType in managed fields entry {0}")]
+    MissingType(usize),
+    /// The entry with this index has an unknown `fieldsType`.
+    #[error("invalid fieldsType {0:?} in managed fields entry {1}")]
+    UnknownType(String, usize),
+    /// A `fieldsV1` is not a set of fields.
+    #[error("error decoding versioned set")]
+    Fields,
+}
+
+/// Checks that a list of managers can be decoded.
+///
+/// # Errors
+/// The problem of the first invalid entry.
+pub fn check_entries(entries: &Value) -> Result<(), EntryError> {
+    let mut managers = Managers::decode_lazy(entries)?;
+    managers.0.values_mut().try_for_each(ManagerEntry::parse_fields).ok_or(EntryError::Fields)
+}
+
 /// How a manager writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Operation {
@@ -97,29 +126,32 @@ impl Managers {
 
     /// Reads entries; `None` when one of them is not valid.
     pub(super) fn decode(entries: &Value) -> Option<Self> {
-        let mut all = Self::decode_lazy(entries)?;
+        let mut all = Self::decode_lazy(entries).ok()?;
         all.0.values_mut().try_for_each(ManagerEntry::parse_fields)?;
         Some(all)
     }
 
     /// Like [`Managers::decode`], but leaves `fieldsV1` strings unparsed.
-    fn decode_lazy(entries: &Value) -> Option<Self> {
+    fn decode_lazy(entries: &Value) -> Result<Self, EntryError> {
         let mut all = BTreeMap::new();
-        for entry in entries.as_array().map(Vec::as_slice).unwrap_or_default() {
+        for (index, entry) in entries.as_array().into_iter().flatten().enumerate() {
             let text = |key| meta::text(entry, key);
             let operation = match text("operation") {
                 "Apply" => Operation::Apply,
                 "Update" => Operation::Update,
-                _ => return None,
+                _ => return Err(EntryError::Operation),
             };
             let api_version = text("apiVersion");
-            if api_version.is_empty() || text("fieldsType") != FIELDS_TYPE {
-                return None;
+            match text("fieldsType") {
+                _ if api_version.is_empty() => return Err(EntryError::ApiVersion),
+                FIELDS_TYPE => {}
+                "" => return Err(EntryError::MissingType(index)),
+                other => return Err(EntryError::UnknownType(other.to_owned(), index)),
             }
             let (fields, unparsed) = match entry.get("fieldsV1") {
                 None | Some(Value::Null) => (FieldSet::default(), None),
                 Some(Value::String(text)) => (FieldSet::default(), Some(text.clone())),
-                Some(fields) => (FieldSet::decode(fields)?, None),
+                Some(fields) => (FieldSet::decode(fields).ok_or(EntryError::Fields)?, None),
             };
             let id = ManagerId {
                 manager: text("manager").to_owned(),
@@ -128,7 +160,7 @@ impl Managers {
             let time = Some(text("time")).filter(|time| !time.is_empty()).map(str::to_owned);
             all.insert(id, ManagerEntry { api_version: api_version.to_owned(), time, fields, unparsed });
         }
-        Some(Self(all))
+        Ok(Self(all))
     }
 
     /// The managers of a stored object; empty if they cannot be decoded.
@@ -138,7 +170,7 @@ impl Managers {
 
     /// Like [`Managers::from_object`], but defers parsing the fields to [`ManagerEntry::parse_fields`].
     pub(super) fn from_object_lazy(object: &Value) -> Self {
-        stored(object).and_then(Self::decode_lazy).unwrap_or_default()
+        stored(object).and_then(|entries| Self::decode_lazy(entries).ok()).unwrap_or_default()
     }
 
     /// Writes the managers into an object.

@@ -31,9 +31,10 @@ mod update;
 
 pub use apply::{apply, check_applied, conversion_failure};
 pub use atomics::atomic_paths;
+pub use entries::{EntryError, check_entries};
 pub use reset::ResetFields;
 pub use scale::{apply_scale, update_scale};
-pub use text::{parse_fields_v1, parse_stored};
+pub use text::{format_fields_v1, parse_fields_v1, parse_stored};
 pub use update::{Writer, equal_ignoring_times, update};
 
 #[cfg(test)]

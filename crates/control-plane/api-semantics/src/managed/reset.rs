@@ -58,6 +58,7 @@ impl ResetFields {
             ]),
             ("apps", "deployments", "status") => Self::Except(&[&["spec"], &["metadata", "labels"]]),
             ("storage.k8s.io", "volumeattachments", "status")
+            | ("networking.k8s.io", "servicecidrs", "status")
             | ("flowcontrol.apiserver.k8s.io", _, "status")
             | ("resource.k8s.io", "devicetaintrules" | "resourceclaims", "status")
             | ("admissionregistration.k8s.io", "validatingadmissionpolicies", "status") => {

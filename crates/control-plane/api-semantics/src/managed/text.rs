@@ -36,6 +36,16 @@ pub fn parse_fields_v1(object: &mut Value) {
     }
 }
 
+/// Turns each `fieldsV1` of a list of managers into a string, which undoes [`parse_fields_v1`].
+#[must_use]
+pub fn format_fields_v1(mut managers: Value) -> Value {
+    let entries = managers.as_array_mut().into_iter().flatten();
+    for fields in entries.filter_map(|entry| entry.get_mut("fieldsV1")) {
+        *fields = fields.to_string().into();
+    }
+    managers
+}
+
 fn all_fields_v1(object: &mut Value) -> impl Iterator<Item = &mut Value> {
     let managers = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("managedFields"));
     managers.and_then(Value::as_array_mut).into_iter().flatten().filter_map(|entry| entry.get_mut("fieldsV1"))

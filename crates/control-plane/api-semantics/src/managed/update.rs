@@ -1,14 +1,18 @@
 //! Managed fields for writes other than apply: the manager that changes a field becomes its only owner.
 
+use std::borrow::Cow;
+
 use coracle_api::schema::Schema;
 use coracle_api::{meta, time};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::changes::Changes;
+use super::check::fits;
 use super::entries::{ManagerEntry, ManagerId, Managers, Operation};
 use super::reset::ResetFields;
-use crate::convert;
+use super::shape::FieldContext;
+use crate::{convert, decode};
 
 /// The field manager and context of a write.
 #[derive(Clone, Copy, Debug)]
@@ -60,11 +64,28 @@ pub fn update(old: Option<&Value>, new: &mut Value, schema: &Schema, writer: &Wr
     }
     let empty = Value::Object(Map::new());
     let old = old.unwrap_or(&empty);
-    if old != &*new {
-        track(&mut managers, old, new, schema, writer);
+    if !fits(new, old, FieldContext::root(schema)) {
+        // kube-apiserver cannot compare such an object, and stores it without managers.
+        return;
+    }
+    // For ownership, `2.0` is the same as `2`.
+    let mut tracked = Cow::Borrowed(&*new);
+    if schema.from_crd && has_floats(new) {
+        decode::normalize_numbers(tracked.to_mut());
+    }
+    if *old != *tracked {
+        track(&mut managers, old, &tracked, schema, writer);
     }
     managers.cap_updaters();
     managers.write_to(new);
+}
+
+fn has_floats(value: &Value) -> bool {
+    match value {
+        Value::Object(members) => members.values().any(has_floats),
+        Value::Array(items) => items.iter().any(has_floats),
+        _ => value.is_f64(),
+    }
 }
 
 /// Makes the writer the owner of the fields that it changed.
@@ -96,7 +117,9 @@ pub(super) fn release_changed_fields(managers: &mut Managers, changes: &Changes)
 fn is_reset(entries: &Value) -> bool {
     match entries.as_array().map(Vec::as_slice) {
         Some([one]) => {
-            one.as_object().is_some_and(|e| e.values().all(|v| v.is_null() || v.as_str() == Some("")))
+            // A `time` that is `null` is the zero time, which counts as set.
+            let is_unset = |value: &Value| value.is_null() || value.as_str() == Some("");
+            one.as_object().is_some_and(|entry| !entry.contains_key("time") && entry.values().all(is_unset))
         }
         _ => false,
     }

@@ -6,7 +6,7 @@
 //! a merged list is that of the patch (or of its `$setElementOrder`), with items that only the
 //! object has placed among them by the object's own order.
 //!
-//! A value that the object lacks is copied from the patch, without nulls or anything that has
+//! A field that the object lacks is copied from the patch, without nulls or anything that has
 //! its own `$patch`. Status codes match kube-apiserver's, since clients depend on them: 400 or 422 for some
 //! mistakes, 500 without a reason for others.
 
@@ -211,12 +211,17 @@ fn merge_lists(
         merged.extend(patch.iter().filter(|item| known.insert(*item)).cloned());
         return Ok(ordered(merged, &positions(target.order.unwrap_or(&patch), key), &live, key));
     }
+    let old_length = merged.len();
     let replace = delete_items(&mut merged, &patch, key)?;
-    let patched = patch.into_iter().filter(|item| item.get(DIRECTIVE).is_none());
+    let patched: Vec<Value> = patch.into_iter().filter(|item| item.get(DIRECTIVE).is_none()).collect();
     if replace {
-        return Ok(patched.filter_map(without_directives).collect());
+        patched.iter().filter_map(Value::as_object).try_for_each(|item| merge_key(item, key).map(drop))?;
+        let order = positions(target.order.unwrap_or(&patched), key);
+        return Ok(ordered(patched, &order, &live, key));
     }
-    let patched: Vec<Value> = patched.collect();
+    // kube-apiserver orders by the list after the deletions. With an explicit order, that list is still as long as it
+    // was, so that it includes the first added items.
+    let live_length = if target.order.is_some() { old_length } else { merged.len() };
     let order = positions(target.order.unwrap_or(&patched), key);
     let mut indices = positions(&merged, key);
     for item in patched {
@@ -226,9 +231,11 @@ fn merge_lists(
             Some(Value::Object(found)) => {
                 *found = merge_objects(std::mem::take(found), object, schema, depth)?;
             }
-            _ => merged.extend(without_directives(Value::Object(object))),
+            // Directives in an added item become unknown fields.
+            _ => merged.push(Value::Object(object)),
         }
     }
+    let live = positions(merged.get(..live_length).unwrap_or(&merged), key);
     Ok(ordered(merged, &order, &live, key))
 }
 
@@ -309,9 +316,10 @@ fn ordered(
     let target = |list: &HashMap<Value, usize>, item: &Value| {
         identity(item, key).and_then(|identity| list.get(identity)).copied()
     };
-    let (mut named, others): (Vec<Value>, Vec<Value>) =
+    let (mut named, mut others): (Vec<Value>, Vec<Value>) =
         items.into_iter().partition(|i| target(order, i).is_some());
     named.sort_by_cached_key(|item| target(order, item));
+    others.sort_by_cached_key(|item| target(live, item));
     let mut out = Vec::with_capacity(named.len() + others.len());
     let mut named = named.into_iter().peekable();
     for other in others {

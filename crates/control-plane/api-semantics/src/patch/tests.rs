@@ -333,7 +333,10 @@ fn strategic_patch_replaces_non_merging_lists() {
     assert_eq!(apply(&live, &patch).unwrap(), patch);
     let named = json!({"spec": {"template": {"spec": {"containers": [{"name": null, "image": "x"}]}}}});
     let out = apply(&deployment(json!([{"name": "a"}])), &named).unwrap();
-    assert_eq!(out["spec"]["template"]["spec"]["containers"], json!([{"name": "a"}, {"image": "x"}]));
+    assert_eq!(
+        out["spec"]["template"]["spec"]["containers"],
+        json!([{"name": null, "image": "x"}, {"name": "a"}])
+    );
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod apps;
 mod certificates;
 mod claim_resize;
 mod compiled;
+mod connect;
 mod default_ingress_class;
 mod default_storage_class;
 mod default_toleration_seconds;
@@ -40,12 +41,11 @@ use coracle_api::meta;
 use coracle_api::schema::Schema;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_api_semantics::decode;
-use coracle_api_semantics::defaults;
+use coracle_api_semantics::{decode, defaults, managed};
 use coracle_metrics::Exposition;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::authorization::Authorizer;
 use crate::outbound::Outbound;
@@ -59,6 +59,7 @@ pub use policy_runtime::{PolicyRuntime, PolicyRuntimeError};
 const GROUP: &str = "admissionregistration.k8s.io";
 /// The group and plural of component policies.
 const COMPONENT_POLICIES: (&str, &str) = ("admission.coracle.dev", "wasmadmissionpolicies");
+const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// The operation being admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +94,7 @@ pub(crate) struct Attributes<'a> {
     pub(crate) dry_run: bool,
     /// The operation's options: `CreateOptions`, `UpdateOptions` or `DeleteOptions`.
     pub(crate) options: &'a Value,
-    /// The new object's `managedFields`, which are held separately from it.
+    /// The new object's `managedFields` before admission. They are held separately from it.
     pub(crate) managed_fields: &'a Value,
     /// The stored object; `None` on create.
     pub(crate) old: Option<&'a Value>,
@@ -110,8 +111,17 @@ struct OutputState {
     warnings: Vec<String>,
     snapshots: HashMap<String, Value>,
     is_mutated: bool,
-    /// The `kind` and `apiVersion` that a webhook has patched in, which the following ones receive.
-    patched_type: Vec<(&'static str, Value)>,
+    /// The `kind` and `apiVersion` that a webhook has patched in, which the following ones receive. `null` stands for
+    /// a removed field. This is `None` until the first patch of a pass.
+    patched_type: Option<Vec<(&'static str, Value)>>,
+    /// The wrong `kind` that a pass over the webhooks has left a custom resource with.
+    changed_kind: Option<String>,
+    /// What webhooks have put in a custom resource's metadata, but `ObjectMeta` cannot hold. Only webhooks see it.
+    stray_metadata: Option<Value>,
+    /// An object that the following webhooks receive without conversion, with the `apiVersion` that they must match.
+    patched_object: Option<(String, Value)>,
+    /// The `managedFields` that a policy or webhook has patched in; `null` if it has removed them.
+    managed_fields: Option<Value>,
 }
 
 impl AdmissionOutput {
@@ -138,14 +148,6 @@ impl AdmissionOutput {
         self.0.lock().snapshots.get(id).is_some_and(|snapshot| snapshot != object)
     }
 
-    /// Replaces the object with a policy's or webhook's result. Any change triggers the reinvocation pass.
-    pub(super) fn apply_mutation(&self, object: &mut Value, mutated: Value) {
-        if *object != mutated {
-            *object = mutated;
-            self.0.lock().is_mutated = true;
-        }
-    }
-
     /// Reinvokes the webhooks that have been called so far, even if the object ends up as they left it.
     pub(super) fn require_reinvocation(&self) {
         let mut state = self.0.lock();
@@ -154,17 +156,60 @@ impl AdmissionOutput {
         webhooks.for_each(|(_, snapshot)| *snapshot = Value::Null);
     }
 
-    /// Records the type fields that differ from those of the request.
-    pub(super) fn set_patched_type(&self, fields: Vec<(&'static str, Value)>) {
-        self.0.lock().patched_type = fields;
+    /// Adds the stray metadata to an object, except for the fields that the server has set since.
+    fn restore_stray_metadata(&self, object: &mut Map<String, Value>) {
+        let Some(stray) = self.0.lock().stray_metadata.clone() else { return };
+        match (stray, object.get_mut("metadata")) {
+            (Value::Object(stray), Some(Value::Object(metadata))) => {
+                for (name, value) in stray {
+                    metadata.entry(name).or_insert(value);
+                }
+            }
+            (stray, _) => _ = object.insert("metadata".to_owned(), stray),
+        }
     }
 
-    /// The type fields that webhooks have patched; `null` for those that they have removed.
-    pub(super) fn patched_type(&self) -> Vec<(&'static str, Value)> {
-        self.0.lock().patched_type.clone()
+    /// Whether a webhook has replaced a custom resource's `metadata` with something other than an object.
+    pub(crate) fn has_malformed_metadata(&self) -> bool {
+        self.0.lock().stray_metadata.as_ref().is_some_and(|metadata| !metadata.is_object())
     }
 
-    fn is_mutated(&self) -> bool {
+    /// Checks that the stray metadata only has fields that decoding can drop.
+    ///
+    /// # Errors
+    /// 500 if a field has the wrong type.
+    pub(crate) fn check_stray_metadata(&self, object: &Value) -> Result<(), Status> {
+        let mut holder = Map::from_iter([("metadata".to_owned(), object["metadata"].clone())]);
+        self.restore_stray_metadata(&mut holder);
+        let Some(schema) = coracle_api::schema::builtin(OBJECT_META) else { return Ok(()) };
+        match holder.get_mut("metadata").map(|metadata| decode::check_patched(metadata, schema)) {
+            Some(Err(error)) => Err(Status::failure(500, "", error.to_string())),
+            _ => Ok(()),
+        }
+    }
+
+    /// The `managedFields` that replace those from before admission, if a policy or webhook has changed them.
+    pub(crate) fn managed_fields(&self) -> Option<Value> {
+        self.0.lock().managed_fields.clone()
+    }
+
+    /// Undoes any change of `managedFields`.
+    pub(crate) fn reset_managed_fields(&self) {
+        self.0.lock().managed_fields = None;
+    }
+
+    /// Undoes a change of `managedFields` that has made them invalid.
+    fn check_managed_fields(&self) {
+        let Some(Err(error)) = self.managed_fields().as_ref().map(managed::check_entries) else { return };
+        self.reset_managed_fields();
+        self.warn(format!(
+            ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
+             mutating admission controller; please fix your requests: {error}"
+        ));
+    }
+
+    /// Whether a policy or webhook has changed the object.
+    pub(crate) fn is_mutated(&self) -> bool {
         self.0.lock().is_mutated
     }
 }
@@ -177,20 +222,51 @@ impl Attributes<'_> {
 
     /// Schema and kind of the subresource's body; `None` if the body is the object itself.
     fn subresource_type(&self) -> Option<(&'static Schema, Gvk)> {
-        self.row.subresource_type(self.row.resource.subresource(self.subresource)?)
+        let subresource = self.row.resource.subresource(self.subresource)?;
+        match self.operation {
+            Operation::Connect => connect::options_type(&subresource.kind),
+            _ => self.row.subresource_type(subresource),
+        }
     }
 
     /// Schema and kind of the admitted object in its internal form.
     ///
     /// # Errors
-    /// 500 for `CONNECT`, which cannot be mutated.
+    /// 500 if the schema is missing.
     fn internal_type(&self) -> Result<(&Schema, Gvk), Status> {
-        if self.operation == Operation::Connect {
-            return Err(Status::internal("admission cannot mutate the options of a CONNECT request"));
-        }
         match self.subresource_type() {
             Some(body_type) => Ok(body_type),
             None => Ok((self.row.internal_schema()?, internal_gvk(self.row))),
+        }
+    }
+
+    /// Adds the current `managedFields` to the admitted object.
+    fn add_managed_fields(&self, object: &mut Value) {
+        let managed_fields = self.output.managed_fields().unwrap_or_else(|| self.managed_fields.clone());
+        if !managed_fields.is_null() {
+            meta::set(object, "managedFields", managed_fields);
+            managed::parse_fields_v1(object);
+        }
+    }
+
+    /// Replaces the object with a policy's or webhook's result. Any change triggers the reinvocation pass.
+    fn apply_mutation(&self, object: &mut Value, mut mutated: Value) {
+        let mut current = object.clone();
+        self.add_managed_fields(&mut current);
+        if current == mutated {
+            return;
+        }
+
+        let metadata = mutated.get_mut("metadata").and_then(Value::as_object_mut);
+        let managed_fields =
+            metadata.and_then(|metadata| metadata.remove("managedFields")).unwrap_or_default();
+        *object = mutated;
+
+        let mut state = self.output.0.lock();
+        state.is_mutated = true;
+        // The `managedFields` of a review are in the object until now.
+        if self.managed_fields.is_null() || managed_fields != current["metadata"]["managedFields"] {
+            state.managed_fields = Some(managed::format_fields_v1(managed_fields));
         }
     }
 
@@ -363,6 +439,7 @@ impl Admission {
             for enabled in self.plugins_for(attributes) {
                 timer.record(enabled, enabled.plugin.reinvoke(attributes, object, &self.handles).await)?;
             }
+            attributes.output.check_managed_fields();
         }
         timer.finish();
         Ok(())

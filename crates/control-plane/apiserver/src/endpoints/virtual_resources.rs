@@ -147,14 +147,16 @@ impl VirtualResources {
         if value["status"]["allowed"] == false {
             access_review::consult_webhook(&self.authorizer, &call.user, &mut value).await;
         }
-        set_managed_fields(call, sent.value, &mut value);
+        if !NON_ECHOING_KINDS.contains(&meta::kind(&value)) {
+            meta::set(&mut value, "managedFields", sent.value["metadata"]["managedFields"].clone());
+        }
         let mut response = respond::object(StatusCode::CREATED, &value, call.format);
         respond::add_warning_headers(&mut response, &sent.warnings);
         Ok(response)
     }
 
-    /// Decodes the body as `v1` of `group` and returns it after admission. `sent` receives the original
-    /// object and the warnings.
+    /// Decodes the body as `v1` of `group` and returns it after admission. `sent` receives the object
+    /// from before admission and the warnings.
     ///
     /// # Errors
     /// Those of [`decode_body`], 400 for the wrong kind, or an admission rejection.
@@ -167,39 +169,38 @@ impl VirtualResources {
     ) -> Result<Value, Status> {
         *sent = decode_body(call, group, kind)?;
         coracle_api_semantics::kinds::clear_system_fields(&mut sent.value);
+        let gvk = Gvk::new(group, "v1", kind);
+        decode::check_type(&mut sent.value, &gvk)?;
+        set_managed_fields(call, &gvk, &mut sent.value);
         let mut object = sent.value.clone();
-        decode::check_type(&mut object, &Gvk::new(group, "v1", kind))?;
         sent.warnings.append(&mut admit_posted(&self.registry, call, &mut object).await?);
         Ok(object)
     }
 }
 
-/// Adds `managedFields` to a review's response as for any created object, unless the response does not echo
-/// the request.
-fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
-    let api_version = meta::api_version(response);
-    let kind = meta::kind(response);
-    let Some((group, version)) = api_version.split_once('/') else { return };
-    if NON_ECHOING_KINDS.contains(&kind) {
+/// Adds `managedFields` to a review, as for any created object.
+fn set_managed_fields(call: &Call, gvk: &Gvk, review: &mut Value) {
+    let Some(schema) = schema::builtin(&Resource::definition_name(&gvk.group, &gvk.version, &gvk.kind))
+    else {
         return;
-    }
-    let Some(schema) = schema::builtin(&Resource::definition_name(group, version, kind)) else { return };
-    kinds::rules(group, kind).default(&mut object);
+    };
+    let mut object = review.clone();
+    kinds::rules(&gvk.group, &gvk.kind).default(&mut object);
+    // In Go, even an empty review has a status.
+    let mut empty = serde_json::json!({"status": {}});
+    coracle_api_semantics::defaults::apply(&mut empty["status"], schema.child("status").unwrap_or(schema));
+
     let writer = Writer {
         manager: &call.field_manager,
-        api_version,
+        api_version: &gvk.api_version(),
         subresource: call.info.subresource.as_deref().unwrap_or_default(),
-        reset: ResetFields::for_resource(group, &call.info.plural, "", true),
+        reset: ResetFields::Except(&[]),
         now: Timestamp::now(),
         release: coracle_api::Version::CURRENT,
     };
-    managed::update(None, &mut object, schema, &writer);
+    managed::update(Some(&empty), &mut object, schema, &writer);
     managed::parse_fields_v1(&mut object);
-    let managed_fields =
-        meta::metadata_mut(&mut object).and_then(|metadata| metadata.remove("managedFields"));
-    if let Some(managed_fields) = managed_fields {
-        meta::set(response, "managedFields", managed_fields);
-    }
+    meta::set(review, "managedFields", object["metadata"]["managedFields"].clone());
 }
 
 /// Decodes the body as an object of version `v1` of a group.

@@ -102,9 +102,6 @@ pub(super) async fn bind(
     bodies::ensure_namespace(&mut binding, namespace)?;
     let body_name = meta::name(&binding).to_owned();
     let name = call.info.name.as_deref().unwrap_or(&body_name);
-    if body_name != name {
-        return Err(Status::bad_request("name in URL does not match name in Binding object"));
-    }
     let index = registry.resources();
     let pods = index.find("", "v1", "pods").ok_or_else(failure::resource_not_found)?;
     let options = call.write_options();
@@ -121,6 +118,9 @@ pub(super) async fn bind(
     let attributes = posted_attributes(pods, "binding", name, call, &options);
     let attributes = crate::admission::Attributes { managed_fields: &managed_fields, ..attributes };
     registry.0.admission.admit(&attributes, &mut binding).await?;
+    if meta::name(&binding) != name {
+        return Err(Status::bad_request("name in URL does not match name in Binding object"));
+    }
     check_target(&binding)?;
     if name.is_empty() {
         return Err(Status::bad_request("Name parameter required."));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use coracle_api::meta;
 use coracle_api::schema::Schema;
 use coracle_api::status::Status;
-use coracle_api_semantics::{defaults, kinds};
+use coracle_api_semantics::{decode, defaults, kinds};
 use serde_json::Value;
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
@@ -124,6 +124,8 @@ impl Registry {
     ) -> Result<(InternalObject, Vec<String>, Option<Box<dyn Reservation>>), Status> {
         let schema = row.internal_schema()?;
         let mut object = row.to_internal(object)?;
+        // Empty fields only matter in comparisons with a stored object.
+        decode::take_empty_fields(&mut object, schema);
         let managers = managed_fields::default_and_track(row, managers, "", None, &mut object)?;
 
         let given = meta::name(&object).to_owned();
@@ -145,6 +147,9 @@ impl Registry {
         };
 
         self.0.admission.admit(&attributes, &mut object).await?;
+        if attributes.output.has_malformed_metadata() {
+            return Err(Status::internal("system metadata was not initialized"));
+        }
         if let Some(generated) = generated
             && meta::name(&object).is_empty()
         {
@@ -155,6 +160,7 @@ impl Registry {
             attributes.name = &name;
         }
 
+        bodies::ensure_namespace(&mut object, namespace)?;
         emulation::drop_disabled(row, &mut object, None)?;
         init_server_fields(row, schema, namespace, &mut object);
         let strategy = self.strategy(row);
@@ -166,7 +172,7 @@ impl Registry {
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
         let mut errors = kinds::validate_create(row.rules, &row.resource, row.release(), &object);
         let version = self.resources().served_apis().version();
-        errors.extend(row.validate_custom(&object, None, version, &mut warnings)?);
+        errors.extend(row.validate_custom(&object, None, false, version, &mut warnings)?);
 
         let write = WriteRequest {
             row,
@@ -179,13 +185,16 @@ impl Registry {
         };
         errors = authorize_fields(self, &write, errors).await?;
         if !errors.is_empty() {
-            return Err(Status::invalid(&row.stored.group, &row.stored.kind, &name, errors));
+            return Err(failure::invalid_object(row, &object, errors));
         }
 
         // Compute warnings first, so that they cover fields the client omitted.
         let kind_warnings = row.rules.warnings(&object);
         row.rules.finish_create(&mut object);
+        row.normalize_numbers(&mut object);
         self.0.admission.validate(&attributes, &object).await?;
+        prune_mutated(&attributes, &mut object)?;
+        let patched_managers = attributes.output.managed_fields();
         warnings.extend(attributes.output.into_warnings());
         warnings.extend(kind_warnings);
         warnings.extend(strategy.warnings(&object));
@@ -194,7 +203,7 @@ impl Registry {
             // The client's status was dropped; restore its defaults, which every read would show.
             defaults::apply(&mut object, schema);
         }
-        managed_fields::put(&mut object, managers);
+        managed_fields::put(&mut object, patched_managers.unwrap_or(managers));
         Ok((object, warnings, reservation))
     }
 
@@ -207,7 +216,9 @@ impl Registry {
         object: InternalObject,
         reservation: Option<Box<dyn Reservation>>,
     ) -> Result<CreateOutcome, Status> {
-        let key = row.key(namespace, meta::name(&object))?;
+        // A PUT or PATCH creates the key that it was authorized for, even if a webhook has renamed the object.
+        let name = call.info.name.as_deref().unwrap_or(meta::name(&object));
+        let key = row.key(namespace, name)?;
         let stored = row.encode(&object)?;
         super::write::check_headroom(&stored, None)?;
         super::write::check_nesting(row, &stored)?;
@@ -239,12 +250,33 @@ impl Registry {
 
 /// Resets the fields that a client may not set on create, and fills in those that the server assigns.
 fn init_server_fields(row: &ResourceRow, schema: &Schema, namespace: &str, object: &mut Value) {
-    kinds::prepare_create(row.rules, schema, object);
+    emulation::retain_status(row, object, |object| kinds::prepare_create(row.rules, schema, object));
     metadata::init_system_fields(object, namespace, crate::clock::now());
     row.rules.derive_from_identity(object);
+    row.rules.emulate_create(object, row.release());
     if row.is_custom() {
         custom::prepare_create(row, object);
     }
+}
+
+/// Removes what webhooks have added, but storage does not retain.
+///
+/// # Errors
+/// 500 if a custom resource with malformed metadata must be converted.
+pub(super) fn prune_mutated(attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
+    if !attributes.output.is_mutated() {
+        return Ok(());
+    }
+    let row = attributes.row;
+    if !row.is_custom() {
+        decode::take_empty_fields(object, row.internal_schema()?);
+        return Ok(());
+    }
+    if row.api_version != row.stored.api_version {
+        attributes.output.check_stray_metadata(object)?;
+    }
+    decode::prune(object, row.internal_schema()?);
+    Ok(())
 }
 
 /// The result of storing a new object.

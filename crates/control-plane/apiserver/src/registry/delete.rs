@@ -36,6 +36,14 @@ pub(super) struct Deleted {
     pub(super) warnings: Vec<String>,
 }
 
+/// The request to delete one object.
+struct Deletion<'a> {
+    row: &'a Arc<ResourceRow>,
+    key: &'a ObjectKey,
+    user: &'a UserInfo,
+    options: &'a DeleteOptions,
+}
+
 impl Registry {
     /// DELETE of one object.
     pub(super) async fn delete(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
@@ -91,10 +99,11 @@ impl Registry {
                 crate::clock::now(),
             );
             // Skip admission if the object is already terminating and nothing changes.
-            let warnings = if options.is_admitted || matches!(next, DeleteAction::Unchanged) {
+            let deletion = Deletion { row, key, user, options };
+            let warnings = if matches!(next, DeleteAction::Unchanged) {
                 Vec::new()
             } else {
-                self.admit_deletion(row, &mut before, current.mod_revision, user, options).await?
+                self.admit_deletion(&deletion, &mut before, current.mod_revision).await?
             };
             let outcome = match next {
                 DeleteAction::Unchanged => {
@@ -123,7 +132,7 @@ impl Registry {
                         let body = row.stored.encode(&last).with_version(current.mod_revision);
                         return Ok(Deleted { body, is_removed: true, warnings });
                     }
-                    self.finish_delete(row, key, current.mod_revision, &before, &last).await?
+                    self.finish_delete(&deletion, current.mod_revision, before, last).await?
                 }
             };
             match outcome {
@@ -139,27 +148,32 @@ impl Registry {
     /// `None` if the object no longer exists.
     async fn finish_delete(
         &self,
-        row: &ResourceRow,
-        key: &ObjectKey,
+        deletion: &Deletion<'_>,
         mut expected: i64,
-        before: &Value,
-        last: &Value,
+        before: Value,
+        last: Value,
     ) -> Result<Result<Deleted, Option<coracle_store::KeyValue>>, Status> {
-        let encoded = row.stored.encode(last);
+        let &Deletion { row, key, .. } = deletion;
+        let encoded = row.stored.encode(&last);
         // Watchers must see the grace period drop to zero before the object is deleted.
         let strategy = self.strategy(row);
-        let is_graceful = strategy.grace_period_s(before, &DeleteOptions::default()).is_some();
-        let writes_last_state = is_graceful && last != before;
+        let is_graceful = strategy.grace_period_s(&before, &DeleteOptions::default()).is_some();
+        let is_changed = last != before;
+        let writes_last_state = is_graceful && is_changed;
         if writes_last_state {
-            let op = WriteOp::MarkTerminating(last, &encoded);
-            let write = Write { row, key, expected, old: Some(before), op };
+            let op = WriteOp::MarkTerminating(&last, &encoded);
+            let write = Write { row, key, expected, old: Some(&before), op };
             match write.prepare(self, None).await?.commit().await? {
                 TxnOutcome::Committed(revision) => expected = revision,
                 TxnOutcome::Conflict(newer) => return Ok(Err(newer)),
             }
         }
-        let stored = if writes_last_state { last } else { before };
-        match delete_if_unchanged(self, row, key, expected, stored).await? {
+        let mut stored = if writes_last_state { last } else { before };
+        if is_changed {
+            // The first admission was for that change. kube-apiserver admits the removal separately.
+            self.admit_deletion(deletion, &mut stored, expected).await?;
+        }
+        match delete_if_unchanged(self, row, key, expected, &stored).await? {
             // A kubelet saw the update and deleted the object first.
             TxnOutcome::Conflict(None) if writes_last_state => {
                 Ok(TxnOutcome::Committed(expected).into_deleted(encoded, true))
@@ -171,12 +185,14 @@ impl Registry {
     /// Runs admission on a deletion and returns the warnings. `stored` temporarily gets its resourceVersion.
     async fn admit_deletion(
         &self,
-        row: &Arc<ResourceRow>,
+        deletion: &Deletion<'_>,
         stored: &mut Value,
         revision: i64,
-        user: &UserInfo,
-        options: &DeleteOptions,
     ) -> Result<Vec<String>, Status> {
+        let &Deletion { row, user, options, .. } = deletion;
+        if options.is_admitted {
+            return Ok(Vec::new());
+        }
         let mut options_value = options.to_value();
         if !options.is_collection
             && let Some(seconds) = self.strategy(row).grace_period_s(stored, options)

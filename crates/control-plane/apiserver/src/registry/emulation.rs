@@ -1,5 +1,6 @@
 //! Applies `--emulated-version` to writes. Without the flag, nothing here does any work.
 
+use coracle_api::Version;
 use coracle_api::status::Status;
 use coracle_api_semantics::decode::{FieldValidation, Format};
 use coracle_api_semantics::emulation;
@@ -43,4 +44,18 @@ pub(super) fn drop_disabled(
         emulation::drop_disabled(object, old, row.internal_schema()?, missing);
     }
     Ok(())
+}
+
+/// Whether a write of the main resource also stores its status, as it did for a ServiceCIDR before Kubernetes 1.36.
+pub(super) fn stores_status(row: &ResourceRow) -> bool {
+    row.release() < Version::v1(36) && row.is("networking.k8s.io", "servicecidrs")
+}
+
+/// Calls `prepare`, but undoes its reset of the status if the emulated release stores that.
+pub(super) fn retain_status(row: &ResourceRow, object: &mut Value, prepare: impl FnOnce(&mut Value)) {
+    let status = if stores_status(row) { object.get("status").cloned() } else { None };
+    prepare(object);
+    if let Some(status) = status {
+        object["status"] = status;
+    }
 }

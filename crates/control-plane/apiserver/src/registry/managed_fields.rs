@@ -1,13 +1,13 @@
 //! Field ownership (`managedFields`): the registry's calls into `coracle_api_semantics::managed`.
 //!
 //! Ownership is computed right after decoding and defaulting. `managedFields` is then held separately until
-//! the object is stored, so that neither admission nor a kind's rules can change it.
+//! the object is stored, so that only policies and webhooks can change it.
 
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::status::Status;
 use coracle_api::{Version, meta};
-use coracle_api_semantics::defaults;
 use coracle_api_semantics::managed::{self, ResetFields, Writer};
+use coracle_api_semantics::{defaults, emulation};
 use serde_json::Value;
 
 use crate::request::FIELD_MANAGER_BYTES_MAX;
@@ -35,6 +35,7 @@ pub(super) fn writer<'a>(row: &'a ResourceRow, manager: &'a str, subresource: &'
                 ResetFields::Except(&[&["metadata"], &["spec"]])
             }
             "status" if row.is_custom() => ResetFields::Except(&[&["spec"]]),
+            _ if super::emulation::stores_status(row) => ResetFields::Except(&[]),
             _ => ResetFields::for_resource(
                 &resource.group,
                 &resource.plural,
@@ -56,7 +57,10 @@ pub(super) fn default_and_track(
     new: &mut InternalObject,
 ) -> Result<Value, Status> {
     defaults::apply(new, row.internal_schema()?);
-    row.rules.default(new);
+    match &row.missing {
+        Some(missing) => emulation::apply_defaults(new, missing, |object| row.rules.default(object)),
+        None => row.rules.default(new),
+    }
     if let FieldTracking::Track(manager) = tracking {
         track(row, &writer(row, manager, subresource), old, new)?;
     }

@@ -116,6 +116,8 @@ pub struct Config {
     pub has_apps: bool,
     /// Admission plugins that do not run.
     pub disabled_admission_plugins: Vec<String>,
+    /// Whether to calculate the status of a new ResourceQuota. A quota without a status is not enforced.
+    pub initializes_quotas: bool,
     /// Authorizes every request.
     pub always_allow: bool,
     /// The Services whose webhooks and APIServices are skipped.
@@ -148,6 +150,7 @@ impl Default for Config {
             faults: None,
             disabled_admission_plugins: crate::admission::opt_in_admission_plugins(),
             has_apps: false,
+            initializes_quotas: true,
             always_allow: false,
             simulated_services: SimulatedServices::default(),
             authorization_webhook: None,
@@ -203,6 +206,8 @@ struct Inner {
     faults: Option<Faults>,
     /// Whether writes are charged to quotas.
     charges_quotas: bool,
+    /// See [`Config::initializes_quotas`].
+    initializes_quotas: bool,
     recent_writes: recent_writes::RecentWrites,
     event_leases: event_ttl::EventLeases,
     request_metrics: RequestMetrics,
@@ -251,6 +256,7 @@ impl Registry {
             admission,
             authorizer,
             rbac_index,
+            initializes_quotas: config.initializes_quotas,
             charges_quotas: !config.disabled_admission_plugins.iter().any(|name| name == RESOURCE_QUOTA),
             recent_writes: recent_writes::RecentWrites::default(),
             event_leases,

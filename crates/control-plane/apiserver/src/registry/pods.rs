@@ -183,13 +183,13 @@ async fn evict(
     let Decoded { value: mut eviction, warnings } =
         bodies::decode_subresource(row, sub, call, Some(OLD_POLICY))?;
     let key = object_key(row, call)?;
-    if meta::name(&eviction) != key.name() {
-        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
-    }
     bodies::ensure_namespace(&mut eviction, call.info.namespace.as_deref().unwrap_or_default())?;
     let write_options = call.write_options();
     let attributes = posted_attributes(row, "eviction", key.name(), call, &write_options);
     registry.0.admission.admit(&attributes, &mut eviction).await?;
+    if meta::name(&eviction) != key.name() {
+        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
+    }
     registry.0.admission.validate(&attributes, &eviction).await?;
     let mut options = match eviction.get("deleteOptions") {
         Some(options) => DeleteOptions::from_body(options)?,

@@ -114,6 +114,9 @@ pub(super) async fn charge_quotas<'a>(
     for quota in quotas(registry, namespace).await? {
         let is_itself = row.is("", "resourcequotas") && quota.name() == meta::name(object);
         let Some(value) = quota.value().filter(|_| !is_itself) else { continue };
+        if !registry.0.initializes_quotas && value.pointer("/status/hard").is_none() {
+            continue;
+        }
         if old.is_none()
             && let Some(message) = quota::missing_requirements(&value, kind, object)
         {
@@ -193,7 +196,7 @@ async fn calculate_usage(registry: &Registry, quota: &Value) -> Result<Value, St
 
 /// Calculates a new or changed quota's usage in the background, and again once all writers see it.
 fn quota_changed(registry: &Registry, quota: &Value) {
-    if quota::is_status_current(quota) {
+    if !registry.0.initializes_quotas || quota::is_status_current(quota) {
         return;
     }
     let registry = registry.clone();

@@ -6,11 +6,11 @@ use coracle_api::user::UserInfo;
 use serde_json::Value;
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
-use crate::registry::{Registry, bodies};
+use crate::registry::{Registry, bodies, create};
 use crate::request::{Call, RequestInfo};
 use crate::resources::{ResourceRow, failure};
 
-/// Runs admission on a `CONNECT` to a pod, Service or node. Plugins cannot change `options`.
+/// Runs admission on a `CONNECT` to a pod, Service or node. Returns the mutated `options`.
 ///
 /// # Errors
 /// The admission rejection.
@@ -18,8 +18,8 @@ pub(crate) async fn admit_connection(
     registry: &Registry,
     info: &RequestInfo,
     user: &UserInfo,
-    options: &Value,
-) -> Result<(), Status> {
+    mut options: Value,
+) -> Result<Value, Status> {
     let index = registry.resources();
     let attributes = Attributes {
         operation: Operation::Connect,
@@ -35,8 +35,9 @@ pub(crate) async fn admit_connection(
         old: None,
         output: AdmissionOutput::default(),
     };
-    registry.0.admission.admit(&attributes, &mut options.clone()).await?;
-    registry.0.admission.validate(&attributes, options).await
+    registry.0.admission.admit(&attributes, &mut options).await?;
+    registry.0.admission.validate(&attributes, &options).await?;
+    Ok(options)
 }
 
 /// Runs mutating and validating admission on a posted object, such as a review. Returns the warnings.
@@ -58,8 +59,10 @@ pub(crate) async fn admit_posted(
     let subresource = info.subresource.as_deref().unwrap_or_default();
     let attributes = posted_attributes(row, subresource, &name, call, &options);
     registry.0.admission.admit(&attributes, object).await?;
+    let mut warnings = create::dedup_owner_references(object);
     registry.0.admission.validate(&attributes, object).await?;
-    Ok(attributes.output.into_warnings())
+    warnings.extend(attributes.output.into_warnings());
+    Ok(warnings)
 }
 
 /// Builds the admission attributes of a POST to a subresource.

@@ -34,8 +34,8 @@ impl Registry {
         let decoded = bodies::decode_object(row, call)?;
         let mut object = decoded.value;
         let namespace = namespace_of(row, call).unwrap_or_default();
-        bodies::check_name(&object, key.name())?;
         bodies::ensure_namespace(&mut object, namespace)?;
+        bodies::check_name(&object, key.name())?;
         let options = call.write_options();
         let target =
             UpdateTarget { is_replace: true, ..UpdateTarget::from_call(row, &key, part, call, &options) };
@@ -48,7 +48,7 @@ impl Registry {
             }
             // A UID in the body is a precondition, which a missing object fails.
             Err(status) if status.code == 404 && !meta::uid(&replace.0).is_empty() => {
-                Err(failure::uid_mismatch(row, "", key.name(), meta::uid(&replace.0), ""))
+                Err(failure::stored_uid_mismatch(row, &key, call.dry_run, meta::uid(&replace.0), ""))
             }
             Err(status)
                 if status.code == 404

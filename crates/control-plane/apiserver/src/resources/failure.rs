@@ -1,9 +1,13 @@
 //! Error statuses for resource requests.
 
 use coracle_api::status::{Details, Status};
+use coracle_api::{FieldErrors, meta};
+use coracle_api_semantics::quote;
+use serde_json::Value;
 
 use crate::request::Verb;
 use crate::resources::ResourceRow;
+use crate::storage::ObjectKey;
 use crate::storage::{CORRUPT_OBJECTS_MAX, CorruptObject, EnvelopeError, StorageError, key};
 
 /// The `Retry-After` of a transient failure.
@@ -54,6 +58,45 @@ pub(crate) fn uid_mismatch(
     let message =
         format!("Precondition failed: UID in precondition: {expected}, UID in object meta: {found}");
     Status::conflict(&row.resource.group, &plural, name, message)
+}
+
+/// 409 for an update whose UID is not that of the stored object. kube-apiserver's storage layer reports this, and names
+/// its own key, without the prefix in a dry run.
+pub(crate) fn stored_uid_mismatch(
+    row: &ResourceRow,
+    key: &ObjectKey,
+    dry_run: bool,
+    expected: &str,
+    found: &str,
+) -> Status {
+    let group = &*row.resource.group;
+    let plural = &*row.resource.plural;
+    let directory = match plural {
+        _ if row.is_custom() => format!("{group}/{plural}"),
+        "apiservices" | "customresourcedefinitions" => format!("{group}/{plural}"),
+        "endpoints" => "services/endpoints".to_owned(),
+        "ingresses" => "ingress".to_owned(),
+        "nodes" => "minions".to_owned(),
+        "replicationcontrollers" => "controllers".to_owned(),
+        "services" => "services/specs".to_owned(),
+        _ => plural.to_owned(),
+    };
+    let prefix = if dry_run { "" } else { "/registry" };
+    let message = format!(
+        "StorageError: invalid object, Code: 4, Key: {prefix}/{directory}/{}, ResourceVersion: 0, \
+         AdditionalErrorMsg: Precondition failed: UID in precondition: {expected}, UID in object meta: {found}",
+        key.suffix()
+    );
+    Status::conflict(group, plural, key.name(), message)
+}
+
+/// 422 for an object that failed validation.
+pub(crate) fn invalid_object(row: &ResourceRow, object: &Value, mut errors: FieldErrors) -> Status {
+    let stored = &row.stored;
+    if !row.is_custom() {
+        quote::quote_objects(&mut errors, object, &stored.group, &stored.kind, row.release());
+    }
+    Status::invalid(&stored.group, &stored.kind, meta::name(object), errors)
 }
 
 /// 409 after repeated conflicts over an IP, a port or a quota.

@@ -122,6 +122,8 @@ pub struct Config {
     pub event_ttl_s: i64,
     /// Those of [`admission_plugins`] that do not run.
     pub disabled_admission_plugins: Vec<String>,
+    /// Whether to calculate the status of a new ResourceQuota, as Kubernetes' quota controller does.
+    pub initializes_quotas: bool,
     /// Allows all authenticated requests (`--authorization-mode=AlwaysAllow`); for tests.
     pub always_allow: bool,
     /// The Services whose webhooks and APIServices are skipped.

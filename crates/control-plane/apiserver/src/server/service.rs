@@ -68,6 +68,7 @@ impl Service {
                 has_apps: config.has_apps,
                 event_ttl_s: config.event_ttl_s,
                 disabled_admission_plugins: config.disabled_admission_plugins.clone(),
+                initializes_quotas: config.initializes_quotas,
                 always_allow: config.always_allow,
                 simulated_services: config.simulated_services.clone(),
                 ..registry::Config::default()

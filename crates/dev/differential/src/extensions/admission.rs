@@ -2,7 +2,7 @@
 //!
 //! Every variant of a webhook is registered once. Each case has a namespace, whose labels select its variants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::LazyLock;
 
 use anyhow::{Context as _, Result, ensure};
@@ -143,7 +143,11 @@ impl Suite for Admission {
         let script = Script { hooks: case.hooks.clone(), reviews: Vec::new() };
         SCRIPTS.with(|scripts| scripts.insert(namespace.clone(), script));
         let mut response = case.send(cluster, collection, &path, object).await?;
-        let script = SCRIPTS.with(|scripts| scripts.remove(&namespace)).context("the script is missing")?;
+        let mut script =
+            SCRIPTS.with(|scripts| scripts.remove(&namespace)).context("the script is missing")?;
+        if case.subject == "pod" && case.method.starts_with("DELETE") {
+            script.remove_repeated_reviews();
+        }
         let mut stored = cluster.send(Method::GET, &path, JSON, &Value::Null).await?;
 
         remove_managers(&mut response.body);
@@ -191,6 +195,15 @@ impl Case {
             _ => (Method::DELETE, JSON, &self.body),
         };
         cluster.send(method, &format!("{path}?{}", self.query), content_type, body).await
+    }
+}
+
+impl Script {
+    /// kube-apiserver marks a pod as terminating and then removes it. If its cache has not yet seen the first write, it
+    /// repeats the reviews of the old pod.
+    fn remove_repeated_reviews(&mut self) {
+        let mut seen = HashSet::new();
+        self.reviews.retain(|review| seen.insert(normalize(review.clone())));
     }
 }
 

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::super::{check, naming};
-use super::{device, limit_items, selector, taint, unique};
+use super::{device, limit_items, selector, taint, unique, unique_by};
 use crate::view::{at, has, int, list, list_mut, set_default, text};
 
 const REQUESTS_MAX: usize = 32;
@@ -119,7 +119,7 @@ pub(super) fn validate_devices(devices: &Value, path: &FieldPath<'_>, errors: &m
     for (i, one) in requests.iter().enumerate() {
         request(one, &at_requests.index(i), errors);
     }
-    unique(requests, |request| text(request, "name"), &at_requests, errors);
+    unique_by(requests, "name", &at_requests, errors);
     let at_constraints = path.child("constraints");
     let constraints = limit_items(list(devices, "constraints"), CONSTRAINTS_MAX, &at_constraints, errors);
     for (i, one) in constraints.iter().enumerate() {
@@ -141,7 +141,8 @@ fn constraint(constraint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
     let Some(name) = ["matchAttribute", "distinctAttribute"].into_iter().find(|name| has(constraint, name))
     else {
         let detail = "exactly one of \"matchAttribute\" or \"distinctAttribute\" is required, but multiple fields are set";
-        errors.push(FieldError::required(path, detail));
+        errors.push(FieldError::required(path, detail).since(36));
+        errors.push(FieldError::required(path.child("matchAttribute"), "").before(36));
         return;
     };
     let attribute = text(constraint, name);
@@ -177,7 +178,7 @@ fn request(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
                 check::report_invalid(name, names::dns1123_label(name), &item.child("name"), errors);
                 exact_request(subrequest, &item, errors);
             }
-            unique(subrequests, |subrequest| text(subrequest, "name"), &at_subrequests, errors);
+            unique_by(subrequests, "name", &at_subrequests, errors);
         }
     }
 }
@@ -210,7 +211,9 @@ mod tests {
     use serde_json::json;
 
     fn paths(errors: FieldErrors) -> Vec<String> {
-        errors.into_iter().map(|error| error.path).collect()
+        let current =
+            errors.into_iter().filter(|error| error.releases.contains(&coracle_api::Version::CURRENT));
+        current.map(|error| error.path).collect()
     }
 
     #[test]

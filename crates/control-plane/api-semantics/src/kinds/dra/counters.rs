@@ -4,8 +4,8 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::super::check;
-use super::{limit_items, unique};
-use crate::view::{at, list, text};
+use super::{limit_items, unique_by};
+use crate::view::{at, list};
 
 /// Maximum number of counters per set.
 const COUNTERS_MAX: usize = 32;
@@ -40,5 +40,5 @@ pub(super) fn validate_consumed(device: &Value, path: &FieldPath<'_>, errors: &m
     for (i, one) in sets.iter().enumerate() {
         validate_set(one, "counterSet", &path.index(i), errors);
     }
-    unique(sets, |one| text(one, "counterSet"), &path, errors);
+    unique_by(sets, "counterSet", &path, errors);
 }

@@ -278,6 +278,7 @@ mod tests {
             given["name"] = "gpu-0".into();
             let mut errors = FieldErrors::new();
             validate(&given, None, false, &FieldPath::new("d"), &mut errors);
+            errors.retain(|error| error.releases.contains(&coracle_api::Version::CURRENT));
             let paths: Vec<String> = errors.into_iter().map(|error| error.path).collect();
             assert_eq!(paths, expected, "{given}");
         }

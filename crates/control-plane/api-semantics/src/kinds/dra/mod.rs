@@ -78,6 +78,16 @@ impl Kind for ResourceClaim {
         claim::validate_devices(at(object, "spec.devices"), &path.child("devices"), errors);
     }
 
+    fn validate_changed(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
+        if new.get("spec") == old.get("spec") {
+            return;
+        }
+        let mut found = FieldErrors::new();
+        self.validate_create(new, &mut found);
+        // Later releases report only that the spec is immutable.
+        errors.extend(found.into_iter().map(|error| error.before(35)));
+    }
+
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         check::immutable(new, old, "spec", errors);
     }
@@ -91,7 +101,7 @@ impl Kind for ResourceClaim {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        &[ValidationStep::Metadata, ValidationStep::MetadataChanges, ValidationStep::Changes]
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 }
 
@@ -100,7 +110,7 @@ impl Kind for ResourceClaimTemplate {
         claim::default_counts(object, "spec.spec.devices.requests");
     }
 
-    fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
+    fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let spec = at(object, "spec");
         let path = FieldPath::new("spec");
         metadata::validate_template(at(spec, "metadata"), &path.child("metadata"), errors);
@@ -110,6 +120,10 @@ impl Kind for ResourceClaimTemplate {
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         check::immutable(new, old, "spec", errors);
+    }
+
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 }
 
@@ -177,6 +191,15 @@ fn unique<'a, K: Eq + Hash + Into<Value> + Copy>(
 ) {
     for i in check::duplicate_indices(items.iter().map(&key)) {
         errors.push(FieldError::duplicate(path.index(i), key(&items[i])));
+    }
+}
+
+/// Reports the items whose `field` repeats that of an earlier one. Before Kubernetes 1.35, the path had the field.
+fn unique_by(items: &[Value], field: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    for i in check::duplicate_indices(items.iter().map(|item| crate::view::text(item, field))) {
+        let key = items.get(i).map(|item| crate::view::text(item, field)).unwrap_or_default();
+        errors.push(FieldError::duplicate(path.index(i), key).since(35));
+        errors.push(FieldError::duplicate(path.index(i).child(field), key).before(35));
     }
 }
 

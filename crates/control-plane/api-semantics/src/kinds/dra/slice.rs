@@ -4,7 +4,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::super::{check, naming, pod};
-use super::{counters, device, limit_items, unique};
+use super::{counters, device, limit_items, unique_by};
 use crate::view::{at, flag, has, int, list, text};
 
 const DEVICES_MAX: usize = 128;
@@ -49,7 +49,7 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut FieldErro
     for (i, set) in sets.iter().enumerate() {
         counters::validate_set(set, "name", &at_sets.index(i), errors);
     }
-    unique(sets, |set| text(set, "name"), &at_sets, errors);
+    unique_by(sets, "name", &at_sets, errors);
 }
 
 fn devices(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
@@ -63,7 +63,7 @@ fn devices(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut
         let old = before.iter().find(|old| text(old, "name") == text(one, "name"));
         device::validate(one, old, flag(spec, "perDeviceNodeSelection"), &path.index(i), errors);
     }
-    unique(devices, |device| text(device, "name"), path, errors);
+    unique_by(devices, "name", path, errors);
 }
 
 fn pool(pool: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::super::{check, counts, naming};
 use super::claim::{self, RequestNames};
-use super::{allocation, limit_items, slice, unique};
+use super::{allocation, limit_items, slice, unique, unique_by};
 use crate::view::{at, get_mut, has, list, text};
 
 const CONSUMERS_MAX: usize = 256;
@@ -55,7 +55,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
             check::required(consumer, name, &at_consumers.index(i), errors);
         }
     }
-    unique(consumers, |consumer| text(consumer, "uid"), &at_consumers, errors);
+    unique_by(consumers, "uid", &at_consumers, errors);
     let devices = list(status, "devices");
     let at_devices = path.child("devices");
     let allocated = allocated(new);

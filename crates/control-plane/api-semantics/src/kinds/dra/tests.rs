@@ -4,7 +4,8 @@ use super::*;
 use serde_json::json;
 
 fn paths(errors: FieldErrors) -> Vec<String> {
-    errors.into_iter().map(|error| error.path).collect()
+    let current = errors.into_iter().filter(|error| error.releases.contains(&coracle_api::Version::CURRENT));
+    current.map(|error| error.path).collect()
 }
 
 fn errors_of(spec: Value) -> Vec<String> {

@@ -42,7 +42,7 @@ fn rule(
 ) {
     let at_action = path.child("action");
     match text(rule, "action") {
-        "" => errors.push(FieldError::required(at_action, format!("valid values: {ACTIONS:?}"))),
+        "" => errors.push(FieldError::required(at_action, valid_values(&ACTIONS))),
         "FailIndex" if !has(spec, "backoffLimitPerIndex") => {
             let detail = "requires the backoffLimitPerIndex to be set";
             errors.push(FieldError::invalid(at_action, "FailIndex", detail));
@@ -67,7 +67,7 @@ fn rule(
         check::report_invalid(kind, names::qualified_name(kind), &item.child("type"), errors);
         match text(condition, "status") {
             "" => {
-                let detail = format!("valid values: {STATUSES:?}");
+                let detail = valid_values(&STATUSES);
                 errors.push(FieldError::required(item.child("status"), detail));
             }
             status if !STATUSES.contains(&status) => {
@@ -93,7 +93,7 @@ fn exit_codes(codes: &Value, containers: &HashSet<&str>, path: &FieldPath<'_>, e
     let operator = text(codes, "operator");
     let at_operator = path.child("operator");
     if operator.is_empty() {
-        errors.push(FieldError::required(at_operator, format!("valid values: {OPERATORS:?}")));
+        errors.push(FieldError::required(at_operator, valid_values(&OPERATORS)));
     } else if !OPERATORS.contains(&operator) {
         errors.push(FieldError::not_supported(at_operator, operator, &OPERATORS));
     }
@@ -125,4 +125,8 @@ fn exit_code_values(values: &[Value], operator: &str, path: &FieldPath<'_>, erro
     if !values.is_sorted_by_key(code) {
         errors.push(FieldError::invalid(path, values.to_vec(), "must be ordered"));
     }
+}
+
+fn valid_values(values: &[&str]) -> String {
+    format!("valid values: [\"{}\"]", values.join("\" \""))
 }

@@ -141,7 +141,7 @@ impl StatusUpdate<'_> {
         let uncounted = at(self.new, "uncountedTerminatedPods");
         let has_uncounted = ["succeeded", "failed"].iter().any(|kind| !list(uncounted, kind).is_empty());
         if (self.finished_changed() || self.field_changed("uncountedTerminatedPods")) && has_uncounted {
-            let detail = "uncountedTerminatedPods needs to be empty for finished job";
+            let detail = "must be empty for finished job";
             errors.push(FieldError::invalid("status.uncountedTerminatedPods", uncounted.clone(), detail));
         }
     }

@@ -65,7 +65,7 @@ fn regular(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) 
         restart_policy(container, &item, errors);
         if has_policy_without_rules(container) {
             let detail = "may not be set for non-init containers";
-            errors.push(FieldError::forbidden(item.child("restartPolicy"), detail).before(35));
+            errors.push(FieldError::forbidden(item.child("restartPolicy"), detail).before(34));
         }
     }
     host_ports(containers, path, errors);
@@ -84,7 +84,7 @@ fn init(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let policy = text(container, "restartPolicy");
         if has_policy_without_rules(container) && policy != "Always" {
             errors
-                .push(FieldError::not_supported(item.child("restartPolicy"), policy, &["Always"]).before(35));
+                .push(FieldError::not_supported(item.child("restartPolicy"), policy, &["Always"]).before(34));
         }
         unique_name(container, &mut names, &item, errors);
         // Init containers run one at a time, so their host ports cannot conflict. The error path lacks the
@@ -144,7 +144,6 @@ fn ephemeral(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors
 fn is_set(container: &Value, name: &str) -> bool {
     match at(container, name) {
         Value::Null => false,
-        Value::Array(items) => !items.is_empty(),
         // Every container has resources, if only empty ones.
         Value::Object(map) => name != "resources" || !map.is_empty(),
         _ => true,
@@ -208,8 +207,8 @@ pub(super) fn validate_image_trimmed(container: &Value, path: &FieldPath<'_>, er
     }
 }
 
-/// Before Kubernetes 1.35, only a sidecar had a restart policy (KEP-5307). Rules show that the feature gate is enabled,
-/// because they are dropped otherwise.
+/// Before Kubernetes 1.34, only a sidecar could have a restart policy (KEP-5307). Rules show that a newer release has
+/// stored the object, because they are dropped otherwise.
 fn has_policy_without_rules(container: &Value) -> bool {
     has(container, "restartPolicy") && !has(container, "restartPolicyRules")
 }

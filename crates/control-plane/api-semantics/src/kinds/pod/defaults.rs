@@ -31,14 +31,23 @@ pub(in crate::kinds) fn default_spec(spec: &mut Value) {
     spec.insert(name.to_owned(), value);
 }
 
-fn default_container(container: &mut Map<String, Value>) {
-    // The feature gate of `stopSignal` is disabled. Unlike other such fields, it takes an emptied parent with it.
-    if let Some(hooks) = container.get_mut("lifecycle").and_then(Value::as_object_mut)
-        && hooks.remove("stopSignal").is_some()
-        && hooks.is_empty()
-    {
-        container.remove("lifecycle");
+/// Drops `stopSignal`, whose feature gate is disabled, from a pod or a template. Unlike other such fields, it takes an
+/// emptied parent with it.
+pub(in crate::kinds) fn drop_stop_signals(object: &mut Value) {
+    let Some(spec) = crate::view::pod_spec_mut(object) else { return };
+    for kind in ["containers", "initContainers", "ephemeralContainers"] {
+        for container in list_mut(spec, kind).iter_mut().filter_map(Value::as_object_mut) {
+            if let Some(hooks) = container.get_mut("lifecycle").and_then(Value::as_object_mut)
+                && hooks.remove("stopSignal").is_some()
+                && hooks.is_empty()
+            {
+                container.remove("lifecycle");
+            }
+        }
     }
+}
+
+fn default_container(container: &mut Map<String, Value>) {
     pull_policy(container, "image", "imagePullPolicy");
 }
 

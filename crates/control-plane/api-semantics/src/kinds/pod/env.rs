@@ -98,7 +98,12 @@ fn value_from(variable: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     }
     let detail = match given.len() {
         0 => {
-            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
+            let common = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`";
+            errors.push(FieldError::invalid(path, "", format!("{common} or `secretKeyRef`")).before(35));
+            errors.push(
+                FieldError::invalid(path, "", format!("{common}, `secretKeyRef` or `fileKeyRef`")).since(35),
+            );
+            return;
         }
         _ if !text(variable, "value").is_empty() => "may not be specified when `value` is not empty",
         1 => return,

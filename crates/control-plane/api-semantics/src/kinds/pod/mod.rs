@@ -35,7 +35,7 @@ mod volumes;
 mod warnings;
 mod windows;
 
-pub(super) use defaults::default_spec;
+pub(super) use defaults::{default_spec, drop_stop_signals};
 pub(super) use disks::{PORTAL_BYTES_MAX, PORTAL_TOO_LONG};
 pub(super) use resources::validate_container as container_resources;
 pub(super) use scheduling::{validate_node_selector, validate_tolerations};
@@ -61,6 +61,16 @@ impl Kind for Pod {
         }
         if let Some(status) = object.get_mut("status") {
             defaults::default_status(status);
+        }
+    }
+
+    fn emulate_create(&self, object: &mut Value, release: coracle_api::Version) {
+        // Earlier releases ignore the containers even if the pod's own resources are empty.
+        let resources = at(object, "spec.resources");
+        if release < coracle_api::Version::v1(37)
+            && resources.as_object().is_some_and(serde_json::Map::is_empty)
+        {
+            object["status"]["qosClass"] = "BestEffort".into();
         }
     }
 

@@ -266,7 +266,8 @@ pub(super) fn validate_resize_policy(
         }
         if restart != "NotRequired" && text(spec, "restartPolicy") == "Never" {
             let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
-            errors.push(FieldError::invalid(path, restart, detail));
+            errors.push(FieldError::invalid(path, restart, detail).since(36));
+            errors.push(FieldError::invalid(path, restart, detail.replace("pod ", "")).before(36));
         }
     }
 }

@@ -10,7 +10,7 @@ use super::containers::validate_image_trimmed;
 use super::profiles::APP_ARMOR;
 use super::scheduling;
 use crate::check;
-use crate::view::{at, entries, get_mut, has, int, list, list_mut, map, object_mut, text};
+use crate::view::{at, entries, get_mut, has, int, list, list_mut, map, object_mut, restore_field, text};
 
 const IMMUTABLE_SPEC: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -45,8 +45,9 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     if !list(old, "schedulingGates").is_empty() {
         placement(&mut munged, old, &path, errors);
     }
-    if without_mutable(munged, old) != without_mutable(old.clone(), old) {
-        errors.push(FieldError::forbidden(path, IMMUTABLE_SPEC));
+    restore_mutable(&mut munged, old);
+    if munged != *old {
+        errors.push(crate::quote::forbidden_change("spec", IMMUTABLE_SPEC, old.clone(), munged));
     }
 }
 
@@ -139,7 +140,7 @@ fn placement(new: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Fi
         let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.push(FieldError::invalid(path.child("nodeSelector"), after.clone(), detail));
     }
-    crate::view::restore_field(new, old, "nodeSelector");
+    restore_field(new, old, "nodeSelector");
     let affinity = path.child("affinity");
     node_affinity(at(new, "affinity.nodeAffinity"), at(old, "affinity.nodeAffinity"), &affinity, errors);
     let stored = at(old, "affinity.nodeAffinity").clone();
@@ -152,7 +153,7 @@ fn placement(new: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Fi
     if let Some(affinity) = get_mut(new, "affinity").and_then(Value::as_object_mut) {
         affinity.remove("nodeAffinity");
         if affinity.is_empty() && !has(old, "affinity") {
-            crate::view::restore_field(new, old, "affinity");
+            restore_field(new, old, "affinity");
         }
     }
 }
@@ -190,22 +191,18 @@ fn only_adds(new: &Value, old: &Value) -> bool {
     PARTS.iter().all(|part| list(new, part).starts_with(list(old, part)))
 }
 
-/// Returns the spec without its mutable fields.
-fn without_mutable(mut spec: Value, old: &Value) -> Value {
+/// Resets the fields that an update may change to their old values.
+fn restore_mutable(spec: &mut Value, old: &Value) {
     for kind in ["containers", "initContainers"] {
-        for container in list_mut(&mut spec, kind).iter_mut().filter_map(Value::as_object_mut) {
-            container.remove("image");
+        for (container, old) in list_mut(spec, kind).iter_mut().zip(list(old, kind)) {
+            restore_field(container, old, "image");
         }
+    }
+    for name in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
+        restore_field(spec, old, name);
     }
     let was_negative = int(old, "terminationGracePeriodSeconds").is_some_and(|grace| grace < 0);
-    let is_one = int(&spec, "terminationGracePeriodSeconds") == Some(1);
-    if let Some(object) = spec.as_object_mut() {
-        for name in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
-            object.remove(name);
-        }
+    if was_negative && int(spec, "terminationGracePeriodSeconds") == Some(1) {
+        restore_field(spec, old, "terminationGracePeriodSeconds");
     }
-    if was_negative && is_one {
-        crate::view::restore_field(&mut spec, old, "terminationGracePeriodSeconds");
-    }
-    spec
 }

@@ -97,7 +97,9 @@ pub(super) struct PolicyInvocation {
 impl PolicyInvocation {
     /// The stored object in the matched version; null if there is none or conversion fails.
     pub(super) fn old_object(&self, attributes: &Attributes<'_>) -> Value {
-        attributes.old.map(|old| self.to_matched_version(attributes, old.clone())).unwrap_or_default()
+        let Some(mut old) = attributes.old.cloned() else { return Value::Null };
+        managed::parse_fields_v1(&mut old);
+        self.to_matched_version(attributes, old)
     }
 
     /// The new object in the matched version, with `managedFields`; null on delete.
@@ -106,16 +108,14 @@ impl PolicyInvocation {
             return Value::Null;
         }
         let mut object = object.clone();
-        if !attributes.managed_fields.is_null() {
-            meta::set(&mut object, "managedFields", attributes.managed_fields.clone());
-        }
+        attributes.add_managed_fields(&mut object);
         self.to_matched_version(attributes, object)
     }
 
     /// Schema and kind of [`PolicyInvocation::new_object`].
     ///
     /// # Errors
-    /// 500 for `CONNECT`, which cannot be mutated.
+    /// 500 if the schema is missing.
     pub(super) fn object_type<'a>(
         &'a self,
         attributes: &'a Attributes<'_>,
@@ -131,14 +131,7 @@ impl PolicyInvocation {
     ///
     /// # Errors
     /// If conversion fails.
-    pub(super) fn to_internal(
-        &self,
-        attributes: &Attributes<'_>,
-        mut served: Value,
-    ) -> Result<Value, Status> {
-        if !attributes.managed_fields.is_null() {
-            meta::set(&mut served, "managedFields", Value::Null);
-        }
+    pub(super) fn to_internal(&self, attributes: &Attributes<'_>, served: Value) -> Result<Value, Status> {
         if !attributes.row.is_custom() {
             return Ok(self.matched.to_internal(ServedObject(served))?.0);
         }
@@ -149,8 +142,7 @@ impl PolicyInvocation {
         Ok(attributes.row.convert_from(&self.matched, InternalObject(served))?.0)
     }
 
-    fn to_matched_version(&self, attributes: &Attributes<'_>, mut object: Value) -> Value {
-        managed::parse_fields_v1(&mut object);
+    fn to_matched_version(&self, attributes: &Attributes<'_>, object: Value) -> Value {
         // The Scale of a custom object is the same in all of its versions.
         if attributes.row.is_custom() && attributes.subresource_type().is_some() {
             return object;

@@ -172,7 +172,7 @@ async fn apply_policy(
         });
         match mutated {
             Ok(mutated) => {
-                attributes.output.apply_mutation(object, decode_mutated(invocation, attributes, mutated)?)
+                attributes.apply_mutation(object, decode_mutated(invocation, attributes, mutated)?)
             }
             Err(error) => fail(EXPRESSION_REASON, &error),
         }
@@ -211,7 +211,6 @@ fn apply_json_patch(object: Value, operations: &Value) -> Result<Value, Mutation
 }
 
 fn json_of(value: &CelValue) -> Result<Value, MutationError> {
-    // The error borrows the value.
     value.json().map_err(|error| MutationError::Value { message: error.to_string() })
 }
 
@@ -236,10 +235,11 @@ fn apply_configuration(
         now: crate::clock::now(),
         release: coracle_api::Version::CURRENT,
     };
+    let managed_fields = object["metadata"]["managedFields"].clone();
     meta::set(&mut object, "managedFields", Value::Null);
     let mutated = managed::apply(Some(&object), &configuration, schema, &gvk, &writer, true);
     let mut mutated = mutated.map_err(MutationError::Apply)?;
-    meta::set(&mut mutated, "managedFields", Value::Null);
+    meta::set(&mut mutated, "managedFields", managed_fields);
     Ok(mutated)
 }
 

@@ -69,11 +69,7 @@ pub(super) async fn call(
     let uid = uuid::Uuid::new_v4().to_string();
     let mut request = review::request(attributes, &invocation.matched);
     request["uid"] = json!(uid);
-    request["object"] = if is_mutating {
-        mutation::presented(invocation, attributes, object)
-    } else {
-        invocation.new_object(attributes, object)
-    };
+    request["object"] = mutation::presented(invocation, attributes, object);
     request["oldObject"] = invocation.old_object(attributes);
     let mut body = json!({
         "kind": "AdmissionReview",

@@ -232,7 +232,7 @@ impl Mutating {
                 attributes.output.record_invocation(id, object);
             }
         }
-        mutation::finish_pass(attributes)
+        mutation::finish_pass(attributes, object)
     }
 }
 

@@ -155,6 +155,13 @@ fn check(mut errors: FieldErrors, review: &Value, namespace: Option<&str>) -> Re
     if metadata.iter().any(|(key, value)| !allowed(key, value)) {
         let detail = if namespace.is_some() { "must be empty except for namespace" } else { "must be empty" };
         errors.push(FieldError::invalid("metadata", Value::Object(metadata.clone()), detail));
+        coracle_api_semantics::quote::quote_objects(
+            &mut errors,
+            review,
+            "authorization.k8s.io",
+            coracle_api::meta::kind(review),
+            coracle_api::Version::CURRENT,
+        );
     }
     if let Some(namespace) = namespace {
         let requested =

@@ -28,7 +28,9 @@ pub(super) fn plan_delete(
         if let DeleteAction::Mark(marked) = &mut action
             && meta::kind(marked) == "Namespace"
         {
-            set_propagation(settings.garbage_collection, marked, options);
+            // Only for a Namespace does `orphanDependents=false` mean deletion in the foreground.
+            let policy = if options.cascades() { Some(Propagation::Foreground) } else { options.propagation };
+            set_propagation(settings.garbage_collection, marked, policy);
         }
         return action;
     }
@@ -37,7 +39,7 @@ pub(super) fn plan_delete(
         Grace::None => None,
         Grace::Seconds(seconds) => Some(seconds),
     };
-    set_propagation(settings.garbage_collection, &mut object, options);
+    set_propagation(settings.garbage_collection, &mut object, options.propagation);
     let has_finalizers = !meta::finalizers(&object).is_empty();
     match grace {
         Some(seconds) if has_finalizers || seconds > 0 => DeleteAction::Mark(object),
@@ -90,7 +92,7 @@ fn apply_grace_period(
 }
 
 /// Records the propagation policy as a finalizer for the garbage collector.
-fn set_propagation(collection: GarbageCollection, object: &mut Value, options: &DeleteOptions) {
+fn set_propagation(collection: GarbageCollection, object: &mut Value, requested: Option<Propagation>) {
     let finalizers = meta::finalizers(object);
     let by_default = || {
         if finalizers.contains(&ORPHAN) {
@@ -106,7 +108,7 @@ fn set_propagation(collection: GarbageCollection, object: &mut Value, options: &
     let policy = if collection == GarbageCollection::Unsupported {
         Propagation::Background
     } else {
-        options.propagation.unwrap_or_else(by_default)
+        requested.unwrap_or_else(by_default)
     };
     let mut next: Vec<String> =
         finalizers.iter().filter(|f| **f != ORPHAN && **f != FOREGROUND).map(|f| (*f).to_owned()).collect();

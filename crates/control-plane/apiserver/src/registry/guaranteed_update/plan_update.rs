@@ -3,7 +3,7 @@
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta;
 use coracle_api::status::Status;
-use coracle_api_semantics::{defaults, kinds, managed};
+use coracle_api_semantics::{decode, defaults, kinds, managed};
 use serde_json::Value;
 
 use super::{ExistingObject, ObjectUpdate, UpdateAction, UpdateTarget};
@@ -13,8 +13,8 @@ use crate::registry::managed_fields;
 use crate::registry::permissions::authorize_fields;
 use crate::registry::scale_conversion::{scale_of, set_scale};
 use crate::registry::strategy::{ObjectPart, Reservation, Strategy, WriteRequest};
-use crate::registry::{Registry, create, custom, emulation, metadata};
-use crate::resources::{InternalObject, failure};
+use crate::registry::{Registry, bodies, create, custom, emulation, metadata};
+use crate::resources::{InternalObject, ResourceRow, failure};
 
 impl Registry {
     /// Computes the new object and returns the storage action, with warnings.
@@ -42,10 +42,13 @@ impl Registry {
         };
         let mut new = row.to_internal(requested.object)?;
         let mut warnings = requested.warnings;
-        check_preconditions(target, self.settings(row), &new, old)?;
+        let schema = row.internal_schema()?;
+        let empty_fields = decode::take_empty_fields(&mut new, schema);
+        check_uid(target, &new, old)?;
 
         // The server's own updates skip field tracking, admission and validation.
         if target.part == ObjectPart::Server {
+            check_version(target, self.settings(row), &new, old)?;
             metadata::preserve_system_fields(&mut new, old);
             return Ok((update_action(new, current, strategy, None), warnings));
         }
@@ -84,25 +87,26 @@ impl Registry {
         // Policies and webhooks see and mutate the Scale, not its parent object.
         let mut scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, &new));
         self.0.admission.admit(&attributes, scale.as_mut().unwrap_or(&mut new.0)).await?;
-        if target.part == ObjectPart::Object && meta::name(&new).is_empty() {
-            let errors = vec![
-                coracle_api::FieldError::required("metadata.name", "name or generateName is required"),
-                coracle_api::FieldError::invalid("metadata.name", "", "field is immutable"),
-            ];
-            return Err(Status::invalid(&row.stored.group, &row.stored.kind, "", errors));
-        }
-        if old_scale.is_some() {
+        if let Some(scale) = &scale {
             attributes.managed_fields = &Value::Null;
             attributes.old = old_scale.as_ref();
+            attributes.output.reset_managed_fields();
+            if attributes.output.is_mutated() {
+                apply_mutated_scale(row, &mut new, scale)?;
+            }
         }
-        if let Some(scale) = scale.as_ref().filter(|scale| **scale != scale_of(row, &new)) {
-            set_scale(row, &mut new, scale);
+        check_version(target, self.settings(row), &new, old)?;
+        if attributes.output.is_mutated() {
+            check_mutated_identity(target, &mut new, namespace)?;
+        } else {
+            // A patch would have lost these, because they are not serialized.
+            decode::restore_empty_fields(&mut new, &empty_fields);
         }
+        let patched_managers = attributes.output.managed_fields();
 
         // Only now: mutating admission sees the metadata as sent, but cannot override system fields either.
         metadata::preserve_system_fields(&mut new, old);
-        emulation::drop_disabled(row, &mut new, Some(old))?;
-        prepare(target, strategy, &mut new, old)?;
+        prepare_and_drop_disabled(target, strategy, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
         warnings.extend(create::dedup_owner_references(&mut new));
 
@@ -113,19 +117,25 @@ impl Registry {
         };
 
         let mut errors = validate(target, &new, old);
-        errors.extend(managed_fields::validate(&managed_fields));
+        errors.extend(managed_fields::validate(patched_managers.as_ref().unwrap_or(&managed_fields)));
         let version = self.resources().served_apis().version();
-        errors.extend(row.validate_custom(&new, Some(&old.0), version, &mut warnings)?);
+        let is_status = target.part == ObjectPart::Status;
+        errors.extend(row.validate_custom(&new, Some(&old.0), is_status, version, &mut warnings)?);
         let part = target.part;
         let verb = target.verb;
         let user = target.user;
         let write = WriteRequest { row, part, verb, user, namespace, new: &new, old: Some(&old.0) };
         errors = authorize_fields(self, &write, errors).await?;
         if !errors.is_empty() {
-            return Err(Status::invalid(&row.stored.group, &row.stored.kind, target.key.name(), errors));
+            return Err(failure::invalid_object(row, &new, errors));
         }
 
+        if !empty_fields.is_empty() {
+            decode::take_empty_fields(&mut new, schema);
+        }
+        row.normalize_numbers(&mut new);
         self.0.admission.validate(&attributes, scale.as_ref().unwrap_or(&new.0)).await?;
+        create::prune_mutated(&attributes, &mut new)?;
         warnings.extend(attributes.output.into_warnings());
         if target.part == ObjectPart::Object {
             warnings.extend(row.rules.warnings_on_update(&new, old));
@@ -135,13 +145,13 @@ impl Registry {
             warnings.extend(row.rules.warnings_on_status(&new));
         }
 
-        managed_fields::put(&mut new, managed_fields);
+        managed_fields::put(&mut new, patched_managers.unwrap_or(managed_fields));
         Ok((update_action(new, current, strategy, reservation), warnings))
     }
 }
 
 /// Returns the `managedFields` of a Scale: the managers of its parent's replicas. `null` if there are none.
-fn managers_of_scale(row: &crate::resources::ResourceRow, parent_managers: &Value) -> Value {
+fn managers_of_scale(row: &ResourceRow, parent_managers: &Value) -> Value {
     let paths = row.custom.as_ref().and_then(|custom| custom.scale.as_ref());
     let pointer: String = match paths {
         Some(paths) => paths.spec_replicas.iter().map(|name| format!("/f:{name}")).collect(),
@@ -159,8 +169,51 @@ fn managers_of_scale(row: &crate::resources::ResourceRow, parent_managers: &Valu
     if managers.is_empty() { Value::Null } else { managers.into() }
 }
 
-/// Checks the new object's resourceVersion against the old one and, for a replace, its UID.
-fn check_preconditions(
+/// Copies a Scale that admission has mutated to its parent.
+fn apply_mutated_scale(row: &ResourceRow, parent: &mut Value, scale: &Value) -> Result<(), Status> {
+    if !row.is_custom() {
+        let mut errors = kinds::validate_scale_metadata(scale);
+        errors.extend(kinds::validate_scale(scale));
+        if !errors.is_empty() {
+            return Err(Status::invalid("autoscaling", "Scale", meta::name(parent), errors));
+        }
+        let uid = meta::uid(scale);
+        if !uid.is_empty() && uid != meta::uid(parent) {
+            return Err(failure::uid_mismatch(row, "/scale", meta::name(parent), uid, meta::uid(parent)));
+        }
+    }
+    set_scale(row, parent, scale);
+    meta::set(parent, "resourceVersion", scale["metadata"]["resourceVersion"].clone());
+    Ok(())
+}
+
+/// Rejects an object that admission has moved to another namespace, or whose name it has removed.
+fn check_mutated_identity(target: &UpdateTarget<'_>, new: &mut Value, namespace: &str) -> Result<(), Status> {
+    let row = target.row;
+    bodies::ensure_namespace(new, namespace)?;
+    let restores_metadata = row.is_custom() && target.part == ObjectPart::Status;
+    if meta::name(new).is_empty() && !restores_metadata {
+        let errors = vec![
+            FieldError::required("metadata.name", "name or generateName is required"),
+            FieldError::invalid("metadata.name", "", "field is immutable"),
+        ];
+        return Err(Status::invalid(&row.stored.group, &row.stored.kind, "", errors));
+    }
+    Ok(())
+}
+
+/// Checks the UID of an object that replaces the old one.
+fn check_uid(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+    let uid = meta::uid(new);
+    let own = meta::uid(old);
+    if target.is_replace && !uid.is_empty() && uid != own {
+        return Err(failure::stored_uid_mismatch(target.row, target.key, target.dry_run, uid, own));
+    }
+    Ok(())
+}
+
+/// Checks the new object's resourceVersion against the old one.
+fn check_version(
     target: &UpdateTarget<'_>,
     settings: &KindSettings,
     new: &Value,
@@ -168,18 +221,14 @@ fn check_preconditions(
 ) -> Result<(), Status> {
     let row = target.row;
     let name = target.key.name();
-    if target.is_replace {
-        let uid = meta::uid(new);
-        let own = meta::uid(old);
-        if !uid.is_empty() && uid != own {
-            return Err(failure::uid_mismatch(row, "", name, uid, own));
-        }
-    }
-
     let requested = parse_resource_version(new)?;
     let group = &*row.resource.group;
     let plural = &*row.resource.plural;
-    if requested == 0 && target.is_replace && (row.is_custom() || !settings.allow_unconditional_update) {
+    let is_required = match target.part {
+        ObjectPart::Scale | ObjectPart::Server => target.is_replace,
+        _ => true,
+    };
+    if requested == 0 && is_required && (row.is_custom() || !settings.allow_unconditional_update) {
         let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
         return Err(Status::invalid(group, plural, name, vec![error]));
     }
@@ -209,6 +258,21 @@ fn parse_resource_version(object: &Value) -> Result<u64, Status> {
     Err(failure::internal_without_reason(format!("strconv.ParseUint: parsing {text:?}: {reason}")))
 }
 
+fn prepare_and_drop_disabled(
+    target: &UpdateTarget<'_>,
+    strategy: &dyn Strategy,
+    new: &mut Value,
+    old: &Value,
+) -> Result<(), Status> {
+    // The generation of a ResourceSlice also counts changes that are then dropped.
+    if target.row.is("resource.k8s.io", "resourceslices") {
+        prepare(target, strategy, new, old)?;
+        return emulation::drop_disabled(target.row, new, Some(old));
+    }
+    emulation::drop_disabled(target.row, new, Some(old))?;
+    prepare(target, strategy, new, old)
+}
+
 /// Resets the fields that the targeted subresource may not change (upstream's `PrepareForUpdate`).
 fn prepare(
     target: &UpdateTarget<'_>,
@@ -224,7 +288,7 @@ fn prepare(
             custom::prepare_update(row, new, old);
         }
         ObjectPart::Object | ObjectPart::Scale => {
-            kinds::prepare_update(row.rules, schema, new, old);
+            emulation::retain_status(row, new, |new| kinds::prepare_update(row.rules, schema, new, old));
         }
         ObjectPart::Status if row.is_custom() => {
             custom::prepare_status(new, old);

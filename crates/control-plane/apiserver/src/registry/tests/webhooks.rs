@@ -500,8 +500,8 @@ async fn update_stops_at_first_failing_step() {
     let mutating = "MutatingWebhookConfiguration";
     let validating = "ValidatingWebhookConfiguration";
     for (uri, kind, faults, first) in [
-        (MUTATING, mutating, &["stale", "denied", "invalid"][..], "Conflict"),
-        (MUTATING, mutating, &["denied", "invalid"], "denied"),
+        (MUTATING, mutating, &["stale", "denied", "invalid"][..], "denied"),
+        (MUTATING, mutating, &["stale", "invalid"], "Conflict"),
         (VALIDATING, validating, &["stale", "denied", "invalid"], "Conflict"),
         (VALIDATING, validating, &["denied", "invalid"], "Invalid"),
         (VALIDATING, validating, &["denied"], "denied"),

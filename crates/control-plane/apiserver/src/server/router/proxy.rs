@@ -93,7 +93,7 @@ pub(super) async fn serve(
     if shares_origin {
         sandbox::reject_same_origin_code(parts)?;
     }
-    admit_connection(registry, info, user, &connect_options(info)).await?;
+    let options = admit_connection(registry, info, user, connect_options(info)).await?;
     let named = info.name.as_deref().unwrap_or_default();
     let (scheme, name, port) = parse_target(named).ok_or_else(|| {
         Status::bad_request(format!("invalid {} request {named:?}", info.plural.trim_end_matches('s')))
@@ -130,7 +130,8 @@ pub(super) async fn serve(
     if scheme == "https" {
         stream = registry.outbound().tls_unverified(stream, name).await.map_err(unreachable)?;
     }
-    let response = forward(stream, &links.client_host, &backend_path(parts, info), parts, body).await?;
+    let path = backend_path(parts, info, &options);
+    let response = forward(stream, &links.client_host, &path, parts, body).await?;
     let response = page::rewrite(response, links).await;
     Ok(if shares_origin { sandbox::apply_sandbox_headers(response) } else { response })
 }
@@ -158,8 +159,15 @@ fn prefix<'a>(path: &'a str, info: &RequestInfo) -> &'a str {
 }
 
 /// The path and query sent to the backend.
-fn backend_path(parts: &Parts, info: &RequestInfo) -> String {
-    let rest = info.rest.iter().map(|part| percent_encoding::utf8_percent_encode(part, SEGMENT).to_string());
+fn backend_path(parts: &Parts, info: &RequestInfo, options: &Value) -> String {
+    // The request's own segments can contain escaped slashes, which the path in the options does not show.
+    let admitted = options["path"].as_str().unwrap_or_default();
+    let segments: Vec<&str> = if admitted == info.rest.join("/") {
+        info.rest.iter().map(String::as_str).collect()
+    } else {
+        admitted.trim_start_matches('/').split('/').collect()
+    };
+    let rest = segments.iter().map(|part| percent_encoding::utf8_percent_encode(part, SEGMENT).to_string());
     let mut path = format!("/{}", rest.collect::<Vec<_>>().join("/"));
     if parts.uri.path().ends_with('/') && !path.ends_with('/') {
         path.push('/');
@@ -380,7 +388,7 @@ mod tests {
             (
                 prefix(parts.uri.path(), &info).to_owned(),
                 slash_redirect(&parts, &info),
-                backend_path(&parts, &info),
+                backend_path(&parts, &info, &connect_options(&info)),
             )
         };
         let web = "/api/v1/namespaces/a/pods/http:web:80/proxy";

@@ -12,11 +12,12 @@ use hyper::upgrade::OnUpgrade;
 use serde_json::{Value, json};
 
 use super::proxy::{forwarded_headers, relay_response};
+use crate::admission::items;
 use crate::endpoints::virtual_resources;
 use crate::loopback::{self, ResourcePath};
 use crate::outbound::kubelet;
 use crate::registry::{Registry, admit_connection};
-use crate::request::{Query, RequestInfo, Verb};
+use crate::request::{RequestInfo, Verb};
 use crate::server::config::Config;
 
 /// The flags of `PodExecOptions` and `PodAttachOptions`: name, and the kubelet's parameter name.
@@ -36,7 +37,8 @@ pub(super) fn extra_authorization(info: &RequestInfo) -> Option<RequestInfo> {
     (info.verb == Verb::Get).then(|| RequestInfo { verb: Verb::Create, ..info.clone() })
 }
 
-/// The object passed to admission: `PodExecOptions`, `PodAttachOptions` or `PodPortForwardOptions`.
+/// The object passed to admission: `PodExecOptions`, `PodAttachOptions` or `PodPortForwardOptions`. `command` is read
+/// from the raw query, since it may exceed the limit on parsed parameters.
 fn connect_options(info: &RequestInfo, raw_query: &str) -> Value {
     let mut object = json!({"apiVersion": "v1"});
     if info.subresource.as_deref() == Some("portforward") {
@@ -79,10 +81,10 @@ pub(super) async fn open(
     }
     let namespace = info.namespace.as_deref().unwrap_or_default();
     let name = info.name.as_deref().unwrap_or_default();
+    let options = connect_options(info, parts.uri.query().unwrap_or_default());
+    let options = admit_connection(registry, info, user, options).await?;
     let pod = loopback::get(registry, ResourcePath::core("pods").in_namespace(namespace).named(name)).await?;
-    admit_connection(registry, info, user, &connect_options(info, parts.uri.query().unwrap_or_default()))
-        .await?;
-    let path = kubelet_path(&pod, info, parts.uri.query().unwrap_or_default())?;
+    let path = kubelet_path(&pod, info, &options)?;
     let node = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
     if node.is_empty() {
         return Err(Status::bad_request(format!("pod {name} does not have a host assigned")));
@@ -108,33 +110,28 @@ pub(super) async fn open(
     Ok(relay_response(parts, response))
 }
 
-/// The kubelet's path and query. `command` is read from the raw query, since it may exceed the limit on
-/// parsed parameters.
-fn kubelet_path(pod: &Value, info: &RequestInfo, raw_query: &str) -> Result<String, Status> {
+/// The kubelet's path and query for the admitted options.
+fn kubelet_path(pod: &Value, info: &RequestInfo, options: &Value) -> Result<String, Status> {
     let namespace = meta::namespace(pod);
     let name = meta::name(pod);
-    let query = &info.query;
-    if info.subresource.as_deref() == Some("portforward") {
-        let ports: Vec<&str> = query.all("ports").collect();
-        let ports =
-            form_urlencoded::Serializer::new(String::new()).append_pair("port", &ports.join(",")).finish();
-        return Ok(format!("/portForward/{namespace}/{name}?{ports}"));
+    let subresource = info.subresource.as_deref().unwrap_or_default();
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    if subresource == "portforward" {
+        let ports: Vec<String> = items(options, "ports").iter().map(Value::to_string).collect();
+        query.append_pair("port", &ports.join(","));
+        return Ok(format!("/portForward/{namespace}/{name}?{}", query.finish()));
     }
-    let container = virtual_resources::container_of(pod, query.non_empty("container"))?;
-    let is_exec = info.subresource.as_deref() == Some("exec");
-    let (kind, words) = if is_exec { ("exec", raw_query) } else { ("attach", "") };
-    Ok(format!("/{kind}/{namespace}/{name}/{container}?{}", kubelet_query(query, words)))
-}
 
-fn kubelet_query(query: &Query, words: &str) -> String {
-    let mut out = form_urlencoded::Serializer::new(String::new());
-    for (key, passed) in STREAMS {
-        if query.flag(key) == Some(true) {
-            out.append_pair(passed, "1");
+    let container = virtual_resources::container_of(pod, options["container"].as_str())?;
+    for (key, parameter) in STREAMS {
+        if options[key] == true {
+            query.append_pair(parameter, "1");
         }
     }
-    out.extend_pairs(form_urlencoded::parse(words.as_bytes()).filter(|(key, _)| key == "command"));
-    out.finish()
+    for word in items(options, "command").iter().filter_map(Value::as_str) {
+        query.append_pair("command", word);
+    }
+    Ok(format!("/{subresource}/{namespace}/{name}/{container}?{}", query.finish()))
 }
 
 #[cfg(test)]
@@ -147,7 +144,8 @@ mod tests {
             json!({"metadata": {"name": "p", "namespace": "a"}, "spec": {"containers": [{"name": "c"}]}});
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let path = format!("/api/v1/namespaces/a/pods/p/{path}");
-        super::kubelet_path(&pod, &RequestInfo::parse(&Method::POST, &path, Some(query)), query).unwrap()
+        let info = RequestInfo::parse(&Method::POST, &path, Some(query));
+        kubelet_path(&pod, &info, &connect_options(&info, query)).unwrap()
     }
 
     #[test]
