@@ -154,7 +154,8 @@ impl FieldError {
 
     /// There are `actual` items where `max` are allowed.
     pub fn too_many(path: impl fmt::Display, actual: usize, max: usize) -> Self {
-        Self::new(path, ErrorType::TooMany, Some(actual.into()), format!("must have at most {max} items"))
+        let unit = if max == 1 { "item" } else { "items" };
+        Self::new(path, ErrorType::TooMany, Some(actual.into()), format!("must have at most {max} {unit}"))
     }
 
     /// `value` names something that does not exist.

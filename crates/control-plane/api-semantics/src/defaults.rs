@@ -3,41 +3,58 @@
 //! Only existing values are visited: an absent object is not created unless it has its own default. Defaults
 //! that depend on other fields are in [`crate::kinds`].
 
-use coracle_api::schema::{Schema, Type};
+use coracle_api::schema::{Field, Schema, Subschema, Type};
 use serde_json::{Map, Value};
 
 /// Gives absent fields of `value` their defaults, at every depth.
 pub fn apply(value: &mut Value, schema: &Schema) {
-    match (schema.ty, value) {
-        (Type::Object, Value::Object(map)) => apply_to_object(map, schema),
-        (Type::Array, Value::Array(items)) => {
-            if let Some(item_schema) =
-                schema.item().filter(|item_schema| matches!(item_schema.ty, Type::Object | Type::Array))
-            {
-                items.iter_mut().for_each(|item| apply(item, item_schema));
+    match value {
+        Value::Object(map) => apply_to_object(map, schema),
+        Value::Array(items) => {
+            if let Some(node) = &schema.items {
+                for item in items {
+                    replace_null(item, node);
+                    apply(item, node.schema());
+                }
             }
         }
         _ => {}
     }
 }
 
+/// Replaces a `null` that is not allowed with the default, if there is one.
+fn replace_null(value: &mut Value, node: &Subschema) {
+    if let (Value::Null, Some(default)) = (&value, &node.default)
+        && !node.schema().nullable
+    {
+        *value = (**default).clone();
+    }
+}
+
 fn apply_to_object(map: &mut Map<String, Value>, schema: &Schema) {
     if schema.has_defaults {
-        for field in &schema.fields {
-            let Some(default) = &field.node.default else { continue };
-            match map.get_mut(&*field.name) {
-                None => {
-                    map.insert(field.name.to_string(), (**default).clone());
-                }
-                Some(value @ Value::Null) if !field.schema().nullable => *value = (**default).clone(),
-                Some(_) => {}
-            }
-        }
+        schema.fields.iter().for_each(|field| apply_to_field(map, field));
+    }
+    // A CRD can declare defaults in the standard fields of an embedded resource.
+    for field in schema.rules.iter().flat_map(|rules| &rules.meta_fields) {
+        apply_to_field(map, field);
+        map.get_mut(&*field.name).into_iter().for_each(|value| apply(value, field.schema()));
+    }
+    if let Some(node) = schema.additional.as_ref().filter(|node| node.default.is_some()) {
+        map.values_mut().for_each(|value| replace_null(value, node));
     }
     for (name, value) in map.iter_mut().filter(|(_, v)| v.is_object() || v.is_array()) {
         if let Some(child) = schema.child(name) {
             apply(value, child);
         }
+    }
+}
+
+fn apply_to_field(map: &mut Map<String, Value>, field: &Field) {
+    let Some(default) = &field.node.default else { return };
+    match map.get_mut(&*field.name) {
+        Some(value) => replace_null(value, &field.node),
+        None => drop(map.insert(field.name.to_string(), (**default).clone())),
     }
 }
 

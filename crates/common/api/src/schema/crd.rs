@@ -10,6 +10,7 @@ use crate::field::{FieldError, FieldErrors, FieldPath};
 
 /// Maximum schema nesting. Deeper schemas are rejected.
 const DEPTH_MAX: usize = 64;
+const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// Converts a CRD version's `openAPIV3Schema`, adding the standard `apiVersion`, `kind` and `metadata`
@@ -61,7 +62,7 @@ impl Reader {
         }
         let flag = |name: &str| object.get(name).and_then(Value::as_bool).unwrap_or_default();
         let mut out = Schema {
-            ty: ty(schema),
+            ty: if flag(INT_OR_STRING) { Type::IntOrString } else { ty(text(schema, "type")) },
             format: format(text(schema, "format")),
             nullable: flag("nullable"),
             preserve_unknown: flag("x-kubernetes-preserve-unknown-fields"),
@@ -120,8 +121,7 @@ impl Reader {
 }
 
 fn rules(object: &Map<String, Value>, depth: usize) -> Option<Rules> {
-    let count =
-        |name: &str| object.get(name).and_then(Value::as_i64).map(|count| count.max(0).unsigned_abs());
+    let count = |name: &str| object.get(name).and_then(Value::as_i64);
     let number = |name: &str| object.get(name).and_then(Value::as_f64);
     let flag = |name: &str| object.get(name).and_then(Value::as_bool).unwrap_or_default();
     let string = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -132,6 +132,7 @@ fn rules(object: &Map<String, Value>, depth: usize) -> Option<Rules> {
     };
     let rules = Rules {
         meta_fields: Vec::new(),
+        overridden_type: if flag(INT_OR_STRING) { ty(&string("type")) } else { Type::Any },
         enums: list("enum"),
         format: string("format"),
         pattern: string("pattern"),
@@ -164,7 +165,7 @@ fn partial(schema: &Value, depth: usize) -> Schema {
 impl Rules {
     /// Whether there are no constraints.
     pub fn is_empty(&self) -> bool {
-        let texts = self.format.is_empty() && self.pattern.is_empty();
+        let texts = self.overridden_type == Type::Any && self.format.is_empty() && self.pattern.is_empty();
         let lists = self.enums.is_empty() && self.validations.is_empty() && self.required.is_empty();
         let logic =
             self.all_of.is_empty() && self.any_of.is_empty() && self.one_of.is_empty() && self.not.is_none();
@@ -186,15 +187,14 @@ fn text<'a>(schema: &'a Value, name: &str) -> &'a str {
     schema.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn ty(schema: &Value) -> Type {
-    match text(schema, "type") {
+fn ty(name: &str) -> Type {
+    match name {
         "object" => Type::Object,
         "array" => Type::Array,
         "string" => Type::String,
         "integer" => Type::Integer,
         "number" => Type::Number,
         "boolean" => Type::Boolean,
-        _ if schema.get("x-kubernetes-int-or-string") == Some(&Value::Bool(true)) => Type::IntOrString,
         _ => Type::Any,
     }
 }

@@ -125,6 +125,8 @@ pub struct Rules {
     /// The schemas that a CRD declares for the `apiVersion`, `kind` and `metadata` of a resource. They only
     /// constrain these fields, whose structure is standard.
     pub meta_fields: Vec<Field>,
+    /// The `type` next to `x-kubernetes-int-or-string`. It applies only to defaults.
+    pub overridden_type: Type,
     /// The values that are allowed; empty allows all.
     pub enums: Vec<Value>,
     /// The name of a string format, such as `uuid`.
@@ -142,17 +144,17 @@ pub struct Rules {
     /// What a number must be a multiple of.
     pub multiple_of: Option<f64>,
     /// The least length in characters.
-    pub min_length: Option<u64>,
+    pub min_length: Option<i64>,
     /// The greatest length in characters.
-    pub max_length: Option<u64>,
+    pub max_length: Option<i64>,
     /// The least number of items.
-    pub min_items: Option<u64>,
+    pub min_items: Option<i64>,
     /// The greatest number of items.
-    pub max_items: Option<u64>,
+    pub max_items: Option<i64>,
     /// The least number of fields.
-    pub min_properties: Option<u64>,
+    pub min_properties: Option<i64>,
     /// The greatest number of fields.
-    pub max_properties: Option<u64>,
+    pub max_properties: Option<i64>,
     /// The required fields, declared or not, in the order in which missing ones are reported.
     pub required: Vec<String>,
     /// Rules of which all must hold; types are not repeated in them.

@@ -3,9 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use cel::extractors::{Arguments, This};
-use cel::objects::{Opaque, Value};
-use cel::{Context, ExecutionError, ResolveResult};
+use super::error::EvaluationError;
+use super::value::{Opaque, Outcome, Value};
 
 /// Makes the authorization decisions for CEL expressions.
 pub trait CheckAuthorizer: Send + Sync {
@@ -40,7 +39,7 @@ pub struct CheckAttributes {
 
 /// An authorization check that an expression is still building.
 #[derive(Clone)]
-struct Check {
+pub struct Check {
     authorizer: Arc<dyn CheckAuthorizer>,
     attributes: CheckAttributes,
 }
@@ -48,20 +47,6 @@ struct Check {
 impl fmt::Debug for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.attributes.fmt(f)
-    }
-}
-
-impl PartialEq for Check {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.authorizer, &other.authorizer) && self.attributes == other.attributes
-    }
-}
-
-impl Eq for Check {}
-
-impl Opaque for Check {
-    fn runtime_type_name(&self) -> &str {
-        "kubernetes.authorization.Authorizer"
     }
 }
 
@@ -76,113 +61,51 @@ pub struct Decision {
     pub error: String,
 }
 
-impl Opaque for Decision {
-    fn runtime_type_name(&self) -> &str {
-        "kubernetes.authorization.Decision"
-    }
-}
-
 /// Returns the value of `authorizer`, or of `authorizer.requestResource` if a resource is set.
 #[must_use]
 pub fn authorizer(authorizer: Arc<dyn CheckAuthorizer>, attributes: CheckAttributes) -> Value {
-    Value::Opaque(Arc::new(Check { authorizer, attributes }))
+    Opaque::Check(Check { authorizer, attributes }).into()
 }
 
-/// Registers the functions of the authorizer library.
-pub(super) fn register(context: &mut Context<'_>) {
-    context.add_function("path", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "path", |attributes, [path]: [String; 1]| attributes.path = Some(path))
-    });
-    context.add_function("group", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "group", |attributes, [group]: [String; 1]| attributes.group = group)
-    });
-    context.add_function("resource", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "resource", |attributes, [resource]: [String; 1]| {
-            attributes.resource = resource
-        })
-    });
-    context.add_function("subresource", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "subresource", |attributes, [part]: [String; 1]| {
-            attributes.subresource = part
-        })
-    });
-    context.add_function("namespace", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "namespace", |attributes, [namespace]: [String; 1]| {
-            attributes.namespace = namespace
-        })
-    });
-    context.add_function("name", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "name", |attributes, [name]: [String; 1]| attributes.name = name)
-    });
-    context.add_function("fieldSelector", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "fieldSelector", |attributes, [selector]: [String; 1]| {
-            attributes.field_selector = selector;
-        })
-    });
-    context.add_function("labelSelector", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "labelSelector", |attributes, [selector]: [String; 1]| {
-            attributes.label_selector = selector;
-        })
-    });
-    context.add_function("serviceAccount", |this: This<Value>, args: Arguments| {
-        with_attributes(this, args, "serviceAccount", |attributes, [namespace, name]: [String; 2]| {
-            attributes.service_account = Some((namespace, name));
-        })
-    });
-    context.add_function("check", check);
-    context.add_function("allowed", |this: This<Value>| {
-        read_decision(&this, |decision| decision.is_allowed.into())
-    });
-    context.add_function("reason", |this: This<Value>| {
-        read_decision(&this, |decision| decision.reason.as_str().into())
-    });
-    context.add_function("errored", |this: This<Value>| {
-        read_decision(&this, |decision| (!decision.error.is_empty()).into())
-    });
-    context.add_function("error", |this: This<Value>| {
-        read_decision(&this, |decision| decision.error.as_str().into())
-    });
-}
-
-/// Returns a copy of the check with further attributes set from the call's arguments.
-fn with_attributes<const N: usize>(
-    This(this): This<Value>,
-    Arguments(args): Arguments,
-    function: &str,
-    set: impl FnOnce(&mut CheckAttributes, [String; N]),
-) -> ResolveResult {
-    let mut builder = as_check(&this)?.clone();
-    set(&mut builder.attributes, string_args(&args, function)?);
-    Ok(Value::Opaque(Arc::new(builder)))
-}
-
-fn check(This(this): This<Value>, Arguments(args): Arguments) -> ResolveResult {
-    let Check { authorizer, mut attributes } = as_check(&this)?.clone();
-    [attributes.verb] = string_args(&args, "check")?;
-    Ok(Value::Opaque(Arc::new(authorizer.decide(&attributes))))
-}
-
-fn as_check(value: &Value) -> Result<&Check, ExecutionError> {
-    match value {
-        Value::Opaque(opaque) => opaque.downcast_ref::<Check>().ok_or(ExecutionError::NoSuchOverload),
-        _ => Err(ExecutionError::NoSuchOverload),
+/// Calls a function of the authorizer library.
+pub(super) fn call(name: &str, arguments: &[Value]) -> Outcome {
+    let Some((receiver, arguments)) = arguments.split_first() else {
+        return Err(EvaluationError::NoSuchOverload);
+    };
+    match (name, receiver.as_opaque()) {
+        (_, Some(Opaque::Check(check))) => build(name, check.clone(), arguments),
+        ("allowed", Some(Opaque::Decision(decision))) => Ok(decision.is_allowed.into()),
+        ("reason", Some(Opaque::Decision(decision))) => Ok(decision.reason.as_str().into()),
+        ("errored", Some(Opaque::Decision(decision))) => Ok((!decision.error.is_empty()).into()),
+        ("error", Some(Opaque::Decision(decision))) => Ok(decision.error.as_str().into()),
+        _ => Err(EvaluationError::NoSuchOverload),
     }
 }
 
-fn read_decision(This(value): &This<Value>, read: impl FnOnce(&Decision) -> Value) -> ResolveResult {
-    match value {
-        Value::Opaque(opaque) => opaque.downcast_ref().map(read).ok_or(ExecutionError::NoSuchOverload),
-        _ => Err(ExecutionError::NoSuchOverload),
+/// Sets a further attribute of a check. The verb is the last one, and yields the decision.
+fn build(name: &str, mut check: Check, arguments: &[Value]) -> Outcome {
+    let [Value::String(text), rest @ ..] = arguments else { return Err(EvaluationError::NoSuchOverload) };
+    let text = text.to_string();
+    let attributes = &mut check.attributes;
+    match (name, rest) {
+        ("path", []) => attributes.path = Some(text),
+        ("group", []) => attributes.group = text,
+        ("resource", []) => attributes.resource = text,
+        ("subresource", []) => attributes.subresource = text,
+        ("namespace", []) => attributes.namespace = text,
+        ("name", []) => attributes.name = text,
+        ("fieldSelector", []) => attributes.field_selector = text,
+        ("labelSelector", []) => attributes.label_selector = text,
+        ("serviceAccount", [Value::String(account)]) => {
+            attributes.service_account = Some((text, account.to_string()))
+        }
+        ("check", []) => {
+            attributes.verb = text;
+            return Ok(Opaque::Decision(check.authorizer.decide(attributes)).into());
+        }
+        _ => return Err(EvaluationError::NoSuchOverload),
     }
-}
-
-fn string_args<const N: usize>(args: &[Value], function: &str) -> Result<[String; N], ExecutionError> {
-    let texts = args.iter().map(|value| match value {
-        Value::String(text) => Ok(text.to_string()),
-        _ => Err(ExecutionError::NoSuchOverload),
-    });
-    let texts: Vec<String> = texts.collect::<Result<_, _>>()?;
-    texts.try_into().map_err(|_| ExecutionError::function_error(function, "wrong number of arguments"))
+    Ok(Opaque::Check(check).into())
 }
 
 #[cfg(test)]

@@ -307,7 +307,17 @@ fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
             return (0, operand.clone());
         }
         ("or" | "orValue", [one, other]) => return (0, one.clone().union(other.clone())),
-        ("sort" | "reverse" | "distinct" | "slice" | "@sortByAssociatedKeys", [operand, ..])
+        // These compare each item with all others. The first part of a set function is its namespace.
+        ("contains" | "equivalent" | "intersects", [_, one, other]) => {
+            return (
+                one.iterations().saturating_mul(other.iterations()).max(whole() / BYTES_PER_STEP),
+                Bound::SCALAR,
+            );
+        }
+        ("distinct", [operand]) => {
+            return (operand.iterations().saturating_pow(2).max(operand.traversal_cost()), operand.clone());
+        }
+        ("sort" | "reverse" | "slice" | "@sortByAssociatedKeys", [operand, ..])
             if operand.is_collection() =>
         {
             operand.clone()

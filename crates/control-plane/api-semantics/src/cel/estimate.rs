@@ -17,7 +17,7 @@ use coracle_api::schema::{Schema, Subschema, Type as Json};
 use super::check::{common_type, field_type, resolve_overload};
 use super::functions::overloads;
 use super::types::{RESERVED, Type, format, unescape};
-use functions::Range;
+use functions::{Range, non_negative};
 
 /// The maximum request size that the estimate assumes.
 const REQUEST_BYTES: u64 = 3 * 1024 * 1024;
@@ -118,7 +118,7 @@ impl<'s> Size<'s> {
 /// The maximum number of items of a list or map, or bytes of a string; 0 for fixed-size types.
 fn max_elements(schema: &Schema) -> u64 {
     let rules = schema.rules.as_deref();
-    let limit = |of: fn(&coracle_api::schema::Rules) -> Option<u64>| rules.and_then(of);
+    let limit = |of: fn(&coracle_api::schema::Rules) -> Option<i64>| rules.and_then(of).map(non_negative);
     let fitting = |bytes_each: u64| (REQUEST_BYTES - 2) / bytes_each;
     match schema.ty {
         Json::Array => limit(|rules| rules.max_items)
@@ -260,7 +260,8 @@ impl<'s> Scope<'s> {
             Expr::Ident(name) => {
                 let found = self.variables.iter().rev().find(|(known, _)| known == name);
                 let value = found.map(|(_, value)| value.clone());
-                let of_type = || Value { declared: self.schema.clone(), ..Value::new(Type::Named("type")) };
+                let of_type =
+                    || Value { declared: self.schema.clone(), ..Value::new(Type::Of(Box::default())) };
                 (1, value.unwrap_or_else(of_type))
             }
             Expr::Select(select) => {
@@ -393,7 +394,7 @@ impl<'s> Scope<'s> {
         let (receiver, arguments) =
             arguments.map_or((None, &values[..]), |(first, rest)| (Some(first), rest));
         let literal = |index: usize| match call.args.get(index).map(|argument| &argument.expr) {
-            Some(Expr::Literal(LiteralValue::Int(number))) => u64::try_from(*number.inner()).ok(),
+            Some(Expr::Literal(LiteralValue::Int(number))) => Some(*number.inner()),
             _ => None,
         };
         let own = functions::cost(name, namespace, receiver, arguments, &literal);

@@ -61,7 +61,7 @@ string.size() int
 bytes.size() int
 list(A).size() int
 map(A,B).size() int
-type(A) type
+type(A) type(A)
 dyn(A) dyn
 string.contains(string) bool
 string.startsWith(string) bool
@@ -258,6 +258,7 @@ pub(super) enum Pattern {
     List(Box<Pattern>),
     Map(Box<Pattern>, Box<Pattern>),
     Optional(Box<Pattern>),
+    Of(Box<Pattern>),
     Exact(Type<'static>),
 }
 
@@ -396,6 +397,7 @@ fn pattern(text: &'static str) -> Pattern {
     let mut next = || inner.next().unwrap_or(Box::new(Pattern::Param('A')));
     match outer {
         "list" => Pattern::List(next()),
+        "type" => Pattern::Of(next()),
         "optional" => Pattern::Optional(next()),
         _ => {
             let key = next();

@@ -1,202 +1,206 @@
-//! Lowers constructs that the evaluator lacks to ones that it supports.
+//! Lowers a type-checked expression to the tree that is evaluated.
+//!
+//! As in kube-apiserver, literals and their conversions are evaluated in advance, and an error in them makes the
+//! expression invalid.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
-use cel::Value as CelValue;
 use cel::common::ast::{
-    CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr, IdedExpr, LiteralValue, MapEntryExpr,
-    MapExpr, SelectExpr, StructExpr, operators,
+    CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr, IdedExpr, LiteralValue, operators,
 };
 
-use super::check::{Findings, is_time_type};
-use super::collections::Layout;
-use super::macros::{bind, call, ident, literal, method_call, subexpressions};
-use super::quantifiers;
-use super::types::escape;
+use super::check::{Findings, type_named};
+use super::error::EvaluationError;
+use super::evaluate::{Element, Loop, Node, check_index, evaluate};
+use super::macros::RESULT;
+use super::value::Value;
+use crate::pattern;
 
-/// The loop variable that holds a key and its value, or an index and its item.
-const ENTRY: &str = "@entry";
-/// The other functions that take their only argument as a receiver.
-const UNARY: [&str; 4] = ["sign", "size", "type", "@items"];
-/// The functions that convert types, after lowering.
-const CONVERSIONS: [&str; 9] =
-    ["bool", "bytes", "double", "duration", "dyn", "int", "@string", "timestamp", "uint"];
+/// The functions that convert types.
+const CONVERSIONS: [&str; 10] =
+    ["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "type", "uint"];
 
-/// Rewrites an expression so that it can be evaluated. Returns the variables that it then needs.
-pub(super) fn lower(expression: &mut IdedExpr, findings: &Findings<'_>) -> Vec<(String, CelValue)> {
-    let mut layouts = HashMap::new();
-    lower_operators(expression, findings, &mut layouts);
-    lower_syntax(expression);
-    layouts
-        .into_iter()
-        .filter_map(|(name, layout)| Some((name, CelValue::Opaque(Arc::new(layout?)))))
-        .collect()
+/// Returns the tree, and the first error of its constant parts.
+pub(super) fn lower(expression: &IdedExpr, findings: &Findings<'_>) -> (Node, Option<EvaluationError>) {
+    let mut lowering = Lowering { findings, error: None };
+    let node = lowering.node(expression);
+    (node, lowering.error)
 }
 
-/// Replaces the fields and operators that the evaluator would get wrong for the types of their operands. `layouts` gets the name of
-/// a variable for each schema.
-fn lower_operators(
-    expression: &mut IdedExpr,
-    findings: &Findings<'_>,
-    layouts: &mut HashMap<String, Option<Layout>>,
-) {
-    for child in subexpressions(&mut expression.expr) {
-        lower_operators(child, findings, layouts);
-    }
-    let is_reserved = findings.reserved_fields.contains(&expression.id);
-    match &mut expression.expr {
-        Expr::Select(select) if is_reserved => select.field = escape(&select.field),
-        // The field of an optional selection, such as `self.?namespace`.
-        Expr::Literal(LiteralValue::String(name)) if is_reserved => {
-            *name = escape(name.inner()).as_str().into()
+struct Lowering<'f, 's> {
+    findings: &'f Findings<'s>,
+    error: Option<EvaluationError>,
+}
+
+impl Lowering<'_, '_> {
+    fn node(&mut self, expression: &IdedExpr) -> Node {
+        if self.findings.types.contains(&expression.id) {
+            return self.type_value(expression);
         }
-        _ => {}
-    }
-    let Expr::Call(called) = &mut expression.expr else { return };
-    if findings.never_zero.contains(&expression.id) {
-        called.func_name = "of".to_owned();
-    }
-    let variable = findings.operands.get(&expression.id).and_then(|schema| {
-        let name = format!("@layout{:p}", *schema);
-        layouts.entry(name.clone()).or_insert_with(|| Layout::of(schema)).is_some().then_some(name)
-    });
-    let function = match &variable {
-        Some(_) if called.func_name == operators::ADD => "@addAs",
-        Some(_) => "@equalsAs",
-        None if findings.loose_comparisons.contains(&expression.id) => "@equals",
-        None => return,
-    };
-    called.args.extend(variable.as_deref().map(ident));
-    let replacement = call(function, std::mem::take(&mut called.args));
-    let is_negated = called.func_name == operators::NOT_EQUALS;
-    *expression = if is_negated { call(operators::LOGICAL_NOT, vec![replacement]) } else { replacement };
-}
-
-fn lower_syntax(expression: &mut IdedExpr) {
-    if let Expr::Select(select) = &expression.expr
-        && is_time_type(select)
-    {
-        expression.expr = Expr::Ident(format!("google.protobuf.{}", select.field));
-        return;
-    }
-    // `authorizer.requestResource` is a separate variable.
-    if let Expr::Select(select) = &expression.expr
-        && matches!(&select.operand.expr, Expr::Ident(name) if name == "authorizer")
-    {
-        expression.expr = Expr::Ident(format!("authorizer.{}", select.field));
-        return;
-    }
-    subexpressions(&mut expression.expr).into_iter().for_each(lower_syntax);
-    expression.expr = match std::mem::take(&mut expression.expr) {
-        Expr::Struct(literal) => lower_struct(literal),
-        Expr::Select(select) => lower_select(select),
-        Expr::Call(call) => lower_call(call),
-        Expr::Comprehension(one) => Expr::Comprehension(Box::new(lower_comprehension(*one))),
-        other => other,
-    };
-}
-
-/// Moves the outermost type conversions of constants out of a lowered expression.
-pub(super) fn take_constant_conversions(expression: &mut IdedExpr, found: &mut Vec<IdedExpr>) {
-    if matches!(expression.expr, Expr::Call(_)) && is_constant(expression) {
-        found.push(std::mem::take(expression));
-    }
-    for child in subexpressions(&mut expression.expr) {
-        take_constant_conversions(child, found);
-    }
-}
-
-fn is_constant(expression: &IdedExpr) -> bool {
-    match &expression.expr {
-        Expr::Literal(_) => true,
-        Expr::List(list) => list.elements.iter().all(is_constant),
-        Expr::Call(call) => {
-            CONVERSIONS.contains(&call.func_name.as_str()) && call.target.as_deref().is_some_and(is_constant)
+        match &expression.expr {
+            Expr::Literal(literal) => Node::Constant(literal_value(literal)),
+            Expr::Unspecified => Node::Constant(Value::Null),
+            Expr::Ident(name) => Node::Variable(name.clone()),
+            Expr::Select(select) => match &select.operand.expr {
+                // `authorizer.requestResource` is a separate variable.
+                Expr::Ident(name) if name == "authorizer" => {
+                    Node::Variable(format!("{name}.{}", select.field))
+                }
+                _ => {
+                    let operands =
+                        Box::new([self.node(&select.operand), Node::Constant(select.field.as_str().into())]);
+                    if select.test {
+                        Node::Has(operands)
+                    } else {
+                        Node::Index { operands, is_optional: false }
+                    }
+                }
+            },
+            Expr::Call(call) => self.call(expression.id, call),
+            Expr::List(list) => {
+                let items = list.elements.iter().enumerate().map(|(index, item)| Element {
+                    value: self.node(item),
+                    is_optional: list.optional_indices.binary_search(&index).is_ok(),
+                });
+                let items: Vec<Element> = items.collect();
+                let is_constant = items.iter().all(|item| item.value.is_constant());
+                self.fold(Node::List(items), is_constant)
+            }
+            Expr::Map(map) => self.map(&map.entries),
+            // Struct literals such as `JSONPatch{op: 'add'}` are maps.
+            Expr::Struct(literal) => self.map(&literal.entries),
+            Expr::Comprehension(comprehension) => self.comprehension(comprehension),
         }
-        _ => false,
     }
-}
 
-/// Struct literals such as `JSONPatch{op: 'add'}` are maps.
-fn lower_struct(literal: StructExpr) -> Expr {
-    let entries = literal.entries.into_iter().map(|entry| match entry.expr {
-        EntryExpr::StructField(field) => {
-            let value = MapEntryExpr {
-                key: string_literal(&field.field),
-                value: field.value,
-                optional: field.optional,
+    /// Kubernetes takes every identifier whose type is `type` for the name of one, even if it is a variable.
+    fn type_value(&mut self, expression: &IdedExpr) -> Node {
+        if let Some(name) = type_named(expression) {
+            return Node::Constant(Value::Type(name));
+        }
+        let name = if let Expr::Ident(name) = &expression.expr { name.as_str() } else { "" };
+        self.fail(format!("reference to undefined type: {name}").into())
+    }
+
+    fn call(&mut self, id: u64, call: &CallExpr) -> Node {
+        let mut name = call.func_name.clone();
+        let mut arguments = Vec::new();
+        match call.target.as_deref() {
+            Some(IdedExpr { expr: Expr::Ident(namespace), id }) if self.findings.namespaces.contains(id) => {
+                name = format!("{namespace}.{name}");
+            }
+            Some(target) => arguments.push(self.node(target)),
+            None => {}
+        }
+        for argument in &call.args {
+            arguments.push(self.node(argument));
+        }
+        arguments.extend(self.findings.zeros.get(&id).cloned().map(Node::Constant));
+        self.specialize(name, arguments)
+    }
+
+    /// Picks the node for a call. Most functions need the values of all arguments, and have no node of their own.
+    fn specialize(&mut self, name: String, arguments: Vec<Node>) -> Node {
+        let operands = match (name.as_str(), &arguments[..]) {
+            (operators::ADD | "@mapInsert", [Node::Variable(first), ..]) if first == RESULT => {
+                return Node::Accumulate(arguments.into_iter().skip(1).collect());
+            }
+            (operators::IN, [_, Node::Constant(Value::List(list))]) if list.items.is_empty() => {
+                return Node::Constant(false.into());
+            }
+            (operators::INDEX | operators::OPT_INDEX, [_, Node::Constant(key)]) => {
+                if let Err(error) = check_index(key) {
+                    return self.fail(error);
+                }
+                <Box<[Node; 2]>>::try_from(arguments)
+            }
+            ("find" | "findAll" | "matches", [_, Node::Constant(Value::String(source)), ..]) => {
+                return match pattern::check(source) {
+                    Ok(()) => Node::Call(name, arguments),
+                    Err(error) => self.fail(error.to_string().into()),
+                };
+            }
+            (operators::CONDITIONAL, _) => {
+                return arguments
+                    .try_into()
+                    .map_or_else(|arguments| Node::Call(name, arguments), Node::Conditional);
+            }
+            (_, [Node::Constant(_)]) if CONVERSIONS.contains(&name.as_str()) => {
+                return self.fold(Node::Call(name, arguments), true);
+            }
+            _ => <Box<[Node; 2]>>::try_from(arguments),
+        };
+        match (name.as_str(), operands) {
+            (operators::INDEX, Ok(operands)) => Node::Index { operands, is_optional: false },
+            (operators::OPT_INDEX | operators::OPT_SELECT, Ok(operands)) => {
+                Node::Index { operands, is_optional: true }
+            }
+            (operators::LOGICAL_AND, Ok(operands)) => Node::Logical { operands, decisive: false },
+            (operators::LOGICAL_OR, Ok(operands)) => Node::Logical { operands, decisive: true },
+            ("or", Ok(operands)) => Node::Fallback { operands, unwraps: false },
+            ("orValue", Ok(operands)) => Node::Fallback { operands, unwraps: true },
+            (_, Ok(operands)) => Node::Call(name, Vec::from(*operands)),
+            (_, Err(arguments)) => Node::Call(name, arguments),
+        }
+    }
+
+    fn map(&mut self, written: &[IdedEntryExpr]) -> Node {
+        let mut entries = Vec::new();
+        for entry in written {
+            let (key, value, is_optional) = match &entry.expr {
+                EntryExpr::MapEntry(entry) => (self.node(&entry.key), &entry.value, entry.optional),
+                EntryExpr::StructField(field) => {
+                    (Node::Constant(field.field.as_str().into()), &field.value, field.optional)
+                }
             };
-            IdedEntryExpr { id: entry.id, expr: EntryExpr::MapEntry(value) }
+            entries.push((key, Element { value: self.node(value), is_optional }));
         }
-        EntryExpr::MapEntry(_) => entry,
-    });
-    Expr::Map(MapExpr { entries: entries.collect() })
-}
+        let is_constant = entries.iter().all(|(key, entry)| key.is_constant() && entry.value.is_constant());
+        self.fold(Node::Map(entries), is_constant)
+    }
 
-fn string_literal(text: &str) -> IdedExpr {
-    literal(LiteralValue::String(text.into()))
-}
+    fn comprehension(&mut self, one: &ComprehensionExpr) -> Node {
+        // A loop continues unless its condition is false, so it needs no function that ignores errors.
+        let condition = match &one.loop_cond.expr {
+            Expr::Call(call) if call.func_name == operators::NOT_STRICTLY_FALSE => call.args.first(),
+            _ => None,
+        };
+        Node::Loop(Box::new(Loop {
+            range: self.node(&one.iter_range),
+            first_variable: one.iter_var.clone(),
+            second_variable: one.iter_var2.clone(),
+            accumulator: one.accu_var.clone(),
+            initial: self.node(&one.accu_init),
+            condition: self.node(condition.unwrap_or(&one.loop_cond)),
+            step: self.node(&one.loop_step),
+            result: self.node(&one.result),
+        }))
+    }
 
-/// Lowers field selection to indexing, which passes through optionals and does not copy.
-fn lower_select(select: SelectExpr) -> Expr {
-    match select.test {
-        false => call(operators::INDEX, vec![*select.operand, string_literal(&select.field)]).expr,
-        true if is_optional(&select.operand) => {
-            let found = call(operators::OPT_INDEX, vec![*select.operand, string_literal(&select.field)]);
-            method_call(found, "hasValue").expr
+    fn fold(&mut self, node: Node, is_constant: bool) -> Node {
+        if !is_constant {
+            return node;
         }
-        true => Expr::Select(select),
+        match evaluate(&node, &[]) {
+            Ok(value) => Node::Constant(value),
+            Err(error) => self.fail(error),
+        }
+    }
+
+    fn fail(&mut self, error: EvaluationError) -> Node {
+        self.error.get_or_insert_with(|| error.clone());
+        Node::Constant(error.into())
     }
 }
 
-fn is_optional(expression: &IdedExpr) -> bool {
-    match &expression.expr {
-        Expr::Call(call) if call.func_name == operators::OPT_INDEX => true,
-        Expr::Call(call) if call.func_name == operators::INDEX => call.args.first().is_some_and(is_optional),
-        _ => false,
-    }
-}
-
-fn lower_call(mut called: CallExpr) -> Expr {
-    // Numbers of different types can be equal when their types are not known statically.
-    let is_any_number = |expression: &IdedExpr| match &expression.expr {
-        Expr::Literal(LiteralValue::Double(_)) => true,
-        Expr::Call(call) => call.func_name == "dyn",
-        _ => false,
-    };
-    match called.func_name.as_str() {
-        operators::OPT_SELECT => called.func_name = operators::OPT_INDEX.to_owned(),
-        "string" if called.target.is_none() => called.func_name = "@string".to_owned(),
-        operators::EQUALS if called.args.iter().any(is_any_number) => {
-            called.func_name = "@equals".to_owned();
-        }
-        operators::NOT_EQUALS if called.args.iter().any(is_any_number) => {
-            return call(operators::LOGICAL_NOT, vec![call("@equals", called.args)]).expr;
-        }
-        _ => {}
-    }
-    // The evaluator reports the error of a receiver, but replaces that of an argument to these functions.
-    let name = called.func_name.as_str();
-    if called.target.is_none()
-        && called.args.len() == 1
-        && (CONVERSIONS.contains(&name) || UNARY.contains(&name))
-    {
-        called.target = called.args.pop().map(Box::new);
-    }
-    Expr::Call(called)
-}
-
-/// Lowers a two-variable comprehension to a loop over pairs.
-fn lower_comprehension(mut one: ComprehensionExpr) -> ComprehensionExpr {
-    quantifiers::lower(&mut one);
-    let Some(second) = one.iter_var2.take() else { return one };
-    let part = |at: i64| call(operators::INDEX, vec![ident(ENTRY), literal(LiteralValue::Int(at.into()))]);
-    let step = bind(&one.iter_var, part(0), bind(&second, part(1), one.loop_step));
-    ComprehensionExpr {
-        iter_range: call("@entries", vec![one.iter_range]),
-        iter_var: ENTRY.to_owned(),
-        loop_step: step,
-        ..one
+fn literal_value(literal: &LiteralValue) -> Value {
+    match literal {
+        LiteralValue::Boolean(flag) => Value::Bool(*flag.inner()),
+        LiteralValue::Bytes(bytes) => Value::Bytes(Arc::new(bytes.inner().to_vec())),
+        LiteralValue::Double(number) => Value::Double(*number.inner()),
+        LiteralValue::Int(number) => Value::Int(*number.inner()),
+        LiteralValue::Null => Value::Null,
+        LiteralValue::String(text) => text.inner().into(),
+        LiteralValue::UInt(number) => Value::Uint(*number.inner()),
     }
 }

@@ -7,7 +7,7 @@ use cel::common::ast::{
 };
 
 /// The accumulator variable.
-const RESULT: &str = "@result";
+pub(super) const RESULT: &str = "@result";
 /// The variable of a loop without iterations.
 const UNUSED: &str = "#unused";
 /// The list that `sortBy` sorts.
@@ -173,7 +173,7 @@ fn ident_name(expression: IdedExpr) -> Result<String, String> {
 }
 
 /// Binds `value` to `name` in `body`, using a loop without iterations.
-pub(super) fn bind(name: &str, value: IdedExpr, body: IdedExpr) -> IdedExpr {
+fn bind(name: &str, value: IdedExpr, body: IdedExpr) -> IdedExpr {
     node(Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: list(Vec::new()),
         iter_var: UNUSED.to_owned(),
@@ -205,12 +205,12 @@ fn node(expr: Expr) -> IdedExpr {
 }
 
 /// A variable.
-pub(super) fn ident(name: &str) -> IdedExpr {
+fn ident(name: &str) -> IdedExpr {
     node(Expr::Ident(name.to_owned()))
 }
 
 /// A literal.
-pub(super) fn literal(value: LiteralValue) -> IdedExpr {
+fn literal(value: LiteralValue) -> IdedExpr {
     node(Expr::Literal(value))
 }
 
@@ -219,17 +219,8 @@ fn list(elements: Vec<IdedExpr>) -> IdedExpr {
 }
 
 /// A call of a function.
-pub(super) fn call(name: &str, args: Vec<IdedExpr>) -> IdedExpr {
+fn call(name: &str, args: Vec<IdedExpr>) -> IdedExpr {
     node(Expr::Call(CallExpr { func_name: name.to_owned(), target: None, args }))
-}
-
-/// A method call without arguments.
-pub(super) fn method_call(target: IdedExpr, name: &str) -> IdedExpr {
-    node(Expr::Call(CallExpr {
-        func_name: name.to_owned(),
-        target: Some(Box::new(target)),
-        args: Vec::new(),
-    }))
 }
 
 fn conditional(condition: IdedExpr, yes: IdedExpr, no: IdedExpr) -> IdedExpr {

@@ -1,53 +1,50 @@
 //! CEL, the language of validation rules and admission policies.
 //!
-//! The crates `cel` and `kube-cel` provide the parser, the evaluator and Kubernetes' functions. This module
-//! adds stack overflow protection (`tokens`), newer `macros` and `standard` functions, type checking so
-//! that a bad rule is rejected on write (`check` over the overloads in `functions`), error
-//! positions (`position`) and schema-typed values (`value`). Evaluation cannot be interrupted, so the
-//! worst-case cost is computed beforehand: from the actual values (`cost`), and from the schema alone
-//! (`estimate`).
+//! The crate `cel` provides the parser. This module adds stack overflow protection (`tokens`), newer `macros`,
+//! type checking so that a bad rule is rejected on write (`check` over the overloads in `functions`), error
+//! positions (`position`), and an evaluator (`lower`, `evaluate`) with Kubernetes' functions (`library`) and
+//! schema-typed values (`convert`). Evaluation cannot be interrupted, so the worst-case cost is computed
+//! beforehand: from the actual values (`cost`), and from the schema alone (`estimate`).
 
 mod authorizer;
 mod check;
-mod collections;
+mod convert;
 mod cost;
+mod equality;
 mod error;
 mod estimate;
+mod evaluate;
 mod formats;
 mod functions;
+mod library;
 mod lower;
 mod macros;
 mod position;
-mod quantifiers;
 mod request;
-mod standard;
 mod tokens;
 mod types;
-mod urls;
 mod value;
 
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::catch_unwind;
 
-use cel::Context;
 use cel::common::ast::IdedExpr;
 use cel::parser::Parser;
 use coracle_api::schema::Schema;
-use kube_cel::KubeCelExt as _;
 use serde_json::Value;
 
 use check::Findings;
 use position::SourcePosition;
 
-pub use cel::Value as CelValue;
-
 pub use authorizer::{CheckAttributes, CheckAuthorizer, Decision, authorizer};
-pub use error::{CompileError, EvaluationError};
+pub(crate) use convert::EXACT_SETS_SINCE;
+pub use convert::{from_json, from_json_with_schema};
+pub use error::{CompileError, EvaluationError, ExpressionError};
 pub use estimate::Size;
+pub use library::is_request_uri;
 pub use request::{namespace_type, request_type};
 pub use types::{Type, is_typed};
-pub use urls::is_request_uri;
-pub use value::{from_json, from_json_with_schema, optional};
+pub use value::Value as CelValue;
 
 /// The cost limit of one evaluation, roughly in steps (kube-apiserver's figure).
 const COST_MAX: u64 = 1_000_000;
@@ -99,10 +96,10 @@ pub fn max_cardinality(schema: &Schema) -> u64 {
 pub struct Program {
     /// The AST after macro expansion; costs are computed from it.
     expression: IdedExpr,
-    /// The lowered AST, which is evaluated.
-    lowered: IdedExpr,
-    /// The variables that lowering has introduced.
-    constants: Vec<(String, CelValue)>,
+    /// The tree that is evaluated.
+    lowered: evaluate::Node,
+    /// The error of a constant part, such as `int('a')`. kube-apiserver evaluates these in advance.
+    pub constant_error: Option<EvaluationError>,
     /// The static result type.
     pub result: OutputType,
     /// The minor version of the first Kubernetes release that accepts it as a new expression, and the error of earlier
@@ -153,9 +150,13 @@ impl From<&Type<'_>> for OutputType {
 /// expressions.
 ///
 /// # Errors
-/// See [`Program::compile`].
-pub fn type_of<'s>(source: &str, variables: &[(&str, Type<'s>)]) -> Result<Type<'s>, CompileError> {
-    parse_and_check(source, variables, macros::expand, None).map(|(_, findings)| findings.ty)
+/// If the expression is invalid.
+pub fn type_of<'s>(source: &str, variables: &[(&str, Type<'s>)]) -> Result<Type<'s>, ExpressionError> {
+    let (expression, findings) = parse_and_check(source, variables, macros::expand, None)?;
+    match lower::lower(&expression, &findings) {
+        (_, Some(error)) => Err(ExpressionError::Constant(error)),
+        (_, None) => Ok(findings.ty),
+    }
 }
 
 /// Parses an expression, expands its macros and type-checks it.
@@ -177,11 +178,15 @@ fn parse_and_check<'s>(
     let mut expression = parsed.map_err(|report| CompileError { report })?;
     let found = match expand(&mut expression) {
         Ok(()) => check::check(&expression, variables, schema),
-        Err(message) => Err(message.into()),
+        Err(message) => Err(vec![message.into()]),
     };
-    let found = found.and_then(|findings| formats::check_literals(&mut expression).map(|()| findings));
-    let findings =
-        found.map_err(|error| failed(position::from_node_id(&preprocessed, error.id), &error.message))?;
+    let found = found.and_then(|findings| match formats::check_literals(&mut expression) {
+        Ok(()) => Ok(findings),
+        Err(error) => Err(vec![error]),
+    });
+    let findings = found.map_err(|errors| CompileError {
+        report: position::format_type_errors(source, &preprocessed, &errors),
+    })?;
     Ok((expression, findings))
 }
 
@@ -214,25 +219,13 @@ impl Program {
     }
 
     fn new(source: &str, (expression, findings): (IdedExpr, Findings<'_>)) -> Self {
-        let mut lowered = expression.clone();
-        let constants = lower::lower(&mut lowered, &findings);
+        let (lowered, constant_error) = lower::lower(&expression, &findings);
         let first_release = findings.newest_function.map(|(release, error)| {
             let preprocessed = tokens::without_double_negations(source).unwrap_or_default();
             let location = position::from_node_id(&preprocessed, error.id);
             (release, CompileError { report: position::format_error(source, location, &error.message) })
         });
-        Self { expression, lowered, constants, result: OutputType::from(&findings.ty), first_release }
-    }
-
-    /// Returns the error of a conversion of a constant, such as `int('a')`. kube-apiserver evaluates these in advance.
-    #[must_use]
-    pub fn constant_error(&self) -> Option<EvaluationError> {
-        let mut lowered = self.lowered.clone();
-        let mut conversions = Vec::new();
-        lower::take_constant_conversions(&mut lowered, &mut conversions);
-        conversions
-            .iter()
-            .find_map(|conversion| FUNCTIONS.with(|functions| resolve(conversion, functions)).err())
+        Self { expression, lowered, constant_error, result: OutputType::from(&findings.ty), first_release }
     }
 
     /// Whether the expression references `variable`.
@@ -258,37 +251,8 @@ impl Program {
         budget: &mut Budget,
     ) -> Result<CelValue, EvaluationError> {
         budget.charge(cost::worst_case(&self.expression, sizes))?;
-        FUNCTIONS.with(|functions| {
-            let mut scope = functions.new_inner_scope();
-            for (name, value) in variables {
-                scope.add_variable_from_value(*name, value.clone());
-            }
-            for (name, value) in &self.constants {
-                scope.add_variable_from_value(name.as_str(), value.clone());
-            }
-            resolve(&self.lowered, &scope)
-        })
+        evaluate::evaluate(&self.lowered, variables)
     }
-}
-
-fn resolve(expression: &IdedExpr, scope: &Context<'_>) -> Result<CelValue, EvaluationError> {
-    // The evaluator panics on a few unsupported expressions.
-    let outcome = catch_unwind(AssertUnwindSafe(|| CelValue::resolve(expression, scope)));
-    outcome.map_err(|_| EvaluationError::Unsupported)?.map_err(EvaluationError::from)
-}
-
-thread_local! {
-    /// The root context with all functions; each evaluation gets an inner scope.
-    static FUNCTIONS: Context<'static> = {
-        let mut context = Context::default().with_all();
-        authorizer::register(&mut context);
-        collections::register(&mut context);
-        formats::register(&mut context);
-        quantifiers::register(&mut context);
-        standard::register(&mut context);
-        urls::register(&mut context);
-        context
-    };
 }
 
 #[cfg(test)]

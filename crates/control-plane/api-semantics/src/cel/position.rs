@@ -4,6 +4,8 @@ use std::panic::catch_unwind;
 
 use cel::parser::{ParseErrors, Parser};
 
+use super::check::TypeError;
+
 /// The prefix of syntax error messages.
 const SYNTAX: &str = "Syntax error";
 /// An integer literal that overflows, used to force a parse error.
@@ -34,6 +36,16 @@ pub(super) fn format_parse_errors(source: &str, errors: &ParseErrors) -> String 
         format_error(source, position, &error.msg)
     });
     reported.collect::<Vec<_>>().join("\n")
+}
+
+/// Formats the type checker's errors in the order of their positions. `parsed` is the preprocessed source.
+pub(super) fn format_type_errors(source: &str, parsed: &str, errors: &[TypeError]) -> String {
+    let mut located: Vec<_> =
+        errors.iter().map(|error| (from_node_id(parsed, error.id), &error.message)).collect();
+    located.sort_by_key(|(position, _)| *position);
+    let reported: Vec<String> =
+        located.into_iter().map(|(position, message)| format_error(source, position, message)).collect();
+    reported.join("\n")
 }
 
 /// Converts a byte offset to a position.

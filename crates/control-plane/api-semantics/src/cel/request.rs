@@ -90,7 +90,7 @@ mod tests {
             let found = type_of(source, &known).map(|ty| ty.to_string());
             match wrong {
                 None => assert_eq!(found.as_deref(), Ok("bool"), "{source}"),
-                Some(wrong) => assert!(found.is_err_and(|why| why.report.contains(wrong)), "{source}"),
+                Some(wrong) => assert!(found.is_err_and(|why| why.to_string().contains(wrong)), "{source}"),
             }
         }
     }

@@ -4,6 +4,9 @@ use std::fmt;
 
 use coracle_api::schema::{Schema, Type as Json};
 
+/// The fields of a resource's metadata that rules can access, unless it has [`declared_metadata`].
+pub(super) const METADATA_FIELDS: [&str; 2] = ["name", "generateName"];
+
 /// The type of an expression.
 #[derive(Clone, Debug, Default)]
 pub enum Type<'s> {
@@ -40,7 +43,9 @@ pub enum Type<'s> {
     Record(Vec<(String, Type<'s>)>),
     /// A value that may be absent.
     Optional(Box<Type<'s>>),
-    /// An opaque type of Kubernetes' libraries, such as `quantity`, or the type `type`.
+    /// The type of a value that is itself a type.
+    Of(Box<Type<'s>>),
+    /// An opaque type of Kubernetes' libraries, such as `quantity`.
     Named(&'static str),
 }
 
@@ -82,9 +87,9 @@ impl<'s> Type<'s> {
             Self::Object(schema) => {
                 let name = unescape(name);
                 if schema.embedded && name == "metadata" {
-                    // Rules can access only these metadata fields.
-                    let known = ["name", "generateName"].map(|name| (name.to_owned(), Self::String));
-                    return Some(Self::Record(known.to_vec()));
+                    let known =
+                        || Self::Record(METADATA_FIELDS.map(|name| (name.to_owned(), Self::String)).to_vec());
+                    return Some(declared_metadata(schema).map_or_else(known, Self::from_schema));
                 }
                 let field = schema.field(&name)?.schema();
                 is_typed(field).then(|| Self::from_schema(field))
@@ -111,7 +116,7 @@ impl<'s> Type<'s> {
     /// Returns the common type of two compatible types.
     pub(super) fn unify(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Free | Self::Null, one) | (one, Self::Free | Self::Null) => one,
+            (Self::Free, one) | (one, Self::Free) => one,
             (Self::Dyn, _) | (_, Self::Dyn) => Self::Dyn,
             (Self::List(a), Self::List(b)) => Self::List(Box::new(a.unify(*b))),
             (Self::Optional(a), Self::Optional(b)) => Self::Optional(Box::new(a.unify(*b))),
@@ -122,8 +127,8 @@ impl<'s> Type<'s> {
 
     fn is_nullable(&self) -> bool {
         match self {
-            Self::Object(_) | Self::Record(_) | Self::Optional(_) | Self::Timestamp | Self::Duration => true,
-            Self::Named(name) => *name != "type",
+            Self::Object(_) | Self::Record(_) | Self::Optional(_) | Self::Named(_) => true,
+            Self::Timestamp | Self::Duration => true,
             _ => false,
         }
     }
@@ -133,7 +138,19 @@ impl<'s> Type<'s> {
 #[must_use]
 pub fn is_typed(schema: &Schema) -> bool {
     let elements = schema.items.iter().chain(&schema.additional);
-    !schema.from_crd || (schema.ty != Json::Any && elements.map(|node| node.schema()).all(is_typed))
+    match schema.ty {
+        Json::Any => !schema.from_crd,
+        Json::Array | Json::Object => !schema.from_crd || elements.map(|node| node.schema()).all(is_typed),
+        _ => true,
+    }
+}
+
+/// Returns the schema of a resource's metadata, if the resource declares all standard fields that rules can access.
+pub(super) fn declared_metadata(resource: &Schema) -> Option<&Schema> {
+    let declared = |name: &str| Some(resource.declared_field(name)?.schema()).filter(|field| field.from_crd);
+    let metadata = declared("kind").and(declared("apiVersion")).and(declared("metadata"))?;
+    let is_string = |name: &&str| metadata.field(name).is_some_and(|field| field.schema().ty == Json::String);
+    METADATA_FIELDS.iter().all(is_string).then_some(metadata)
 }
 
 /// The name of a string's format.
@@ -158,6 +175,7 @@ impl fmt::Display for Type<'_> {
             Self::Map(key, value) => write!(f, "map({key}, {value})"),
             Self::Object(_) | Self::Record(_) => f.write_str("object"),
             Self::Optional(value) => write!(f, "optional_type({value})"),
+            Self::Of(ty) => write!(f, "type({ty})"),
             Self::Named("quantity") => f.write_str("kubernetes.Quantity"),
             Self::Named("url") => f.write_str("kubernetes.URL"),
             Self::Named("semver") => f.write_str("kubernetes.Semver"),

@@ -122,7 +122,7 @@ fn validate_resource(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
 }
 
 /// Returns the key that identifies a list item; `None` in an atomic list.
-pub(super) fn item_key(item: &Value, list_type: &ListType) -> Option<Value> {
+fn item_key(item: &Value, list_type: &ListType) -> Option<Value> {
     match list_type {
         ListType::Atomic => None,
         ListType::Set => Some(item.clone()),
@@ -135,6 +135,17 @@ pub(super) fn item_key(item: &Value, list_type: &ListType) -> Option<Value> {
 
 /// Reports each duplicated item once.
 fn validate_unique(items: &[Value], list_type: &ListType, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if let ListType::Map(_) = list_type
+        && let Some((at, item)) =
+            items.iter().enumerate().find(|(_, item)| !item.is_object() && !item.is_null())
+    {
+        errors.push(FieldError::invalid(
+            path.index(at),
+            item.clone(),
+            "must be an object for an array of list-type map",
+        ));
+        return;
+    }
     let mut times: HashMap<String, usize> = HashMap::new();
     for (at, item) in items.iter().enumerate() {
         let Some(identity) = item_key(item, list_type) else { continue };

@@ -7,11 +7,11 @@
 
 mod costs;
 mod extensions;
-mod formats;
+mod ratcheting;
 mod rules;
 mod values;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use coracle_api::Version;
 use coracle_api::field::{ErrorType, FieldError, FieldErrors, FieldPath};
@@ -19,11 +19,12 @@ use coracle_api::schema::Schema;
 use serde_json::Value;
 
 use crate::cel::Budget;
+use values::Subject;
 
+pub use crate::formats::is_known as is_known_format;
 pub use costs::Costs;
 pub(crate) use extensions::OBJECT_META;
 pub use extensions::validate_type_and_metadata;
-pub use formats::is_known as is_known_format;
 pub use rules::{Rules, check as check_rule};
 
 /// Validates a custom resource; `old` is the stored object on update. CEL rules that fail on unchanged values
@@ -38,11 +39,47 @@ pub fn validate(
     warnings: &mut Vec<String>,
 ) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    values::validate(object, old, schema, &FieldPath::ROOT, &mut errors);
-    // Several parts of a schema may produce the same error.
+    Subject::Resource.validate(object, old, schema, &FieldPath::ROOT, &mut errors);
+    retain_distinct(version, &mut errors);
+    extensions::validate_embedded_resources(object, schema, false, &mut errors);
+    validate_lists_and_rules(errors, object, old, schema, rules, version, warnings)
+}
+
+/// Like [`validate`], for an update of the status. Only list types and CEL rules apply to the rest of the object.
+#[must_use]
+pub fn validate_status(
+    object: &Value,
+    old: Option<&Value>,
+    schema: &Schema,
+    rules: &Rules,
+    version: Version,
+    warnings: &mut Vec<String>,
+) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    if let (Some(status), Some(field)) = (object.get("status"), schema.field("status")) {
+        let old = old.and_then(|old| old.get("status"));
+        Subject::Resource.validate(status, old, field.schema(), &FieldPath::new("status"), &mut errors);
+    }
+    retain_distinct(version, &mut errors);
+    validate_lists_and_rules(errors, object, old, schema, rules, version, warnings)
+}
+
+/// Several parts of a schema may produce the same error.
+fn retain_distinct(version: Version, errors: &mut FieldErrors) {
     let mut seen = HashSet::new();
     errors.retain(|error| error.releases.contains(&version) && seen.insert(error.to_string()));
-    extensions::validate_embedded_resources(object, schema, false, &mut errors);
+}
+
+/// Adds to the `errors` of the earlier steps.
+fn validate_lists_and_rules(
+    mut errors: FieldErrors,
+    object: &Value,
+    old: Option<&Value>,
+    schema: &Schema,
+    rules: &Rules,
+    version: Version,
+    warnings: &mut Vec<String>,
+) -> FieldErrors {
     let duplicates = extensions::duplicate_errors(object, schema);
     // Duplicates are allowed if the stored object already had some.
     if !duplicates.is_empty() && old.is_none_or(|old| extensions::duplicate_errors(old, schema).is_empty()) {
@@ -67,9 +104,9 @@ pub fn validate(
         errors.push(FieldError::invalid(NIL_PATH, Value::Null, message));
     } else {
         let mut ratcheted = FieldErrors::new();
-        rules.validate(object, old, schema, &mut errors, &mut ratcheted);
+        rules.validate(object, old, schema, version, &mut errors, &mut ratcheted);
         errors.retain(|error| error.releases.contains(&version));
-        ratcheted.retain(|error| error.releases.contains(&version) && seen.insert(error.to_string()));
+        retain_distinct(version, &mut ratcheted);
         warnings.extend(ratcheted.iter().map(ToString::to_string));
     }
     errors
@@ -82,13 +119,22 @@ pub fn validate_default(default: &Value, schema: &Schema, rules: &Rules, budget:
     let mut errors = FieldErrors::new();
     extensions::validate_embedded_resources(default, schema, true, &mut errors);
     if errors.is_empty() {
-        values::validate(default, None, schema, &FieldPath::ROOT, &mut errors);
+        Subject::Default.validate(default, None, schema, &FieldPath::ROOT, &mut errors);
     }
     // The rules see the default as it is written, without the defaults of its fields.
-    if errors.is_empty() && !rules.is_empty() && !budget.is_spent() && rules.all_compiled() {
+    if !fails_in_every_release(&errors) && !rules.is_empty() && !budget.is_spent() && rules.all_compiled() {
         rules.validate_default(default, schema, budget, &mut errors);
     }
     errors
+}
+
+/// Whether no release accepts a value with these errors, so that further validation can be skipped.
+pub(crate) fn fails_in_every_release(errors: &[FieldError]) -> bool {
+    // A release without errors is the oldest one, or follows the last release of some error.
+    let candidates: BTreeSet<Version> = errors.iter().map(|error| error.releases.end).collect();
+    let mut candidates =
+        candidates.iter().chain([&Version::OLDEST]).filter(|release| Version::ALL.contains(release));
+    candidates.all(|release| errors.iter().any(|error| error.releases.contains(release)))
 }
 
 /// The path of an error that belongs to no particular field.

@@ -1,5 +1,6 @@
 //! `x-kubernetes-validations`: CEL rules on the values that a schema describes (KEP-2876).
 
+use coracle_api::Version;
 use coracle_api::field::{ErrorType, FieldError, FieldErrors, FieldPath};
 use coracle_api::meta::text;
 use coracle_api::schema::{Schema, Subschema, Type};
@@ -7,8 +8,8 @@ use serde_json::Value;
 
 use super::ERRORS_MAX;
 use super::costs::Costs;
-use super::values::correlate;
-use crate::cel::{self, Budget, CompileError, EvaluationError, Program};
+use super::ratcheting::{self, correlate};
+use crate::cel::{self, Budget, CelValue, CompileError, EvaluationError, Program};
 
 /// Maximum warnings per object; more would not fit in a response.
 const WARNINGS_MAX: usize = 100;
@@ -114,10 +115,11 @@ impl Rules {
         object: &Value,
         old: Option<&Value>,
         schema: &Schema,
+        release: Version,
         errors: &mut FieldErrors,
         warnings: &mut FieldErrors,
     ) {
-        let mut validator = Validator { budget: Budget::default(), errors, warnings };
+        let mut validator = Validator { release, budget: Budget::default(), errors, warnings };
         validator.visit(self, object, (old, false), schema, &FieldPath::ROOT);
     }
 
@@ -131,13 +133,27 @@ impl Rules {
         errors: &mut FieldErrors,
     ) {
         let mut left = budget.clone();
-        for old in [None, Some(default)] {
-            let mut validator =
-                Validator { budget: budget.clone(), errors: &mut *errors, warnings: &mut Vec::new() };
-            validator.visit(self, default, (old, false), schema, &FieldPath::ROOT);
-            left = left.min(validator.budget);
-            if !errors.is_empty() {
-                break;
+        // The emulated release is not known here, and comparisons of sets depend on it.
+        let change = Version::v1(cel::EXACT_SETS_SINCE);
+        for releases in [Version::ALL.start..change, change..Version::ALL.end] {
+            let mut found = FieldErrors::new();
+            for old in [None, Some(default)] {
+                let mut validator = Validator {
+                    release: releases.start,
+                    budget: budget.clone(),
+                    errors: &mut found,
+                    warnings: &mut Vec::new(),
+                };
+                validator.visit(self, default, (old, false), schema, &FieldPath::ROOT);
+                left = left.min(validator.budget);
+                if !found.is_empty() {
+                    break;
+                }
+            }
+            for mut error in found {
+                error.releases =
+                    error.releases.start.max(releases.start)..error.releases.end.min(releases.end);
+                errors.extend((!error.releases.is_empty()).then_some(error));
             }
         }
         *budget = left;
@@ -192,6 +208,7 @@ fn normalize_path(mut rest: &str, mut schema: &Schema) -> String {
 }
 
 struct Validator<'e> {
+    release: Version,
     budget: Budget,
     errors: &'e mut FieldErrors,
     warnings: &'e mut FieldErrors,
@@ -210,7 +227,7 @@ impl Validator<'_> {
         if self.errors.len() >= ERRORS_MAX || self.budget.is_spent() {
             return;
         }
-        let is_unchanged = is_unchanged || old == Some(value);
+        let is_unchanged = is_unchanged || ratcheting::is_unchanged(value, old, schema);
         if !rules.own.is_empty() {
             self.run_rules(&rules.own, value, (old, is_unchanged), schema, path);
         }
@@ -249,9 +266,9 @@ impl Validator<'_> {
         schema: &Schema,
         path: &FieldPath<'_>,
     ) {
-        let current = cel::from_json_with_schema(value, schema);
+        let current = cel::from_json_with_schema(value, schema, self.release);
         let before = old.filter(|_| rules.iter().any(|rule| rule.is_transition));
-        let before = before.map(|old| cel::from_json_with_schema(old, schema));
+        let before = before.map(|old| cel::from_json_with_schema(old, schema, self.release));
         let sizes = [("self", value), ("oldSelf", old.unwrap_or(&Value::Null))];
         for rule in rules {
             // A transition rule is skipped without an old value, unless `optionalOldSelf` is set.
@@ -259,11 +276,7 @@ impl Validator<'_> {
                 continue;
             }
             let before = before.clone();
-            let before = if rule.old_is_optional {
-                cel::optional(before)
-            } else {
-                before.unwrap_or(::cel::Value::Null)
-            };
+            let before = if rule.old_is_optional { before.into() } else { before.unwrap_or_default() };
             let variables = [("self", current.clone()), ("oldSelf", before)];
             let mut evaluate = |program: &Program| program.evaluate(&variables, &sizes, &mut self.budget);
             let outcome = match &rule.program {
@@ -295,18 +308,18 @@ impl Rule {
     /// Returns the rule's error if `outcome` is a failure, once for each range of releases with another wording.
     fn validate(
         &self,
-        outcome: Result<::cel::Value, RuleError>,
+        outcome: Result<CelValue, RuleError>,
         value: &Value,
         schema: &Schema,
         path: &FieldPath<'_>,
-        mut evaluate: impl FnMut(&Program) -> Result<::cel::Value, EvaluationError>,
+        mut evaluate: impl FnMut(&Program) -> Result<CelValue, EvaluationError>,
     ) -> FieldErrors {
         let error = match outcome {
-            Ok(::cel::Value::Bool(true)) => return FieldErrors::new(),
+            Ok(CelValue::Bool(true)) => return FieldErrors::new(),
             Ok(_) => {
                 let message = self.message_expression.as_ref().and_then(|program| evaluate(program).ok());
                 let message = message.and_then(|message| match message {
-                    ::cel::Value::String(text) => Some(text.trim().to_owned()),
+                    CelValue::String(text) => Some(text.trim().to_owned()),
                     _ => None,
                 });
                 let message = message.filter(|text| {
@@ -384,7 +397,7 @@ pub fn check(
                 {
                     errors.push(invalid(format!("{prefix}{error}")).before(*release));
                 }
-                let Some(error) = program.constant_error() else { return Some(program) };
+                let Some(error) = &program.constant_error else { return Some(program) };
                 let subject = if name == "rule" { "program" } else { name };
                 errors.push(invalid(format!("{subject} instantiation failed: {error}")));
             }

@@ -153,7 +153,10 @@ fn reports_all_errors_in_order() {
         (
             two,
             json!({"a": "a", "b": "too long", "c": "c"}),
-            vec!["spec: Too many: 3: must have at most 2 items".to_owned()],
+            vec![
+                "spec: Too many: 3: must have at most 2 items".to_owned(),
+                "spec.b: Too long: may not be more than 2 bytes".to_owned(),
+            ],
         ),
     ];
     for (schema, spec, want) in rows {
@@ -305,6 +308,7 @@ fn rejects_crd_with_expensive_rules() {
         let mut errors = FieldErrors::new();
         let rules = crate::kinds::rules("apiextensions.k8s.io", "CustomResourceDefinition");
         rules.validate(&definition(schema), &mut errors);
+        errors.retain(|error| error.releases.contains(&Version::CURRENT));
         errors.iter().map(ToString::to_string).collect()
     };
     let twice = json!([{"rule": "self.all(a, self.exists_one(b, a == b))"}]);

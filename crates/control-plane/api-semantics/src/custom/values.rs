@@ -1,58 +1,103 @@
 //! The value rules of a schema: types, bounds, formats, patterns and their combinations.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
 
-use coracle_api::field::{FieldError, FieldErrors, FieldPath};
-use coracle_api::schema::{Field, Format, ListType, Rules, Schema, Type};
+use coracle_api::field::{ErrorType, FieldError, FieldErrors, FieldPath};
+use coracle_api::schema::{Field, Format, Rules, Schema, Type};
 use serde_json::{Map, Number, Value};
 
-use super::extensions::item_key;
-use super::{ERRORS_MAX, NIL_PATH, formats};
-use crate::decode::exact_integer;
-use crate::pattern;
+use super::ratcheting::{correlate, is_unchanged};
+use super::{ERRORS_MAX, NIL_PATH};
+use crate::decode::{exact_integer, normalize_numbers};
+use crate::{formats, pattern};
 
 /// The minor version of the first Kubernetes release that enforces the formats of numbers.
 const NUMERIC_FORMATS_SINCE: u8 = 36;
 /// The same for `k8s-short-name` and `k8s-long-name`.
 const NAME_FORMATS_SINCE: u8 = 35;
-/// The rounding error that `multipleOf` tolerates.
+/// The rounding error that a whole number may have.
 const RELATIVE_TOLERANCE: f64 = 1e-9;
 
-/// Validates a value unless it is unchanged. Errors come in kube-apiserver's order; only a wrong property
-/// count stops the descent into an object.
-pub(super) fn validate(
-    value: &Value,
-    old: Option<&Value>,
-    schema: &Schema,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
-    if old == Some(value) || errors.len() >= ERRORS_MAX {
-        return;
+/// What is validated. kube-apiserver reads a schema differently for each.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Subject {
+    /// A custom resource. Formats that are not those of strings have no effect on its type.
+    Resource,
+    /// A default in a CRD. `x-kubernetes-int-or-string` has no effect on its type.
+    Default,
+}
+
+impl Subject {
+    /// Validates a value unless it is unchanged. Errors come in kube-apiserver's order.
+    pub(super) fn validate(
+        self,
+        value: &Value,
+        old: Option<&Value>,
+        schema: &Schema,
+        path: &FieldPath<'_>,
+        errors: &mut FieldErrors,
+    ) {
+        if errors.len() >= ERRORS_MAX || is_unchanged(value, old, schema) {
+            return;
+        }
+        errors.extend(self.type_error(value, schema, path));
+        let rules = schema.rules.as_deref();
+        if let Some(rules) = rules.filter(|_| !value.is_null()) {
+            validate_junctors(self, value, rules, path, errors);
+        }
+        match value {
+            Value::String(text) => validate_string(self, text, schema, path, value, errors),
+            Value::Number(number) => validate_number(number, schema, path, value, errors),
+            Value::Array(items) => validate_array(self, items, old, schema, path, errors),
+            _ => {}
+        }
+        if let Some(rules) = rules {
+            validate_enum(value, rules, path, errors);
+        }
+        if let Value::Object(members) = value {
+            validate_object(self, members, old, schema, path, errors);
+        }
     }
-    validate_type(value, schema, path, errors);
-    let rules = schema.rules.as_deref();
-    if let Some(rules) = rules.filter(|_| !value.is_null()) {
-        validate_junctors(value, rules, path, errors);
-    }
-    match value {
-        Value::String(text) => self::validate_string(text, schema, path, value, errors),
-        Value::Number(number) => self::validate_number(number, schema, path, value, errors),
-        Value::Array(items) => validate_array(items, old, schema, path, errors),
-        _ => {}
-    }
-    if let Some(rules) = rules {
-        validate_enum(value, rules, path, errors);
-    }
-    if let Value::Object(members) = value {
-        validate_object(members, old, schema, path, errors);
+
+    /// Returns the error for a value whose type differs from the schema's.
+    fn type_error(self, value: &Value, schema: &Schema, path: &FieldPath<'_>) -> Option<FieldError> {
+        let rules = schema.rules.as_deref();
+        let ty = match (self, schema.ty) {
+            (Self::Default, Type::IntOrString) => rules.map_or(Type::Any, |rules| rules.overridden_type),
+            (_, ty) => ty,
+        };
+        let format = rules.map_or("", |rules| rules.format.as_str());
+        let has_format = !format.is_empty() && (self == Self::Default || formats::is_for_strings(format));
+
+        let (expected, fits) = expected_type(ty, value);
+        let (actual, actual_format) = type_and_format(value);
+        let mismatch = |expected: &str, actual: &str| {
+            FieldError::type_invalid(
+                path,
+                actual,
+                format!("{path} in body must be of type {expected}: {actual:?}"),
+            )
+        };
+        let error = match value {
+            _ if fits || (ty == Type::Any && !has_format) => return None,
+            Value::Null if schema.nullable || ty == Type::Any => return None,
+            // With a format, any type other than a number accepts strings and arrays.
+            Value::String(_) | Value::Array(_) if has_format => match (self, ty) {
+                (_, Type::Integer | Type::Number | Type::IntOrString) => mismatch(expected, actual),
+                (Self::Default, _) | (_, Type::String | Type::Any) => return None,
+                (Self::Resource, _) => mismatch(expected, actual).since(NUMERIC_FORMATS_SINCE),
+            },
+            _ if has_format && !value.is_null() && format != actual_format => mismatch(format, actual_format),
+            _ => mismatch(expected, actual),
+        };
+        Some(error)
     }
 }
 
 /// Validates an object's properties, then reports missing required ones. The standard metadata of resources is
 /// validated elsewhere.
 fn validate_object(
+    subject: Subject,
     members: &Map<String, Value>,
     old: Option<&Value>,
     schema: &Schema,
@@ -60,21 +105,18 @@ fn validate_object(
     errors: &mut FieldErrors,
 ) {
     let rules = schema.rules.as_deref();
-    let count = members.len() as u64;
-    let bound = |get: fn(&Rules) -> Option<u64>| rules.and_then(get);
+    let count = count_of(members.len());
+    let bound = |get: fn(&Rules) -> Option<i64>| rules.and_then(get);
     if let Some(min) = bound(|rules| rules.min_properties).filter(|min| count < *min) {
-        let message = format!("should have at least {min} properties");
-        errors.push(invalid_in_body(path, &Value::Object(members.clone()), message));
-        return;
+        errors.push(invalid_in_body(path, &count.into(), format!("should have at least {min} properties")));
     }
     if let Some(max) = bound(|rules| rules.max_properties).filter(|max| count > *max) {
-        errors.push(FieldError::too_many(path, members.len(), usize::try_from(max).unwrap_or(usize::MAX)));
-        return;
+        errors.push(too_many(path, members.len(), max));
     }
     for (name, member) in members {
         let declared = schema.declared_field(name).map(Field::schema).or_else(|| schema.child(name));
         if let Some(child) = declared.filter(|child| child.from_crd) {
-            validate(member, old.and_then(|old| old.get(name)), child, &path.child(name), errors);
+            subject.validate(member, old.and_then(|old| old.get(name)), child, &path.child(name), errors);
         }
     }
     let required = rules.map(|rules| rules.required.as_slice()).unwrap_or_default();
@@ -83,19 +125,34 @@ fn validate_object(
     }
 }
 
-fn invalid_in_body(path: &FieldPath<'_>, value: &Value, message: String) -> FieldError {
-    FieldError::invalid(path, value.clone(), format!("{path} in body {message}"))
+/// Converts a length to the type of its limits, which can be negative.
+fn count_of(length: usize) -> i64 {
+    i64::try_from(length).unwrap_or(i64::MAX)
 }
 
-fn type_name(value: &Value) -> &'static str {
+fn too_many(path: &FieldPath<'_>, count: usize, max: i64) -> FieldError {
+    match usize::try_from(max) {
+        Ok(max) => FieldError::too_many(path, count, max),
+        Err(_) => FieldError::new(path, ErrorType::TooMany, Some(count.into()), "has too many items"),
+    }
+}
+
+fn invalid_in_body(path: &FieldPath<'_>, value: &Value, message: String) -> FieldError {
+    let mut shown = value.clone();
+    normalize_numbers(&mut shown);
+    FieldError::invalid(path, shown, format!("{path} in body {message}"))
+}
+
+/// Returns a value's type, and the format of its Go type.
+fn type_and_format(value: &Value) -> (&'static str, &'static str) {
     match value {
-        Value::Null => "null",
-        Value::Bool(_) => "boolean",
-        Value::Number(number) if exact_integer(number).is_some() => "integer",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
+        Value::Null => ("null", ""),
+        Value::Bool(_) => ("boolean", ""),
+        Value::Number(number) if number.is_i64() => ("integer", "int64"),
+        Value::Number(_) => ("number", "float64"),
+        Value::String(_) => ("string", ""),
+        Value::Array(_) => ("array", ""),
+        Value::Object(_) => ("object", ""),
     }
 }
 
@@ -105,36 +162,32 @@ fn integer(number: &Number) -> Option<i64> {
     number.as_i64().or_else(|| number.as_f64().filter(fits).map(|float| float as i64))
 }
 
-/// Reports a value whose type differs from the schema's.
-fn validate_type(value: &Value, schema: &Schema, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let actual = type_name(value);
-    let (expected, fits) = match schema.ty {
-        Type::Any | Type::Quantity => return,
-        _ if value.is_null() && schema.nullable => return,
-        Type::Object => ("object", actual == "object"),
-        Type::Array => ("array", actual == "array"),
-        // As in kube-apiserver, an array is accepted for a string that has a format.
-        Type::String => ("string", actual == "string" || (actual == "array" && has_format(schema))),
-        Type::Integer => ("integer", actual == "integer"),
+/// Returns the name of a type, and whether `value` has it.
+fn expected_type(ty: Type, value: &Value) -> (&'static str, bool) {
+    let is_integer = value.is_i64() || value.as_f64().is_some_and(is_nearly_whole);
+    match ty {
+        Type::Any | Type::Quantity => ("", false),
+        Type::Object => ("object", value.is_object()),
+        Type::Array => ("array", value.is_array()),
+        Type::String => ("string", value.is_string()),
+        Type::Integer => ("integer", is_integer),
         Type::Number => ("number", value.is_number()),
-        Type::Boolean => ("boolean", actual == "boolean"),
-        Type::IntOrString => ("integer,string", matches!(actual, "integer" | "string")),
-    };
-    if !fits {
-        let message = format!("{path} in body must be of type {expected}: {actual:?}");
-        errors.push(FieldError::type_invalid(path, actual, message));
+        Type::Boolean => ("boolean", value.is_boolean()),
+        Type::IntOrString => ("integer,string", is_integer || value.is_string()),
     }
-}
-
-fn has_format(schema: &Schema) -> bool {
-    schema.rules.as_ref().is_some_and(|rules| !rules.format.is_empty())
 }
 
 /// Checks the schema's `enum`, if it has one.
 fn validate_enum(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    // 3 and 3.0 are one number.
-    let number = value.as_f64();
-    let is_it = |one: &Value| one == value || (number.is_some() && one.as_f64() == number);
+    // kube-apiserver converts the value to the Go type of each option: 1.5 becomes 1, and 97 becomes "a".
+    let character = value.as_u64().and_then(|code| char::from_u32(code.try_into().ok()?));
+    let is_it = |option: &Value| match option {
+        Value::Null => false,
+        Value::Number(_) if option.is_f64() => option.as_f64() == value.as_f64(),
+        Value::Number(_) if value.is_f64() => option.as_f64() == value.as_f64().map(f64::trunc),
+        Value::String(text) if character.is_some() => text.chars().eq(character),
+        _ => option == value,
+    };
     if !rules.enums.is_empty() && !rules.enums.iter().any(is_it) {
         let shown = rules.enums.iter().map(|one| one.as_str().map_or_else(|| one.to_string(), str::to_owned));
         errors.push(FieldError::not_supported(path, value.clone(), &shown.collect::<Vec<_>>()));
@@ -142,6 +195,7 @@ fn validate_enum(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mu
 }
 
 fn validate_string(
+    subject: Subject,
     text: &str,
     schema: &Schema,
     path: &FieldPath<'_>,
@@ -154,7 +208,8 @@ fn validate_string(
     if wrong {
         let message = format!("{path} in body must be of type {}: {text:?}", rules.format);
         let error = FieldError::type_invalid(path, value.clone(), message);
-        errors.push(if rules.format.starts_with("k8s") { error.since(NAME_FORMATS_SINCE) } else { error });
+        let is_new = subject == Subject::Resource && rules.format.starts_with("k8s");
+        errors.push(if is_new { error.since(NAME_FORMATS_SINCE) } else { error });
     }
 }
 
@@ -175,7 +230,8 @@ fn validate_number(
     let convert = |limit: f64| if is_written_whole { limit.trunc() } else { limit };
     // Floats lose precision on large integers.
     let is_multiple = |factor: f64| match whole {
-        Some(whole) if factor.fract() == 0.0 => whole % (factor as i64) == 0,
+        Some(whole) if is_written_whole => whole % (factor as i64) == 0,
+        _ if factor < 1.0 => is_nearly_whole(factor.recip() * number),
         _ => is_nearly_whole(number / factor),
     };
     match rules.multiple_of.map(convert) {
@@ -234,17 +290,21 @@ fn validate_range(
     }
 }
 
+/// As in kube-apiserver, a positive number may be slightly larger than an integer, but not smaller.
 fn is_nearly_whole(number: f64) -> bool {
-    let nearest = number.round();
-    Number::from_f64(nearest).as_ref().and_then(exact_integer).is_some()
-        && (number - nearest).abs() <= number.abs() * RELATIVE_TOLERANCE
+    let whole = number.trunc();
+    let tolerance = if whole > 0.0 { (number + whole) * RELATIVE_TOLERANCE } else { 0.0 };
+    Number::from_f64(whole).as_ref().and_then(exact_integer).is_some() && number.fract().abs() <= tolerance
 }
 
 /// Returns the first length or pattern error of a string.
 fn length_or_pattern(text: &str, rules: &Rules, path: &FieldPath<'_>, value: &Value) -> Option<FieldError> {
-    let length = text.chars().count() as u64;
+    let length = count_of(text.chars().count());
     if let Some(max) = rules.max_length.filter(|max| length > *max) {
-        return Some(FieldError::too_long(path, usize::try_from(max).unwrap_or(usize::MAX)));
+        return Some(match usize::try_from(max) {
+            Ok(max) => FieldError::too_long(path, max),
+            Err(_) => FieldError::new(path, ErrorType::TooLong, None, "value is too long"),
+        });
     }
     if let Some(min) = rules.min_length.filter(|min| length < *min) {
         return Some(invalid_in_body(path, value, format!("should be at least {min} chars long")));
@@ -256,6 +316,7 @@ fn length_or_pattern(text: &str, rules: &Rules, path: &FieldPath<'_>, value: &Va
 }
 
 fn validate_array(
+    subject: Subject,
     items: &[Value],
     old: Option<&Value>,
     schema: &Schema,
@@ -265,11 +326,11 @@ fn validate_array(
     if let Some(child) = schema.item() {
         let before = correlate(items, old, &schema.list_type);
         for (at, (item, old)) in items.iter().zip(before).enumerate() {
-            validate(item, old, child, &path.index(at), errors);
+            subject.validate(item, old, child, &path.index(at), errors);
         }
     }
     let Some(rules) = &schema.rules else { return };
-    let count = items.len() as u64;
+    let count = count_of(items.len());
     if let Some(min) = rules.min_items.filter(|min| count < *min) {
         errors.push(FieldError::invalid(
             path,
@@ -278,34 +339,24 @@ fn validate_array(
         ));
     }
     if let Some(max) = rules.max_items.filter(|max| count > *max) {
-        errors.push(FieldError::too_many(path, items.len(), usize::try_from(max).unwrap_or(usize::MAX)));
+        errors.push(too_many(path, items.len(), max));
     }
-}
-
-/// Returns the matching old item for each item. Only map lists correlate, by their keys.
-pub(super) fn correlate<'v>(
-    items: &[Value],
-    old: Option<&'v Value>,
-    list_type: &ListType,
-) -> Vec<Option<&'v Value>> {
-    let before = old.and_then(Value::as_array).filter(|_| matches!(list_type, ListType::Map(_)));
-    let Some(before) = before else { return vec![None; items.len()] };
-    let name = |item: &Value| item_key(item, list_type).map(|identity| identity.to_string());
-    let mut known: HashMap<Option<String>, &Value> = HashMap::new();
-    for item in before {
-        known.entry(name(item)).or_insert(item);
-    }
-    items.iter().map(|item| known.get(&name(item)).copied()).collect()
 }
 
 /// Checks `anyOf`, `oneOf`, `allOf` and `not`. If no alternative matches, the errors of the closest one are
 /// reported too.
-fn validate_junctors(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn validate_junctors(
+    subject: Subject,
+    value: &Value,
+    rules: &Rules,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     let invalid = |message: String| FieldError::invalid(NIL_PATH, "", format!("\"{path}\" must {message}"));
     let errors_for = |schema: &Schema| {
         let mut found = FieldErrors::new();
         // No ratcheting here: an alternative must match the whole value.
-        self::validate(value, None, schema, path, &mut found);
+        subject.validate(value, None, schema, path, &mut found);
         found
     };
     // The first of the alternatives that cover most of the value.

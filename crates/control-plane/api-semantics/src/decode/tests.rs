@@ -228,7 +228,7 @@ fn custom_resources_are_pruned_but_not_type_checked() {
     let body = json!({"apiVersion": "x/v1", "kind": "X", "metadata": {"name": "a"},
         "spec": {"size": "big", "stray": 1, "free": {"kept": [], "one": 1.0, "half": 0.5}}});
     let decoded = object(body.to_string().as_bytes(), Format::Json, &schema, FieldValidation::Warn).unwrap();
-    assert_eq!(decoded.value["spec"], json!({"size": "big", "free": {"kept": [], "one": 1, "half": 0.5}}));
+    assert_eq!(decoded.value["spec"], json!({"size": "big", "free": {"kept": [], "one": 1.0, "half": 0.5}}));
     assert_eq!(decoded.warnings, [r#"unknown field "spec.stray""#]);
 }
 

@@ -44,6 +44,7 @@ impl Kind for CustomResourceDefinition {
         for version in list_mut(object, "spec.versions") {
             if let Some(schema) = version.pointer_mut("/schema/openAPIV3Schema") {
                 schema::normalize(schema);
+                defaults::normalize_metadata(schema);
             }
         }
         if has(object, "status") && list(object, "status.storedVersions").is_empty() {

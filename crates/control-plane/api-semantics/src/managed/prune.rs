@@ -19,7 +19,7 @@ pub(super) fn prune(
     if last.is_empty() {
         return merged;
     }
-    let pruner = Pruner { nullifies: release < Version::v1(36) };
+    let pruner = Pruner { nullifies: release != Version::v1(36) };
     let last = with_parent_fields(last, context);
     let all = with_parent_fields(&field_set(&merged, context), context);
     // Keep fields that some manager owns, and those that this one never owned.
@@ -52,7 +52,7 @@ fn with_parent_fields(set: &FieldSet, context: FieldContext<'_>) -> FieldSet {
 
 #[derive(Clone, Copy)]
 struct Pruner {
-    /// Whether an emptied parent becomes `null`, as before Kubernetes 1.36. A custom resource is then invalid.
+    /// Whether an emptied parent becomes `null`, as in every release but Kubernetes 1.36. A custom resource is then invalid.
     nullifies: bool,
 }
 
@@ -165,7 +165,7 @@ mod tests {
                 &set(&last),
                 &set(&others),
                 FieldContext::root(&schema),
-                Version::CURRENT,
+                Version::v1(36),
             );
             assert_eq!(got, want, "{others}");
         }

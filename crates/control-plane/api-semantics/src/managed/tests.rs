@@ -183,7 +183,7 @@ fn emptied_map_retains_owner() {
     let gvk = Gvk::new("", "v1", "ConfigMap");
     let left = apply(Some(&taken), &stated, schema(), &gvk, &writer("m", 3), false).unwrap();
     assert_eq!(entries(&left), ["curl Update 1 {}"]);
-    assert_eq!(left["data"], json!({}));
+    assert_eq!(left["data"], Value::Null);
 }
 
 #[test]

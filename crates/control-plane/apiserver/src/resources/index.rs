@@ -205,7 +205,9 @@ impl StoredKind {
             }
             // A CRD can have lost fields since the object was written.
             if !is_current || schema.from_crd {
-                decode::prune(&mut object, schema);
+                decode::prune_stored(&mut object, schema)
+                    .map_err(|error| EnvelopeError::Json(error.to_string()))?;
+                decode::drop_nulls(&mut object, schema);
             }
             defaults::apply(&mut object, schema);
         }

@@ -188,18 +188,27 @@ impl ResourceRow {
         &self,
         object: &Value,
         old: Option<&Value>,
+        is_status: bool,
         version: coracle_api::Version,
         warnings: &mut Vec<String>,
     ) -> Result<FieldErrors, Status> {
         let Some(own) = &self.custom else { return Ok(FieldErrors::new()) };
         let schema = self.schema.get()?;
         let rules = self.cel_rules.get_or_init(|| custom::Rules::compile(schema));
-        let mut errors = custom::validate(object, old, schema, rules, version, warnings);
+        let validate = if is_status { custom::validate_status } else { custom::validate };
+        let mut errors = validate(object, old, schema, rules, version, warnings);
         if let Some(paths) = &own.scale {
             errors.extend(paths.validate(object, old));
         }
         warnings.extend(finalizer_warnings(object, old));
         Ok(errors)
+    }
+
+    /// Writes whole numbers as integers, as storage does. This comes last, because validation tells `2.0` from `2`.
+    pub(crate) fn normalize_numbers(&self, object: &mut Value) {
+        if self.is_custom() || self.resource.kind == "CustomResourceDefinition" {
+            coracle_api_semantics::decode::normalize_numbers(object);
+        }
     }
 
     /// The schema of the internal form.

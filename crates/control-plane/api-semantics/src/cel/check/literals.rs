@@ -1,7 +1,10 @@
 //! Type rules for literals: the items of a list or map have one type, and the arguments of `format` fit its clauses.
 
-use cel::common::ast::IdedExpr;
+use std::collections::BTreeMap;
 
+use cel::common::ast::{EntryExpr, Expr, IdedExpr};
+
+use super::super::library::{Clause, clause_error, parse_template};
 use super::super::types::Type;
 use super::TypeError;
 
@@ -45,88 +48,76 @@ fn is_same<'s>(one: &Type<'s>, other: &Type<'s>, is_exact: bool) -> bool {
         (Type::Dyn, _) | (_, Type::Dyn) => !is_exact,
         (Type::Null, _) | (_, Type::Null) => false,
         (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => is_same(a, b, is_exact),
+        (Type::Of(a), Type::Of(b)) => is_same(a, b, is_exact),
         (Type::Map(a, b), Type::Map(c, d)) => is_same(a, c, is_exact) && is_same(b, d, is_exact),
         _ => one.is_compatible(other),
     }
 }
 
-/// Checks a call of `format` whose `template` and list of `arguments` are literals.
-pub(super) fn check_format(template: &str, arguments: &[Element<'_, '_>]) -> Result<(), TypeError> {
-    let mut used = 0;
-    let mut rest = template;
-    while let Some((_, clause)) = rest.split_once('%') {
-        if let Some(after) = clause.strip_prefix('%') {
-            rest = after;
-            continue;
-        }
-        let without_precision = match clause.strip_prefix('.') {
-            Some(digits) => digits.trim_start_matches(|digit: char| digit.is_ascii_digit()),
-            None => clause,
+/// Checks a call of `format` whose `template` and list of `arguments` are literals. `unprintable` has the types of the
+/// nodes that do not fit `%s`.
+pub(super) fn check_format<'s>(
+    template: &str,
+    arguments: &[Element<'_, 's>],
+    unprintable: &BTreeMap<u64, Type<'s>>,
+) -> Result<(), TypeError> {
+    let (clauses, _) = parse_template(template, arguments.len())?;
+    for (Clause { verb, .. }, Element { expression, ty }) in clauses.iter().zip(arguments) {
+        let misfit = match verb {
+            's' => find_in_literal(expression, unprintable),
+            _ => (!fits(*verb, ty)).then_some((expression.id, ty)),
         };
-        let mut letters = without_precision.chars();
-        let verb = letters.next().ok_or_else(|| "unexpected end of string".to_owned())?;
-        let argument = arguments.get(used).ok_or_else(|| format!("index {used} out of range"))?;
-        check_clause(verb, argument)?;
-        used += 1;
-        rest = letters.as_str();
+        if let Some((id, ty)) = misfit {
+            return Err(TypeError { id, message: clause_error(*verb, &runtime_name(ty)) });
+        }
     }
-    if used < arguments.len() {
-        let given = arguments.len();
-        return Err(
-            format!("too many arguments supplied to string.format (expected {used}, got {given})").into()
-        );
+    if clauses.len() < arguments.len() {
+        let counts = format!("expected {}, got {}", clauses.len(), arguments.len());
+        return Err(format!("too many arguments supplied to string.format ({counts})").into());
     }
     Ok(())
 }
 
-fn check_clause(verb: char, argument: &Element<'_, '_>) -> Result<(), TypeError> {
-    let ty = &argument.ty;
-    let is_integer = matches!(ty, Type::Int | Type::Uint);
-    let is_double = matches!(ty, Type::Double | Type::String);
-    let (fits, rule) = match verb {
-        's' => (
-            is_printable(ty),
-            "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, durations, and \
-             timestamps",
-        ),
-        'd' => (is_integer, "decimal clause can only be used on integers"),
-        'o' => (is_integer, "octal clause can only be used on integers"),
-        'f' => (is_double, "fixed-point clause can only be used on doubles"),
-        'e' => (is_double, "scientific clause can only be used on doubles"),
-        'b' => (is_integer || matches!(ty, Type::Bool), "only integers and bools can be formatted as binary"),
-        'x' | 'X' => (
-            is_integer || matches!(ty, Type::String | Type::Bytes),
-            "only integers, byte buffers, and strings can be formatted as hex",
-        ),
-        _ => {
-            return Err(format!(
-                "could not parse formatting clause: unrecognized formatting clause \"{verb}\""
-            )
-            .into());
-        }
-    };
-    if fits || matches!(ty, Type::Dyn | Type::Free) {
-        return Ok(());
+/// Returns the first node that is in `types`: the expression itself, or an element of it at any depth.
+fn find_in_literal<'t, 's>(
+    expression: &IdedExpr,
+    types: &'t BTreeMap<u64, Type<'s>>,
+) -> Option<(u64, &'t Type<'s>)> {
+    let find = |element: &IdedExpr| find_in_literal(element, types);
+    match &expression.expr {
+        Expr::List(list) => list.elements.iter().find_map(find),
+        Expr::Map(map) => map.entries.iter().find_map(|entry| match &entry.expr {
+            EntryExpr::MapEntry(entry) => find(&entry.key).or_else(|| find(&entry.value)),
+            EntryExpr::StructField(_) => None,
+        }),
+        _ => types.get(&expression.id).map(|ty| (expression.id, ty)),
     }
-    let name = match ty {
+}
+
+fn fits(verb: char, ty: &Type<'_>) -> bool {
+    matches!(
+        (verb, ty),
+        (_, Type::Dyn | Type::Free)
+            | ('d' | 'o' | 'b' | 'x' | 'X', Type::Int | Type::Uint)
+            | ('f' | 'e', Type::Double | Type::String)
+            | ('b', Type::Bool)
+            | ('x' | 'X', Type::String | Type::Bytes)
+    )
+}
+
+fn runtime_name(ty: &Type<'_>) -> String {
+    match ty {
         Type::List(_) => "list".to_owned(),
         Type::Map(..) => "map".to_owned(),
         Type::Optional(_) => "optional_type".to_owned(),
+        Type::Of(_) => "type".to_owned(),
         Type::Null => "null_type".to_owned(),
         Type::Duration => "google.protobuf.Duration".to_owned(),
         Type::Timestamp => "google.protobuf.Timestamp".to_owned(),
         other => other.to_string(),
-    };
-    Err(TypeError {
-        id: argument.expression.id,
-        message: format!("error during formatting: {rule}, was given {name}"),
-    })
+    }
 }
 
-fn is_printable(ty: &Type<'_>) -> bool {
-    match ty {
-        Type::Named(name) => *name == "type",
-        Type::Object(_) | Type::Record(_) | Type::Optional(_) => false,
-        _ => true,
-    }
+pub(super) fn is_printable(ty: &Type<'_>) -> bool {
+    !matches!(ty, Type::Named(_) | Type::Object(_) | Type::Record(_) | Type::Optional(_))
 }

@@ -117,11 +117,11 @@ pub(super) fn cost(
     namespace: Option<&str>,
     receiver: Option<&Value<'_>>,
     arguments: &[Value<'_>],
-    literal: &dyn Fn(usize) -> Option<u64>,
+    literal: &dyn Fn(usize) -> Option<i64>,
 ) -> Cost {
     let own = match namespace {
         Some("sets") => sets_cost(name, arguments),
-        Some("lists") => Some(allocation_cost(1, literal(0).unwrap_or(u64::MAX))),
+        Some("lists") => Some(allocation_cost(1, literal(0).map_or(u64::MAX, non_negative))),
         Some("strings") => arguments.first().map(|text| {
             let size = text.size();
             let quoted =
@@ -135,6 +135,10 @@ pub(super) fn cost(
         },
     };
     own.unwrap_or(Cost::new(1))
+}
+
+pub(super) fn non_negative(number: i64) -> u64 {
+    number.max(0).unsigned_abs()
 }
 
 fn sets_cost(name: &str, arguments: &[Value<'_>]) -> Option<Cost> {
@@ -217,7 +221,7 @@ fn comparison_cost(one: &Value<'_>, other: &Value<'_>) -> Cost {
 /// `==` on two values of a Kubernetes library type.
 fn opaque_equality_cost(one: &Value<'_>, other: &Value<'_>) -> Option<Cost> {
     match (&one.ty, &other.ty) {
-        (Type::Named("type" | "JSONPatch" | "Object"), _) => None,
+        (Type::Of(_) | Type::Named("JSONPatch" | "Object"), _) => None,
         (Type::Named("format"), Type::Named("format")) => {
             Some(Cost::new(scaled(FORMAT_NAME_MAX, TEXT_FACTOR)))
         }
@@ -242,7 +246,7 @@ fn method_cost(
     name: &str,
     receiver: &Value<'_>,
     arguments: &[Value<'_>],
-    literal: &dyn Fn(usize) -> Option<u64>,
+    literal: &dyn Fn(usize) -> Option<i64>,
 ) -> Option<Cost> {
     let size = receiver.size();
     let first = arguments.first().map(Value::size);
@@ -268,7 +272,8 @@ fn method_cost(
             Cost::new(scaled(size.max, 2.0 * TEXT_FACTOR)).with_size(replaced_size(size, old, new))
         }
         ("split", _) => {
-            let parts = Range { min: 0, max: literal(1).unwrap_or(size.max) };
+            // A negative limit wraps around, so that the number of parts is unbounded.
+            let parts = Range { min: 0, max: literal(1).map_or(size.max, i64::cast_unsigned) };
             Cost::new(scaled(size.max, 2.0 * TEXT_FACTOR)).with_size(parts)
         }
         ("join", separator) => join_cost(receiver, separator),
@@ -280,12 +285,15 @@ fn method_cost(
             Cost::new((scaled(2 * ADDRESS_BYTES, TEXT_FACTOR) + mask).saturating_add(parsed))
         }
         ("validate", Some(text)) => Cost::new(scaled(traversal_cost(text), NAME_FORMAT_REGEX * REGEX_FACTOR)),
-        ("slice", _) => {
-            allocation_cost(1, literal(1).unwrap_or(size.max).saturating_sub(literal(0).unwrap_or(0)))
-        }
+        ("slice", _) => allocation_cost(
+            1,
+            literal(1).map_or(size.max, non_negative).saturating_sub(literal(0).map_or(0, non_negative)),
+        ),
         ("reverse", _) => allocation_cost(1, size.max),
         ("flatten", None) => allocation_cost(1, size.max),
-        ("flatten", Some(_)) => allocation_cost(literal(0).unwrap_or(u64::MAX), size.max).with_size(size),
+        ("flatten", Some(_)) => {
+            allocation_cost(literal(0).map_or(u64::MAX, non_negative), size.max).with_size(size)
+        }
         ("distinct", _) => Cost::new(size.times(size).max.saturating_mul(2).saturating_add(LIST_COST + 1))
             .with_size(size.times(size)),
         ("sort", _) => sort_cost(receiver),

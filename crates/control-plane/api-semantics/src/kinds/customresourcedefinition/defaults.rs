@@ -2,20 +2,57 @@
 //!
 //! As in kube-apiserver, the defaults below `additionalProperties` are not validated.
 
-use coracle_api::schema::Schema;
+use coracle_api::schema::{Schema, builtin};
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::{Value, json};
 
-use super::schema::{META_FIELDS, subschema};
+use super::schema::{EMBEDDED, META_FIELDS, subschema};
 use crate::cel::Budget;
 use crate::custom::{self, Rules};
-use crate::view::entries;
+use crate::decode;
+use crate::view::{entries, flag};
 
 /// Returns the errors of all defaults in `schema`, of which `structural` is the parsed form.
 pub(super) fn validate(schema: &Value, structural: &Schema, path: &FieldPath<'_>) -> FieldErrors {
     let mut validator = Validator { budget: Budget::default(), errors: FieldErrors::new() };
     validator.visit(schema, structural, None, None, path);
     validator.errors
+}
+
+/// Normalizes the metadata of the resources in the defaults that are validated.
+pub(super) fn normalize_metadata(schema: &mut Value) {
+    if let Some(mut default) = schema.get_mut("default").map(Value::take) {
+        normalize_resources(&mut default, schema);
+        schema["default"] = default;
+    }
+    schema.get_mut("items").into_iter().for_each(normalize_metadata);
+    let properties = schema.get_mut("properties").and_then(Value::as_object_mut);
+    properties.into_iter().flat_map(|properties| properties.values_mut()).for_each(normalize_metadata);
+}
+
+fn normalize_resources(value: &mut Value, schema: &Value) {
+    if flag(schema, EMBEDDED)
+        && let Some(metadata) = value.get_mut("metadata")
+        && let Some(object_meta) = builtin(custom::OBJECT_META)
+    {
+        // Invalid metadata is left for validation.
+        let mut normalized = if metadata.is_null() { json!({}) } else { metadata.clone() };
+        if decode::check_patched(&mut normalized, object_meta).is_ok() {
+            *metadata = normalized;
+        }
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| normalize_resources(item, &schema["items"])),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                normalize_resources(
+                    field,
+                    schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]),
+                );
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Builds a resource that has the given value at some place in its `apiVersion`, `kind` or `metadata`.
@@ -80,7 +117,7 @@ impl Validator {
                 self.errors.push(FieldError::invalid(path, default.clone(), detail));
                 return;
             }
-        } else if has_unknown_fields(default, schema) {
+        } else if has_unknown_fields(default, Some(schema), false) {
             self.errors.push(FieldError::invalid(path, default.clone(), "must not have unknown fields"));
         }
 
@@ -103,16 +140,21 @@ fn as_resource(mut fields: Value) -> Value {
 }
 
 /// Whether pruning would change a value. It does not apply to the metadata of a resource.
-fn has_unknown_fields(value: &Value, schema: &Schema) -> bool {
+fn has_unknown_fields(value: &Value, schema: Option<&Schema>, in_preserved_list: bool) -> bool {
+    let preserves = in_preserved_list || schema.is_some_and(|schema| schema.preserve_unknown);
     match value {
         Value::Array(items) => {
-            schema.item().is_some_and(|of| items.iter().any(|item| has_unknown_fields(item, of)))
+            items.iter().any(|item| has_unknown_fields(item, schema.and_then(Schema::item), preserves))
         }
-        Value::Object(fields) => fields.iter().any(|(name, field)| match schema.child(name) {
-            _ if schema.embedded && META_FIELDS.contains(&name.as_str()) => false,
-            Some(of) => of.from_crd && has_unknown_fields(field, of),
-            None => !schema.preserve_unknown,
-        }),
+        Value::Object(fields) => {
+            fields.iter().any(|(name, field)| match schema.and_then(|schema| schema.child(name)) {
+                _ if schema.is_some_and(|schema| schema.embedded) && META_FIELDS.contains(&name.as_str()) => {
+                    false
+                }
+                Some(of) => has_unknown_fields(field, of.from_crd.then_some(of), false),
+                None => !preserves,
+            })
+        }
         _ => false,
     }
 }

@@ -6,7 +6,6 @@ use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::super::check;
-use super::schema::subschema;
 use crate::view::{at, has, text};
 
 /// Maximum number of selectable fields.
@@ -146,7 +145,8 @@ pub(super) fn resolve_path<'s>(
         let next = if has(found, "properties") {
             at(found, "properties").get(&name)
         } else {
-            subschema(found, "additionalProperties")
+            // Even a boolean allows one more step.
+            found.get("additionalProperties").filter(|values| !values.is_null())
         };
         found = next.ok_or(NO_SUCH_FIELD)?;
         names.push(name);

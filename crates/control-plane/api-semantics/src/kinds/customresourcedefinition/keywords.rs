@@ -1,7 +1,7 @@
 //! One pass over a schema that validates its keywords, list types and rule fields, and compiles the CEL rules
 //! where there are no other errors.
 
-use coracle_api::schema::Schema;
+use coracle_api::schema::{Schema, Type};
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
@@ -46,6 +46,35 @@ struct SchemaContext<'a> {
     uncorrelatable: Option<&'a FieldPath<'a>>,
     /// The structural schema and its maximum cardinality, if bounded. `None` inside `allOf` and the like.
     structural: Option<(&'a Schema, Option<u64>)>,
+    /// Whether it or an ancestor has rules. kube-apiserver then derives its CEL type from that of its parent.
+    in_rule_scope: bool,
+    /// Whether that derivation fails, so that it cannot have rules.
+    lacks_type: bool,
+}
+
+impl<'a> SchemaContext<'a> {
+    /// The context of items or map values. An int-or-string has no type for them.
+    fn of_elements(self) -> Self {
+        let is_union = self.structural.is_some_and(|(structural, _)| structural.ty == Type::IntOrString);
+        Self { lacks_type: self.lacks_type || (self.in_rule_scope && is_union), ..self }
+    }
+
+    /// Returns the structural schema and the cardinality of a child of `schema`.
+    fn child(
+        &self,
+        schema: &Value,
+        select: impl FnOnce(&'a Schema) -> Option<&'a Schema>,
+    ) -> Option<(&'a Schema, Option<u64>)> {
+        let (structural, count) = self.structural?;
+        let rules = structural.rules.as_deref();
+        let max = match text(schema, "type") {
+            "array" => rules.and_then(|rules| rules.max_items),
+            "object" if has(schema, "additionalProperties") => rules.and_then(|rules| rules.max_properties),
+            _ => Some(1),
+        };
+        let max = max.map(|max| max.max(0).unsigned_abs());
+        Some((select(structural)?, max.zip(count).map(|(max, count)| max.saturating_mul(count))))
+    }
 }
 
 struct Walk<'w> {
@@ -56,8 +85,11 @@ struct Walk<'w> {
 }
 
 impl Walk<'_> {
-    fn schema(&mut self, schema: &Value, context: SchemaContext<'_>, path: &FieldPath<'_>) {
+    fn schema(&mut self, schema: &Value, mut context: SchemaContext<'_>, path: &FieldPath<'_>) {
         let errors_before = self.errors.len();
+        context.in_rule_scope |= !list(schema, rules::NAME).is_empty();
+        context.lacks_type |= context.in_rule_scope
+            && context.structural.is_some_and(|(structural, _)| !cel::is_typed(structural));
         self.keywords(schema, context, path);
         self.properties(schema, context, path);
         self.junctors(schema, context, path);
@@ -115,20 +147,17 @@ impl Walk<'_> {
         if additional.is_object() {
             let detail = "inside additionalProperties applying to object metadata";
             let no_default = if context.in_metadata { Some(detail) } else { context.no_default };
-            let structural = context.structural.and_then(|(structural, count)| {
-                let max = structural.rules.as_ref().and_then(|rules| rules.max_properties);
-                Some((structural.additional.as_ref()?.schema(), product(count, max)))
-            });
-            let below = SchemaContext { is_root: false, no_default, structural, ..context };
+            let structural =
+                context.child(schema, |structural| Some(structural.additional.as_ref()?.schema()));
+            let below = SchemaContext { is_root: false, no_default, structural, ..context.of_elements() };
             self.schema(additional, below, &at_additional);
         }
         let at_properties = path.child("properties");
         for (name, property) in entries(schema, "properties") {
             let is_meta = META_FIELDS.contains(&name.as_str()) && (context.is_root || flag(schema, EMBEDDED));
             let detail = (is_meta && context.is_root).then(|| format!("in top-level {name}"));
-            let structural = context
-                .structural
-                .and_then(|(structural, count)| Some((structural.declared_field(name)?.schema(), count)));
+            let structural =
+                context.child(schema, |structural| Some(structural.declared_field(name)?.schema()));
             let below = SchemaContext {
                 is_root: false,
                 in_metadata: context.in_metadata || is_meta,
@@ -162,11 +191,8 @@ impl Walk<'_> {
     fn items(&mut self, schema: &Value, context: SchemaContext<'_>, path: &FieldPath<'_>) {
         let is_correlatable = text(schema, lists::LIST_TYPE) == "map";
         let uncorrelatable = context.uncorrelatable.or((!is_correlatable).then_some(path));
-        let structural = context.structural.and_then(|(structural, count)| {
-            let max = structural.rules.as_ref().and_then(|rules| rules.max_items);
-            Some((structural.item()?, product(count, max)))
-        });
-        let below = SchemaContext { is_root: false, uncorrelatable, structural, ..context };
+        let structural = context.child(schema, Schema::item);
+        let below = SchemaContext { is_root: false, uncorrelatable, structural, ..context.of_elements() };
         let at_items = path.child("items");
         if let Some(items) = subschema(schema, "items") {
             self.schema(items, below, &at_items);
@@ -179,7 +205,7 @@ impl Walk<'_> {
     fn rules(&mut self, schema: &Value, context: SchemaContext<'_>, path: &FieldPath<'_>) {
         let Some((structural, count)) = context.structural else { return };
         let at_rules = path.child(rules::NAME);
-        if !list(schema, rules::NAME).is_empty() && !cel::is_typed(structural) {
+        if !list(schema, rules::NAME).is_empty() && context.lacks_type {
             let detail = "internal error: failed to construct type information for x-kubernetes-validations rules: \
                           unable to convert structural schema to CEL declarations";
             self.rule_errors.push(FieldError::internal(at_rules, detail));
@@ -205,9 +231,4 @@ impl Walk<'_> {
             }
         }
     }
-}
-
-/// The cardinality of `count` collections of at most `max` items; `None` if unbounded.
-fn product(count: Option<u64>, max: Option<u64>) -> Option<u64> {
-    max.zip(count).map(|(max, count)| max.saturating_mul(count))
 }

@@ -97,17 +97,14 @@ pub(super) fn any(schema: &Value, predicate: fn(&Value) -> bool) -> bool {
     predicate(schema) || subschemas(schema).into_iter().any(|one| any(one, predicate))
 }
 
-/// Normalizes a schema for storage. A `null` default is removed, and the metadata in a default is pruned.
+/// Normalizes a schema for storage: removes a `null` default, and writes whole limits as integers.
 pub(super) fn normalize(schema: &mut Value) {
     let Some(schema) = schema.as_object_mut() else { return };
     if schema.get("default") == Some(&Value::Null) {
         schema.remove("default");
     }
-    if schema.get(EMBEDDED) == Some(&Value::Bool(true))
-        && let Some(metadata) = schema.get_mut("default").and_then(|default| default.get_mut("metadata"))
-        && let Some(object_meta) = builtin(custom::OBJECT_META)
-    {
-        decode::prune(metadata, object_meta);
+    for name in ["maximum", "minimum", "multipleOf"] {
+        schema.get_mut(name).into_iter().for_each(decode::normalize_numbers);
     }
     for (name, is_map) in SUBSCHEMA_KEYWORDS {
         let each: fn(&mut Value) = if UNION_KEYWORDS.contains(&name) { normalize_untyped } else { normalize };
@@ -196,7 +193,8 @@ fn to_structural(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
         match from_crd(schema) {
             Ok(structural) => {
                 found = defaults::validate(schema, &structural, path);
-                if found.is_empty() {
+                if !custom::fails_in_every_release(&found) {
+                    errors.append(&mut found);
                     return Some(structural);
                 }
             }

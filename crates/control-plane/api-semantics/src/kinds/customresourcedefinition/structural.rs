@@ -143,6 +143,7 @@ fn constrains_only_names(metadata: &Value) -> bool {
             let mut names = value.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
             names.all(|name| matches!(name, "name" | "generateName"))
         }
+        "additionalProperties" => value.is_null(),
         _ => !is_non_zero(value),
     })
 }
@@ -203,7 +204,6 @@ fn nested_value_validation(
         let value = at(schema, name);
         let is_set = match name {
             "default" => !value.is_null(),
-            "additionalProperties" => value.is_object(),
             _ => is_non_zero(value),
         };
         if is_set {

@@ -114,14 +114,14 @@ impl<'a> Scope<'a> {
             return;
         }
         self.values.retain(|(name, _)| *name != "variables");
-        self.values.push(("variables", HashMap::<String, CelValue>::new().into()));
+        self.values.push(("variables", from_json(&Map::new().into())));
         let mut sizes = Map::new();
         for variable in variables {
             let name = text(variable, "name").to_owned();
             match self.evaluate_expression(text(variable, "expression")).await {
                 Ok(value) => {
                     sizes.insert(name.clone(), value.json().unwrap_or_default());
-                    self.define(name, value);
+                    self.define(&name, value);
                 }
                 Err(message) => drop(self.failed.insert(name, Arc::new(message))),
             }
@@ -130,10 +130,10 @@ impl<'a> Scope<'a> {
     }
 
     /// Binds one policy variable. The map is copied only if a variable holds a reference to the whole of it.
-    fn define(&mut self, name: String, value: CelValue) {
+    fn define(&mut self, name: &str, value: CelValue) {
         let known = self.values.iter_mut().find(|(known, _)| *known == "variables");
-        if let Some((_, CelValue::Map(known))) = known {
-            Arc::make_mut(&mut known.map).insert(name.into(), value);
+        if let Some((_, known)) = known {
+            known.insert(name, value);
         }
     }
 

@@ -213,14 +213,7 @@ fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), Metadata
             if !value.is_string() {
                 return Err(MetadataError::NotString { field, key: key.clone(), found: go_type(value) });
             }
-            // Only annotations may have capitals in their prefix.
-            let mut errors =
-                names::qualified_name(&if field == "labels" { key.clone() } else { key.to_lowercase() });
-            if field == "labels" {
-                errors.extend(names::label_value(value.as_str().unwrap_or_default()));
-            }
-            if let Some(error) = errors.into_iter().next() {
-                let error = FieldError::invalid(format_args!("metadata.{field}"), key.as_str(), error);
+            if let Some(error) = entry_error(field, key, value.as_str().unwrap_or_default()) {
                 return Err(MetadataError::Value(error));
             }
         }
@@ -232,6 +225,20 @@ fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), Metadata
     }
     converted["metadata"] = metadata;
     Ok(())
+}
+
+/// Returns the first error of a label or an annotation.
+fn entry_error(field: &str, key: &str, value: &str) -> Option<FieldError> {
+    let first = |path: &str, text: &str, messages: Vec<String>| {
+        messages.into_iter().next().map(|message| FieldError::invalid(path, text, message))
+    };
+    if field == "labels" {
+        first("metadata.labels", key, names::qualified_name(key))
+            .or_else(|| first("metadata.labels", value, names::label_value(value)))
+    } else {
+        // Only annotations may have capitals in their prefix. kube-apiserver names the field in the singular.
+        first("metadata.annotation", key, names::qualified_name(&key.to_lowercase()))
+    }
 }
 
 /// The `Webhook` conversion strategy.

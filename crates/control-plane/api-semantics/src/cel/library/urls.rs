@@ -1,12 +1,10 @@
 //! The functions for URLs, which parse as Go's `net/url` does. Unlike a browser, it does not normalize anything.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::Arc;
 
-use cel::extractors::This;
-use cel::objects::Opaque;
-use cel::{Context, ExecutionError, FunctionContext, ResolveResult, Value};
+use super::NO_OVERLOAD;
+use crate::cel::value::{Map, MapKind, Opaque, Outcome, Value};
 
 /// The characters other than letters and digits that a host may contain.
 const HOST_PUNCTUATION: &str = "-._~!$&'()*+,;=:[]<>\"%";
@@ -17,7 +15,7 @@ const RAW_PATH_PUNCTUATION: &[u8] = b"!'()*[]%";
 
 /// The parts of a URL, as they are written.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Url {
+pub struct Url {
     scheme: String,
     /// With the port.
     host: String,
@@ -25,38 +23,28 @@ struct Url {
     query: String,
 }
 
-type Accessor = fn(&Url) -> Value;
-
-impl Opaque for Url {
-    fn runtime_type_name(&self) -> &str {
-        "kubernetes.URL"
-    }
-}
-
-pub(super) fn register(context: &mut Context<'_>) {
-    context.add_function("isURL", |text: Arc<String>| is_request_uri(&text));
-    context.add_function("url", |call: &FunctionContext, text: Arc<String>| -> ResolveResult {
-        let without_fragment = text.split('#').next().unwrap_or_default();
-        let url =
-            Url::parse(&text, true).and_then(|_| Url::parse(without_fragment, false)).map_err(|cause| {
-                call.error(format!("URL parse error during conversion from string: parse {text:?}: {cause}"))
-            })?;
-        Ok(Value::Opaque(Arc::new(url)))
-    });
-    let accessors: [(&str, Accessor); 6] = [
-        ("getScheme", |url| url.scheme.as_str().into()),
-        ("getHost", |url| url.host.as_str().into()),
-        ("getHostname", |url| split_port(&url.host).0.trim_start_matches('[').trim_end_matches(']').into()),
-        ("getPort", |url| split_port(&url.host).1.into()),
-        ("getEscapedPath", |url| escape_path(&url.path).into()),
-        ("getQuery", |url| parse_query(&url.query)),
-    ];
-    for (name, read) in accessors {
-        context.add_function(name, move |This(value): This<Value>| match &value {
-            Value::Opaque(url) => url.downcast_ref().map(read).ok_or(ExecutionError::NoSuchOverload),
-            _ => Err(ExecutionError::NoSuchOverload),
-        });
-    }
+pub(super) fn call(name: &str, arguments: &[Value]) -> Outcome {
+    let [argument] = arguments else { return NO_OVERLOAD };
+    Ok(match (name, argument, argument.as_opaque()) {
+        ("isURL", Value::String(text), _) => is_request_uri(text).into(),
+        ("url", Value::String(text), _) => {
+            let without_fragment = text.split('#').next().unwrap_or_default();
+            let url = Url::parse_request(text).and_then(|_| Ok(Url::parse(without_fragment, false)?));
+            Opaque::Url(
+                url.map_err(|cause| format!("URL parse error during conversion from string: {cause}"))?,
+            )
+            .into()
+        }
+        ("getScheme", _, Some(Opaque::Url(url))) => url.scheme.as_str().into(),
+        ("getHost", _, Some(Opaque::Url(url))) => url.host.as_str().into(),
+        ("getHostname", _, Some(Opaque::Url(url))) => {
+            split_port(&url.host).0.trim_start_matches('[').trim_end_matches(']').into()
+        }
+        ("getPort", _, Some(Opaque::Url(url))) => split_port(&url.host).1.into(),
+        ("getEscapedPath", _, Some(Opaque::Url(url))) => escape_path(&url.path).into(),
+        ("getQuery", _, Some(Opaque::Url(url))) => parse_query(&url.query),
+        _ => return NO_OVERLOAD,
+    })
 }
 
 /// Whether a text is an absolute URL or an absolute path.
@@ -66,6 +54,10 @@ pub fn is_request_uri(text: &str) -> bool {
 }
 
 impl Url {
+    pub(super) fn parse_request(text: &str) -> Result<Self, String> {
+        Self::parse(text, true).map_err(|cause| format!("parse {text:?}: {cause}"))
+    }
+
     /// In the URI of a request, a leading `//` is part of the path.
     fn parse(text: &str, is_request: bool) -> Result<Self, &'static str> {
         if text.is_empty() {
@@ -73,6 +65,9 @@ impl Url {
         }
         if text.bytes().any(|byte| byte.is_ascii_control()) {
             return Err("net/url: invalid control character in URL");
+        }
+        if text.starts_with(':') {
+            return Err("missing protocol scheme");
         }
         let (scheme, rest) =
             text.split_once(':').filter(|(scheme, _)| is_scheme(scheme)).unwrap_or(("", text));
@@ -146,12 +141,14 @@ fn escape_path(path: &str) -> String {
 /// Returns the values of each parameter, and skips malformed ones.
 fn parse_query(query: &str) -> Value {
     let decode = |text: &str| Some(String::from_utf8_lossy(&unescape(&text.replace('+', " "))?).into_owned());
-    let mut parameters: HashMap<String, Vec<Value>> = HashMap::new();
+    let mut parameters: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if let (Some(name), Some(value)) = (decode(name), decode(value)) {
-            parameters.entry(name).or_default().push(value.into());
+            parameters.entry(name).or_default().push(value);
         }
     }
-    parameters.into()
+    let entries =
+        parameters.into_iter().map(|(name, values)| (name.as_str().into(), values.into_iter().collect()));
+    Map { entries: entries.collect(), kind: MapKind::Plain }.into()
 }

@@ -26,8 +26,21 @@ static TIME_OF_DAY: LazyLock<Option<Regex>> = LazyLock::new(|| {
 static HOSTNAME: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(r"^[0-9\p{L}\p{S}.-]+$").ok());
 static SSN: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r"^[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}$").ok());
+/// 6, 8 or 20 bytes, with one kind of separator.
 static MAC: LazyLock<Option<Regex>> = LazyLock::new(|| {
-    Regex::new(r"(?i)^[0-9a-f]{2}(?:([:-])[0-9a-f]{2}){5,7}$|^(?:[0-9a-f]{4}\.){2,3}[0-9a-f]{4}$").ok()
+    let groups = |digits: u8, separator: &str, counts: [u8; 3]| {
+        let tails = counts.map(|count| format!("(?:{separator}[0-9a-f]{{{digits}}}){{{}}}", count - 1));
+        format!("[0-9a-f]{{{digits}}}(?:{})", tails.join("|"))
+    };
+    let forms = [groups(2, ":", [6, 8, 20]), groups(2, "-", [6, 8, 20]), groups(4, r"\.", [3, 4, 10])];
+    Regex::new(&format!("(?i)^(?:{})$", forms.join("|"))).ok()
+});
+/// The prefixes and lengths of the numbers of Visa, Mastercard, Discover, American Express, Diners Club and JCB.
+static CARD_NUMBER: LazyLock<Option<Regex>> = LazyLock::new(|| {
+    let sixteen = "(?:4...|5[1-5]..|6011|65..|35..).{12}";
+    let fifteen = "(?:3[47]..|2131|1800).{11}";
+    let fourteen = "3(?:0[0-5]|[68].).{11}";
+    Regex::new(&format!("^(?:{sixteen}|{fifteen}|{fourteen}|4.{{12}})$")).ok()
 });
 static COLOR: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r"(?i)^#?(?:[0-9a-f]{3}|[0-9a-f]{6})$").ok());
@@ -41,17 +54,22 @@ fn is_match(pattern: &LazyLock<Option<Regex>>, text: &str) -> bool {
 const HOSTNAME_BYTES_MAX: usize = 255;
 /// The longest label of a host name.
 const LABEL_BYTES_MAX: usize = 63;
-/// Formats that are recognized but not validated.
-const UNCHECKED: [&str; 5] = ["int32", "int64", "float", "double", "password"];
+/// The formats of numbers.
+const NUMERIC: [&str; 4] = ["int32", "int64", "float", "double"];
 
 /// Whether a format is recognized; a CRD with an unknown one gets a warning.
 #[must_use]
 pub fn is_known(format: &str) -> bool {
-    UNCHECKED.contains(&format) || check(format, "").is_some()
+    NUMERIC.contains(&format) || is_for_strings(format)
+}
+
+/// Whether a format is one of those for strings.
+pub(crate) fn is_for_strings(format: &str) -> bool {
+    format == "password" || check(format, "").is_some()
 }
 
 /// Whether `text` is valid in `format`; `None` for an unknown format. Dashes in its name are ignored.
-pub(super) fn check(format: &str, text: &str) -> Option<bool> {
+pub(crate) fn check(format: &str, text: &str) -> Option<bool> {
     Some(match format {
         "date" => is_date(text),
         "date-time" | "datetime" => text
@@ -144,14 +162,15 @@ fn is_isbn13(text: &str) -> bool {
     all.len() == 13 && weighted.sum::<u32>() % 10 == 0
 }
 
-/// Whether a number has the length and Luhn checksum of a credit card number.
+/// Whether a number has the form and Luhn checksum of a credit card number. Other characters are ignored.
 fn is_credit_card(text: &str) -> bool {
-    let all = digits(text).unwrap_or_default();
+    let number: String = text.matches(|digit: char| digit.is_ascii_digit()).collect();
+    let all = digits(&number).unwrap_or_default();
     let weighted = all.iter().rev().zip([1_u32, 2].into_iter().cycle()).map(|(digit, factor)| {
         let product = digit * factor;
         if product > 9 { product - 9 } else { product }
     });
-    (13..=16).contains(&all.len()) && weighted.sum::<u32>() % 10 == 0
+    is_match(&CARD_NUMBER, &number) && weighted.sum::<u32>() % 10 == 0
 }
 
 #[cfg(test)]
@@ -215,6 +234,9 @@ mod tests {
             ("hostname", "a.b"),
             ("hostname", "10.1.2.3"),
             ("ssn", "111223333"),
+            ("mac", "00:1b-44:11:3a:b7"),
+            ("mac", "00:1b:44:11:3a:b7:00"),
+            ("creditcard", "0000000000000000"),
             ("rgbcolor", "rgb(1, 2, 256)"),
         ];
         for (format, text) in bad {
