@@ -74,7 +74,8 @@ pub(crate) fn reset_field(object: &mut Value, name: &str, schema: &Schema) {
 /// not in storage, so this runs after managed fields are tracked.
 pub(crate) fn nullify_empty_lists(value: &mut Value, schema: &Schema) {
     // Few objects have an empty list, and checking needs no schema lookups.
-    if !schema.from_crd && has_empty_list(value) {
+    // CRDs, like custom resources, are stored as JSON, which retains the difference.
+    if !schema.from_crd && has_empty_list(value) && schema.short_definition() != "CustomResourceDefinition" {
         nullify(value, schema);
     }
 }

@@ -102,8 +102,7 @@ fn is_stored_by_mistake(found: &Use<'_>, schema: &Schema, version: Version) -> b
     version == Version::v1(34)
         && matches!(
             (schema.short_definition(), found.field.1),
-            ("ResourceClaim" | "ResourceClaimTemplate", "tolerations")
-                | ("ResourceClaimTemplate", "distinctAttribute")
+            ("ResourceClaim" | "ResourceClaimTemplate", "tolerations" | "distinctAttribute")
         )
 }
 

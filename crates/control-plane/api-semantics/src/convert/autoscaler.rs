@@ -152,7 +152,11 @@ fn cpu_metric_status(percent: i64) -> Value {
 
 /// Copies the named fields that are set.
 fn copy(from: &Value, names: &[&str]) -> Map<String, Value> {
-    let there = |name: &&str| Some(((*name).to_owned(), from.get(*name).filter(|v| !v.is_null())?.clone()));
+    let there = |name: &&str| {
+        // A `null` time is the zero time.
+        let value = from.get(*name).filter(|value| !value.is_null() || *name == "lastScaleTime")?;
+        Some(((*name).to_owned(), value.clone()))
+    };
     names.iter().filter_map(there).collect()
 }
 

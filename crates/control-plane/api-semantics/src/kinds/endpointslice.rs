@@ -70,6 +70,10 @@ impl Kind for EndpointSlice {
         true
     }
 
+    fn counts_undone_changes(&self) -> bool {
+        true
+    }
+
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
         lifecycle::content_differs(new, old) || meta::labels(new) != meta::labels(old)
     }

@@ -35,9 +35,17 @@ pub fn prepare_update(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &
     defaults::apply(new, schema);
     rules.default(new);
     pod::drop_stop_signals(new);
+    let submitted = rules.counts_undone_changes().then(|| new.clone());
     rules.prepare_update(new, old);
     defaults::nullify_empty_lists(new, schema);
     update_generation(rules, new, old);
+
+    if let Some(mut submitted) = submitted {
+        defaults::nullify_empty_lists(&mut submitted, schema);
+        if rules.bumps_generation(&submitted, old) {
+            meta::set(new, "generation", meta::generation(old).saturating_add(1));
+        }
+    }
 }
 
 /// Prepares a status update for storage. No defaulting is needed: the status was defaulted before managed

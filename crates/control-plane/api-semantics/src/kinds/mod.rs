@@ -160,6 +160,11 @@ pub trait Kind: Sync {
         new.get("spec") != old.get("spec")
     }
 
+    /// Whether the generation also counts the changes that [`Kind::prepare_update`] undoes.
+    fn counts_undone_changes(&self) -> bool {
+        false
+    }
+
     /// Validates a name. For a `generateName` prefix, a trailing dash has already been removed.
     fn name_errors(&self, name: &str) -> Vec<String> {
         names::dns1123_subdomain(name)

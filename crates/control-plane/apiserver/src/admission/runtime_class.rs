@@ -67,6 +67,15 @@ async fn class_of(attributes: &Attributes<'_>, spec: &Value, handles: &Handles) 
     if desired.is_empty() {
         return Ok(Value::Null);
     }
+    let problems = coracle_api::names::path_segment(desired);
+    if !problems.is_empty() {
+        // kube-apiserver's client refuses to look up such a name.
+        return Err(Status::failure(
+            500,
+            "",
+            format!("invalid resource name {desired:?}: [{}]", problems.join(" ")),
+        ));
+    }
     let found = handles.lister.get_cached_or_latest("node.k8s.io", "runtimeclasses", "", desired).await?;
     found
         .and_then(|class| class.value())

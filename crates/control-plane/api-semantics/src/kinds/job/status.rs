@@ -65,7 +65,7 @@ impl StatusUpdate<'_> {
     }
 
     fn field_changed(&self, field: &str) -> bool {
-        at(self.new, field) != at(self.old, field)
+        self.new.get(field) != self.old.get(field)
     }
 
     fn finished_changed(&self) -> bool {
@@ -90,11 +90,13 @@ impl StatusUpdate<'_> {
             errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
         if self.condition_changed("Complete") || self.field_changed("completionTime") {
-            if !completed.is_null() && !complete {
+            // The zero time is `null`, but counts as set.
+            let is_set = self.new.get("completionTime").is_some();
+            if is_set && !complete {
                 let detail = "cannot set completionTime when there is no Complete=True condition";
                 errors.push(FieldError::invalid("status.completionTime", completed.clone(), detail));
             }
-            if completed.is_null() && complete {
+            if !is_set && complete {
                 let detail = "completionTime is required for Complete jobs";
                 errors.push(FieldError::required("status.completionTime", detail));
             }
@@ -104,7 +106,7 @@ impl StatusUpdate<'_> {
             && let (Some(start), Some(end)) = (time_of("startTime"), time_of("completionTime"))
             && end < start
         {
-            let detail = "completionTime cannot be set before startTime";
+            let detail = "must be equal to or after `startTime`";
             errors.push(FieldError::invalid("status.completionTime", completed.clone(), detail));
         }
         if (self.condition_changed("Failed") || self.field_changed("failedIndexes")) && failed && !to_fail {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{Backend, Webhook, mutation};
 use crate::admission::policy::PolicyInvocation;
-use crate::admission::{Attributes, Handles, PolicyRuntimeError, items, review};
+use crate::admission::{Attributes, Handles, Operation, PolicyRuntimeError, items, review};
 use crate::audit;
 use crate::outbound::ReviewKind;
 
@@ -111,7 +111,9 @@ pub(super) async fn call(
     record_warnings_and_annotations(hook, attributes, &response);
     if response.get("allowed") == Some(&Value::Bool(true)) {
         return if is_mutating {
-            decode_patch(&response, version == "v1").map_err(CallError::Failed)
+            // A patch of a deletion is an error in any case, which no `failurePolicy` ignores.
+            let checks_type = version == "v1" && attributes.operation != Operation::Delete;
+            decode_patch(&response, checks_type).map_err(CallError::Failed)
         } else {
             Ok(None)
         };
@@ -129,7 +131,8 @@ pub(super) async fn call(
 
 /// Passes a response's warnings to the client and its annotations to the audit log.
 fn record_warnings_and_annotations(hook: &Webhook, attributes: &Attributes<'_>, response: &Value) {
-    for warning in items(response, "warnings").iter().filter_map(Value::as_str) {
+    let is_valid = |warning: &&str| !warning.is_empty() && !warning.contains(char::is_control);
+    for warning in items(response, "warnings").iter().filter_map(Value::as_str).filter(is_valid) {
         attributes.output.warn(warning.to_owned());
     }
     for (key, value) in response.get("auditAnnotations").and_then(Value::as_object).into_iter().flatten() {
@@ -164,7 +167,7 @@ fn patch_of(response: &Value) -> Vec<u8> {
 ///
 /// # Errors
 /// If it is not a list of objects or has another `patchType`. Unlike a failure to apply it, this is a failed call.
-fn decode_patch(response: &Value, is_v1: bool) -> Result<Option<Vec<u8>>, String> {
+fn decode_patch(response: &Value, checks_type: bool) -> Result<Option<Vec<u8>>, String> {
     let bytes = patch_of(response);
     if bytes.is_empty() {
         return Ok(None);
@@ -186,7 +189,7 @@ fn decode_patch(response: &Value, is_v1: bool) -> Result<Option<Vec<u8>>, String
     }
     match text(response, "patchType") {
         _ if operations.is_empty() => Ok(None),
-        other if is_v1 && other != "JSONPatch" => Err(format!("unsupported patch type {other:?}")),
+        other if checks_type && other != "JSONPatch" => Err(format!("unsupported patch type {other:?}")),
         _ => Ok(Some(bytes)),
     }
 }

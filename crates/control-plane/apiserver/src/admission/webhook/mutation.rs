@@ -54,7 +54,7 @@ pub(super) fn apply(
         patched != current
     } else {
         decode::check_patched(&mut patched, schema).map_err(Status::internal)?;
-        !is_equal_ignoring_zeros(&patched, &current)
+        has_new_manager_time(attributes, object) || !is_equal_ignoring_zeros(&patched, &current)
     };
     let expected = [("apiVersion", gvk.api_version()), ("kind", gvk.kind.to_string())];
     let changed = expected.into_iter().filter(|(name, expected)| patched[name] != *expected);
@@ -98,6 +98,17 @@ fn decode_as_other_kind(patched: &mut Value, expected: &Gvk) -> Result<bool, Sta
     decode::check_patched(patched, schema).map_err(Status::internal)?;
     defaults::apply(patched, schema);
     Ok(true)
+}
+
+/// Whether this write has set the time of a manager, and no patch has been applied since. kube-apiserver holds that time
+/// in nanoseconds, which any patch truncates, so that even one without effect counts as a change.
+fn has_new_manager_time(attributes: &Attributes<'_>, object: &Value) -> bool {
+    if attributes.managed_fields.is_null() || attributes.output.is_mutated() {
+        return false;
+    }
+    let Some(mut old) = attributes.old.cloned() else { return true };
+    meta::set(&mut old, "managedFields", Value::Null);
+    old != *object
 }
 
 /// Whether two decoded objects are equal if a missing field counts as its zero value, as it does in Go.
@@ -171,7 +182,8 @@ pub(super) fn presented(invocation: &PolicyInvocation, attributes: &Attributes<'
         let patched_type = attributes.output.0.lock().patched_type.clone();
         for (name, value) in patched_type.into_iter().flatten() {
             match value.as_str() {
-                None | Some("") => fields.remove(name),
+                None => fields.remove(name),
+                Some("") if !attributes.row.is_custom() => fields.remove(name),
                 Some(_) => fields.insert(name.to_owned(), value),
             };
         }

@@ -1,5 +1,7 @@
 //! TokenReview: authenticates a token on the caller's behalf.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
@@ -32,7 +34,7 @@ pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> 
             Ok(user) if is_for_us => {
                 json!({ "authenticated": true, "user": user, "audiences": [issuer] })
             }
-            _ if token.split('.').count() != 3 => json!({ "user": {}, "error": "invalid bearer token" }),
+            _ if !names_issuer(token, issuer) => json!({ "user": {}, "error": "invalid bearer token" }),
             _ => json!({ "user": {}, "error": error.to_string() }),
         },
     };
@@ -43,4 +45,12 @@ pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> 
         review["metadata"] = json!({});
     }
     Ok(review)
+}
+
+/// Whether `token` is a JWT that claims to be from `issuer`. Only then does a review explain why it is invalid.
+fn names_issuer(token: &str, issuer: &str) -> bool {
+    let parts: Vec<&str> = token.split('.').collect();
+    let [_, claims, _] = parts.as_slice() else { return false };
+    let claims = URL_SAFE_NO_PAD.decode(claims).unwrap_or_default();
+    serde_json::from_slice::<Value>(&claims).is_ok_and(|claims| claims["iss"] == issuer)
 }
