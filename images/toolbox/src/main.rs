@@ -61,7 +61,7 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("[", |args, _| shell::test::main(args)),
     ("ash", shell::main),
     ("basename", tools::basename),
-    ("bash", shell::main),
+    ("bash", shell::bash),
     ("busybox", tools::busybox),
     ("cat", view::cat),
     ("chgrp", modes::chgrp),

@@ -7,9 +7,9 @@ use brush_parser::word::{
     WordPiece, WordPieceWithSource,
 };
 
-use super::Shell;
 use super::pattern::Pattern;
 use super::test::MATCHES;
+use super::{Shell, braces};
 use crate::io::Io;
 use crate::{accounts, paths};
 
@@ -69,10 +69,19 @@ fn is_all_args(piece: &WordPiece) -> bool {
 impl Shell {
     /// Expands words into arguments. Each word yields zero or more fields.
     pub(super) fn expand(&mut self, words: &[&Word], io: &mut Io) -> Result<Vec<String>, String> {
-        let mut all = Vec::new();
+        let mut texts = Vec::new();
         for word in words {
+            if self.options.braceexpand {
+                texts.extend(braces::expand(&word.value)?);
+            } else {
+                texts.push(word.value.clone());
+            }
+        }
+
+        let mut all = Vec::new();
+        for text in &texts {
             let mut fields = vec![Field::default()];
-            for piece in self.parsed(&word.value)? {
+            for piece in self.parsed(text)? {
                 self.add(&piece.piece, &mut fields, io)?;
             }
             for field in fields.into_iter().filter(|field| field.exists) {

@@ -5,6 +5,7 @@
 //! the serialized [`state`] of its parent.
 
 mod arithmetic;
+mod braces;
 mod builtins;
 mod expand;
 mod pattern;
@@ -46,6 +47,8 @@ pub struct Shell {
     args: Vec<String>,
     name: String,
     status: u8,
+    /// Whether the current simple command has run a command substitution, which set `status`.
+    has_substituted: bool,
     options: Options,
     /// Number of enclosing conditions. `set -e` is suspended while it is nonzero.
     conditions: usize,
@@ -76,6 +79,8 @@ struct Options {
     noglob: bool,
     /// `-a`: export variables on assignment.
     allexport: bool,
+    /// `-B`: expand braces. This is the default only under the name `bash`.
+    braceexpand: bool,
     /// `-o pipefail`: fail a pipeline if any stage fails.
     pipefail: bool,
 }
@@ -185,6 +190,7 @@ impl Shell {
             args: Vec::new(),
             name: own_name(),
             status: 0,
+            has_substituted: false,
             options: Options::default(),
             conditions: 0,
             is_interactive: false,
@@ -348,7 +354,7 @@ impl Shell {
 }
 
 impl Options {
-    const LETTERS: [char; 5] = ['a', 'e', 'x', 'u', 'f'];
+    const LETTERS: [char; 6] = ['a', 'e', 'x', 'u', 'f', 'B'];
 
     fn letter(&mut self, letter: char) -> Option<&mut bool> {
         Some(match letter {
@@ -357,6 +363,7 @@ impl Options {
             'x' => &mut self.xtrace,
             'u' => &mut self.nounset,
             'f' => &mut self.noglob,
+            'B' => &mut self.braceexpand,
             _ => return None,
         })
     }
@@ -368,6 +375,7 @@ impl Options {
             "xtrace" => self.letter('x'),
             "nounset" => self.letter('u'),
             "noglob" => self.letter('f'),
+            "braceexpand" => self.letter('B'),
             "pipefail" => Some(&mut self.pipefail),
             _ => None,
         }
@@ -434,4 +442,9 @@ pub fn main(args: &[String], io: &mut Io) -> CommandResult {
         None => shell.interact(io),
     };
     Ok(shell.end(code, io))
+}
+
+/// Runs the same shell with brace expansion.
+pub fn bash(args: &[String], io: &mut Io) -> CommandResult {
+    main(&[&["-B".to_owned()], args].concat(), io)
 }

@@ -294,7 +294,9 @@ impl Shell {
                     Ok(values) => values,
                     Err(reason) => return self.fail(&reason, io),
                 };
-                self.status = 0;
+                if values.is_empty() {
+                    self.status = 0;
+                }
                 for value in values {
                     if let Err(reason) = self.set(&each.variable_name, &value) {
                         return self.fail(&reason, io);
@@ -347,7 +349,8 @@ impl Shell {
 
     fn case(&mut self, case: &brush_parser::ast::CaseClauseCommand, io: &mut Io) -> Result<(), String> {
         let text = self.text(&case.value.value, io)?;
-        self.status = 0;
+        // The first command that runs sees the previous `$?`. If none runs, the status is 0.
+        let mut previous_status = Some(std::mem::take(&mut self.status));
         let mut falls_through = false;
         for item in &case.cases {
             let mut matches = falls_through;
@@ -357,7 +360,10 @@ impl Shell {
             if !matches {
                 continue;
             }
-            item.cmd.iter().for_each(|list| self.list(list, io));
+            if let Some(list) = &item.cmd {
+                self.status = previous_status.take().unwrap_or(self.status);
+                self.list(list, io);
+            }
             match item.post_action {
                 CaseItemPostAction::ExitCase => return Ok(()),
                 CaseItemPostAction::UnconditionallyExecuteNextCaseItem => falls_through = true,
@@ -392,11 +398,8 @@ impl Shell {
 
     fn simple(&mut self, simple: &SimpleCommand, io: &mut Io) -> Result<(), String> {
         let parts = Parts::new(simple)?;
-        let before = self.status;
+        self.has_substituted = false;
         let command = self.expand(&parts.words, io)?;
-        if command.is_empty() && parts.words.is_empty() && self.status == before {
-            self.status = 0;
-        }
         let mut values = Vec::new();
         for (name, value, appends) in &parts.assignments {
             let mut text = if *appends { self.get(name).unwrap_or_default() } else { String::new() };
@@ -420,9 +423,16 @@ impl Shell {
         if command.as_slice() == ["exec"] {
             // `exec` without a command makes its redirections permanent.
             self.exec_io = Some(child_io);
+            self.status = 0;
             return Ok(());
         }
-        let Some(name) = command.first() else { return Ok(()) };
+        let Some(name) = command.first() else {
+            // Until here, `$?` had to be the status of the previous command.
+            if !self.has_substituted {
+                self.status = 0;
+            }
+            return Ok(());
+        };
         if !self.is_external(name) {
             // The assignments apply only to this command.
             let saved: Vec<_> = values
@@ -470,7 +480,6 @@ impl Shell {
         let outer_args = std::mem::replace(&mut self.args, args.to_vec());
         let outer_source = std::mem::replace(&mut self.source, Rc::clone(&function.source));
         self.locals.push(Default::default());
-        self.status = 0;
         let mut child_io = io.clone();
         if self.apply_redirects(definition.body.1.as_ref(), &mut child_io) {
             self.compound(&definition.body.0, &mut child_io);
@@ -490,6 +499,7 @@ impl Shell {
 
     /// Performs command substitution, removing trailing newlines.
     pub(super) fn capture_output(&mut self, text: &str, io: &mut Io) -> Result<String, String> {
+        self.has_substituted = true;
         // `$(<file)` expands to the file's content.
         let file =
             text.trim().strip_prefix('<').filter(|rest| !rest.contains(['<', '(', '&', ';', '|', '\n']));

@@ -3,8 +3,18 @@
 use crate::support::{Node, container, exec, idle_container};
 
 /// A script, and what it prints on both streams.
-const SCRIPTS: [(&str, &str); 71] = [
+const SCRIPTS: [(&str, &str); 75] = [
     // The shell.
+    ("(exit 3); x=$?; echo $x $?; y=$(exit 4); echo $?; false; $none; echo $?", "3 0\n4\n0\n"),
+    (
+        "f() { echo $?; }; (exit 3); f; (exit 4); case a in a) echo $?;; esac; false; for x in a; do echo $?; done",
+        "3\n4\n1\n",
+    ),
+    (
+        r#"echo {a,b}; bash -c 'x=1; echo p{"a b",x{3..1..2}} "{c,d}" ${x} {} $(echo {a..c})'"#,
+        "{a,b}\npa b px3 px1 {c,d} 1 {} a b c\n",
+    ),
+    ("bash -c 'echo {01..3}'", "sh: {01..3}: sequences with leading zeros are not supported\n"),
     ("f() { local x=in; echo \"$1 $x\"; return 3; }; x=out; f a; echo $? $x", "a in\n3 out\n"),
     ("x=1; while [ $x -lt 4 ]; do x=$((x * 2)); done; echo $x", "4\n"),
     ("for ((i = 0; i < 3; i++)); do printf $i; done; echo", "012\n"),
