@@ -57,6 +57,10 @@ impl Failure {
         }
     }
 
+    fn is_already_exists(&self) -> bool {
+        matches!(&*self.source, kube::Error::Api(status) if status.reason == "AlreadyExists")
+    }
+
     /// Whether an existing object has no space for the change. That is permanent, and must not block a plan's writes
     /// to other objects, which may belong to other tenants.
     fn is_target_too_large(&self) -> bool {
@@ -237,7 +241,10 @@ impl Executor {
             Err(error) if is_ignorable(&write, &error) => Ok(None),
             Err(error) => {
                 let failure = failure(error);
-                self.record_event(events.as_deref(), Some(&failure.message()), &failure.name);
+                // The cache is stale, or a terminating object still has the name. Kubernetes' controllers only retry.
+                if !failure.is_already_exists() {
+                    self.record_event(events.as_deref(), Some(&failure.message()), &failure.name);
+                }
                 Err(failure)
             }
         }
