@@ -1,10 +1,11 @@
 //! The commands of `docker` with which tests stop and start the nodes of a kind cluster. They inject the faults of
-//! `coracle fault node-down` and `node-up`.
+//! `coracle fault node-down` and `node-up`. Scripts also set up a builder before they build, which has no effect.
 
 use std::ffi::OsString;
 
 use anyhow::{Context as _, Result};
 use clap::Parser;
+use coracle_cli_support::terminal;
 use coracle_hint::WithHint as _;
 use coracle_named_clusters::named::Named;
 
@@ -25,9 +26,19 @@ struct Docker {
 }
 
 const COMMANDS: [&str; 6] = ["kill", "pause", "restart", "start", "stop", "unpause"];
+/// The subcommands of `buildx` that manage builders.
+const BUILDER_COMMANDS: [&str; 5] = ["create", "inspect", "rm", "stop", "use"];
 
 /// Returns `None` for any other command.
 pub(crate) fn run(arguments: &[OsString], cli: &dyn Cli) -> Option<Result<()>> {
+    if let [group, command, ..] = arguments
+        && group == "buildx"
+        && BUILDER_COMMANDS.iter().any(|known| command == known)
+    {
+        terminal::warning(format!("ignoring buildx {}: Coracle does not use builders", command.display()));
+        return Some(Ok(()));
+    }
+
     let arguments = arguments.strip_prefix(&["container".into()]).unwrap_or(arguments);
     if !COMMANDS.contains(&arguments.first()?.to_str()?) {
         return None;

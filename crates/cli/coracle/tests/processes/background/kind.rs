@@ -224,7 +224,7 @@ fn pods_see_what_they_see_in_kind() {
         "ln -s coracle bin/docker; kind create cluster --name spoke
         kind build node-image v1.34.0 --image local/node:test
         CORACLE_IMAGE_RULES=builtin kind create cluster --image local/node:test
-        mkdir site; touch site/index.html
+        mkdir site; touch site/index.html; docker buildx create --name a --use
         docker buildx build -t 127.0.0.1:1/a --output=type=image --load site; kind load docker-image 127.0.0.1:1/a
         kubectl apply -f objects.yaml; kubectl wait pod/reader --for=condition=Ready --timeout=120s",
     );
