@@ -22,7 +22,7 @@ use crate::scene::{Scene, condition, format_time, is_deleting, items, name_of, t
 
 /// The exit code after SIGTERM.
 const TERMINATED: i32 = 143;
-/// How long ago a container reports that it exited. The backoff of a Job starts then, so a case does not wait for it.
+/// How long ago a pod reports that it exited or became unready. The backoff of a Job starts then, so a case does not wait for it.
 const EXIT_AGE: SignedDuration = SignedDuration::from_hours(1);
 
 /// What happens to the containers of a pod.
@@ -85,12 +85,12 @@ pub fn is_ready(pod: &Value) -> bool {
 
 fn status(pod: &Value, transition: Transition) -> Value {
     let now = format_time(Timestamp::now());
+    let long_ago = format_time(Timestamp::now() - EXIT_AGE);
     let (phase, state) = match transition {
         Transition::Stuck => ("Pending", json!({"waiting": {"reason": "ErrImagePull"}})),
         Transition::Exit(code) => {
-            let finished_at = format_time(Timestamp::now() - EXIT_AGE);
             let phase = if code == 0 { "Succeeded" } else { "Failed" };
-            (phase, json!({"terminated": {"exitCode": code, "finishedAt": finished_at}}))
+            (phase, json!({"terminated": {"exitCode": code, "finishedAt": long_ago}}))
         }
         _ => ("Running", json!({"running": {"startedAt": now}})),
     };
@@ -105,13 +105,13 @@ fn status(pod: &Value, transition: Transition) -> Value {
     name_of(pod).hash(&mut hasher);
     let [high, low, ..] = hasher.finish().to_le_bytes();
     let address = format!("10.0.{high}.{low}");
-    let ready = if is_ready { "True" } else { "False" };
+    let (ready, ready_since) = if is_ready { ("True", &now) } else { ("False", &long_ago) };
     json!({
         "phase": phase,
         "startTime": pod["status"]["startTime"].as_str().unwrap_or(&now),
         "podIP": address,
         "podIPs": [{"ip": address}],
-        "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": now}],
+        "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": ready_since}],
         "containerStatuses": containers.collect::<Value>(),
     })
 }

@@ -110,6 +110,13 @@ impl Run<'_> {
             return Ok(None);
         };
 
+        // Otherwise, the backoff of a Job would depend on whether its controller sees the deletion before the exit.
+        let stops_at_once = matches!(action, PodAction::Delete | PodAction::Evict)
+            && pod["metadata"]["annotations"]["kubelet"] != "slow";
+        if stops_at_once && items(&pod["metadata"]["finalizers"]).contains(&JOB_TRACKING.into()) {
+            kubelet::report(scene, pod, Transition::Unready).await?;
+        }
+
         let name = name_of(pod);
         let response = match action {
             PodAction::Delete => scene.send(Method::DELETE, "Pod", name, JSON, &Value::Null).await?,
