@@ -248,7 +248,12 @@ fn sync_data_sources(spec: &mut Value, old: &Value) {
             ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot")
         )
     };
-    if !has(old, "dataSource") && spec.get("dataSource").is_some_and(|source| !is_classic(source)) {
+    // Only a client that does not know `dataSourceRef` expects other kinds to be ignored.
+    let uses_reference = has(old, "dataSourceRef") || spec.contains_key("dataSourceRef");
+    if !uses_reference
+        && !has(old, "dataSource")
+        && spec.get("dataSource").is_some_and(|source| !is_classic(source))
+    {
         spec.remove("dataSource");
     }
     let given = |name: &str| spec.get(name).filter(|source| !source.is_null()).cloned();

@@ -187,8 +187,9 @@ fn set_managed_fields(call: &Call, gvk: &Gvk, review: &mut Value) {
     let mut object = review.clone();
     kinds::rules(&gvk.group, &gvk.kind).default(&mut object);
     // In Go, even an empty review has a status.
-    let mut empty = serde_json::json!({"status": {}});
-    coracle_api_semantics::defaults::apply(&mut empty["status"], schema.child("status").unwrap_or(schema));
+    let status =
+        if gvk.kind == "TokenReview" { serde_json::json!({"user": {}}) } else { serde_json::json!({}) };
+    let empty = serde_json::json!({"status": status});
 
     let writer = Writer {
         manager: &call.field_manager,
