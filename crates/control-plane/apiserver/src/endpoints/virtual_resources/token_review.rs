@@ -23,7 +23,7 @@ pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> 
         audiences.push(issuer);
     }
     let is_for_us = audiences.contains(&issuer);
-    let status = match authenticator.tokens().verify(token, &audiences, Freshness::Latest).await {
+    let mut status = match authenticator.tokens().verify(token, &audiences, Freshness::Latest).await {
         Ok(claims) => {
             let common: Vec<&str> =
                 audiences.iter().copied().filter(|a| claims.aud.iter().any(|b| b == a)).collect();
@@ -38,6 +38,14 @@ pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> 
             _ => json!({ "user": {}, "error": error.to_string() }),
         },
     };
+    if status["authenticated"] != true {
+        // kube-apiserver overwrites these only for a valid token.
+        for name in ["user", "audiences"] {
+            if let Some(sent) = review["status"].get(name) {
+                status[name] = sent.clone();
+            }
+        }
+    }
     review["status"] = status;
     review["kind"] = "TokenReview".into();
     review["apiVersion"] = "authentication.k8s.io/v1".into();
