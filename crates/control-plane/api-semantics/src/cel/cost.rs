@@ -239,7 +239,7 @@ impl<'v> Scope<'v> {
         if matches!(call.func_name.as_str(), operators::LOGICAL_AND | operators::LOGICAL_OR) {
             return (cost.saturating_sub(1), Bound::SCALAR);
         }
-        let (own, result) = call_cost(call, &parts);
+        let (own, result) = pairwise_cost(&call.func_name, &parts).unwrap_or_else(|| call_cost(call, &parts));
         (cost.saturating_add(own), result)
     }
 
@@ -280,6 +280,18 @@ impl<'v> Scope<'v> {
     }
 }
 
+/// Like [`call_cost`], for the functions that compare each item with all others.
+fn pairwise_cost<'v>(name: &str, parts: &[Bound<'v>]) -> Option<(u64, Bound<'v>)> {
+    let (one, other, result) = match (name, parts) {
+        // The first part is the namespace `sets`.
+        ("contains" | "equivalent" | "intersects", [_, one, other]) => (one, other, Bound::SCALAR),
+        ("distinct", [list]) => (list, list, list.clone()),
+        _ => return None,
+    };
+    let pairs = one.iterations().saturating_mul(other.iterations());
+    Some((pairs.max(one.traversal_cost()).max(other.traversal_cost()), result))
+}
+
 /// Returns a call's cost, excluding its arguments, and the bound on its result. `parts` holds the receiver,
 /// if any, and the arguments.
 fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
@@ -307,16 +319,6 @@ fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
             return (0, operand.clone());
         }
         ("or" | "orValue", [one, other]) => return (0, one.clone().union(other.clone())),
-        // These compare each item with all others. The first part of a set function is its namespace.
-        ("contains" | "equivalent" | "intersects", [_, one, other]) => {
-            return (
-                one.iterations().saturating_mul(other.iterations()).max(whole() / BYTES_PER_STEP),
-                Bound::SCALAR,
-            );
-        }
-        ("distinct", [operand]) => {
-            return (operand.iterations().saturating_pow(2).max(operand.traversal_cost()), operand.clone());
-        }
         ("sort" | "reverse" | "slice" | "@sortByAssociatedKeys", [operand, ..])
             if operand.is_collection() =>
         {

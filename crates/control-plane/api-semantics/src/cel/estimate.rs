@@ -16,7 +16,7 @@ use coracle_api::schema::{Schema, Subschema, Type as Json};
 
 use super::check::{common_type, field_type, resolve_overload};
 use super::functions::overloads;
-use super::types::{RESERVED, Type, format, unescape};
+use super::types::{RESERVED, Type, format, is_typed, unescape};
 use functions::{Range, non_negative};
 
 /// The maximum request size that the estimate assumes.
@@ -123,7 +123,7 @@ fn max_elements(schema: &Schema) -> u64 {
     match schema.ty {
         Json::Array => limit(|rules| rules.max_items)
             .unwrap_or_else(|| fitting(schema.item().map_or(1, min_json_bytes).saturating_add(1))),
-        Json::Object => match schema.additional.as_ref().filter(|_| schema.is_map()).map(Subschema::schema) {
+        Json::Object => match schema.additional.as_ref().filter(|_| is_map(schema)).map(Subschema::schema) {
             // Two quotes, a key of two characters, a colon and a comma.
             Some(value) => limit(|rules| rules.max_properties)
                 .unwrap_or_else(|| fitting(min_json_bytes(value).saturating_add(6))),
@@ -153,6 +153,11 @@ fn max_elements(schema: &Schema) -> u64 {
     }
 }
 
+/// Whether rules see a map. With `additionalProperties: true`, they see an object.
+fn is_map(schema: &Schema) -> bool {
+    schema.is_map() && !(schema.from_crd && schema.additional.iter().any(|node| !node.schema().from_crd))
+}
+
 /// The minimum size of a value as JSON.
 fn min_json_bytes(schema: &Schema) -> u64 {
     match schema.ty {
@@ -163,10 +168,11 @@ fn min_json_bytes(schema: &Schema) -> u64 {
             _ => 2,
         },
         Json::Boolean => 4,
-        Json::Object if !schema.is_map() => {
+        Json::Object if !is_map(schema) => {
             let required =
                 schema.fields.iter().filter(|field| field.required && field.node.default.is_none());
-            let each = required.map(|field| field.name.len() as u64 + min_json_bytes(field.schema()) + 4);
+            let typed = required.filter(|field| is_typed(field.schema()));
+            let each = typed.map(|field| field.name.len() as u64 + min_json_bytes(field.schema()) + 4);
             each.fold(2, u64::saturating_add)
         }
         Json::Object | Json::Array => 2,

@@ -73,6 +73,9 @@ enum ConversionError {
     Object { location: String, source: ObjectError },
     #[error("returned invalid metadata: {0}")]
     Metadata(MetadataError),
+    /// A converted object cannot be decoded. Unlike the others, this message does not name the webhook.
+    #[error("{0}")]
+    Undecodable(String),
 }
 
 /// Invalid labels or annotations of a converted object.
@@ -166,6 +169,7 @@ impl Webhook {
             return Err(ConversionError::Count { received: converted.len(), expected: objects.len() });
         }
         for (at, (converted, input)) in converted.iter_mut().zip(&objects).enumerate() {
+            check_decodable(converted).map_err(ConversionError::Undecodable)?;
             check(converted, input, desired).map_err(|source| {
                 let has_index = !matches!(source, ObjectError::Identity { .. });
                 let location = if has_index { format!(" at index {at}") } else { String::new() };
@@ -174,6 +178,19 @@ impl Webhook {
             restore_metadata(converted, input).map_err(ConversionError::Metadata)?;
         }
         Ok(converted)
+    }
+}
+
+fn check_decodable(converted: &Value) -> Result<(), String> {
+    match converted {
+        Value::Object(_) if meta::kind(converted).is_empty() => {
+            Err(format!("Object 'Kind' is missing in '{converted}'"))
+        }
+        Value::Object(_) | Value::Null => Ok(()),
+        other => {
+            let found = coracle_api_semantics::go_json_type(other);
+            Err(format!("json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"))
+        }
     }
 }
 
@@ -265,7 +282,10 @@ impl WebhookConversion {
             let from = format!("{}, Kind={}", meta::api_version(first), meta::kind(first));
             let input = || Handle::current().block_on(self.webhook.convert(foreign, desired));
             let converted = tokio::task::block_in_place(input).map_err(|error| {
-                failure::internal_without_reason(format!("conversion webhook for {from} {error}"))
+                failure::internal_without_reason(match error {
+                    ConversionError::Undecodable(message) => message,
+                    error => format!("conversion webhook for {from} {error}"),
+                })
             })?;
             for (at, converted) in differ.into_iter().zip(converted) {
                 objects[at] = converted;
