@@ -111,7 +111,8 @@ impl Kind for EventsV1Event {
             errors.push(FieldError::invalid("type", "", format!("has invalid value: {kind}")));
         }
         for name in ["firstTimestamp", "lastTimestamp"] {
-            if !text(object, name).is_empty() {
+            // Decoding drops a `null`, so one that is left stands for the zero time.
+            if object.get(name).is_some() {
                 errors.push(FieldError::invalid(name, "", "needs to be unset"));
             }
         }

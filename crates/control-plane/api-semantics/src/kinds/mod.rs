@@ -94,6 +94,11 @@ pub trait Kind: Sync {
     /// Corrects the server-controlled fields of a new object that an older release computes differently.
     fn emulate_create(&self, _object: &mut Value, _release: Version) {}
 
+    /// Returns the object as kube-apiserver sees it when it tracks field ownership, if that is different.
+    fn view_for_ownership(&self, _object: &Value, _release: Version) -> Option<Value> {
+        None
+    }
+
     /// Fills in the fields that a new object gets only after validation.
     fn finish_create(&self, _object: &mut Value) {}
 

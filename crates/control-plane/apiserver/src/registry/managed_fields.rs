@@ -75,6 +75,12 @@ pub(super) fn track(
     new: &mut InternalObject,
 ) -> Result<(), Status> {
     let schema = row.schema.get()?;
+    if let Some(mut view) = row.rules.view_for_ownership(new, row.release()) {
+        let before = old.and_then(|old| row.rules.view_for_ownership(old, row.release()));
+        managed::update(before.as_ref(), &mut view, schema, writer);
+        put(new, take(&mut view));
+        return Ok(());
+    }
     if !row.is_converted() {
         managed::update(old.map(|old| &old.0), new, schema, writer);
         return Ok(());

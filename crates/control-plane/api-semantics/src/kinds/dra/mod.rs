@@ -2,7 +2,7 @@
 
 use std::hash::Hash;
 
-use coracle_api::{FieldError, FieldErrors, FieldPath};
+use coracle_api::{FieldError, FieldErrors, FieldPath, Version};
 use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, lifecycle, metadata, resource};
@@ -128,6 +128,18 @@ impl Kind for ResourceClaimTemplate {
 }
 
 impl Kind for ResourceSlice {
+    fn view_for_ownership(&self, object: &Value, release: Version) -> Option<Value> {
+        let mut view = object.clone();
+        let spec = view.get_mut("spec")?.as_object_mut()?;
+        // Only validation can tell empty lists from absent ones. 1.34 serializes `devices` in either case.
+        let is_always_serialized = |name: &str| name == "devices" && release < Version::v1(35);
+        spec.retain(|name, value| is_always_serialized(name) || value.as_array().is_none_or(|list| !list.is_empty()));
+        if is_always_serialized("devices") {
+            spec.entry("devices").or_insert(Value::Null);
+        }
+        Some(view)
+    }
+
     fn prepare_create(&self, object: &mut Value) {
         slice::drop_empty_lists(object);
     }
