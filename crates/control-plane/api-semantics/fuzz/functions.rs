@@ -54,7 +54,7 @@ pub fn expression(data: &[u8]) {
     let Ok(program) = cel::Program::compile_with_bind(source, &known) else { return };
     let _ = program.estimate(&[]);
     let values = [("self", cel::from_json(&object)), ("request", cel::from_json(&json!({})))];
-    let _ = program.evaluate(&values, &[("self", &object)], &mut cel::Budget::default());
+    let _ = program.evaluate(&values, &mut cel::Budget::default());
 }
 
 /// Applies a JSON patch to an object.

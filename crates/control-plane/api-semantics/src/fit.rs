@@ -100,24 +100,11 @@ pub enum ValueError {
     },
 }
 
-/// Prunes unknown fields, ignoring type errors.
+/// Prunes unknown fields, ignoring type errors. A stored object has some if its CRD has changed since.
 pub fn prune(value: &mut Value, schema: &Schema) {
-    let _ = prune_stored(value, schema);
-}
-
-/// Prunes unknown fields from a stored object. It was valid when stored; if its CRD has changed since, values of the
-/// wrong type are served as they are.
-///
-/// # Errors
-/// If the metadata of an embedded resource is not an object, which kube-apiserver cannot read either.
-pub fn prune_stored(value: &mut Value, schema: &Schema) -> Result<(), ValueError> {
-    let outcome = fit(value, schema, true);
+    let _ = fit(value, schema, true);
     if schema.from_crd {
         normalize_numbers(value);
-    }
-    match outcome {
-        Err(error @ ValueError::Embedded { .. }) => Err(error),
-        _ => Ok(()),
     }
 }
 

@@ -133,7 +133,7 @@ mod tests {
         let run = |source: &str| {
             let program =
                 Program::compile(source, &[("authorizer", Type::Dyn)]).map_err(|error| error.to_string())?;
-            program.evaluate(&variables, &[], &mut Budget::default()).map_err(|error| error.to_string())
+            program.evaluate(&variables, &mut Budget::default()).map_err(|error| error.to_string())
         };
         let rows = [
             ("authorizer.group('').resource('pods').namespace('a').check('get').allowed()", true),

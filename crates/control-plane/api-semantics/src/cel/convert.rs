@@ -186,7 +186,6 @@ mod tests {
             let program = Program::compile_rule(source, &schema, false).unwrap();
             let got = program.evaluate(
                 &[("self", from_json_with_schema(&object, &schema, Version::CURRENT))],
-                &[("self", &object)],
                 &mut Budget::default(),
             );
             assert_eq!(got, Ok(Value::Bool(true)), "{source}");
@@ -202,7 +201,7 @@ mod tests {
             [("self", from_json_with_schema(&json!({"a": 1, "b": "x"}), &schema, Version::CURRENT))];
         let run = |source: &str| {
             let program = Program::compile_rule(source, &schema, false).unwrap();
-            program.evaluate(&variables, &[], &mut Budget::default()).map_err(|error| error.to_string())
+            program.evaluate(&variables, &mut Budget::default()).map_err(|error| error.to_string())
         };
         assert_eq!(run("self.b == 1 || self.a == 1"), Ok(Value::Bool(true)));
         assert_eq!(run("has(self.b)"), Err("invalid data, expected int, got string".to_owned()));
@@ -233,8 +232,7 @@ mod tests {
                     continue;
                 }
                 let variables = [("self", from_json_with_schema(&object, &schema, Version::CURRENT))];
-                let result =
-                    program.unwrap().evaluate(&variables, &[("self", &object)], &mut Budget::default());
+                let result = program.unwrap().evaluate(&variables, &mut Budget::default());
                 assert_eq!(result, Ok(Value::Bool(true)), "{name}");
             }
         }

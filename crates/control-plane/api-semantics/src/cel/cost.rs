@@ -1,398 +1,273 @@
-//! An upper bound on an expression's cost for concrete values. It is computed before evaluation, which cannot
-//! be interrupted.
+//! Meters an evaluation, which bounds its time and memory.
 //!
-//! kube-apiserver tracks cost during evaluation (cel-go's `interpreter/runtimecost.go`). No step costs more
-//! here than there, where `has`, `&&`, `||` and `?:` are free. But the bound includes operands that
-//! short-circuiting may skip.
+//! The limits are in the steps of cel-go's `interpreter/runtimecost.go`, and ordinary expressions cost about the same
+//! in both. Operations that cel-go counts as one step regardless of their operands are charged for their size here.
+//! Work is charged before it is done.
 
-use std::rc::Rc;
+use cel::common::ast::operators::{ADD, EQUALS, IN, NOT_EQUALS};
+use serde_json::Value as Json;
 
-use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, operators};
-use serde_json::Value;
+use super::error::EvaluationError;
+use super::value::{Key, List, ListKind, MapKind, Opaque, Value};
+use crate::decode::CUSTOM_DEPTH_MAX;
 
-use super::types::unescape;
+/// The cost limit of one evaluation, in steps (kube-apiserver's figure).
+const STEPS_MAX: u64 = 1_000_000;
+/// The ticks of one step. A tick is the cost of producing or searching one byte of a string.
+pub(super) const STEP: u64 = 10;
+const TICKS_MAX: u64 = STEPS_MAX * STEP;
+/// The bytes that are compared or hashed in one tick.
+const COMPARED_BYTES: u64 = 10;
+/// The ticks for copying one item of a list.
+pub(super) const ITEM: u64 = 2;
+/// The bytes that `findAll` may scan again in one tick. Each match can require a scan to the end of the text.
+const RESCANNED_BYTES: u64 = 25;
+/// How many times longer than its arguments the result of `format` is assumed to be.
+const FORMAT_GROWTH: u64 = 32;
+/// The steps of an authorization check (kube-apiserver's figure).
+const CHECK_STEPS: u64 = 350_000;
+/// The depth of a value beyond which it exceeds the limit, so that no traversal overflows the stack.
+const DEPTH_MAX: usize = 2 * CUSTOM_DEPTH_MAX;
 
-/// Item copies per cost step: appending to a list copies it.
-const COPIES_PER_STEP: u64 = 200;
-/// String bytes traversed per cost step.
-const BYTES_PER_STEP: u64 = 10;
-/// Bytes that a formatted number or timestamp may take.
-const SCALAR_BYTES: u64 = 32;
+/// The ticks that an evaluation has used. After it has exceeded the limit, every charge fails.
+#[derive(Default)]
+pub(super) struct Meter(u64);
 
-/// An upper bound on the size of a result.
-#[derive(Clone)]
-enum Bound<'v> {
-    /// One of these values; empty if the value is absent.
-    Known(Rc<[&'v Value]>),
-    /// A list or map with at most this many items, each within the given bound.
-    Items(u64, Rc<Bound<'v>>),
-    /// A value with at most this many items and bytes.
-    Computed(u64),
-}
-
-impl<'v> Bound<'v> {
-    /// A number or a boolean.
-    const SCALAR: Self = Self::Computed(1);
-
-    fn known(values: Vec<&'v Value>) -> Self {
-        Self::Known(values.into())
+impl Meter {
+    pub(super) fn steps(&self) -> u64 {
+        self.0.min(TICKS_MAX) / STEP
     }
 
-    fn empty() -> Self {
-        Self::known(Vec::new())
-    }
-
-    fn items(count: u64, item: Self) -> Self {
-        Self::Items(count, Rc::new(item))
-    }
-
-    fn weight(&self) -> u64 {
-        match self {
-            Self::Known(values) => values.iter().map(|value| weight(value)).max().unwrap_or_default(),
-            Self::Items(count, item) => {
-                count.saturating_mul(item.weight().saturating_add(1)).saturating_add(1)
-            }
-            Self::Computed(weight) => *weight,
-        }
-    }
-
-    /// The cost of traversing the value.
-    fn traversal_cost(&self) -> u64 {
-        self.weight() / BYTES_PER_STEP
-    }
-
-    /// The maximum number of iterations of a comprehension over the value.
-    fn iterations(&self) -> u64 {
-        let count = |value: &&Value| match value {
-            Value::Array(items) => items.len() as u64,
-            Value::Object(fields) => fields.len() as u64,
-            _ => 0,
-        };
-        match self {
-            Self::Known(values) => values.iter().map(count).max().unwrap_or_default(),
-            Self::Items(count, _) => *count,
-            Self::Computed(weight) => *weight,
-        }
-    }
-
-    /// Whether the value can only be a list or a map.
-    fn is_collection(&self) -> bool {
-        match self {
-            Self::Known(values) => values.iter().all(|value| value.is_array() || value.is_object()),
-            Self::Items(..) => true,
-            Self::Computed(_) => false,
-        }
-    }
-
-    /// The bound on the value's items.
-    fn item(&self) -> Self {
-        let values = match self {
-            Self::Known(values) => values,
-            Self::Items(_, item) => return (**item).clone(),
-            Self::Computed(_) => return self.clone(),
-        };
-        let inside = values.iter().flat_map(|value| -> Box<dyn Iterator<Item = &'v Value>> {
-            match value {
-                Value::Array(items) => Box::new(items.iter()),
-                Value::Object(fields) => Box::new(fields.values()),
-                _ => Box::new(std::iter::empty()),
-            }
-        });
-        Self::known(inside.collect())
-    }
-
-    /// The bound on the first variable of a comprehension over the value: a map's keys, or else the items.
-    fn key_or_item(&self) -> Self {
-        let Self::Known(values) = self else { return self.item() };
-        let keys = values.iter().filter_map(|value| value.as_object()).flat_map(|fields| fields.keys());
-        let Some(longest) = keys.map(String::len).max() else { return self.item() };
-        let key = Self::Computed(longest as u64 + 1);
-        if values.iter().any(|value| value.is_array()) { self.item().with_key(key) } else { key }
-    }
-
-    /// A bound that also covers a map's key. Only its weight matters, so a light key costs no precision.
-    fn with_key(self, key: Self) -> Self {
-        if key.weight() <= self.weight() { self } else { self.union(key) }
-    }
-
-    /// A bound that covers both alternatives.
-    fn union(self, other: Self) -> Self {
-        match (&self, &other) {
-            (Self::Known(one), Self::Known(more)) => {
-                // Deduplicate, or the set could double with every macro variable.
-                let mut all: Vec<&'v Value> = one.iter().chain(more.iter()).copied().collect();
-                all.sort_unstable_by_key(|value| std::ptr::from_ref(*value));
-                all.dedup_by_key(|value| std::ptr::from_ref(*value));
-                Self::known(all)
-            }
-            _ if self.is_collection() && other.is_collection() => {
-                Self::items(self.iterations().max(other.iterations()), self.item().union(other.item()))
-            }
-            _ => Self::Computed(self.weight().max(other.weight())),
-        }
-    }
-
-    /// The bound on the concatenation of both.
-    fn concat(&self, other: &Self) -> Self {
-        if self.is_collection() && other.is_collection() {
-            let count = self.iterations().saturating_add(other.iterations());
-            return Self::items(count, self.item().union(other.item()));
-        }
-        Self::Computed(self.weight().saturating_add(other.weight()))
-    }
-
-    fn field(&self, name: &str) -> Self {
-        let Self::Known(values) = self else { return self.item() };
-        let name = unescape(name);
-        Self::known(values.iter().filter_map(|value| value.get(&name)).collect())
+    pub(super) fn charge(&mut self, ticks: u64) -> Result<(), EvaluationError> {
+        self.0 = self.0.saturating_add(ticks);
+        if self.0 > TICKS_MAX { Err(EvaluationError::CostLimit) } else { Ok(()) }
     }
 }
 
-fn weight(value: &Value) -> u64 {
-    match value {
-        Value::Array(items) => items.iter().map(weight).sum::<u64>() + 1,
-        Value::Object(fields) => {
-            fields.iter().map(|(name, value)| name.len() as u64 + weight(value)).sum::<u64>() + 1
-        }
-        Value::String(text) => text.len() as u64 + 1,
-        _ => 1,
-    }
-}
-
-/// Returns the worst-case cost of `expression` for these variable values.
-pub(super) fn worst_case(expression: &IdedExpr, variables: &[(&str, &Value)]) -> u64 {
-    let known = variables.iter().map(|(name, value)| ((*name).to_owned(), Bound::known(vec![value])));
-    Scope(known.collect()).visit(expression).0
-}
-
-struct Scope<'v>(Vec<(String, Bound<'v>)>);
-
-impl<'v> Scope<'v> {
-    /// Returns the cost of an expression and the bound on its result.
-    fn visit(&mut self, expression: &IdedExpr) -> (u64, Bound<'v>) {
-        match &expression.expr {
-            Expr::Literal(LiteralValue::String(text)) => (0, Bound::Computed(text.inner().len() as u64)),
-            Expr::Literal(LiteralValue::Bytes(bytes)) => (0, Bound::Computed(bytes.inner().len() as u64)),
-            Expr::Literal(_) | Expr::Unspecified => (0, Bound::SCALAR),
-            Expr::Ident(name) => {
-                let found = self.0.iter().rev().find(|(known, _)| known == name);
-                (1, found.map_or(Bound::SCALAR, |(_, bound)| bound.clone()))
-            }
-            Expr::Select(select) => {
-                let (cost, operand) = self.visit(&select.operand);
-                if select.test {
-                    return (cost, Bound::SCALAR);
-                }
-                (cost.saturating_add(1), operand.field(&select.field))
-            }
-            Expr::Call(call) => self.call(call),
-            Expr::List(list) => self.literal(list.elements.iter()),
-            Expr::Map(map) => {
-                let entries = map.entries.iter().filter_map(|entry| match &entry.expr {
-                    EntryExpr::MapEntry(entry) => Some([&entry.key, &entry.value]),
-                    EntryExpr::StructField(_) => None,
-                });
-                self.literal(entries.flatten())
-            }
-            Expr::Struct(literal) => {
-                let fields = literal.entries.iter().filter_map(|entry| match &entry.expr {
-                    EntryExpr::StructField(field) => Some(&field.value),
-                    EntryExpr::MapEntry(_) => None,
-                });
-                self.literal(fields)
-            }
-            Expr::Comprehension(comprehension) => self.comprehension(comprehension),
-        }
-    }
-
-    /// Returns the total cost of `parts` and the bound on each result.
-    fn visit_all<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Vec<Bound<'v>>) {
-        let mut cost = 1_u64;
-        let mut results = Vec::new();
-        for part in parts {
-            let (more, result) = self.visit(part);
-            cost = cost.saturating_add(more);
-            results.push(result);
-        }
-        (cost, results)
-    }
-
-    /// A list, map or struct literal.
-    fn literal<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Bound<'v>) {
-        let (cost, parts) = self.visit_all(parts);
-        let count = parts.len() as u64;
-        let item = parts.into_iter().reduce(Bound::union);
-        // An empty literal, such as the fallback for an absent value, counts as known.
-        (cost, item.map_or_else(Bound::empty, |item| Bound::items(count, item)))
-    }
-
-    fn call(&mut self, call: &CallExpr) -> (u64, Bound<'v>) {
-        if call.func_name == operators::CONDITIONAL
-            && let [condition, one, other] = &call.args[..]
-        {
-            let (a, _) = self.visit(condition);
-            let (b, one) = self.visit(one);
-            let (c, other) = self.visit(other);
-            return (a.saturating_add(b.max(c)), one.union(other));
-        }
-        let (cost, parts) = self.visit_all(call.target.as_deref().into_iter().chain(&call.args));
-        if matches!(call.func_name.as_str(), operators::LOGICAL_AND | operators::LOGICAL_OR) {
-            return (cost.saturating_sub(1), Bound::SCALAR);
-        }
-        let (own, result) = pairwise_cost(&call.func_name, &parts).unwrap_or_else(|| call_cost(call, &parts));
-        (cost.saturating_add(own), result)
-    }
-
-    fn comprehension(&mut self, one: &ComprehensionExpr) -> (u64, Bound<'v>) {
-        let (range_cost, range) = self.visit(&one.iter_range);
-        let (init_cost, init) = self.visit(&one.accu_init);
-        let before = self.0.len();
-        let (iterations, first) = match &one.iter_range.expr {
-            Expr::Call(call) if call.func_name == "@items" => (1, range.clone()),
-            _ => (range.iterations(), range.key_or_item()),
-        };
-        self.0.push((one.iter_var.clone(), first));
-        if let Some(second) = &one.iter_var2 {
-            self.0.push((second.clone(), range.item()));
-        }
-        // Start from an empty accumulator to measure what one iteration adds.
-        let nothing = if init.is_collection() { Bound::empty() } else { Bound::Computed(0) };
-        self.0.push((one.accu_var.clone(), nothing));
-        let (condition_cost, _) = self.visit(&one.loop_cond);
-        let (step_cost, step) = self.visit(&one.loop_step);
-        self.0.truncate(before);
-        let accumulated = if iterations == 0 {
-            // A loop without iterations only binds a variable.
-            init
-        } else if step.is_collection() {
-            init.concat(&Bound::items(iterations.saturating_mul(step.iterations()), step.item()))
-        } else {
-            init.concat(&Bound::Computed(iterations.saturating_mul(step.weight())))
-        };
-        self.0.push((one.accu_var.clone(), accumulated));
-        let (result_cost, result) = self.visit(&one.result);
-        self.0.truncate(before);
-        let grows = matches!(one.accu_init.expr, Expr::List(_) | Expr::Map(_));
-        let copies = if grows { iterations.saturating_mul(iterations) / COPIES_PER_STEP } else { 0 };
-        let round = condition_cost.saturating_add(step_cost);
-        let cost = [range_cost, init_cost, iterations.saturating_mul(round), copies, result_cost];
-        (cost.into_iter().fold(0, u64::saturating_add), result)
-    }
-}
-
-/// Like [`call_cost`], for the functions that compare each item with all others.
-fn pairwise_cost<'v>(name: &str, parts: &[Bound<'v>]) -> Option<(u64, Bound<'v>)> {
-    let (one, other, result) = match (name, parts) {
-        // The first part is the namespace `sets`.
-        ("contains" | "equivalent" | "intersects", [_, one, other]) => (one, other, Bound::SCALAR),
-        ("distinct", [list]) => (list, list, list.clone()),
-        _ => return None,
-    };
-    let pairs = one.iterations().saturating_mul(other.iterations());
-    Some((pairs.max(one.traversal_cost()).max(other.traversal_cost()), result))
-}
-
-/// Returns a call's cost, excluding its arguments, and the bound on its result. `parts` holds the receiver,
-/// if any, and the arguments.
-fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
-    let literal = |index: usize| match call.args.get(index).map(|argument| &argument.expr) {
-        Some(Expr::Literal(literal)) => Some(literal),
-        _ => None,
-    };
-    let whole = || parts.iter().map(Bound::weight).fold(1, u64::saturating_add);
-    let result = match (call.func_name.as_str(), parts) {
-        // These return a part of their input.
+/// The ticks of a call, without those of evaluating its arguments. A receiver is the first argument.
+pub(super) fn of_call(name: &str, arguments: &[Value]) -> u64 {
+    let ticks = match (name, arguments) {
+        ("size", [Value::String(text)]) => length(text) / COMPARED_BYTES,
         (
-            operators::INDEX | operators::OPT_INDEX | "first" | "last" | "@optional" | "@flatOptional",
-            [operand, ..],
-        ) => {
-            return (0, operand.item());
+            "size"
+            | "type"
+            | "dyn"
+            | "first"
+            | "last"
+            | "value"
+            | "hasValue"
+            | "optional.of"
+            | "optional.ofNonZeroValue"
+            | "@optional"
+            | "@flatOptional"
+            | "@items",
+            _,
+        ) => 0,
+        (EQUALS | NOT_EQUALS, [one, other]) => of_equality(one, other),
+        (IN, [key, Value::Map(_)]) => of_copy(key),
+        (IN, [item, Value::List(list)]) | ("indexOf" | "lastIndexOf", [Value::List(list), item]) => {
+            of_pairs(std::slice::from_ref(item), &list.items)
         }
-        (operators::OPT_SELECT, [operand, _]) => {
-            let found = match literal(1) {
-                Some(LiteralValue::String(name)) => operand.field(name.inner()),
-                _ => operand.item(),
-            };
-            return (0, found);
-        }
-        ("value" | "dyn" | "@items", [operand]) | ("of" | "ofNonZeroValue", [_, operand]) => {
-            return (0, operand.clone());
-        }
-        ("or" | "orValue", [one, other]) => return (0, one.clone().union(other.clone())),
-        ("sort" | "reverse" | "slice" | "@sortByAssociatedKeys", [operand, ..])
-            if operand.is_collection() =>
-        {
-            operand.clone()
-        }
-        ("flatten", [operand, ..]) if operand.is_collection() => {
-            let each = operand.item();
-            Bound::items(
-                operand.iterations().saturating_mul(each.iterations().max(1)),
-                each.item().union(each),
-            )
-        }
-        (operators::ADD, [one, other]) if one.is_collection() && other.is_collection() => {
-            let both = one.concat(other);
-            return (both.iterations() / COPIES_PER_STEP, both);
-        }
-        ("@mapInsert", [operand, key @ .., value]) => {
-            let added = key.iter().cloned().fold(value.clone(), Bound::with_key);
-            return (0, operand.concat(&Bound::items(1, added)));
-        }
-        (name, _) if returns_scalar(name) => return (whole() / BYTES_PER_STEP, Bound::SCALAR),
-        ("join", [operand, separator @ ..]) => {
-            let separator = separator.iter().map(Bound::weight).fold(0, u64::saturating_add);
-            Bound::Computed(operand.weight().saturating_add(operand.iterations().saturating_mul(separator)))
-        }
-        // Each match may expand to the whole replacement.
-        ("replace", [operand, _, by, ..]) => {
-            Bound::Computed(operand.weight().saturating_mul(by.weight().saturating_add(1)))
-        }
-        ("format", _) => Bound::Computed(whole().saturating_mul(SCALAR_BYTES)),
-        // The length is the argument, which is unbounded unless it is a literal.
-        ("range", _) => match literal(0) {
-            Some(LiteralValue::Int(count)) => {
-                Bound::items(u64::try_from(*count.inner()).unwrap_or_default(), Bound::SCALAR)
-            }
-            _ => Bound::Computed(u64::MAX),
-        },
-        _ => Bound::Computed(whole()),
+        ("check", [Value::Opaque(opaque), ..]) if matches!(**opaque, Opaque::Check(_)) => CHECK_STEPS * STEP,
+        ("lists.range", [Value::Int(count)]) => u64::try_from(*count).unwrap_or(0).saturating_mul(STEP),
+        (_, [Value::String(text), rest @ ..]) => of_string_call(name, text, rest),
+        (_, [Value::List(list), rest @ ..]) => of_list_call(name, list, rest),
+        _ => of_reading(arguments),
     };
-    // Traversing a string costs less than one step per byte.
-    (result.traversal_cost(), result)
+    ticks.saturating_add(STEP)
 }
 
-/// Whether a function returns a boolean or a count.
-fn returns_scalar(name: &str) -> bool {
-    matches!(
-        name,
-        operators::LOGICAL_AND
-            | operators::LOGICAL_OR
-            | operators::LOGICAL_NOT
-            | operators::NOT_STRICTLY_FALSE
-            | operators::EQUALS
-            | operators::NOT_EQUALS
-            | operators::LESS
-            | operators::LESS_EQUALS
-            | operators::GREATER
-            | operators::GREATER_EQUALS
-            | operators::IN
-            | "size"
-            | "startsWith"
-            | "endsWith"
-            | "contains"
-            | "matches"
-    )
+/// The ticks of a call that are known only from its result.
+pub(super) fn of_result(name: &str, arguments: &[Value], result: &Value) -> u64 {
+    match (name, arguments, result) {
+        ("findAll", [Value::String(text), ..], Value::List(found)) => {
+            count(&found.items).saturating_mul(per_match(text))
+        }
+        _ => 0,
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The number of matches in `text` whose cost exceeds the limit, so that a search for more is pointless.
+pub(super) fn too_many_matches(text: &str) -> usize {
+    usize::try_from(TICKS_MAX / per_match(text) + 1).unwrap_or(usize::MAX)
+}
 
-    #[test]
-    fn repeated_references_count_once() {
-        let value = Value::Null;
-        let all = (0..64).fold(Bound::known(vec![&value]), |all, _| all.clone().union(all));
-        assert!(matches!(all, Bound::Known(values) if values.len() == 1));
+fn per_match(text: &str) -> u64 {
+    (length(text) / RESCANNED_BYTES).max(ITEM)
+}
+
+/// The ticks for looking up a key, or for adding the items or entries of a collection to another.
+pub(super) fn of_copy(value: &Value) -> u64 {
+    match value {
+        Value::String(text) => length(text) / COMPARED_BYTES,
+        Value::List(list) => count(&list.items) * ITEM,
+        Value::Map(map) => map.entries.keys().map(|key| STEP + key_length(key) / COMPARED_BYTES).sum(),
+        _ => 0,
+    }
+}
+
+/// The ticks for copying an error, whose message can quote a value.
+pub(super) fn of_error(error: &EvaluationError) -> u64 {
+    match error {
+        EvaluationError::NoSuchKey(text) | EvaluationError::Other(text) => length(text) / COMPARED_BYTES,
+        _ => 0,
+    }
+}
+
+/// The ticks for visiting all parts of these values, as in a comparison.
+pub(super) fn of_traversal(values: &[Value]) -> u64 {
+    Weigher::total(values, COMPARED_BYTES)
+}
+
+/// The ticks for reading each byte of these values.
+fn of_reading(values: &[Value]) -> u64 {
+    Weigher::total(values, 1)
+}
+
+fn of_equality(one: &Value, other: &Value) -> u64 {
+    let has_parts = |value: &Value| match value {
+        Value::List(list) => !list.items.is_empty(),
+        Value::Map(map) => map.size() > 0,
+        Value::Optional(value) => value.is_some(),
+        _ => false,
+    };
+    let traversal = |value| of_traversal(std::slice::from_ref(value));
+    match (has_parts(one), has_parts(other)) {
+        (true, true) => traversal(one) + traversal(other),
+        (true, false) | (false, true) => 0,
+        (false, false) => traversal(one).min(traversal(other)),
+    }
+}
+
+/// The ticks for comparing each item of one list with each of another.
+fn of_pairs(one: &[Value], other: &[Value]) -> u64 {
+    let forward = of_traversal(one).saturating_mul(count(other).max(1));
+    forward.saturating_add(of_traversal(other).saturating_mul(count(one).max(1)))
+}
+
+fn of_string_call(name: &str, text: &str, rest: &[Value]) -> u64 {
+    let input = length(text) + of_reading(rest);
+    let occurrences = |part: &str| text.matches(part).count() as u64;
+    match (name, rest) {
+        ("matches" | "find" | "findAll", [Value::String(pattern), ..]) => {
+            (length(text) + STEP).saturating_mul(length(pattern).div_ceil(4).max(1))
+        }
+        ("replace", [Value::String(old), Value::String(new), ..]) => {
+            input.saturating_add(occurrences(old).saturating_mul(length(new)))
+        }
+        ("split", [Value::String(separator), ..]) => input + occurrences(separator) * STEP,
+        ("format", _) => length(text) + of_reading(rest) * FORMAT_GROWTH,
+        _ => input,
+    }
+}
+
+fn of_list_call(name: &str, list: &List, rest: &[Value]) -> u64 {
+    let items = &list.items;
+    let copies = count(items) * ITEM;
+    match (name, rest) {
+        (ADD, [other]) if matches!(list.kind, ListKind::Plain | ListKind::Atomic) => copies + of_copy(other),
+        ("reverse" | "slice", _) => copies,
+        ("distinct", []) => of_pairs(items, items),
+        ("sets.contains" | "sets.equivalent" | "sets.intersects", [Value::List(other)]) => {
+            of_pairs(items, &other.items)
+        }
+        ("sort", []) => of_traversal(items) * rounds(items),
+        ("@sortByAssociatedKeys", keys) => copies + of_traversal(keys) * rounds(items),
+        ("join", _) => of_reading(items).saturating_add(of_reading(rest).saturating_mul(count(items))),
+        _ => (of_traversal(items) + of_traversal(rest)) * ITEM,
+    }
+}
+
+/// How often sorting compares each item.
+fn rounds(items: &[Value]) -> u64 {
+    u64::from((items.len() + 1).ilog2())
+}
+
+fn count(items: &[Value]) -> u64 {
+    items.len() as u64
+}
+
+fn length(text: &str) -> u64 {
+    text.len() as u64
+}
+
+fn key_length(key: &Key) -> u64 {
+    match key {
+        Key::String(text) => length(text),
+        _ => 0,
+    }
+}
+
+/// Adds up the parts of values. It stops at the limit, because shared parts can make a small value exponentially large.
+struct Weigher {
+    meter: Meter,
+    bytes_per_tick: u64,
+}
+
+impl Weigher {
+    fn total(values: &[Value], bytes_per_tick: u64) -> u64 {
+        let mut weigher = Self { meter: Meter::default(), bytes_per_tick };
+        match values.iter().try_for_each(|value| weigher.value(value, 0)) {
+            Ok(()) => weigher.meter.0,
+            Err(_) => TICKS_MAX + 1,
+        }
+    }
+
+    fn part(&mut self, bytes: u64) -> Result<(), EvaluationError> {
+        self.meter.charge(1 + bytes / self.bytes_per_tick)
+    }
+
+    fn value(&mut self, value: &Value, depth: usize) -> Result<(), EvaluationError> {
+        if depth > DEPTH_MAX {
+            return Err(EvaluationError::CostLimit);
+        }
+        match value {
+            Value::String(text) => self.part(length(text)),
+            Value::Bytes(bytes) => self.part(bytes.len() as u64),
+            Value::Invalid(error) => self.meter.charge(1 + of_error(error)),
+            Value::Optional(Some(value)) => self.part(0).and_then(|()| self.value(value, depth + 1)),
+            Value::List(list) => {
+                self.part(0)?;
+                list.items.iter().try_for_each(|item| self.value(item, depth + 1))
+            }
+            Value::Map(map) => {
+                self.part(0)?;
+                for (key, value) in &map.entries {
+                    self.part(key_length(key))?;
+                    self.value(value, depth + 1)?;
+                }
+                match &map.kind {
+                    MapKind::Object { unknown } => self.members(unknown),
+                    _ => Ok(()),
+                }
+            }
+            // These hold parts of the texts that they were made from.
+            Value::Opaque(opaque)
+                if matches!(
+                    **opaque,
+                    Opaque::Check(_) | Opaque::Decision(_) | Opaque::Semver(_) | Opaque::Url(_)
+                ) =>
+            {
+                self.part(length(&format!("{opaque:?}")))
+            }
+            _ => self.part(0),
+        }
+    }
+
+    fn members(&mut self, members: &serde_json::Map<String, Json>) -> Result<(), EvaluationError> {
+        for (name, member) in members {
+            self.part(length(name))?;
+            self.json(member)?;
+        }
+        Ok(())
+    }
+
+    fn json(&mut self, value: &Json) -> Result<(), EvaluationError> {
+        self.part(value.as_str().map_or(0, length))?;
+        match value {
+            Json::Array(items) => items.iter().try_for_each(|item| self.json(item)),
+            Json::Object(members) => self.members(members),
+            _ => Ok(()),
+        }
     }
 }

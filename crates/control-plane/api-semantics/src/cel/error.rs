@@ -22,7 +22,7 @@ pub enum ExpressionError {
 /// An expression failed to evaluate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvaluationError {
-    /// The worst-case cost exceeds the limit of one evaluation.
+    /// The cost exceeds the limit of one evaluation.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
     /// The request's cost budget is spent.

@@ -1,9 +1,8 @@
 //! The evaluator: variables, selection, loops, and the operators that do not need all their operands.
-//!
-//! Evaluation cannot be interrupted. [`super::cost`] bounds it beforehand.
 
 use std::sync::Arc;
 
+use super::cost::{self, ITEM, Meter, STEP};
 use super::error::EvaluationError;
 use super::library;
 use super::macros::RESULT;
@@ -68,8 +67,14 @@ impl Node {
     }
 }
 
-pub(super) fn evaluate<'a>(node: &'a Node, variables: &[(&'a str, Value)]) -> Outcome {
-    Scope(variables.to_vec()).value(node)
+/// Returns the result, and the steps that the evaluation took.
+pub(super) fn evaluate<'a>(node: &'a Node, variables: &[(&'a str, Value)]) -> (Outcome, u64) {
+    let mut scope = Scope { variables: variables.to_vec(), meter: Meter::default() };
+    let outcome = scope.value(node);
+
+    // Callers convert the result. This charge also fails if an operator has hidden an earlier one that failed.
+    let conversion = outcome.as_ref().map_or(0, |result| cost::of_traversal(std::slice::from_ref(result)));
+    (scope.meter.charge(conversion).and(outcome), scope.meter.steps())
 }
 
 /// Rejects a value that cannot be a key or an index of anything.
@@ -80,13 +85,18 @@ pub(super) fn check_index(key: &Value) -> Result<(), EvaluationError> {
     }
 }
 
-/// The variables; later ones shadow earlier ones.
-struct Scope<'a>(Vec<(&'a str, Value)>);
+struct Scope<'a> {
+    /// Later ones shadow earlier ones.
+    variables: Vec<(&'a str, Value)>,
+    meter: Meter,
+}
 
 impl<'a> Scope<'a> {
     /// Never returns an invalid value, although the result may contain some.
     fn value(&mut self, node: &'a Node) -> Outcome {
-        match node {
+        let is_step = matches!(node, Node::Variable(_) | Node::Index { .. } | Node::Accumulate(_));
+        self.meter.charge(if is_step { STEP } else { 1 })?;
+        let outcome = match node {
             Node::Constant(value) => value.valid(),
             Node::Variable(name) => self.variable(name)?.valid(),
             Node::Index { operands, is_optional } => self.index(operands, *is_optional),
@@ -99,7 +109,11 @@ impl<'a> Scope<'a> {
             Node::Map(entries) => self.map(entries),
             Node::Loop(one) => self.run_loop(one),
             Node::Accumulate(arguments) => self.accumulate(arguments),
+        };
+        if let Err(error) = &outcome {
+            self.meter.charge(cost::of_error(error))?;
         }
+        outcome
     }
 
     fn values(&mut self, nodes: &'a [Node]) -> Result<Vec<Value>, EvaluationError> {
@@ -111,12 +125,16 @@ impl<'a> Scope<'a> {
     }
 
     fn variable(&mut self, name: &str) -> Result<&mut Value, EvaluationError> {
-        let found = self.0.iter_mut().rev().find(|(known, _)| *known == name);
+        let found = self.variables.iter_mut().rev().find(|(known, _)| *known == name);
         found.map(|(_, value)| value).ok_or_else(|| EvaluationError::UndeclaredReference(name.to_owned()))
     }
 
     fn call(&mut self, name: &str, arguments: &'a [Node]) -> Outcome {
-        library::call(name, &self.values(arguments)?)?.valid()
+        let arguments = self.values(arguments)?;
+        self.meter.charge(cost::of_call(name, &arguments))?;
+        let result = library::call(name, &arguments)?;
+        self.meter.charge(cost::of_result(name, &arguments, &result))?;
+        result.valid()
     }
 
     fn index(&mut self, [operand, key]: &'a [Node; 2], is_optional: bool) -> Outcome {
@@ -126,7 +144,13 @@ impl<'a> Scope<'a> {
             Value::Optional(Some(value)) => (value.valid()?, true),
             other => (other, is_optional),
         };
-        select(&operand, &self.value(key)?, is_optional)
+        select(&operand, &self.key(key)?, is_optional)
+    }
+
+    fn key(&mut self, node: &'a Node) -> Outcome {
+        let key = self.value(node)?;
+        self.meter.charge(cost::of_copy(&key))?;
+        Ok(key)
     }
 
     fn has(&mut self, operands: &'a [Node; 2]) -> Outcome {
@@ -166,6 +190,7 @@ impl<'a> Scope<'a> {
     }
 
     fn element(&mut self, element: &'a Element) -> Result<Option<Value>, EvaluationError> {
+        self.meter.charge(ITEM)?;
         match self.value(&element.value)? {
             value if !element.is_optional => Ok(Some(value)),
             Value::Optional(value) => Ok(value.map(Arc::unwrap_or_clone)),
@@ -180,7 +205,7 @@ impl<'a> Scope<'a> {
     fn map(&mut self, entries: &'a [(Node, Element)]) -> Outcome {
         let mut map = Map::default();
         for (key, element) in entries {
-            let key = Key::try_from(&self.value(key)?)?;
+            let key = Key::try_from(&self.key(key)?)?;
             match self.element(element)? {
                 Some(value) => map.entries.insert(key, value),
                 None => map.entries.remove(&key),
@@ -195,29 +220,32 @@ impl<'a> Scope<'a> {
 
         // The accumulator holds an error as a value, because a later item can still decide `all` or `exists`.
         let mut accumulated = self.value(&one.initial).unwrap_or_else(Value::from);
-        let outer = self.0.len();
+        let outer = self.variables.len();
         for (first, second) in entries {
-            self.0.push((&one.accumulator, std::mem::take(&mut accumulated)));
-            self.0.push((&one.first_variable, first));
-            self.0.extend(one.second_variable.as_deref().map(|name| (name, second)));
+            self.meter.charge(1)?;
+            self.variables.push((&one.accumulator, std::mem::take(&mut accumulated)));
+            self.variables.push((&one.first_variable, first));
+            self.variables.extend(one.second_variable.as_deref().map(|name| (name, second)));
             let is_done = self.boolean(&one.condition) == Ok(false);
             let next = if is_done { self.variable(&one.accumulator)?.valid() } else { self.value(&one.step) };
             accumulated = next.unwrap_or_else(Value::from);
-            self.0.truncate(outer);
+            self.variables.truncate(outer);
             if is_done {
                 break;
             }
         }
 
-        self.0.push((&one.accumulator, accumulated));
+        self.variables.push((&one.accumulator, accumulated));
         let result = self.value(&one.result);
-        self.0.truncate(outer);
+        self.variables.truncate(outer);
         result
     }
 
     fn accumulate(&mut self, arguments: &'a [Node]) -> Outcome {
         self.variable(RESULT)?.valid()?;
         let arguments = self.values(arguments)?;
+        // The value of a single entry is shared, and not copied.
+        self.meter.charge(arguments.first().map_or(0, cost::of_copy))?;
         let mut result = std::mem::take(self.variable(RESULT)?);
         match (&mut result, &arguments[..]) {
             (Value::Int(count), [Value::Int(more)]) => *count = count.saturating_add(*more),

@@ -41,7 +41,7 @@ mod tests {
 
     fn run(source: &str) -> Result<Value, String> {
         let program = Program::compile(source, &[]).map_err(|error| error.to_string())?;
-        program.evaluate(&[], &[], &mut Budget::default()).map_err(|error| error.to_string())
+        program.evaluate(&[], &mut Budget::default()).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -43,7 +43,9 @@ impl Lowering<'_, '_> {
             Expr::Ident(name) => Node::Variable(name.clone()),
             Expr::Select(select) => match &select.operand.expr {
                 // `authorizer.requestResource` is a separate variable.
-                Expr::Ident(name) if name == "authorizer" => {
+                Expr::Ident(name)
+                    if name == "authorizer" && select.field == "requestResource" && !select.test =>
+                {
                     Node::Variable(format!("{name}.{}", select.field))
                 }
                 _ => {
@@ -181,7 +183,7 @@ impl Lowering<'_, '_> {
         if !is_constant {
             return node;
         }
-        match evaluate(&node, &[]) {
+        match evaluate(&node, &[]).0 {
             Ok(value) => Node::Constant(value),
             Err(error) => self.fail(error),
         }

@@ -3,8 +3,8 @@
 //! The crate `cel` provides the parser. This module adds stack overflow protection (`tokens`), newer `macros`,
 //! type checking so that a bad rule is rejected on write (`check` over the overloads in `functions`), error
 //! positions (`position`), and an evaluator (`lower`, `evaluate`) with Kubernetes' functions (`library`) and
-//! schema-typed values (`convert`). Evaluation cannot be interrupted, so the worst-case cost is computed
-//! beforehand: from the actual values (`cost`), and from the schema alone (`estimate`).
+//! schema-typed values (`convert`). The cost is bounded from the schema when a rule is written (`estimate`), and metered
+//! when it is evaluated (`cost`).
 
 mod authorizer;
 mod check;
@@ -31,7 +31,6 @@ use std::panic::catch_unwind;
 use cel::common::ast::IdedExpr;
 use cel::parser::Parser;
 use coracle_api::schema::Schema;
-use serde_json::Value;
 
 use check::Findings;
 use position::SourcePosition;
@@ -46,9 +45,7 @@ pub use request::{namespace_type, request_type};
 pub use types::{Type, is_typed};
 pub use value::Value as CelValue;
 
-/// The cost limit of one evaluation, roughly in steps (kube-apiserver's figure).
-const COST_MAX: u64 = 1_000_000;
-/// The cost budget shared by all evaluations of one request.
+/// The cost budget shared by all evaluations of one request, in steps (kube-apiserver's figure).
 const BUDGET: u64 = 10_000_000;
 
 /// The remaining cost budget of a request; `None` once it is exceeded.
@@ -74,9 +71,6 @@ impl Budget {
     }
 
     fn charge(&mut self, cost: u64) -> Result<(), EvaluationError> {
-        if cost > COST_MAX {
-            return Err(EvaluationError::CostLimit);
-        }
         self.0 = self.0.and_then(|left| left.checked_sub(cost));
         if self.is_spent() {
             return Err(EvaluationError::BudgetSpent);
@@ -94,7 +88,7 @@ pub fn max_cardinality(schema: &Schema) -> u64 {
 /// A compiled expression and its result type.
 #[derive(Debug)]
 pub struct Program {
-    /// The AST after macro expansion; costs are computed from it.
+    /// The AST after macro expansion; costs are estimated from it.
     expression: IdedExpr,
     /// The tree that is evaluated.
     lowered: evaluate::Node,
@@ -176,6 +170,9 @@ fn parse_and_check<'s>(
     let parsed = parsed.map_err(|_| CompileError { report: "unable to parse the expression".to_owned() })?;
     let parsed = parsed.map_err(|errors| position::format_parse_errors(source, &errors));
     let mut expression = parsed.map_err(|report| CompileError { report })?;
+    if macros::is_too_deep(&mut expression, 0) {
+        return Err(failed(None, "max recursion depth exceeded"));
+    }
     let found = match expand(&mut expression) {
         Ok(()) => check::check(&expression, variables, schema),
         Err(message) => Err(vec![message.into()]),
@@ -240,30 +237,32 @@ impl Program {
         estimate::worst_case(&self.expression, variables)
     }
 
-    /// Evaluates the program. `sizes` holds the same variables as JSON, to compute the worst-case cost.
+    /// Evaluates the program.
     ///
     /// # Errors
-    /// If the worst-case cost exceeds the limit or the budget, or evaluation fails.
+    /// If the cost exceeds the limit or the budget, or evaluation fails.
     pub fn evaluate(
         &self,
         variables: &[(&str, CelValue)],
-        sizes: &[(&str, &Value)],
         budget: &mut Budget,
     ) -> Result<CelValue, EvaluationError> {
-        budget.charge(cost::worst_case(&self.expression, sizes))?;
-        evaluate::evaluate(&self.lowered, variables)
+        if budget.is_spent() {
+            return Err(EvaluationError::BudgetSpent);
+        }
+        let (outcome, steps) = evaluate::evaluate(&self.lowered, variables);
+        budget.charge(steps)?;
+        outcome
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn run(source: &str, object: &Value) -> Result<CelValue, String> {
         let program = Program::compile(source, &[("self", Type::Dyn)]).map_err(|error| error.to_string())?;
-        let outcome =
-            program.evaluate(&[("self", from_json(object))], &[("self", object)], &mut Budget::default());
+        let outcome = program.evaluate(&[("self", from_json(object))], &mut Budget::default());
         outcome.map_err(|error| error.to_string())
     }
 
@@ -357,19 +356,57 @@ mod tests {
         let source = "cel.bind(n, self.names, n.size() == 2 && cel.bind(m, n[0], m == 'x'))";
         let object = json!({"names": ["x", "y"]});
         let program = Program::compile_with_bind(source, &[("self", Type::Dyn)]).unwrap();
-        let value =
-            program.evaluate(&[("self", from_json(&object))], &[("self", &object)], &mut Budget::default());
+        let value = program.evaluate(&[("self", from_json(&object))], &mut Budget::default());
         assert_eq!((value, &program.result), (Ok(CelValue::Bool(true)), &OutputType::Bool));
         assert!(Program::compile_with_bind("cel.bind(1, 2, 3)", &[]).is_err());
         assert!(Program::compile(source, &[("self", Type::Dyn)]).unwrap_err().report.contains("'cel'"));
     }
 
     #[test]
-    fn rejects_expensive_expression_before_evaluation() {
+    fn stops_expensive_expression() {
         let object = json!({"l": (0..200).collect::<Vec<_>>()});
         let thrice = "self.l.all(a, self.l.all(b, self.l.all(c, a + b + c >= 0)))";
         assert!(run(thrice, &object).unwrap_err().contains("cost limit"));
         assert_eq!(run("self.l.all(a, self.l.exists(b, a == b))", &object), Ok(CelValue::Bool(true)));
+    }
+
+    #[test]
+    fn charges_for_the_size_of_operands() {
+        let object = json!({"s": "a".repeat(1_000_000), "m": {}, "n": 2_000_000, "a": "a".repeat(300)});
+        let shared = format!("[1]{}", ".map(x, [x, x])".repeat(40));
+        for source in [
+            "''.replace('', self.a).replace('', self.a).replace('', self.a) != ''",
+            "lists.range(self.n).size() > 0",
+            "lists.range(20000).all(i, self.m[self.s] == 1 || true)",
+            "self.s.findAll('a').size() > 0",
+            "self.s.split('').size() > 0",
+            "lists.range(600).map(i, lists.range(100) + [i]).distinct().size() > 0",
+            &format!("{shared} == {shared}"),
+            &shared,
+        ] {
+            assert!(run(source, &object).is_err_and(|error| error.contains("cost limit")), "{source}");
+        }
+    }
+
+    #[test]
+    fn charges_only_for_what_is_evaluated() {
+        let object = json!({"n": 3, "l": (0..15_000).collect::<Vec<_>>()});
+        for source in [
+            "lists.range(self.n).size() == 3",
+            "self.l.map(x, x).size() > 0 && self.l.all(x, x < size(self.l))",
+            "self.n == 3 || self.l.all(a, self.l.all(b, true))",
+            "[self].all(authorizer, authorizer.n == 3)",
+        ] {
+            assert_eq!(run(source, &object), Ok(CelValue::Bool(true)), "{source}");
+        }
+    }
+
+    #[test]
+    fn rejects_chains_that_would_overflow_the_stack() {
+        for (start, link) in [("[1]", ".map(x, x)"), ("optional.of(1)", ".optMap(x, x)")] {
+            let error = run(&format!("{start}{}", link.repeat(900)), &Value::Null).unwrap_err();
+            assert!(error.contains("max recursion depth exceeded"), "{error:.80}");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-/// Maximum number of chain links in an expression; somewhat more fit on a 2 MiB stack.
+/// Maximum number of chain links in an expression, which bounds the stack of the parser.
 const LINKS_MAX: usize = 1_000;
 /// Operators that extend a chain.
 const LINKS: [&str; 14] = [".", "[", "+", "-", "*", "/", "%", "<", "<=", ">", ">=", "==", "!=", "in"];

@@ -269,7 +269,6 @@ impl Validator<'_> {
         let current = cel::from_json_with_schema(value, schema, self.release);
         let before = old.filter(|_| rules.iter().any(|rule| rule.is_transition));
         let before = before.map(|old| cel::from_json_with_schema(old, schema, self.release));
-        let sizes = [("self", value), ("oldSelf", old.unwrap_or(&Value::Null))];
         for rule in rules {
             // A transition rule is skipped without an old value, unless `optionalOldSelf` is set.
             if rule.is_transition && old.is_none() && !rule.old_is_optional {
@@ -278,7 +277,7 @@ impl Validator<'_> {
             let before = before.clone();
             let before = if rule.old_is_optional { before.into() } else { before.unwrap_or_default() };
             let variables = [("self", current.clone()), ("oldSelf", before)];
-            let mut evaluate = |program: &Program| program.evaluate(&variables, &sizes, &mut self.budget);
+            let mut evaluate = |program: &Program| program.evaluate(&variables, &mut self.budget);
             let outcome = match &rule.program {
                 Ok(program) => evaluate(program).map_err(RuleError::Evaluate),
                 Err(error) => Err(RuleError::Compile(error.clone())),

@@ -330,7 +330,7 @@ fn rejects_crd_with_expensive_rules() {
     );
     assert_eq!(found.len(), 3);
     // Defaults are validated when the CRD is written; together they get the budget of one object.
-    let dear = json!([{"rule": "size(self) > 0 || self.all(a, self.exists_one(b, a == b))"}]);
+    let dear = json!([{"rule": "self.all(a, self.exists_one(b, a == b))"}]);
     let filled = json!({"type": "array", "maxItems": 200, "items": {"type": "integer"},
         "default": (0..200).collect::<Vec<_>>(), "x-kubernetes-validations": dear});
     let fields: serde_json::Map<String, Value> =

@@ -21,7 +21,7 @@ use crate::protobuf;
 use parse::{DEPTH_MAX, DuplicateObject};
 
 pub use crate::fit::empty::{EmptyField, restore_empty_fields, take_empty_fields};
-pub use crate::fit::{ValueError, normalize_numbers, prune, prune_stored};
+pub use crate::fit::{ValueError, normalize_numbers, prune};
 pub(crate) use crate::fit::{exact_integer, go_json_type};
 pub use crate::view::depth_of;
 pub use kind::{HeaderError, check_header, check_patched_type, check_type};

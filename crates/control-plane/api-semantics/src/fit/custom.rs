@@ -109,6 +109,8 @@ impl Walk<'_> {
                 Ok(true)
             }
             _ if is_root => Err(error),
+            // kube-apiserver fails to read such an object, and with it every list of its kind.
+            _ if self.drops_invalid => Ok(false),
             _ => Err(Box::new(embedded_error(name, value, &context.path, &error))),
         }
     }

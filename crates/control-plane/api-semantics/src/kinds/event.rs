@@ -111,8 +111,7 @@ impl Kind for EventsV1Event {
             errors.push(FieldError::invalid("type", "", format!("has invalid value: {kind}")));
         }
         for name in ["firstTimestamp", "lastTimestamp"] {
-            // Decoding drops a `null`, so one that is left stands for the zero time.
-            if object.get(name).is_some() {
+            if !text(object, name).is_empty() {
                 errors.push(FieldError::invalid(name, "", "needs to be unset"));
             }
         }

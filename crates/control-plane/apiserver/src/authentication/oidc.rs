@@ -349,8 +349,7 @@ impl Issuer {
         let failed = |why| IssuerTokenError::Expression { why };
         let program = self.programs.iter().find(|(known, _)| known == source);
         let (_, program) = program.ok_or_else(|| failed("the expression was not compiled".to_owned()))?;
-        let outcome =
-            program.evaluate(&[(variable, from_json(value))], &[(variable, value)], &mut Budget::default());
+        let outcome = program.evaluate(&[(variable, from_json(value))], &mut Budget::default());
         outcome.map_err(|error| failed(error.to_string()))
     }
 }

@@ -171,6 +171,8 @@ impl Registry {
         // below drops the reservation, which frees them.
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
         let mut errors = kinds::validate_create(row.rules, &row.resource, row.release(), &object);
+        let patched_managers = attributes.output.managed_fields();
+        errors.extend(patched_managers.iter().flat_map(managed_fields::validate));
         let version = self.resources().served_apis().version();
         errors.extend(row.validate_custom(&object, None, false, version, &mut warnings)?);
 
@@ -194,7 +196,6 @@ impl Registry {
         row.normalize_numbers(&mut object);
         self.0.admission.validate(&attributes, &object).await?;
         prune_mutated(&attributes, &mut object)?;
-        let patched_managers = attributes.output.managed_fields();
         warnings.extend(attributes.output.into_warnings());
         warnings.extend(kind_warnings);
         warnings.extend(strategy.warnings(&object));
@@ -216,9 +217,12 @@ impl Registry {
         object: InternalObject,
         reservation: Option<Box<dyn Reservation>>,
     ) -> Result<CreateOutcome, Status> {
-        // A PUT or PATCH creates the key that it was authorized for, even if a webhook has renamed the object.
-        let name = call.info.name.as_deref().unwrap_or(meta::name(&object));
-        let key = row.key(namespace, name)?;
+        // A PUT or PATCH is authorized for one name. If a webhook has changed it, kube-apiserver stores the object under
+        // the key of the old name, which here would make it corrupt.
+        if let Some(name) = call.info.name.as_deref() {
+            bodies::check_name(&object, name)?;
+        }
+        let key = row.key(namespace, meta::name(&object))?;
         let stored = row.encode(&object)?;
         super::write::check_headroom(&stored, None)?;
         super::write::check_nesting(row, &stored)?;

@@ -205,8 +205,7 @@ impl StoredKind {
             }
             // A CRD can have lost fields since the object was written.
             if !is_current || schema.from_crd {
-                decode::prune_stored(&mut object, schema)
-                    .map_err(|error| EnvelopeError::Json(error.to_string()))?;
+                decode::prune(&mut object, schema);
                 decode::drop_nulls(&mut object, schema);
             }
             defaults::apply(&mut object, schema);

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::{NO_OVERLOAD, format};
+use crate::cel::cost;
 use crate::cel::error::EvaluationError;
 use crate::cel::value::{Outcome, Value};
 use crate::pattern;
@@ -73,7 +74,7 @@ fn search(name: &str, text: &str, source: &str, limit: usize) -> Outcome {
     Ok(match name {
         "matches" => pattern.is_match(text).into(),
         "find" => pattern.find(text, 1).pop().unwrap_or_default().into(),
-        _ => pattern.find(text, limit).into_iter().collect(),
+        _ => pattern.find(text, limit.min(cost::too_many_matches(text))).into_iter().collect(),
     })
 }
 

@@ -4,7 +4,7 @@ use crate::cel::{Budget, CelValue, Program};
 
 fn run(source: &str) -> Result<CelValue, String> {
     let program = Program::compile(source, &[]).map_err(|error| error.to_string())?;
-    program.evaluate(&[], &[], &mut Budget::default()).map_err(|error| error.to_string())
+    program.evaluate(&[], &mut Budget::default()).map_err(|error| error.to_string())
 }
 
 #[test]

@@ -133,7 +133,9 @@ impl Kind for ResourceSlice {
         let spec = view.get_mut("spec")?.as_object_mut()?;
         // Only validation can tell empty lists from absent ones. 1.34 serializes `devices` in either case.
         let is_always_serialized = |name: &str| name == "devices" && release < Version::v1(35);
-        spec.retain(|name, value| is_always_serialized(name) || value.as_array().is_none_or(|list| !list.is_empty()));
+        spec.retain(|name, value| {
+            is_always_serialized(name) || value.as_array().is_none_or(|list| !list.is_empty())
+        });
         if is_always_serialized("devices") {
             spec.entry("devices").or_insert(Value::Null);
         }

@@ -39,7 +39,8 @@ pub(in crate::admission) enum ExpressionError {
 pub(in crate::admission) struct Scope<'a> {
     policy: &'a Policy,
     values: Vec<(&'static str, CelValue)>,
-    sizes: Vec<(&'static str, Value)>,
+    /// The value of `object`, as JSON.
+    object: Value,
     /// Errors of variables that failed, reported when an expression references them.
     failed: HashMap<String, Arc<ExpressionError>>,
     cel_authorizer: Arc<CelAuthorizer>,
@@ -60,16 +61,16 @@ impl<'a> Scope<'a> {
         let mut scope = Self {
             policy: &invocation.policy,
             values: Vec::new(),
-            sizes: Vec::new(),
+            object: invocation.new_object(attributes, object),
             failed: HashMap::new(),
             cel_authorizer: cel_authorizer.clone(),
             budget: Budget::default(),
         };
-        scope.set("object", invocation.new_object(attributes, object));
-        scope.set("oldObject", invocation.old_object(attributes));
-        scope.set("request", review::request(attributes, &invocation.matched));
-        scope.set("namespaceObject", invocation.namespace.clone());
-        scope.set("params", params.clone());
+        scope.values.push(("object", from_json(&scope.object)));
+        scope.set("oldObject", &invocation.old_object(attributes));
+        scope.set("request", &review::request(attributes, &invocation.matched));
+        scope.set("namespaceObject", &invocation.namespace);
+        scope.set("params", params);
         let resource = &attributes.row.resource;
         let requested = CheckAttributes {
             group: resource.group.to_string(),
@@ -84,11 +85,8 @@ impl<'a> Scope<'a> {
         scope
     }
 
-    fn set(&mut self, name: &'static str, value: Value) {
-        self.values.retain(|(known, _)| *known != name);
-        self.sizes.retain(|(known, _)| *known != name);
-        self.values.push((name, from_json(&value)));
-        self.sizes.push((name, value));
+    fn set(&mut self, name: &'static str, value: &Value) {
+        self.values.push((name, from_json(value)));
     }
 
     /// Whether all `matchConditions` are true.
@@ -115,18 +113,13 @@ impl<'a> Scope<'a> {
         }
         self.values.retain(|(name, _)| *name != "variables");
         self.values.push(("variables", from_json(&Map::new().into())));
-        let mut sizes = Map::new();
         for variable in variables {
             let name = text(variable, "name").to_owned();
             match self.evaluate_expression(text(variable, "expression")).await {
-                Ok(value) => {
-                    sizes.insert(name.clone(), value.json().unwrap_or_default());
-                    self.define(&name, value);
-                }
+                Ok(value) => self.define(&name, value),
                 Err(message) => drop(self.failed.insert(name, Arc::new(message))),
             }
         }
-        self.sizes.push(("variables", Value::Object(sizes)));
     }
 
     /// Binds one policy variable. The map is copied only if a variable holds a reference to the whole of it.
@@ -139,8 +132,7 @@ impl<'a> Scope<'a> {
 
     /// Returns the value bound to `object`.
     pub(super) fn into_object(self) -> Value {
-        let object = self.sizes.into_iter().find(|(name, _)| *name == "object");
-        object.map(|(_, object)| object).unwrap_or_default()
+        self.object
     }
 
     /// Evaluates one of the policy's expressions, repeating after each authorization webhook call it needs.
@@ -188,8 +180,7 @@ impl<'a> Scope<'a> {
 
     /// Runs `program`, which was compiled from `source`, once.
     fn evaluate(&mut self, source: &str, program: &Program) -> Result<CelValue, ExpressionError> {
-        let sizes: Vec<(&str, &Value)> = self.sizes.iter().map(|(name, value)| (*name, value)).collect();
-        let outcome = program.evaluate(&self.values, &sizes, &mut self.budget);
+        let outcome = program.evaluate(&self.values, &mut self.budget);
         outcome.map_err(|error| self.expression_error(source.to_owned(), error))
     }
 }

@@ -74,14 +74,22 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
         .unwrap_or(Timestamp::MIN)
 }
 
-/// `None` unless all containers have terminated.
+/// `None` unless all containers and sidecars have terminated.
 fn containers_finished_at(pod: &Pod) -> Option<Timestamp> {
     let finish_time = |container: &ContainerStatus| {
         let terminated = container.state.as_ref()?.terminated.as_ref()?;
         terminated.finished_at.as_ref().map(|time| time.0)
     };
-    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
-    let times: Option<Vec<Timestamp>> = containers.iter().map(finish_time).collect();
+    let is_sidecar = |status: &&ContainerStatus| {
+        let mut declared = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+        declared.any(|container| {
+            container.name == status.name && container.restart_policy.as_deref() == Some("Always")
+        })
+    };
+    let status = pod.status.as_ref()?;
+    let sidecars = status.init_container_statuses.iter().flatten().filter(is_sidecar);
+    let times: Option<Vec<Timestamp>> =
+        status.container_statuses.iter().flatten().chain(sidecars).map(finish_time).collect();
     times?.into_iter().max()
 }
 
