@@ -78,7 +78,7 @@ enum SuiteName {
     Conversion,
     /// Call webhooks that have generated certificates
     Certificates,
-    /// Read the list types in the OpenAPI documents
+    /// Read the list types and shared types in the OpenAPI documents
     Openapi,
 }
 

@@ -1,4 +1,4 @@
-//! Compares the list types in the OpenAPI documents.
+//! Compares the list types, the scalar types and the references to objects in the OpenAPI documents.
 //!
 //! Coracle takes its descriptions and fields from the newest Kubernetes release, so this compares only which
 //! descriptions are present.
@@ -14,6 +14,9 @@ use crate::suite::Suite;
 
 const CUSTOM: &str = "apis/example.com/v1";
 const DOCUMENTS: [&str; 5] = ["api/v1", "apis/apps/v1", "apis/batch/v1", "apis/policy/v1", CUSTOM];
+/// The endings of the names of definitions that many kinds use, and that are the same in all releases.
+const SHARED_TYPES: [&str; 6] =
+    [".IntOrString", ".Quantity", ".Time", ".LocalObjectReference", "EnvSource", ".SecretKeySelector"];
 
 pub struct OpenApi;
 
@@ -42,9 +45,17 @@ impl Suite for OpenApi {
     async fn observe(cluster: &Cluster, case: &String) -> Result<Value> {
         let document = cluster.get(&format!("/openapi/v3/{case}")).await?;
         let schemas = document["components"]["schemas"].as_object().into_iter().flatten();
-        let lists = schemas
-            .filter(|(name, schema)| name.ends_with("List") && schema["properties"]["items"].is_object());
-        Ok(Value::Object(lists.map(|(name, schema)| (name.clone(), outline(schema))).collect()))
+        let observed = schemas.filter_map(|(name, schema)| {
+            let observation = if name.ends_with("List") && schema["properties"]["items"].is_object() {
+                outline(schema)
+            } else if SHARED_TYPES.iter().any(|suffix| name.ends_with(suffix)) {
+                keywords(schema)
+            } else {
+                return None;
+            };
+            Some((name.clone(), observation))
+        });
+        Ok(Value::Object(observed.collect()))
     }
 }
 
@@ -54,4 +65,9 @@ fn outline(schema: &Value) -> Value {
         .map(|(name, property)| (name.clone(), property["description"].is_string().into()))
         .collect();
     json!({"isDescribed": schema["description"].is_string(), "properties": described, "required": schema["required"]})
+}
+
+fn keywords(schema: &Value) -> Value {
+    let names = ["type", "format", "oneOf", "required", "x-kubernetes-int-or-string"];
+    names.into_iter().map(|name| (name, schema[name].clone())).collect()
 }

@@ -19,6 +19,19 @@ use crate::registry::returns_deleted_object;
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 /// The template for the `apiVersion`, `kind` and `metadata` properties of custom resources.
 const CONFIG_MAP: &str = "io.k8s.api.core.v1.ConfigMap";
+const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
+const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
+/// The definitions in `core/v1` whose `name` is optional in Kubernetes, but required in `k8s-openapi`.
+const LOCAL_REFERENCES: [&str; 8] = [
+    "ConfigMapEnvSource",
+    "ConfigMapKeySelector",
+    "ConfigMapProjection",
+    "ConfigMapVolumeSource",
+    "LocalObjectReference",
+    "SecretEnvSource",
+    "SecretKeySelector",
+    "SecretProjection",
+];
 
 /// The inputs of one group version's document.
 pub(super) struct GroupVersionResources {
@@ -33,14 +46,25 @@ fn definitions(served: &ServedApis) -> Map<String, Value> {
     if let Some(missing) = served.missing() {
         remove_newer(&mut definitions, missing);
     }
-    for definition in definitions.values_mut().filter_map(Value::as_object_mut) {
+    for (name, definition) in &mut definitions {
+        let Some(definition) = definition.as_object_mut() else { continue };
         let Some(required) = definition.get_mut("required").and_then(Value::as_array_mut) else { continue };
-        required.retain(|field| field != "metadata");
+        let core_name = name.strip_prefix("io.k8s.api.core.v1.").unwrap_or_default();
+        let optional = if LOCAL_REFERENCES.contains(&core_name) { "name" } else { "metadata" };
+        required.retain(|field| field != optional || core_name == "Event");
         if required.is_empty() {
             definition.remove("required");
         }
     }
     definitions
+}
+
+/// Replaces the keywords of a definition that is a string or a number. `k8s-openapi` has those for CRDs.
+fn set_scalar_type(definitions: &mut Map<String, Value>, name: &str, mut keywords: Value) {
+    if let Some(definition) = definitions.get_mut(name) {
+        keywords["description"] = definition["description"].take();
+        *definition = keywords;
+    }
 }
 
 /// Removes the kinds and fields that were added after the emulated release.
@@ -56,7 +80,11 @@ fn remove_newer(definitions: &mut Map<String, Value>, missing: &Missing) {
 
 /// The OpenAPI 3.0 document of a group version.
 pub(super) fn v3(served: &ServedApis, source: &GroupVersionResources) -> Value {
-    let definitions = definitions(served);
+    let mut definitions = definitions(served);
+    let int_or_string =
+        json!({"format": "int-or-string", "oneOf": [{"type": "integer"}, {"type": "string"}]});
+    set_scalar_type(&mut definitions, INT_OR_STRING, int_or_string);
+    set_scalar_type(&mut definitions, QUANTITY, json!({"oneOf": [{"type": "string"}, {"type": "number"}]}));
     let template = definitions.get(CONFIG_MAP).unwrap_or(&Value::Null);
     let mut schemas = Map::new();
     let mut paths = Map::new();
@@ -104,6 +132,8 @@ pub(super) fn v3(served: &ServedApis, source: &GroupVersionResources) -> Value {
 /// kubectl before 1.27 and Pulumi use its paths to detect dry-run support.
 pub(super) fn v2(served: &ServedApis, custom: &[GroupVersionResources]) -> Value {
     let mut definitions = definitions(served);
+    set_scalar_type(&mut definitions, INT_OR_STRING, json!({"format": "int-or-string", "type": "string"}));
+    set_scalar_type(&mut definitions, QUANTITY, json!({"type": "string"}));
     let mut paths = Map::new();
     for resource in &served.resources().collect::<Vec<_>>() {
         if resource.has_verb("list") {
