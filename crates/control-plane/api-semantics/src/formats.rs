@@ -85,7 +85,7 @@ pub(crate) fn check(format: &str, text: &str) -> Option<bool> {
         "uuid3" | "uuid4" | "uuid5" => is_match(&UUID, text) && has_uuid_version(text, &format[4..]),
         "email" => is_match(&EMAIL, text),
         "hostname" => is_hostname(text),
-        "uri" => crate::cel::is_request_uri(text),
+        "uri" => crate::url::is_request_uri(text),
         "byte" => !text.is_empty() && !text.contains(['\r', '\n']) && decode_base64(text).is_ok(),
         "hexcolor" => is_match(&COLOR, text),
         "rgbcolor" => is_rgb_color(text),

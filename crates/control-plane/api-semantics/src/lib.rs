@@ -30,4 +30,5 @@ pub mod table;
 pub mod type_checking;
 
 pub use fit::go_json_type;
+mod url;
 mod view;

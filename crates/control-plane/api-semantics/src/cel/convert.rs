@@ -8,7 +8,7 @@ use coracle_api::schema::{ListType, Schema, Type};
 use serde_json::Value as Json;
 
 use super::equality::Identity;
-use super::library::Moment;
+use super::timestamp::Timestamp;
 use super::types::{METADATA_FIELDS, declared_metadata, escape, format};
 use super::value::{List, ListKind, Map, MapKind, Outcome, Value};
 
@@ -83,10 +83,10 @@ fn go_type(value: &Json) -> &'static str {
 fn string(text: &str, format: &str) -> Outcome {
     let parsed = match format {
         "duration" => crate::duration::parse_nanos(text).map(Value::Duration),
-        "date" => Moment::parse(&format!("{text}T00:00:00Z")).map(Value::Timestamp),
-        "date-time" if text.is_empty() => Moment::from_seconds(0).map(Value::Timestamp),
+        "date" => Timestamp::parse(&format!("{text}T00:00:00Z")).map(Value::Timestamp),
+        "date-time" if text.is_empty() => Timestamp::from_seconds(0).map(Value::Timestamp),
         "date-time" => {
-            Moment::parse(text).or_else(|| Moment::parse(&format!("{text}Z"))).map(Value::Timestamp)
+            Timestamp::parse(text).or_else(|| Timestamp::parse(&format!("{text}Z"))).map(Value::Timestamp)
         }
         // Kubernetes validates with the standard alphabet, but decodes with the one for URLs.
         "byte" if text.contains(['+', '/']) => None,

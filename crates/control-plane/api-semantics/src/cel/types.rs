@@ -126,11 +126,15 @@ impl<'s> Type<'s> {
     }
 
     fn is_nullable(&self) -> bool {
-        match self {
-            Self::Object(_) | Self::Record(_) | Self::Optional(_) | Self::Named(_) => true,
-            Self::Timestamp | Self::Duration => true,
-            _ => false,
-        }
+        matches!(
+            self,
+            Self::Object(_)
+                | Self::Record(_)
+                | Self::Optional(_)
+                | Self::Named(_)
+                | Self::Timestamp
+                | Self::Duration
+        )
     }
 }
 

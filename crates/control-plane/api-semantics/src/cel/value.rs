@@ -13,8 +13,11 @@ use serde_json::Value as Json;
 use super::authorizer::{Check, Decision};
 use super::equality::{self, Identity};
 use super::error::EvaluationError;
-use super::library::{Amount, Moment, Semver, Url, format_duration};
+use super::quantity::QuantityValue;
+use super::semver::Semver;
+use super::timestamp::{Timestamp, format_duration};
 use super::types::unescape;
+use crate::url::Url;
 
 /// The result of an expression.
 pub(super) type Outcome = Result<Value, EvaluationError>;
@@ -38,7 +41,7 @@ pub enum Value {
     /// Bytes.
     Bytes(Arc<Vec<u8>>),
     /// A timestamp.
-    Timestamp(Moment),
+    Timestamp(Timestamp),
     /// A duration, in nanoseconds.
     Duration(i64),
     /// A list.
@@ -63,7 +66,7 @@ pub enum Opaque {
     Decision(Decision),
     Format(&'static str),
     Ip(IpAddr),
-    Quantity(Amount),
+    Quantity(QuantityValue),
     Semver(Semver),
     Url(Url),
 }

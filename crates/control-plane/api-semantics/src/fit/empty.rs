@@ -9,8 +9,12 @@ use serde_json::Value;
 
 use super::is_omitted;
 
-/// The fields of a pod spec that are forbidden even if they are empty. Validation rejects them, so none is stored.
-const FORBIDDEN_IN_PODS: [&str; 10] = [
+/// The fields that are forbidden even if they are empty. Validation rejects them, so none is stored.
+const FORBIDDEN: [&str; 14] = [
+    ".dependencies",
+    "spec.metadata.finalizers",
+    "spec.metadata.managedFields",
+    "spec.metadata.ownerReferences",
     "volumeClaimTemplate.metadata.finalizers",
     "volumeClaimTemplate.metadata.managedFields",
     "volumeClaimTemplate.metadata.ownerReferences",
@@ -54,7 +58,7 @@ pub(super) fn is_retained(root: &Schema, path: &FieldPath<'_>) -> bool {
     let path = path.without_subscripts();
     match compared_field(root) {
         Some(field) => path.split('.').next() == Some(field),
-        None => FORBIDDEN_IN_PODS.iter().any(|suffix| path.ends_with(suffix)),
+        None => FORBIDDEN.iter().any(|suffix| path.ends_with(suffix)),
     }
 }
 

@@ -116,9 +116,9 @@ pub fn validate_create(
 
     // Whatever the kind allows, the name must be usable as a URL path segment.
     if errors.is_empty() && steps.contains(&ValidationStep::Metadata) {
-        metadata::validate_name(&names::path_segment, object, &mut errors);
+        metadata::validate_name(&|name| path_segment_errors(object, name), object, &mut errors);
     } else if errors.is_empty() {
-        metadata::validate(&names::path_segment, resource, object, &mut errors);
+        metadata::validate(&|name| path_segment_errors(object, name), resource, object, &mut errors);
     }
     errors
 }
@@ -203,9 +203,15 @@ fn ratchet(rules: &dyn Kind, old: &Value, errors: &mut FieldErrors) {
 /// The update validation common to all kinds.
 fn common_update_errors(resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
     let mut errors = Vec::new();
-    metadata::validate(&names::path_segment, resource, new, &mut errors);
+    metadata::validate(&|name| path_segment_errors(new, name), resource, new, &mut errors);
     metadata::validate_update(resource, new, old, &mut errors);
     errors
+}
+
+/// Validates the name or the `generateName` of an object as a segment of a URL path. Only a prefix can be `.` or `..`.
+fn path_segment_errors(object: &Value, name: &str) -> Vec<String> {
+    let is_prefix = name != coracle_api::meta::name(object);
+    if is_prefix && matches!(name, "." | "..") { Vec::new() } else { names::path_segment(name) }
 }
 
 fn metadata_changes(resource: &Resource, new: &Value, old: &Value, errors: &mut FieldErrors) {

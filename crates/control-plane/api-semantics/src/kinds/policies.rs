@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::expressions::{DeclaredVariables, ResultType};
 use super::{Kind, ValidationStep, check, counts, lifecycle, match_rules};
+use crate::jsonpath::JsonPath;
 use crate::view::{at, has, list, text};
 
 /// Maximum number of audit annotations per policy.
@@ -72,7 +73,12 @@ impl Kind for Policy {
         for (i, warning) in list(status, "typeChecking.expressionWarnings").iter().enumerate() {
             let item = at_warnings.index(i);
             check::required(warning, "warning", &item, errors);
-            check::required(warning, "fieldRef", &item, errors);
+            let reference = text(warning, "fieldRef").trim();
+            if reference.is_empty() {
+                errors.push(FieldError::required(item.child("fieldRef"), ""));
+            } else if JsonPath::parse(reference).is_none() {
+                errors.push(FieldError::invalid(item.child("fieldRef"), reference, "invalid JSONPath"));
+            }
         }
         counts::validate_conditions(list(status, "conditions"), &path.child("conditions"), errors);
     }

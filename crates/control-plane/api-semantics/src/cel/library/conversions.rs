@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use coracle_api::time::parse_duration_nanos;
 
+use super::NO_OVERLOAD;
 use super::operators::{signed, unsigned};
-use super::{Moment, NO_OVERLOAD, format_duration};
 use crate::cel::equality::as_double;
 use crate::cel::error::EvaluationError;
+use crate::cel::timestamp::{Timestamp, format_duration};
 use crate::cel::value::{Opaque, Outcome, Value};
 
 /// The decimal exponents for which a double is formatted without scientific notation.
@@ -37,7 +38,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Outcome {
         ("uint", Value::Int(_) | Value::Uint(_)) => unsigned(value.as_whole()),
         ("uint", Value::Double(number)) => unsigned((*number >= 0.0).then_some(*number as i128)),
         ("timestamp", Value::Int(seconds)) => {
-            Moment::from_seconds(*seconds).map(Value::Timestamp).ok_or_else(super::time::overflow)
+            Timestamp::from_seconds(*seconds).map(Value::Timestamp).ok_or_else(super::time::overflow)
         }
         // The overload is declared, but always fails.
         ("duration", Value::Int(_)) => Err(conversion_error("int", name)),
@@ -74,7 +75,7 @@ fn parse(ty: &str, text: &str) -> Option<Value> {
         }
         ("duration", _) => parse_duration_nanos(text).ok().map(Value::Duration),
         ("int", _) => text.parse().ok().map(Value::Int),
-        ("timestamp", _) => Moment::parse(text).filter(Moment::is_in_range).map(Value::Timestamp),
+        ("timestamp", _) => Timestamp::parse(text).filter(Timestamp::is_in_range).map(Value::Timestamp),
         ("uint", _) if !text.starts_with('+') => text.parse().ok().map(Value::Uint),
         _ => None,
     }

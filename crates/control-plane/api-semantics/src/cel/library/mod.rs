@@ -20,11 +20,6 @@ use super::value::{Outcome, Value};
 
 pub(super) use conversions::to_text;
 pub(super) use format::{Clause, clause_error, parse_template};
-pub(super) use quantity::Amount;
-pub(super) use semver::Semver;
-pub(super) use time::{Moment, format_duration};
-pub(super) use urls::Url;
-pub use urls::is_request_uri;
 
 const NO_OVERLOAD: Outcome = Err(EvaluationError::NoSuchOverload);
 

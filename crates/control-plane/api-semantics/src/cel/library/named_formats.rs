@@ -2,9 +2,10 @@
 
 use coracle_api::names;
 
-use super::{NO_OVERLOAD, Url};
+use super::NO_OVERLOAD;
 use crate::cel::value::{Opaque, Outcome, Value};
 use crate::formats;
+use crate::url::Url;
 
 /// Returns the reasons why a text is invalid.
 type Validator = fn(&str) -> Vec<String>;
