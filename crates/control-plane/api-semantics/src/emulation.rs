@@ -63,11 +63,15 @@ pub fn drop_disabled(object: &mut Value, old: Option<&Value>, schema: &Schema, m
 pub fn apply_defaults(object: &mut Value, missing: &Missing, default: impl FnOnce(&mut Value)) {
     let (definition, source) = IMAGE_VOLUME;
     let is_disabled = missing.fields(definition).iter().any(|(name, _)| *name == source);
+    if !is_disabled {
+        return default(object);
+    }
+
     let volumes = list(pod_spec(object), "volumes").iter();
     let images: Vec<Option<Value>> = volumes.map(|volume| volume.get(source).cloned()).collect();
     default(object);
 
-    let Some(spec) = pod_spec_mut(object).filter(|_| is_disabled) else { return };
+    let Some(spec) = pod_spec_mut(object) else { return };
     for (volume, image) in list_mut(spec, "volumes").iter_mut().zip(images) {
         if let Some(image) = image {
             volume[source] = image;

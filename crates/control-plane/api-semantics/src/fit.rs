@@ -184,6 +184,20 @@ pub fn go_json_type(value: &Value) -> &'static str {
     }
 }
 
+/// The type of a decoded JSON value in Go.
+#[must_use]
+pub fn go_type(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "<nil>",
+        Value::Bool(_) => "bool",
+        Value::Number(number) if number.is_i64() => "int64",
+        Value::Number(_) => "float64",
+        Value::String(_) => "string",
+        Value::Array(_) => "[]interface {}",
+        Value::Object(_) => "map[string]interface {}",
+    }
+}
+
 struct Walk<'a> {
     root: &'a Schema,
     /// Whether invalid standard fields of custom and embedded resources are dropped, instead of rejected.

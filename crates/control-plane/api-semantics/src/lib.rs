@@ -29,6 +29,6 @@ pub mod quote;
 pub mod table;
 pub mod type_checking;
 
-pub use fit::go_json_type;
+pub use fit::{go_json_type, go_type};
 mod url;
 mod view;

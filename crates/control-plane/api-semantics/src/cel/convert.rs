@@ -60,24 +60,12 @@ fn convert(value: &Json, schema: &Schema, release: Version) -> Outcome {
         (Type::IntOrString, _) => "expected XIntOrString value to be either a string or integer".to_owned(),
         (Type::Object, _) => "expected a map for the provided schema with type=object".to_owned(),
         (Type::Array, _) => "expected an array for the provided schema with type=array".to_owned(),
-        (Type::Boolean, _) => format!("expected bool, got {}", go_type(value)),
-        (Type::Integer, _) => format!("expected int, got {}", go_type(value)),
-        (Type::Number, _) => format!("expected float, got {}", go_type(value)),
-        (Type::String, _) => format!("expected string, got {}", go_type(value)),
+        (Type::Boolean, _) => format!("expected bool, got {}", crate::go_type(value)),
+        (Type::Integer, _) => format!("expected int, got {}", crate::go_type(value)),
+        (Type::Number, _) => format!("expected float, got {}", crate::go_type(value)),
+        (Type::String, _) => format!("expected string, got {}", crate::go_type(value)),
     };
     Err(format!("invalid data, {expected}").into())
-}
-
-fn go_type(value: &Json) -> &'static str {
-    match value {
-        Json::Null => "<nil>",
-        Json::Bool(_) => "bool",
-        Json::Number(number) if number.is_i64() => "int64",
-        Json::Number(_) => "float64",
-        Json::String(_) => "string",
-        Json::Array(_) => "[]interface {}",
-        Json::Object(_) => "map[string]interface {}",
-    }
 }
 
 fn string(text: &str, format: &str) -> Outcome {

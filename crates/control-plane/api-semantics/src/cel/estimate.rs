@@ -123,7 +123,8 @@ fn max_elements(schema: &Schema) -> u64 {
     match schema.ty {
         Json::Array => limit(|rules| rules.max_items)
             .unwrap_or_else(|| fitting(schema.item().map_or(1, min_json_bytes).saturating_add(1))),
-        Json::Object => match schema.additional.as_ref().filter(|_| is_map(schema)).map(Subschema::schema) {
+        Json::Object if !is_map(schema) => 0,
+        Json::Object => match schema.additional.as_ref().map(Subschema::schema) {
             // Two quotes, a key of two characters, a colon and a comma.
             Some(value) => limit(|rules| rules.max_properties)
                 .unwrap_or_else(|| fitting(min_json_bytes(value).saturating_add(6))),

@@ -101,7 +101,7 @@ impl Lowering<'_, '_> {
         self.specialize(name, arguments)
     }
 
-    /// Picks the node for a call. Most functions need the values of all arguments, and have no node of their own.
+    /// Picks the node for a call. Most functions need the values of all arguments, and have no dedicated node.
     fn specialize(&mut self, name: String, arguments: Vec<Node>) -> Node {
         let operands = match (name.as_str(), &arguments[..]) {
             (operators::ADD | "@mapInsert", [Node::Variable(first), ..]) if first == RESULT => {

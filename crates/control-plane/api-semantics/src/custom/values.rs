@@ -42,7 +42,9 @@ impl Subject {
         }
         errors.extend(self.type_error(value, schema, path));
         let rules = schema.rules.as_deref();
-        if let Some(rules) = rules.filter(|_| !value.is_null()) {
+        if let Some(rules) = rules
+            && !value.is_null()
+        {
             validate_junctors(self, value, rules, path, errors);
         }
         match value {

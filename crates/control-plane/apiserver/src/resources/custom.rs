@@ -73,21 +73,8 @@ pub(crate) fn json_path(path: &[String]) -> String {
     format!(".{}", path.join("."))
 }
 
-/// The type of a decoded JSON value in Go.
-pub(crate) fn go_type(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "<nil>",
-        Value::Bool(_) => "bool",
-        Value::Number(number) if number.is_i64() => "int64",
-        Value::Number(_) => "float64",
-        Value::String(_) => "string",
-        Value::Array(_) => "[]interface {}",
-        Value::Object(_) => "map[string]interface {}",
-    }
-}
-
 fn type_mismatch(path: &[String], value: &Value, requested: &str) -> String {
-    let actual = go_type(value);
+    let actual = coracle_api_semantics::go_type(value);
     format!("{} accessor error: {value} is of the type {actual}, expected {requested}", json_path(path))
 }
 

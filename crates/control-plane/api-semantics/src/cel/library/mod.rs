@@ -1,6 +1,6 @@
 //! The functions of CEL's standard library, and of the libraries that Kubernetes adds. [`super::functions`] declares them.
 //!
-//! Each library has a function `call`, which fails with `NoSuchOverload` for a call that is not one of its own.
+//! Each library has a function `call`, which fails with `NoSuchOverload` for a function that it does not define.
 
 mod conversions;
 mod format;

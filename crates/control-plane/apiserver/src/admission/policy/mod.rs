@@ -1,8 +1,7 @@
 //! ValidatingAdmissionPolicy (KEP-3488) and MutatingAdmissionPolicy (KEP-3962): policy matching, parameters
 //! and CEL variables.
 //!
-//! Compiled policies are cached by name until they change. An expression's worst-case cost is computed before
-//! it runs, so it cannot stall the server; see `coracle_api_semantics::cel`.
+//! Compiled policies are cached by name until they change.
 
 mod cel_authorizer;
 mod mutating;

@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use crate::outbound::{self, AddressError, CallError, Outbound, ReviewError, ReviewKind, Server};
-use crate::resources::custom::go_type;
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::{StoredKind, failure};
 
@@ -224,11 +223,15 @@ fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), Metadata
     for field in ["labels", "annotations"] {
         let given = converted.pointer(&format!("/metadata/{field}")).cloned().unwrap_or_default();
         if !given.is_null() && !given.is_object() {
-            return Err(MetadataError::NotMap { field, found: go_type(&given) });
+            return Err(MetadataError::NotMap { field, found: coracle_api_semantics::go_type(&given) });
         }
         for (key, value) in given.as_object().into_iter().flatten() {
             if !value.is_string() {
-                return Err(MetadataError::NotString { field, key: key.clone(), found: go_type(value) });
+                return Err(MetadataError::NotString {
+                    field,
+                    key: key.clone(),
+                    found: coracle_api_semantics::go_type(value),
+                });
             }
             if let Some(error) = entry_error(field, key, value.as_str().unwrap_or_default()) {
                 return Err(MetadataError::Value(error));
