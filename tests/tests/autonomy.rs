@@ -71,7 +71,8 @@ async fn offline_node_retains_pods_without_blocking_rollouts() -> Result<()> {
     let last = wait_for_pod_fields(&cluster, "db-1", &[]).await?;
     let (offline, other) =
         if last["spec"]["nodeName"] == "fake-1" { ("fake-1", "fake-2") } else { ("fake-2", "fake-1") };
-    let label = Patch::Merge(json!({"metadata": {"labels": {"coracle.dev/autonomous": "true"}}}));
+    let labels = json!({"coracle.dev/device": "true", "coracle.dev/autonomous": "true"});
+    let label = Patch::Merge(json!({"metadata": {"labels": labels}}));
     Api::<Node>::all(cluster.client()).patch(offline, &PatchParams::default(), &label).await?;
 
     let controls = cluster.controls();

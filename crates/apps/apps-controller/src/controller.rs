@@ -11,10 +11,10 @@ use coracle_client::{Api, Delta, Informers, Object, ObjectKey};
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_node_away;
 use coracle_objects::gateway::nodes::GatewayNode;
-use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use coracle_objects::storage::claim::volume_of;
 use coracle_objects::storage::local_volume::node_of;
+use coracle_objects::{device, object};
 use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, ResourceQuota};
@@ -284,8 +284,10 @@ impl Apps {
 
     fn lacks_nodes(&self, release: &Release) -> bool {
         let selector = &release.spec.template.each_node;
+        let namespace = release.metadata.namespace.as_deref().unwrap_or_default();
         let matches = |node: &Arc<Node>| {
             selector.iter().all(|(key, value)| object::label(&node.metadata, key) == Some(value))
+                && device::exclusion(node, namespace, release.spec.template.allows_devices()).is_none()
         };
         release.status.phase == Phase::Pending
             && !selector.is_empty()

@@ -258,6 +258,12 @@ impl Template {
         !self.each_node.is_empty()
     }
 
+    /// Whether its pods tolerate devices: it selects nodes by more than their platform, which a device reports itself.
+    #[must_use]
+    pub fn allows_devices(&self) -> bool {
+        self.each_node.keys().any(|key| !coracle_objects::device::PLATFORM_LABELS.contains(&key.as_str()))
+    }
+
     /// Whether it names storage for `/data`, as opposed to getting a volume for its database.
     #[must_use]
     pub fn names_storage(&self) -> bool {

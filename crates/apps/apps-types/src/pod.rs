@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coracle_objects::object;
 use coracle_objects::well_known::RETAIN_LOGS_AS;
+use coracle_objects::{device, object};
 use k8s_openapi::api::core::v1::{
     Container, ContainerPort, EnvFromSource, EnvVar, EnvVarSource, HostPathVolumeSource, ObjectFieldSelector,
     PersistentVolumeClaimVolumeSource, PodSpec, ResourceRequirements, SecretEnvSource, SecretVolumeSource,
@@ -107,19 +107,11 @@ pub fn spec(release: &Release, mut container: Container) -> PodSpec {
     }
     container.volume_mounts = non_empty(mounts);
 
-    let is_movable = !template.is_per_node() && !release.has_data_volume() && !release.has_node_local_data();
-    let tolerations = LOST_NODE_TAINTS.map(|key| Toleration {
-        key: Some(key.to_owned()),
-        operator: Some("Exists".to_owned()),
-        effect: Some("NoExecute".to_owned()),
-        toleration_seconds: Some(LOST_NODE_SECONDS),
-        ..Toleration::default()
-    });
     PodSpec {
         containers: vec![container],
         volumes: non_empty(volumes),
         node_selector: template.is_per_node().then(|| template.each_node.clone()),
-        tolerations: is_movable.then(|| tolerations.into()),
+        tolerations: tolerations(release),
         service_account_name: template.service_account.clone(),
         automount_service_account_token: Some(template.service_account.is_some()),
         // With hundreds of Services, the service link variables are too large for many programs.
@@ -127,6 +119,24 @@ pub fn spec(release: &Release, mut container: Container) -> PodSpec {
         termination_grace_period_seconds: Some(seconds(template.drain_timeout()).into()),
         ..PodSpec::default()
     }
+}
+
+fn tolerations(release: &Release) -> Option<Vec<Toleration>> {
+    let template = &release.spec.template;
+    if template.is_per_node() {
+        return template.allows_devices().then(|| vec![device::toleration()]);
+    }
+    if release.has_data_volume() || release.has_node_local_data() {
+        return None;
+    }
+    let tolerations = LOST_NODE_TAINTS.map(|key| Toleration {
+        key: Some(key.to_owned()),
+        operator: Some("Exists".to_owned()),
+        effect: Some("NoExecute".to_owned()),
+        toleration_seconds: Some(LOST_NODE_SECONDS),
+        ..Toleration::default()
+    });
+    Some(tolerations.into())
 }
 
 fn data_volume(release: &Release) -> Option<Volume> {

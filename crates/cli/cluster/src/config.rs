@@ -150,8 +150,7 @@ impl Default for ClusterConfig {
 impl ClusterConfig {
     /// Fails if an agent would wait forever for a pod CIDR.
     pub(crate) fn check_pod_range(&self, ranges: AddressRanges) -> anyhow::Result<()> {
-        let node_mask = if self.node.autonomous { 24 } else { ranges.node_mask() };
-        let agents_max = 1_u32 << node_mask.saturating_sub(ranges.pods.prefix_len());
+        let agents_max = 1_u32 << ranges.node_mask().saturating_sub(ranges.pods.prefix_len());
         ensure!(
             u32::from(self.agents) <= agents_max,
             anyhow!("too many agents for the cluster CIDR {}: expected at most {agents_max}", ranges.pods)

@@ -6,9 +6,10 @@
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use crate::object;
+use crate::{device, object};
 
-/// The label of an autonomous node, with the value `true`. A node may set it on itself, and never remove it.
+/// The label of an autonomous node, with the value `true`. Only a [device] can have it. The device may set it on
+/// itself, and never remove it.
 pub const LABEL: &str = "coracle.dev/autonomous";
 /// Node label, `true` or `false`: whether the node's gateway gets the certificates and keys that routes
 /// reference. Nodes cannot set it.
@@ -49,9 +50,9 @@ pub fn is_serving_offline(pod: &Pod) -> bool {
     is_pod_away(pod) && object::pod_condition(pod, "ContainersReady").is_some_and(|one| one.status == "True")
 }
 
-/// Whether a node may read gateways' private keys; `label` looks up its labels. Autonomous nodes can be
+/// Whether a node may read gateways' private keys; `label` looks up its labels. Devices can be
 /// physically stolen, so an administrator must opt them in.
 #[must_use]
 pub fn gets_gateway_certificates<'a>(label: impl Fn(&str) -> Option<&'a str>) -> bool {
-    label(GATEWAY_CERTIFICATES).map_or(label(LABEL) != Some("true"), |value| value == "true")
+    label(GATEWAY_CERTIFICATES).map_or(label(device::LABEL) != Some("true"), |value| value == "true")
 }

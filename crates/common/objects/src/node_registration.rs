@@ -36,6 +36,9 @@ pub fn is_node_name(name: &str) -> bool {
 /// Whether a node may set this label on itself.
 #[must_use]
 pub fn may_set_label(key: &str) -> bool {
+    if key == crate::device::LABEL {
+        return false;
+    }
     let Some((domain, _)) = key.split_once('/') else { return true };
     let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
     let is_reserved = within("kubernetes.io") || within("k8s.io");
@@ -44,23 +47,46 @@ pub fn may_set_label(key: &str) -> bool {
         || KUBELET_LABEL_PREFIXES.iter().any(|prefix| within(prefix))
 }
 
-/// Parses `KEY=VALUE`.
+/// Parses `KEY=VALUE` for a node to set on itself.
 ///
 /// # Errors
 /// If the label is invalid, or a node may not choose it.
 pub fn parse_label(text: &str) -> Result<(String, String), ParseError> {
+    let (key, value) = parse_granted_label(text)?;
+    if !may_set_label(&key) {
+        return Err(ParseError(format!(
+            "the label {key} is reserved for administrators, who can set it with `kubectl label node`"
+        )));
+    }
+    Ok((key, value))
+}
+
+/// Parses `KEY=VALUE` for a join token, which may set reserved labels.
+///
+/// # Errors
+/// If the label is invalid, or is set in another way.
+pub fn parse_granted_label(text: &str) -> Result<(String, String), ParseError> {
     let (key, value) = text.split_once('=').ok_or_else(|| ParseError("expected KEY=VALUE".to_owned()))?;
     validate(key, value)?;
     let problem = if key == crate::autonomy::LABEL {
         "is set by --autonomous"
+    } else if key == crate::device::LABEL {
+        "is set by `coracle join-token create --device`"
     } else if KUBELET_LABELS[..DERIVED_LABELS].contains(&key) {
         "is set automatically"
-    } else if !may_set_label(key) {
-        "is reserved for administrators, who can set it with `kubectl label node`"
     } else {
         return Ok((key.to_owned(), value.to_owned()));
     };
     Err(ParseError(format!("the label {key} {problem}")))
+}
+
+/// Parses the name of a namespace.
+///
+/// # Errors
+/// If it is not a DNS label.
+pub fn parse_namespace(text: &str) -> Result<String, ParseError> {
+    let problems = names::dns1123_label(text);
+    if problems.is_empty() { Ok(text.to_owned()) } else { Err(ParseError(problems.join("; "))) }
 }
 
 /// Parses `KEY[=VALUE]:EFFECT`.

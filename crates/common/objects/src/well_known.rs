@@ -67,3 +67,13 @@ pub const APP_LABEL: &str = "apps.coracle.dev/app";
 /// Pod annotation. If it is `true`, the kubelet reports the condition
 /// [`TRIGGERS_WORKING`](crate::pod::health::TRIGGERS_WORKING).
 pub const REPORT_TRIGGERS: &str = "coracle.dev/report-triggers";
+
+/// The name of the Leases in which a component of a node reports its load, without the final `-PAGE`.
+#[must_use]
+pub fn load_report_prefix(component: &str, node: &str) -> String {
+    /// Leaves room for the rest, since the name of a Lease has at most 253 bytes.
+    const NODE_NAME_BYTES_MAX: usize = 200;
+
+    let node = node.get(..NODE_NAME_BYTES_MAX).unwrap_or(node).trim_end_matches('.');
+    format!("load-{component}-{node}")
+}

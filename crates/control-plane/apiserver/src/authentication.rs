@@ -39,7 +39,7 @@ use external_tokens::{ReviewError, StaticTokens};
 use oidc::{Anonymous, Issuer, IssuerTokenError};
 use tokens::AccountTokenError;
 
-pub(crate) use nodes::{BoundNode, certificate_user};
+pub(crate) use nodes::{BOUND_NODE_UID, BoundNode, certificate_user};
 pub use oidc::{Configuration, IssuerConfig};
 pub use settings::{Authentication, SettingsError, TokenAuthenticator};
 pub(crate) use tokens::{Freshness, ServiceAccountTokens, TokenUseRecorder, user_of};

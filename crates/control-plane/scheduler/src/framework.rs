@@ -21,6 +21,7 @@ use std::ops::BitOr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_objects::device::NAMESPACES;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
@@ -373,7 +374,8 @@ impl NodeChange {
         if allocatable(old) != allocatable(new) {
             change = change | EventMask::NODE_ALLOCATABLE;
         }
-        if old.metadata.labels != new.metadata.labels {
+        let served = |node: &Node| node.metadata.annotations.as_ref()?.get(NAMESPACES).cloned();
+        if old.metadata.labels != new.metadata.labels || served(old) != served(new) {
             change = change | EventMask::NODE_LABELS;
         }
         let old = old.spec.as_ref();

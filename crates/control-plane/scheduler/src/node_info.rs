@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use coracle_objects::device::is_device;
 use coracle_objects::pod::resources::{Resources, allocatable_pods};
 use coracle_objects::pod::{HostPort, ips_conflict};
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -19,6 +20,7 @@ pub struct NodeInfo {
     taints: Vec<Taint>,
     topology_labels: TopologyLabels,
     is_unschedulable: bool,
+    is_device: bool,
     allocatable: Resources,
     allocatable_pods: i64,
     requested: Resources,
@@ -38,6 +40,7 @@ impl NodeInfo {
             taints: Vec::new(),
             topology_labels: TopologyLabels::default(),
             is_unschedulable: false,
+            is_device: false,
             allocatable: Resources::default(),
             allocatable_pods: 0,
             requested: Resources::default(),
@@ -57,6 +60,11 @@ impl NodeInfo {
     /// The Node object; `None` if only pods bound to it are known.
     pub fn node(&self) -> Option<&Node> {
         self.node.as_deref()
+    }
+
+    /// The Node object, if it is a [device](coracle_objects::device).
+    pub fn device(&self) -> Option<&Node> {
+        if self.is_device { self.node() } else { None }
     }
 
     /// A label of the node.
@@ -129,6 +137,7 @@ impl NodeInfo {
     pub(super) fn set_node(&mut self, node: Option<Arc<Node>>) {
         let labels = node.as_ref().and_then(|node| node.metadata.labels.as_ref());
         self.topology_labels = labels.map(TopologyLabels::new).unwrap_or_default();
+        self.is_device = node.as_deref().is_some_and(is_device);
         let spec = node.as_ref().and_then(|node| node.spec.as_ref());
         self.taints = spec.and_then(|spec| spec.taints.clone()).unwrap_or_default();
         self.is_unschedulable = spec.and_then(|spec| spec.unschedulable).unwrap_or(false);
@@ -136,7 +145,9 @@ impl NodeInfo {
         let list = status.and_then(|status| status.allocatable.as_ref());
         self.allocatable = list.map(Resources::from_list).unwrap_or_default();
         self.allocatable_pods = list.map_or(0, allocatable_pods);
-        let images = status.and_then(|status| status.images.as_deref()).unwrap_or_default();
+        // A device's report would change the scores of other nodes that have the same images.
+        let trusted = if self.is_device { None } else { status };
+        let images = trusted.and_then(|status| status.images.as_deref()).unwrap_or_default();
         self.images = images
             .iter()
             .flat_map(|image| {

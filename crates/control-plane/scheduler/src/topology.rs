@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use coracle_objects::device;
 use coracle_objects::node_selector::matches_required;
 use coracle_objects::object::{Labels, selects};
 use coracle_objects::taint::tolerates;
@@ -52,6 +53,10 @@ pub struct EligibleNodes {
     pub affinity: Option<Box<PodSpec>>,
     /// Their taints must be tolerated by these.
     pub tolerations: Option<Vec<Toleration>>,
+    /// The pods' namespace. Devices that the pods cannot use do not count, since their domains would stay empty.
+    pub namespace: String,
+    /// Whether the pods [opt in](device::opts_in) to devices.
+    pub allows_devices: bool,
 }
 
 /// Pods by domain.
@@ -171,6 +176,9 @@ impl EligibleNodes {
                 .as_ref()
                 .is_none_or(|spec| node.node().is_some_and(|node| matches_required(spec, node)))
             && self.tolerations.as_ref().is_none_or(is_tolerated)
+            && node
+                .device()
+                .is_none_or(|node| device::exclusion(node, &self.namespace, self.allows_devices).is_none())
     }
 }
 
@@ -287,7 +295,13 @@ mod tests {
     fn queries() -> Vec<Query> {
         let web = serde_json::from_value(json!({"matchLabels": {"app": "0"}})).unwrap();
         let selectors = vec![PodSelector::in_namespace("default", Some(web))];
-        let eligible = EligibleNodes { labels: Vec::new(), affinity: None, tolerations: Some(Vec::new()) };
+        let eligible = EligibleNodes {
+            labels: Vec::new(),
+            affinity: None,
+            tolerations: Some(Vec::new()),
+            namespace: "default".to_owned(),
+            allows_devices: false,
+        };
         let query =
             |eligible| Query { selectors: selectors.clone(), topology_key: "zone".to_owned(), eligible };
         vec![query(None), query(Some(eligible))]

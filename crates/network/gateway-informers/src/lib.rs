@@ -9,6 +9,7 @@ use coracle_client::driver::{Controller, Driver};
 use coracle_client::informer::{Delta, Informer, Informers, Object};
 use coracle_host_ownership::claims;
 use coracle_host_ownership::owners::HostOwners;
+use coracle_objects::device::trusted_addresses;
 use coracle_objects::gateway::GROUP;
 use coracle_routing::gateway::api;
 use coracle_routing::gateway::api::Lookup;
@@ -18,7 +19,7 @@ use coracle_routing::gateway::api::objects::{
 };
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _, select_all};
-use k8s_openapi::api::core::v1::{Namespace, Node, NodeAddress, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
 /// How long to wait for a kind to sync before checking by discovery whether it exists.
@@ -232,14 +233,12 @@ impl Lookup for GatewayApi {
     }
 
     fn is_node_address(&self, address: IpAddr) -> bool {
-        self.nodes.list().iter().any(|node| {
-            addresses(node).iter().any(|node_address| node_address.address.parse() == Ok(address))
-        })
+        self.nodes.list().iter().any(|node| addresses(node).contains(&address))
     }
 }
 
-fn addresses(node: &Node) -> &[NodeAddress] {
-    node.status.as_ref().and_then(|status| status.addresses.as_deref()).unwrap_or_default()
+fn addresses(node: &Node) -> Vec<IpAddr> {
+    [trusted_addresses(node, "ExternalIP"), trusted_addresses(node, "InternalIP")].concat()
 }
 
 /// Yields after each relevant change of an informer, coalescing all pending ones.

@@ -96,6 +96,7 @@ mod tests {
             pod_cidrs: vec!["10.1.0.0/24".parse().unwrap()],
             tunnel_address: String::new(),
             uid_prefix: String::new(),
+            is_device: false,
         });
         let text = String::from_utf8(view.encode().unwrap()).unwrap();
         assert_eq!(View::decode(text.as_bytes()), Some(view));

@@ -109,6 +109,7 @@ fn node(node: &NodeRouting) -> wire::Node {
         pod_cidrs: node.pod_cidrs.iter().map(ToString::to_string).collect(),
         tunnel_address: node.tunnel_address.clone(),
         uid_prefix: node.uid_prefix.clone(),
+        is_device: node.is_device,
     }
 }
 

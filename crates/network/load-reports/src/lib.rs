@@ -20,6 +20,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use coracle_client::{Api, ObjectKey};
+use coracle_objects::well_known::load_report_prefix;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Patch, PatchParams};
@@ -43,8 +44,6 @@ const INTERVAL_PER_SERVICE: Duration = Duration::from_micros(50);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A write that times out is retried.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The node's name is truncated to this length in Lease names, whose limit is 253 bytes.
-const NODE_NAME_BYTES_MAX: usize = 200;
 
 /// Reports the load that one component of one node sees, for as long as a clone of it lives.
 #[derive(Debug, Clone)]
@@ -97,11 +96,10 @@ impl Reporter {
     #[must_use]
     pub fn new(client: kube::Client, component: &str, node: &str) -> Self {
         let shared = Arc::new(Shared::default());
-        let node = node.get(..NODE_NAME_BYTES_MAX).unwrap_or(node).trim_end_matches('.');
         let writer = Writer {
             leases: Api::namespaced(client, REPORT_NAMESPACE),
             component: component.to_owned(),
-            name: format!("load-{component}-{node}"),
+            name: load_report_prefix(component, node),
             written: Vec::new(),
         };
         let task = tokio::spawn(writer.run(Arc::clone(&shared)));

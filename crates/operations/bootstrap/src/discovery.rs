@@ -1,14 +1,18 @@
 //! Discovers the cluster CA from a server and verifies it against a fingerprint, such as that in a join token.
+//! Also discovers what a token grants.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_client::ApiServers;
-use coracle_pki::tls;
+use coracle_api::user::UserInfo;
+use coracle_client::{ApiServers, remote_with_tls, user_agent};
+use coracle_objects::node_grant::NodeGrant;
+use coracle_pki::{TrustBundle, tls};
 use futures::future::{BoxFuture, FutureExt as _, select_ok};
 use http::uri::Uri;
 use rustls::pki_types::ServerName;
+use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -19,6 +23,27 @@ use crate::token::JoinToken;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The source of a fingerprint, in errors.
 const TOKEN_PIN: &str = "the join token";
+
+/// Queries the servers at `urls` for what a node would become by joining with `token`.
+///
+/// # Errors
+/// If no server responds, or the token is rejected.
+pub fn discover_grant<'a>(urls: &'a [String], token: &'a JoinToken) -> BoxFuture<'a, Result<NodeGrant>> {
+    Box::pin(async move {
+        let servers = ApiServers::new(urls)?;
+        let (_, ca_pem) = discover_ca(&servers, token).await?;
+        let tls = TrustBundle::new(&ca_pem)?.client(None)?;
+        let client = remote_with_tls(&servers, tls, Some(token.bearer()), &user_agent("join"))?;
+
+        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+        let request = http::Request::post("/apis/authentication.k8s.io/v1/selfsubjectreviews")
+            .header(http::header::CONTENT_TYPE, "application/json")
+            .body(review.to_string().into_bytes())?;
+        let review = tokio::time::timeout(REQUEST_TIMEOUT, client.request::<Value>(request)).await??;
+        let user: UserInfo = serde_json::from_value(review["status"]["userInfo"].clone())?;
+        Ok(NodeGrant::from_extra(&user.extra))
+    })
+}
 
 /// Returns the URL and CA of the first server that responds.
 pub(crate) async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String, String)> {

@@ -9,6 +9,7 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use coracle_objects::node_grant::NodeGrant;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
@@ -55,8 +56,15 @@ impl JoinToken {
     }
 
     /// Builds the bootstrap token Secret that authenticates this token's holders as members of `group`.
+    /// The nodes that join with it get `grant`.
     #[must_use]
-    pub fn to_secret(&self, group: &str, description: &str, expires_at: Timestamp) -> Secret {
+    pub fn to_secret(
+        &self,
+        group: &str,
+        grant: &NodeGrant,
+        description: &str,
+        expires_at: Timestamp,
+    ) -> Secret {
         let expiration = coracle_api::time::format_seconds(expires_at);
         let data = [
             ("token-id", self.id.as_str()),
@@ -66,13 +74,14 @@ impl JoinToken {
             ("description", description),
             ("expiration", &expiration),
         ];
+        let data = data.map(|(key, value)| (key, value.to_owned())).into_iter().chain(grant.to_fields());
         Secret {
             metadata: ObjectMeta {
                 name: Some(format!("bootstrap-token-{}", self.id)),
                 ..ObjectMeta::default()
             },
             type_: Some(SECRET_TYPE.to_owned()),
-            string_data: Some(data.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
+            string_data: Some(data.map(|(key, value)| (key.to_owned(), value)).collect()),
             ..Secret::default()
         }
     }

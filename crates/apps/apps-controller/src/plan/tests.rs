@@ -433,6 +433,16 @@ fn annotated_ingress_outlives_the_service() {
 }
 
 #[test]
+fn only_a_deliberate_selector_tolerates_devices() {
+    for (selector, tolerates) in [("site=a", true), ("kubernetes.io/os=linux", false)] {
+        let mut world = World::new(&format!("type=worker&eachNode={selector}"));
+        world.settle();
+        let tolerations = &world.get("DaemonSet/web")["spec"]["template"]["spec"]["tolerations"];
+        assert_eq!(tolerations[0]["key"] == "coracle.dev/device", tolerates, "{selector}");
+    }
+}
+
+#[test]
 fn selector_without_nodes_stops_nothing() {
     let mut world = World::serving("");
     assert_eq!(world.change("eachNode=absent=a"), ["create Release/web-2"]);

@@ -89,6 +89,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle device", "Follow the log of a pod on this machine", "logs sensor --follow"),
     ("coracle profile", "Profile the pod named shop for 30 seconds", "shop --duration 30s -o shop.pb.gz"),
     ("coracle join-token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
+    ("coracle join-token", "Create a token for devices", "create --device --node-label fleet=sensors"),
     ("coracle backup", "Back up the cluster to a file", "create --output backup.tar"),
     ("coracle backup", "Restore it on a new machine", "restore backup.tar"),
     ("coracle store", "List the servers", "member ls"),

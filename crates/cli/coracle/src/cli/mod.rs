@@ -72,7 +72,7 @@ pub use docker::{BuildImageArgs, BuiltCommand};
 pub use gateway::{GatewayArgs, StandaloneGateway};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use install::{AgentAction, AgentCommand, AgentInstallArgs, ServiceArgs, UpInstallArgs};
-pub use join_token::{JoinTokenArgs, JoinTokenCommand};
+pub use join_token::{JoinTokenArgs, JoinTokenCommand, NodeTokenArgs};
 pub use kubeconfig::KubeconfigFlag;
 pub use login::ClusterLoginArgs;
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};

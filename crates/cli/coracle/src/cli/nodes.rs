@@ -8,6 +8,7 @@ use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use coracle_api::quantity::Quantity;
 use coracle_cri_server::{Isolation, WorkerConfig};
+use coracle_hint::WithHint as _;
 use coracle_kubelet::plan::eviction::{Threshold, Thresholds};
 use coracle_kubelet::plan::{eviction, image_gc, log_rotation};
 use coracle_kubelet::{Device, Reserved, Settings};
@@ -30,7 +31,7 @@ pub struct Agent {
     /// Other servers are discovered automatically. List several so the agent can start while one is down.
     #[arg(long, value_name = "URL", help_heading = "Cluster")]
     pub server: Vec<String>,
-    /// Join token from `coracle join-token create --agent`.
+    /// Join token from `coracle join-token create` with `--agent` or `--device`.
     #[arg(long, env = "CORACLE_TOKEN", hide_env_values = true, help_heading = "Cluster")]
     pub token: Option<String>,
     /// Node kubeconfig from `coracle kubeconfig --node`, instead of `--server` and `--token`.
@@ -46,6 +47,15 @@ pub struct Agent {
     /// Node ports then listen on 127.0.0.1, and the node runs at most 250 pods.
     #[arg(long, value_name = "ADDRESS", help_heading = "Node")]
     pub node_ip: Option<IpAddr>,
+    /// Do not evict this device's pods while it is offline.
+    ///
+    /// Requires a token from `coracle join-token create --device`.
+    ///
+    /// Rollouts do not wait for the offline node, and its Service traffic prefers local pods.
+    ///
+    /// Sets the node label `coracle.dev/autonomous=true`. The node runs at most 250 pods.
+    #[arg(long, help_heading = "Node")]
+    pub autonomous: bool,
     /// Interval between heartbeats to the server, from 1s to 10m [default: 8s, or 2s with `--node-ip`].
     ///
     /// A longer interval saves traffic, but outages are detected later. More than 2m requires `--autonomous`.
@@ -114,14 +124,9 @@ pub struct NodeArgs {
     /// Allow pods to use the host's network (`hostNetwork`).
     #[arg(long, help_heading = "Host access")]
     pub allow_host_network: bool,
-    /// Do not evict this node's pods while it is offline.
-    ///
-    /// Rollouts do not wait for the offline node, and its Service traffic prefers local pods.
-    ///
-    /// Sets the node label `coracle.dev/autonomous=true`. The node runs at most 250 pods.
-    #[arg(long)]
-    pub autonomous: bool,
     /// Label to set on the node at every start (repeatable).
+    ///
+    /// A device gets its labels from its join token instead.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = node_registration::parse_label)]
     pub node_label: Vec<(String, String)>,
     /// Taint to add when the node first registers (repeatable).
@@ -282,6 +287,21 @@ impl RuntimeArgs {
     }
 }
 
+impl Agent {
+    /// Checks the flags that depend on `--autonomous`.
+    ///
+    /// # Errors
+    /// If they do not fit together.
+    pub fn check_autonomy(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.autonomous || self.kubeconfig.is_none(),
+            anyhow::anyhow!("--autonomous cannot be used with --kubeconfig: only a device can be autonomous")
+                .hint("join with a token from `coracle join-token create --device`")
+        );
+        coracle_agent::check_heartbeat(self.heartbeat_interval, self.autonomous)
+    }
+}
+
 impl NodeArgs {
     /// Converts the flags to kubelet settings. `defaults` supplies the thresholds that were not set.
     #[must_use]
@@ -291,7 +311,7 @@ impl NodeArgs {
             allow_host_path: self.allow_host_path,
             node_mounts: None,
             allow_host_network: self.allow_host_network,
-            autonomous: self.autonomous,
+            autonomous: false,
             devices: self.devices.clone(),
             labels: self.node_label.iter().cloned().collect(),
             taints: self.node_taint.clone(),

@@ -4,13 +4,14 @@ use anyhow::{Context as _, Result, anyhow};
 use coracle_bootstrap::token::{AGENTS_GROUP, JoinToken, SECRET_TYPE, SERVERS_GROUP};
 use coracle_client::Api;
 use coracle_hint::WithHint as _;
+use coracle_objects::node_grant::NodeGrant;
 use coracle_pki::tls;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::{Timestamp, ToSpan as _};
 use kube::api::{DeleteParams, ListParams, PostParams};
 
 use super::target::Target;
-use crate::cli::{JoinTokenArgs, JoinTokenCommand};
+use crate::cli::{JoinTokenArgs, JoinTokenCommand, NodeTokenArgs};
 use crate::terminal;
 
 const NAMESPACE: &str = "kube-system";
@@ -41,10 +42,9 @@ pub(super) async fn run(arguments: JoinTokenArgs) -> Result<()> {
         _ => target.announce("join-token").await?,
     };
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
-    match arguments.command.unwrap_or(JoinTokenCommand::Create { ttl: TTL_HOURS_DEFAULT, agent: false }) {
-        JoinTokenCommand::Create { ttl, agent } => {
-            create(&secrets, &target, ttl, if agent { TokenKind::Agent } else { TokenKind::Server }).await
-        }
+    let default = JoinTokenCommand::Create { ttl: TTL_HOURS_DEFAULT, node: NodeTokenArgs::default() };
+    match arguments.command.unwrap_or(default) {
+        JoinTokenCommand::Create { ttl, node } => create(&secrets, &target, ttl, node).await,
         JoinTokenCommand::Ls => list(&secrets).await,
         JoinTokenCommand::Rm { id } => {
             let name = format!("bootstrap-token-{id}");
@@ -57,8 +57,14 @@ pub(super) async fn run(arguments: JoinTokenArgs) -> Result<()> {
     }
 }
 
-async fn create(secrets: &Api<Secret>, target: &Target, ttl_hours: u32, kind: TokenKind) -> Result<()> {
+async fn create(secrets: &Api<Secret>, target: &Target, ttl_hours: u32, node: NodeTokenArgs) -> Result<()> {
+    let kind = if node.agent || node.device { TokenKind::Agent } else { TokenKind::Server };
+    let labels = node.node_label.into_iter().collect();
+    let grant = NodeGrant { is_device: node.device, labels, namespaces: node.namespaces };
     let (name, group, description) = match kind {
+        TokenKind::Agent if grant.is_device => {
+            ("device", AGENTS_GROUP, "allows machines to join the cluster as devices")
+        }
         TokenKind::Agent => ("agent", AGENTS_GROUP, "allows machines to join the cluster as agents"),
         TokenKind::Server => (
             "server",
@@ -71,7 +77,7 @@ async fn create(secrets: &Api<Secret>, target: &Target, ttl_hours: u32, kind: To
     let pem = target.context.ca_pem()?;
     let token = JoinToken::random(tls::fingerprint(&pem)?);
     let expires_at = Timestamp::now().checked_add(i64::from(ttl_hours).hours())?;
-    let secret = token.to_secret(group, description, expires_at);
+    let secret = token.to_secret(group, &grant, description, expires_at);
     secrets.create(&PostParams::default(), &secret).await.context("failed to create the token")?;
     terminal::note(format!("created {name} token {} (expires {expires_at:.0}): it {description}", token.id));
     if kind == TokenKind::Server {
@@ -83,13 +89,32 @@ async fn create(secrets: &Api<Secret>, target: &Target, ttl_hours: u32, kind: To
 
 async fn list(secrets: &Api<Secret>) -> Result<()> {
     let selector = ListParams::default().fields(&format!("type={SECRET_TYPE}"));
-    println!("{:<8} {:<22} GROUPS", "ID", "EXPIRES");
+    println!("{:<8} {:<22} {:<40} NODES", "ID", "EXPIRES", "GROUPS");
     for secret in secrets.list(&selector).await?.items {
         let field = |name: &str| {
-            let value = secret.data.as_ref().and_then(|data| data.get(name));
-            value.map(|value| String::from_utf8_lossy(&value.0).into_owned()).unwrap_or_default()
+            let value = secret.data.as_ref()?.get(name)?;
+            Some(String::from_utf8_lossy(&value.0).into_owned())
         };
-        println!("{:<8} {:<22} {}", field("token-id"), field("expiration"), field("auth-extra-groups"));
+        let [id, expires, groups] =
+            ["token-id", "expiration", "auth-extra-groups"].map(|name| field(name).unwrap_or_default());
+        let line = format!("{id:<8} {expires:<22} {groups:<40} {}", describe(&NodeGrant::from_fields(field)));
+        println!("{}", line.trim_end());
     }
     Ok(())
+}
+
+/// Summarizes a grant, such as `device labels:fleet=a namespaces:shop`.
+fn describe(grant: &NodeGrant) -> String {
+    let mut parts = Vec::new();
+    if grant.is_device {
+        parts.push("device".to_owned());
+    }
+    if !grant.labels.is_empty() {
+        let labels: Vec<String> = grant.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        parts.push(format!("labels:{}", labels.join(",")));
+    }
+    if !grant.namespaces.is_empty() {
+        parts.push(format!("namespaces:{}", grant.namespaces.join(",")));
+    }
+    parts.join(" ")
 }

@@ -6,7 +6,9 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_agent::Connectivity;
 use coracle_agent::standalone::{LanAddress, StandaloneAgent, StandaloneAgentConfig, node_name};
 use coracle_bootstrap::credentials::{NodeCredentials, node_credential};
+use coracle_bootstrap::discovery::discover_grant;
 use coracle_bootstrap::kubeconfig::{CurrentContext, kubeconfig_text};
+use coracle_bootstrap::token::JoinToken;
 use coracle_hint::WithHint as _;
 use coracle_pki::Pki;
 use coracle_upgrade::{Launch, NodeHealth, watch_node_upgrades};
@@ -18,18 +20,21 @@ use super::shutdown_signal;
 use crate::cli;
 
 pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
-    coracle_agent::check_heartbeat(arguments.heartbeat_interval, arguments.node.autonomous)?;
+    arguments.check_autonomy()?;
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
     let isolation = arguments.runtime.isolation(false)?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
-    let node_name = node_name(dir.path(), arguments.node_name)?;
+    let node_name = node_name(dir.path(), arguments.node_name.clone())?;
     let pki_dir = dir.path().join(&node_name).join("pki");
     let urls = &arguments.server;
     let credentials = match &arguments.kubeconfig {
         Some(kubeconfig) => NodeCredentials::from_kubeconfig(kubeconfig, &pki_dir, &node_name, urls)?,
         None => {
             if let Some(token) = &arguments.token {
-                TokenKind::Agent.parse(token)?;
+                let token = TokenKind::Agent.parse(token)?;
+                if !NodeCredentials::exist_in(&pki_dir)? {
+                    check_token(&arguments, &token).await?;
+                }
             }
             let saved = NodeCredentials::load_or_join(&pki_dir, &node_name, urls, arguments.token.as_deref());
             let Some(credentials) = saved.await? else {
@@ -42,7 +47,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
         }
     };
     // An external runtime would keep its ports on the old address.
-    let can_move = arguments.node.autonomous && endpoint.is_none();
+    let can_move = arguments.autonomous && endpoint.is_none();
     let address = arguments.node_ip.filter(|_| can_move).map(LanAddress::select);
     let config = StandaloneAgentConfig {
         connectivity: Connectivity::for_agent(address.map(|address| address.in_use).or(arguments.node_ip)),
@@ -50,12 +55,40 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
         compiles_on_server: arguments.compile_on_server,
         heartbeat: arguments.heartbeat_interval,
         isolation,
-        settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
+        settings: coracle_kubelet::Settings {
+            autonomous: arguments.autonomous,
+            ..arguments.node.settings(&coracle_kubelet::Settings::default())
+        },
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
     };
     let shutdown = shutdown_or_move(shutdown_signal(), address, launch.clone());
     run(&dir, &credentials, config, Some(launch), shutdown).await
+}
+
+/// Rejects flags that the token does not allow, before joining creates a Node that would have to be deleted.
+async fn check_token(arguments: &cli::Agent, token: &JoinToken) -> Result<()> {
+    let labels = &arguments.node.node_label;
+    if !arguments.autonomous && labels.is_empty() {
+        return Ok(());
+    }
+    // Joining reports the same failure with hints, and the server enforces these rules in any case.
+    let Ok(grant) = discover_grant(&arguments.server, token).await else { return Ok(()) };
+
+    if arguments.autonomous && !grant.is_device {
+        bail!(
+            anyhow!("--autonomous requires a device token")
+                .hint("run `coracle join-token create --device` on a server to create one")
+        );
+    }
+    if grant.is_device
+        && let Some((key, value)) = labels.iter().find(|(key, value)| grant.labels.get(key) != Some(value))
+    {
+        bail!(anyhow!("a device cannot set the label {key} on itself").hint(format!(
+            "create the token with `--node-label {key}={value}`, or use `kubectl label node`"
+        )));
+    }
+    Ok(())
 }
 
 /// Waits for `signal`, or requests a restart when the node has to move to another address.

@@ -29,8 +29,8 @@ fn release_of(pod: &Value) -> &Value {
 async fn bad_release_stops_at_one_device_and_offline_ones_get_the_good_one() -> Result<()> {
     let testbed = Testbed::new();
     let _server = testbed.start_server();
-    let token = testbed.token();
-    let flags = ["--autonomous", "--node-label=site=plant", "--shutdown-grace-period=5s"];
+    let token = testbed.device_token(&["--node-label=site=plant"]);
+    let flags = ["--autonomous", "--shutdown-grace-period=5s"];
     let start = |index: u8| testbed.start_agent(&format!("device-{index}"), index, &token, &flags);
     let count_ready =
         |list: &Value| items(list).filter(|one| ready_condition(one)["status"] == "True").count();

@@ -20,9 +20,9 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
     let Some(mut machines) = Machines::new() else { return };
     let [old, new] = AGENTS;
     machines.start_server(SERVER, "");
-    let join =
-        format!("{} --gateway-http-port 18080 --gateway-https-port 18443", machines.agent_join_flags());
-    let autonomous = format!("{join} --autonomous");
+    let ports = "--gateway-http-port 18080 --gateway-https-port 18443";
+    let join = format!("{} {ports}", machines.agent_join_flags());
+    let autonomous = format!("{} {ports} --autonomous", machines.device_join_flags());
     // Each request inserts a row and returns the number of rows.
     let [via_old, via_new] = AGENTS.map(|node| {
         format!(
@@ -31,6 +31,9 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
         )
     });
     machines.start_agent(old, &autonomous);
+    machines
+        .run(SERVER, &format!("kubectl annotate node {old} coracle.dev/public-address={}", machines.ip(old)));
+    machines.retry(SERVER, &format!("kubectl taint node {old} coracle.dev/device-")).await;
     fs::write(machines.home(SERVER).join("web.wasm"), GUEST_P2).unwrap();
     machines.run(SERVER, "coracle deploy web.wasm --volume 10Mi");
     machines.run(SERVER, TENANT);

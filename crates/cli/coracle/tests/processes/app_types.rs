@@ -102,8 +102,8 @@ async fn release_waits_for_an_offline_device() -> Result<()> {
     const NODE: &str = "/api/v1/nodes/edge-1";
     let testbed = Testbed::new();
     let _server = testbed.start_server();
-    let token = testbed.token();
-    let start = || testbed.start_agent("edge-1", 1, &token, &["--autonomous", "--node-label=role=sensor"]);
+    let token = testbed.device_token(&["--node-label=role=sensor"]);
+    let start = || testbed.start_agent("edge-1", 1, &token, &["--autonomous"]);
     let shell = Shell::new(&testbed.data(""), &testbed.data("server").join("kubeconfig"));
     let agent = start();
     testbed.ready(NODE).await?;

@@ -22,6 +22,7 @@ spec:
     metadata: {labels: {app: web}}
     spec:
       hostname: NAME
+      tolerations: [{key: coracle.dev/device, operator: Exists}]
       terminationGracePeriodSeconds: 1
       containers:
       - name: c
@@ -54,7 +55,7 @@ async fn wait_for_version(testbed: &Testbed, name: &str) -> Result<()> {
 async fn device_rolls_back_offline_and_reports_it_later() -> Result<()> {
     let testbed = Testbed::new();
     let server = testbed.start_server();
-    let token = testbed.token();
+    let token = testbed.device_token(&[]);
     let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", "--shutdown-grace-period=5s"]);
     let agent = start();
     testbed.apply(&version("web-first", "8080", "60")).await?;
@@ -88,7 +89,7 @@ async fn device_rolls_back_offline_and_reports_it_later() -> Result<()> {
 async fn device_reports_crashes_but_not_reboots() -> Result<()> {
     let testbed = Testbed::new();
     let _server = testbed.start_server();
-    let token = testbed.token();
+    let token = testbed.device_token(&[]);
     let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", "--shutdown-grace-period=5s"]);
     let has_crashed = |pod: &Value| {
         let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
@@ -125,7 +126,7 @@ async fn fleet_guide_deploys_a_worker_and_rejects_a_bad_release() -> Result<()> 
     let testbed = Testbed::new();
     let _server = testbed.start_server();
     let flags = ["--autonomous", "--allow-host-path", "--device=serial=/dev/zero"];
-    let _agent = testbed.start_agent("edge-1", 1, &testbed.token(), &flags);
+    let _agent = testbed.start_agent("edge-1", 1, &testbed.device_token(&[]), &flags);
     testbed.ready("/api/v1/nodes/edge-1").await?;
     let shell = Shell::new(&testbed.data(""), &testbed.data("server").join("kubeconfig"));
 

@@ -73,9 +73,9 @@ impl Appliance {
         let appliance = Self { testbed, shop_ca_pem: shop_ca.ca_pem().to_owned() };
         let testbed = &appliance.testbed;
         let server = Process::try_start(&mut testbed.server_command())?;
-        let join = ["--server", &testbed.url(), "--token", &testbed.token()];
+        let join = ["--server", &testbed.url(), "--token", &testbed.device_token(&[])];
         let agent = Process::try_start(appliance.agent_command().args(join))?;
-        testbed.ready("/api/v1/nodes/edge").await?;
+        testbed.untaint("edge").await?;
         let label =
             json!({"metadata": {"labels": {"node-restriction.kubernetes.io/gateway-certificates": "true"}}});
         appliance.patch("/api/v1/nodes/edge", &label).await?;

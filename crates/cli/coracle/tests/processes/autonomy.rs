@@ -130,9 +130,10 @@ async fn wait_for_shop(testbed: &Testbed, reader: &Value, run: u32) -> Result<()
 async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
     let testbed = Testbed::new();
     let server = testbed.start_server();
-    let token = testbed.token();
+    let token = testbed.device_token(&[]);
     let start = || testbed.start_agent("edge", 1, &token, &["--autonomous"]);
     let agent = start();
+    testbed.untaint("edge").await?;
     let node = testbed.ready("/api/v1/nodes/edge").await?;
     let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../wasm-samples/prebuilt/hello.wasm");
     output(&testbed.data("server"), &["image", "push", hello, "default/web:latest"]);

@@ -41,10 +41,11 @@ spec:
 async fn endpoints_follow_readiness_after_an_offline_restart() -> Result<()> {
     let testbed = Testbed::new();
     let server = testbed.start_server();
-    let token = testbed.token();
+    let token = testbed.device_token(&[]);
     let gateway = format!("--gateway-http-port={GATEWAY_PORT}");
     let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", &gateway]);
     let agent = start();
+    testbed.untaint("edge").await?;
     let node = testbed.ready("/api/v1/nodes/edge").await?;
     testbed.apply(WORKLOAD).await?;
     let pod = testbed

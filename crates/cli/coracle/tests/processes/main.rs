@@ -78,6 +78,7 @@ mod signals;
 mod spin;
 mod state;
 mod stolen_credentials;
+mod stolen_device;
 mod supervised;
 mod tracing;
 mod triggers;

@@ -53,7 +53,8 @@ async fn device_loads_services_on_first_use() -> Result<()> {
     let _server = testbed.start_server();
     let flags =
         ["--autonomous", "--heartbeat-interval=5m", "--gateway-http-port=18080", "--gateway-https-port=0"];
-    let _agent = testbed.start_agent("edge", 1, &testbed.token(), &flags);
+    let _agent = testbed.start_agent("edge", 1, &testbed.device_token(&[]), &flags);
+    testbed.untaint("edge").await?;
     testbed.apply(POD).await?;
     let pod = testbed.ready("/api/v1/namespaces/default/pods/web").await?;
     let service = SERVICE.replace("ADDRESS", pod["status"]["podIP"].as_str().unwrap_or_default());

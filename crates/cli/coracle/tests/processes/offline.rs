@@ -49,10 +49,11 @@ async fn offline_device_restarts_evicted_pod_when_the_disk_has_space_again() -> 
         format!(r#"mount -t tmpfs -o size={DISK_BYTES},mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#);
     command.args(["-Urm", "sh", "-c", &mount, "sh", coracle_binary(), "agent", "--autonomous"]);
     command.args(["--node-name", "edge", "--node-ip", &testbed.ip(1), "--server", &testbed.url()]);
-    command.args(["--token", &testbed.token(), "--eviction-hard=nodefs.available<50%"]);
+    command.args(["--token", &testbed.device_token(&[]), "--eviction-hard=nodefs.available<50%"]);
     command.arg("--eviction-pressure-transition-period=1s").env("CORACLE_DATA_DIR", &data);
     let agent = Process::try_start(command.stderr(Stdio::piped()))?;
     let disk = format!("/proc/{}/root{}", agent.pid().as_raw_nonzero(), data.display());
+    testbed.untaint("edge").await?;
     testbed.apply(WORKLOAD).await?;
     let pod = testbed.ready("/api/v1/namespaces/default/pods/web").await?;
     let uid = pod["metadata"]["uid"].as_str().unwrap();

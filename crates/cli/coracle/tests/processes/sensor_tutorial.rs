@@ -31,7 +31,7 @@ async fn accepted_readings_survive_an_outage_a_power_cut_and_an_update() -> Resu
         (18830..19000_u16).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).context("no port")?;
 
     machines.start_server(SERVER, "");
-    let join = format!("{} --node-ip {}", machines.agent_join_flags(), machines.ip(DEVICE));
+    let join = format!("{} --node-ip {}", machines.device_join_flags(), machines.ip(DEVICE));
     let steps: [String; 8] = guide("guides/edge/sensor-tutorial.md").try_into().unwrap();
     let [mosquitto, subscribe, stty, agent, push, deploy, update, clean_up] = steps.map(|step| {
         step.replace("1883", &port.to_string())

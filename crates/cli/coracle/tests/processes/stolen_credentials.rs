@@ -31,7 +31,10 @@ spec:
 apiVersion: v1
 kind: Pod
 metadata: {name: own}
-spec: {nodeName: edge, containers: [{name: c, image: 'coracle.local/default/own:v1', envFrom: [{secretRef: {name: own}}]}]}
+spec:
+  nodeName: edge
+  tolerations: [{key: coracle.dev/device, operator: Exists}]
+  containers: [{name: c, image: 'coracle.local/default/own:v1', envFrom: [{secretRef: {name: own}}]}]
 ---
 apiVersion: v1
 kind: Pod
@@ -45,7 +48,7 @@ spec:
 async fn testbed_with_stolen_device() -> Result<(Testbed, Process, String, Value)> {
     let testbed = Testbed::new();
     let server = testbed.start_server();
-    let token = testbed.token();
+    let token = testbed.device_token(&["--namespaces=default"]);
     let agent = testbed.start_agent("edge", 1, &token, &["--autonomous"]);
     let node = testbed.ready(NODE).await?;
     drop(agent);

@@ -34,11 +34,12 @@ async fn offline_device_is_operated_locally_and_exports_its_logs_later() -> Resu
     let data = testbed.data("edge");
     let collector = format!("{}:4318", testbed.ip(0));
     let mut command = testbed.agent_command("edge", 1);
-    command.args(["--autonomous", "--server", &testbed.url(), "--token", &testbed.token()]);
+    command.args(["--autonomous", "--server", &testbed.url(), "--token", &testbed.device_token(&[])]);
     command
         .env("OTEL_LOGS_EXPORTER", "otlp")
         .env("OTEL_EXPORTER_OTLP_LOGS_ENDPOINT", format!("http://{collector}"));
     let agent = Process::start(&mut command);
+    testbed.untaint("edge").await?;
     testbed.apply(PODS).await?;
     let prints = async |line: &str, expected: &str| {
         eventually(line, || async {

@@ -7,6 +7,8 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
 
+use crate::device::trusted_addresses;
+
 /// On a Node that runs a gateway: its [`OpenPorts`], such as `80=8080,443=8443,9000=,localhost:80=61000`.
 pub const PORTS: &str = "gateway.coracle.dev/ports";
 const LOCALHOST_PREFIX: &str = "localhost:";
@@ -30,7 +32,7 @@ pub struct GatewayNode {
 }
 
 impl GatewayNode {
-    /// `None` for a node that has no gateway or no address, or is not Ready.
+    /// `None` for a node that has no gateway or no [trusted address](trusted_addresses), or is not Ready.
     pub fn of(node: &Node) -> Option<Self> {
         let ports = OpenPorts::parse(node.metadata.annotations.as_ref()?.get(PORTS)?);
         let status = node.status.as_ref()?;
@@ -39,9 +41,9 @@ impl GatewayNode {
             .iter()
             .flatten()
             .find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
-        let address = ["ExternalIP", "InternalIP"].into_iter().find_map(|type_| {
-            status.addresses.iter().flatten().find(|address| address.type_ == type_)?.address.parse().ok()
-        })?;
+        let address = ["ExternalIP", "InternalIP"]
+            .into_iter()
+            .find_map(|address_type| trusted_addresses(node, address_type).first().copied())?;
         Some(Self { address, ports })
     }
 }

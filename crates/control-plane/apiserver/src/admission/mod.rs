@@ -12,6 +12,7 @@ mod connect;
 mod default_ingress_class;
 mod default_storage_class;
 mod default_toleration_seconds;
+mod devices;
 mod host_claims;
 mod limit_ranger;
 mod metrics;
@@ -387,6 +388,7 @@ fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
         ("MutatingAdmissionPolicy", Box::new(policy::Mutating::default())),
         ("MutatingAdmissionWebhook", Box::new(webhook::Mutating::default())),
         ("HostClaims", Box::new(host_claims::HostClaims)),
+        ("Devices", Box::new(devices::Devices)),
         ("Apps", Box::new(apps::Apps)),
         ("ValidatingAdmissionPolicy", Box::new(policy::Validating::default())),
         // Component policies are enabled and disabled together with validating webhooks.

@@ -1,7 +1,8 @@
 //! NodeRestriction: a node may modify only itself and its own pods, and nothing that would attract pods to
-//! it.
+//! it. A [`device`] is restricted further.
 
 mod annotations;
+mod device;
 mod pod_certificates;
 
 use coracle_api::meta::{self, text};
@@ -9,13 +10,16 @@ use coracle_api::status::Status;
 use coracle_authorization::node_access::{node_of, references};
 use coracle_authorization::rbac::Target;
 use coracle_objects::autonomy;
+use coracle_objects::device::LABEL as DEVICE_LABEL;
 use coracle_objects::node_registration::may_set_label;
 use coracle_objects::storage::local_volume;
 use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use crate::admission::devices::has_label;
 use crate::admission::{Attributes, Handles, Operation, Plugin, items};
+use crate::authentication::BOUND_NODE_UID;
 
 /// The annotation that marks a mirror pod.
 pub(super) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
@@ -75,31 +79,80 @@ impl Plugin for NodeRestriction {
             } else if attributes.row.is("certificates.k8s.io", "podcertificaterequests") {
                 pod_certificates::denial(node, attributes, object, handles).await?
             } else if attributes.row.is("", "nodes") {
-                node_denial(node, attributes, object)
+                admit_node(node, attributes, object)?
             } else if attributes.row.is("", "persistentvolumes") {
                 volume_denial(node, attributes, object)
             } else if !attributes.row.is("", "pods") {
                 per_node_denial(node, attributes, object)
             } else if attributes.is(Operation::Create, "", "pods") {
-                let own = handles
-                    .lister
-                    .get_cached_or_latest("", "nodes", "", node)
-                    .await?
-                    .and_then(|own| own.value());
-                let is_device = own.as_ref().is_some_and(is_autonomous);
-                if let Some(meta) =
-                    object.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| is_device)
-                {
-                    // With labels, a stolen device could join any Service and match any NetworkPolicy.
-                    meta.remove("labels");
-                }
-                pod_create_denial(node, own.as_ref().map(meta::uid).unwrap_or_default(), object)
+                admit_mirror_pod(node, attributes, object, handles).await?
+            } else if attributes.subresource == "status" {
+                status_denial(node, attributes, object, handles).await?
             } else {
                 pod_denial(node, attributes, object)
             };
             denial.map_or(Ok(()), |reason| Err(attributes.forbidden(reason)))
         })
     }
+}
+
+/// Returns why a node may not write a Node.
+fn admit_node(node: &str, attributes: &Attributes<'_>, object: &Value) -> Result<Option<String>, Status> {
+    if let Some(denial) = node_denial(node, attributes, object) {
+        return Ok(Some(denial));
+    }
+    if let Some(uid) = attributes.user.extra.get(BOUND_NODE_UID).and_then(|values| values.first())
+        && attributes.operation != Operation::Delete
+    {
+        check_bound_node(node, uid, attributes.old)?;
+    }
+    let device = attributes.old.filter(|old| has_label(old, DEVICE_LABEL));
+    Ok(device.and_then(|old| device::node_denial(node, old, object)))
+}
+
+/// A node whose certificate is bound to a Node writes only that Node. Otherwise a device could delay the body of a
+/// request until its Node is deleted, and recreate it as an ordinary node.
+fn check_bound_node(node: &str, uid: &str, old: Option<&Value>) -> Result<(), Status> {
+    match old {
+        // It existed when the request was authenticated.
+        None => Err(Status::already_exists("", "nodes", node)),
+        Some(old) if meta::uid(old) == uid => Ok(()),
+        Some(_) => Err(Status::unauthorized()),
+    }
+}
+
+/// Returns why a node may not create a pod, and otherwise strips the pod if the node is a device.
+async fn admit_mirror_pod(
+    node: &str,
+    attributes: &Attributes<'_>,
+    pod: &mut Value,
+    handles: &Handles,
+) -> Result<Option<String>, Status> {
+    let own = handles.lister.get_cached_or_latest("", "nodes", "", node).await?.and_then(|own| own.value());
+    let denial = pod_create_denial(node, own.as_ref().map(meta::uid).unwrap_or_default(), pod);
+    match own {
+        Some(own) if denial.is_none() && has_label(&own, DEVICE_LABEL) => {
+            device::strip_mirror_pod(pod);
+            device::mirror_denial(&own, attributes.namespace, handles).await
+        }
+        _ => Ok(denial),
+    }
+}
+
+/// Returns why a node may not write a pod's status.
+async fn status_denial(
+    node: &str,
+    attributes: &Attributes<'_>,
+    pod: &Value,
+    handles: &Handles,
+) -> Result<Option<String>, Status> {
+    if let Some(denial) = pod_denial(node, attributes, pod) {
+        return Ok(Some(denial));
+    }
+    let own = handles.lister.get_cached_or_latest("", "nodes", "", node).await?;
+    let own = own.filter(|own| own.attributes.label(DEVICE_LABEL) == Some("true"));
+    let (Some(own), Some(old)) = (own, attributes.old) else { return Ok(None) };
+    Ok(device::status_denial(&own.value().unwrap_or_default(), old, pod))
 }
 
 /// Returns why the node with this `uid` may not create the pod; `None` if it may.
@@ -312,7 +365,9 @@ fn node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Optio
     if attributes.old.map(ranges).unwrap_or_default() != ranges(object) {
         return Some(format!("node {node:?} is not allowed to set its pod CIDRs"));
     }
-    if attributes.old.is_some_and(is_autonomous) && !is_autonomous(object) {
+    if attributes.old.is_some_and(|old| has_label(old, autonomy::LABEL))
+        && !has_label(object, autonomy::LABEL)
+    {
         return Some(format!("node {node:?} is not allowed to remove the label {}", autonomy::LABEL));
     }
     if let Some(denial) = annotations::denial(node, annotations::NODE, attributes.old, object) {
@@ -349,10 +404,6 @@ fn adds_initial_taints(old: &Value, new: &Value) -> bool {
     text(&old["spec"], "podCIDR").is_empty()
         && text(&old["status"]["nodeInfo"], "kubeletVersion").is_empty()
         && items(&new["spec"], "taints").starts_with(items(&old["spec"], "taints"))
-}
-
-fn is_autonomous(node: &Value) -> bool {
-    meta::labels(node).and_then(|labels| labels.get(autonomy::LABEL)).is_some_and(|value| value == "true")
 }
 
 #[cfg(test)]
@@ -416,6 +467,15 @@ mod tests {
         assert!(adds_initial_taints(&node(&["a"], ""), &node(&["a", "b"], "")));
         assert!(!adds_initial_taints(&node(&["a"], ""), &node(&["b"], "")));
         assert!(!adds_initial_taints(&node(&[], "10.48.0.0/24"), &node(&["b"], "10.48.0.0/24")));
+    }
+
+    #[test]
+    fn a_request_in_flight_cannot_recreate_or_change_a_later_node() {
+        let stored = json!({"metadata": {"uid": "first"}});
+        let code = |uid, old| check_bound_node("n", uid, old).err().map(|status| status.code);
+        assert_eq!(code("first", Some(&stored)), None);
+        assert_eq!(code("first", None), Some(409));
+        assert_eq!(code("earlier", Some(&stored)), Some(401));
     }
 
     #[test]

@@ -3,11 +3,12 @@
 //! A token `<id>.<secret>` is backed by the Secret `bootstrap-token-<id>` in `kube-system`, of type
 //! `bootstrap.kubernetes.io/token`. It authenticates as `system:bootstrap:<id>`, in `system:bootstrappers`
 //! and the Secret's extra groups; RBAC decides what these may do. The fields follow the Kubernetes
-//! documentation on bootstrap tokens.
+//! documentation on bootstrap tokens. The token's [grant](coracle_objects::node_grant) becomes `extra` attributes.
 
 use base64::Engine as _;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_objects::node_grant;
 use jiff::Timestamp;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -94,7 +95,10 @@ fn check(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Result<UserI
         }
         groups.push(group.to_owned());
     }
-    Ok(UserInfo::new(format!("system:bootstrap:{id}"), groups))
+
+    let attribute = |name: &str| Some((node_grant::extra_key(name), vec![field(name)?]));
+    let extra = node_grant::FIELDS.into_iter().filter_map(attribute).collect();
+    Ok(UserInfo { extra, ..UserInfo::new(format!("system:bootstrap:{id}"), groups) })
 }
 
 /// Whether `group` is a valid extra group, which must start with `system:bootstrappers:`.

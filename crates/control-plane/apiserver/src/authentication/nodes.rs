@@ -16,6 +16,9 @@ use crate::request::Peer;
 use crate::resources::Lister;
 use crate::storage::Object;
 
+/// The `extra` attribute with which admission learns the UID of the bound Node, in requests that write Nodes.
+pub(crate) const BOUND_NODE_UID: &str = "coracle.dev/bound-node-uid";
+
 /// The user of a certificate that TLS has verified.
 pub(crate) fn certificate_user(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
     let Subject { user, groups, uid } = Subject::from_certificate(certificate)?;
@@ -41,6 +44,11 @@ impl BoundNode {
     /// The Node's name.
     pub(crate) fn name(&self) -> &str {
         node_of(&self.0.name, &self.0.groups).unwrap_or_default()
+    }
+
+    /// The Node's UID.
+    pub(crate) fn uid(&self) -> &str {
+        &self.0.uid
     }
 
     /// Whether `node` has the bound UID and is not being deleted.

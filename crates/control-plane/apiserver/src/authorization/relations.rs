@@ -6,6 +6,7 @@ use coracle_api::meta;
 use coracle_api_semantics::managed;
 use coracle_authorization::node_access::{needs_image, pod_refers_to, volume_uses_secret};
 use coracle_objects::storage::local_volume;
+use coracle_objects::well_known::MIRROR;
 use memchr::memmem;
 use serde_json::Value;
 
@@ -56,6 +57,13 @@ impl NodeRelations {
         let scope = namespace.map_or(KeyScope::All, |namespace| KeyScope::Namespace(namespace.to_owned()));
         let pods = self.readable("", "pods", &scope, Some(node));
         pods.iter().filter_map(|pod| pod.value()).any(|pod| needs_image(&pod, is_match))
+    }
+
+    /// The number of mirror pods on `node`.
+    pub(crate) fn count_mirror_pods(&self, node: &str) -> usize {
+        let pods = self.readable("", "pods", &KeyScope::All, Some(node));
+        let pods = pods.iter().filter_map(|pod| pod.value());
+        pods.filter(|pod| meta::annotation(pod, MIRROR).is_some()).count()
     }
 
     /// Whether an object's `spec.nodeName` is `node`. `name` starts with `<namespace>/` if it has one.

@@ -6,13 +6,14 @@
 //! connection. Holds no state.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use coracle_api::meta;
 use coracle_api::status::Status;
+use coracle_objects::device;
 use coracle_objects::well_known::UPLINK;
 use coracle_uplink::{Hub, Port};
 use coracle_util::io::BoxIo;
@@ -100,11 +101,16 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Reads the endpoint from a Node's status.
+    /// Reads the endpoint from a Node's status. A device is reached only through its uplink, because it could make the
+    /// server connect to any address.
     ///
     /// # Errors
     /// 500 if it reports none.
     pub(crate) fn from_node(node: &Value) -> Result<Self, Status> {
+        if node["metadata"]["labels"][device::LABEL] == "true" {
+            let address = Ipv4Addr::UNSPECIFIED.into();
+            return Ok(Self { node: meta::name(node).to_owned(), address, port: 0, has_uplink: true });
+        }
         let addresses = node.pointer("/status/addresses").and_then(Value::as_array);
         let address = addresses
             .into_iter()
@@ -265,6 +271,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_device_is_never_dialed_at_its_reported_address() {
+        let node = json!({"metadata": {"name": "n", "labels": {device::LABEL: "true"}}, "status": {
+            "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": 22}}}});
+        let endpoint = Endpoint::from_node(&node).unwrap();
+        assert!(endpoint.has_uplink && endpoint.port == 0, "{endpoint:?}");
+    }
 
     #[test]
     fn reads_kubelet_address_from_node() {

@@ -1,5 +1,6 @@
 //! CertificateSigningRequests: reconciles each one, using a SubjectAccessReview of its requester.
 
+mod join;
 pub(crate) mod plan;
 
 use std::sync::Arc;
@@ -7,10 +8,12 @@ use std::sync::Arc;
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Api, Delta, Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
+use coracle_objects::device::is_device;
+use coracle_objects::pod::node_name;
 use jiff::Timestamp;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::PostParams;
 
 use self::plan::{SigningParams, Snapshot};
@@ -24,6 +27,7 @@ pub(crate) struct Certificates {
     client: kube::Client,
     requests: Informer<CertificateSigningRequest>,
     nodes: Informer<Node>,
+    pods: Informer<Pod>,
     signer: Option<Signer>,
 }
 
@@ -43,10 +47,17 @@ pub(crate) fn driver(
 ) -> Driver<Certificates> {
     let requests = informers.get::<CertificateSigningRequest>();
     let nodes = informers.get::<Node>();
-    let controller =
-        Certificates { client: client.clone(), requests: requests.clone(), nodes: nodes.clone(), signer };
+    let pods = informers.get::<Pod>();
+    let controller = Certificates {
+        client: client.clone(),
+        requests: requests.clone(),
+        nodes: nodes.clone(),
+        pods: pods.clone(),
+        signer,
+    };
     let known = requests.clone();
     Driver::new(client.clone(), controller)
+        .depends_on(&pods)
         .watch(&requests, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&nodes, move |change, queue| {
             // A request waits for the Node that its certificate is bound to.
@@ -120,7 +131,14 @@ impl Controller for Certificates {
             }
             (Some(_), Err(message)) => Some(Err(message)),
         };
-        Ok(Some(Snapshot { request, is_allowed, node, certificate }))
+        let mut pods = Vec::new();
+        if node.is_none()
+            && let Some(device) = plan::missing_node(&request).filter(is_device)
+        {
+            pods = self.pods.list();
+            pods.retain(|pod| node_name(pod) == device.metadata.name.as_deref());
+        }
+        Ok(Some(Snapshot { request, is_allowed, node, pods, certificate }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

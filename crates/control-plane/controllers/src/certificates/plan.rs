@@ -21,9 +21,11 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestStatus,
 };
-use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sha2::{Digest as _, Sha256};
+
+use super::join::{self, BOOTSTRAP_USER_PREFIX, CREATED_FOR};
 
 /// Signer of API client certificates.
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
@@ -35,12 +37,12 @@ const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
 const NODES_GROUP: &str = "system:nodes";
 /// Prefix of node user names.
 const NODE_USER_PREFIX: &str = "system:node:";
-/// Prefix of the user names of join tokens.
-const BOOTSTRAP_USER_PREFIX: &str = "system:bootstrap:";
 /// DNS names that even an administrator cannot request: the API server's, whose certificate comes from the same CA.
 const RESERVED: [&str; 2] = ["localhost", "kubernetes"];
-/// Annotation on a Node that was created for a request; holds the request's name.
-const CREATED_FOR: &str = "coracle.dev/created-for-request";
+/// The reason of an approval by this controller.
+const AUTO_APPROVED: &str = "AutoApproved";
+/// The reason of a `Failed` condition.
+const REJECTED: &str = "SignerValidationFailure";
 /// How long a request is retained after approval or denial.
 const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// How long a request waits for a decision.
@@ -68,6 +70,8 @@ pub struct Snapshot {
     pub is_allowed: bool,
     /// The Node that [`node_of`] names.
     pub node: Option<Arc<Node>>,
+    /// The pods that are bound to the name of the [`missing_node`].
+    pub pods: Vec<Arc<Pod>>,
     /// The PEM certificate or the error, if [`signing_params`] calls for one.
     pub certificate: Option<Result<String, String>>,
 }
@@ -111,6 +115,12 @@ pub(crate) fn signing_params(
         _ => return Ok(None),
     };
     if let Some(message) = rejection {
+        return Err(message);
+    }
+    if let Some(node) = node
+        && request.spec.signer_name == NODE_CLIENT
+        && let Some(message) = join::conflict(request, node, is_entitled(request, node))
+    {
         return Err(message);
     }
     let requested_s = request.spec.expiration_seconds.map_or(CERTIFICATE_LIFETIME_S, i64::from);
@@ -157,14 +167,18 @@ fn has_key_of(request: &CertificateSigningRequest, node: &Node) -> bool {
     key.is_some_and(|key| object::annotation(&node.metadata, CLIENT_KEY_SHA256) == Some(&key))
 }
 
+/// Whether an approved request may take over a Node, because it has its key or an administrator approved it.
+fn is_entitled(request: &CertificateSigningRequest, node: &Node) -> bool {
+    let approval = condition(request, "Approved");
+    has_key_of(request, node)
+        || approval.is_some_and(|approval| approval.reason.as_deref() != Some(AUTO_APPROVED))
+}
+
 /// The Node to create before an approved request can be signed.
-fn missing_node(request: &CertificateSigningRequest) -> Option<Node> {
+pub(super) fn missing_node(request: &CertificateSigningRequest) -> Option<Node> {
     let waits = needs_signing(request) && request.spec.signer_name == NODE_CLIENT;
     let name = node_of(request).filter(|_| waits && node_uid(request, None).is_none())?;
-    let annotations = [(CREATED_FOR.to_owned(), object::name(&request.metadata).to_owned())];
-    let metadata =
-        ObjectMeta { name: Some(name), annotations: Some(annotations.into()), ..ObjectMeta::default() };
-    Some(Node { metadata, ..Node::default() })
+    Some(join::new_node(request, name))
 }
 
 /// The node name in a request's subject.
@@ -281,7 +295,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             plan.write(Write::update_status(&signed));
         }
         (Some(Err(message)), _) => {
-            let failed = with_condition(request, "Failed", "SignerValidationFailure", message.clone(), now);
+            let failed = with_condition(request, "Failed", REJECTED, message.clone(), now);
             plan.write(Write::update_status(&failed));
         }
         // A join token is for new nodes: it must not let its bearer impersonate an existing one.
@@ -297,12 +311,17 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             let message = format!(
                 "Auto-approved because the requester may create certificatesigningrequests/{subresource}"
             );
-            let approved = with_condition(request, "Approved", "AutoApproved", message, now);
+            let approved = with_condition(request, "Approved", AUTO_APPROVED, message, now);
             plan.write(Write::update_part(&approved, WrittenPart::Approval));
         }
         (None, _) => {
             if let Some(node) = missing_node(request).filter(|_| snapshot.node.is_none()) {
-                plan.write(Write::create(&node));
+                plan.write(match join::inherited_pods(&node, &snapshot.pods) {
+                    Some(message) => {
+                        Write::update_status(&with_condition(request, "Failed", REJECTED, message, now))
+                    }
+                    None => Write::create(&node),
+                });
             }
         }
     }
@@ -335,7 +354,7 @@ mod tests {
         request: Arc<CertificateSigningRequest>,
         certificate: Option<Result<String, String>>,
     ) -> Snapshot {
-        Snapshot { request, is_allowed: true, node: None, certificate }
+        Snapshot { request, is_allowed: true, node: None, pods: Vec::new(), certificate }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_node_away;
+use coracle_objects::device::NAMESPACES;
 use coracle_objects::object;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
@@ -84,6 +85,7 @@ fn affects_placement(change: &Delta<Node>) -> bool {
     let Delta::Updated { old, new } = change else { return true };
     let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
     old.metadata.labels != new.metadata.labels
+        || object::annotation(&old.metadata, NAMESPACES) != object::annotation(&new.metadata, NAMESPACES)
         || taints(old) != taints(new)
         || is_node_away(old) != is_node_away(new)
 }

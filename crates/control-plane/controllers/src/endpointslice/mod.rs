@@ -9,8 +9,8 @@ use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_serving_offline;
-use coracle_objects::object;
 use coracle_objects::pod::node_name;
+use coracle_objects::{device, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -52,9 +52,16 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
         nodes: nodes.clone(),
     };
     let known = services.clone();
+    let all = services.clone();
     let [for_pods, for_slices, for_endpoints] = [0; 3].map(|_| slices.clone());
     Driver::new(client.clone(), controller)
-        .depends_on(&nodes)
+        .watch(&nodes, move |change, queue| {
+            if let Delta::Updated { old, new } = change
+                && device::public_address(old) != device::public_address(new)
+            {
+                all.list().iter().for_each(|service| queue.add(ObjectKey::of(&**service)));
+            }
+        })
         .watch(&services, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&pods, move |change, queue| enqueue_services(&known, &for_pods, change, queue))
         .watch(&slices, move |change, queue| {
@@ -120,6 +127,20 @@ fn has_address(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
 }
 
+/// Whether traffic may be sent to a pod's address. Admission confines a device's other pods to its pod CIDR, but the
+/// address of a `hostNetwork` pod is whatever the device reports.
+fn has_trusted_address(nodes: &Informer<Node>, pod: &Pod) -> bool {
+    if pod.spec.as_ref().is_none_or(|spec| spec.host_network != Some(true)) {
+        return true;
+    }
+    let node = node_name(pod).and_then(|name| nodes.get(None, name));
+    let Some(node) = node.filter(|node| device::is_device(node)) else { return true };
+
+    let published = device::public_address(&node);
+    let mut addresses = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
+    addresses.all(|address| published.is_some_and(|published| address.ip.parse() == Ok(published)))
+}
+
 /// The zones of these pods' nodes, by node name.
 fn zones(nodes: &Informer<Node>, pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
     let zone = |pod: &Arc<Pod>| {
@@ -165,10 +186,11 @@ impl Controller for EndpointSlices {
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let service = self.services.get_key(key);
         let selector = service.as_ref().and_then(|service| service.spec.as_ref()?.selector.as_ref());
-        let pods = selector
+        let mut pods = selector
             .filter(|selector| !selector.is_empty())
             .map(|selector| selectors::pods_with_labels(&self.pods, &key.namespace, selector))
             .unwrap_or_default();
+        pods.retain(|pod| has_trusted_address(&self.nodes, pod));
         Ok(Some(Snapshot {
             zones: zones(&self.nodes, &pods),
             pods,
@@ -189,6 +211,24 @@ mod tests {
 
     use super::*;
     use crate::tests::Fixture;
+
+    #[tokio::test(start_paused = true)]
+    async fn host_network_pods_of_devices_need_the_public_address() {
+        let annotations = json!({ device::PUBLIC_ADDRESS: "192.0.2.1" });
+        let edge = json!({ "name": "edge", "labels": { device::LABEL: "true" }, "annotations": annotations });
+        let agent = json!({ "name": "agent" });
+        let fixture = Fixture::new(&[edge, agent].map(|metadata| ("nodes", json!({ "metadata": metadata }))));
+        let nodes = fixture.informers.get::<Node>();
+        nodes.synced().await;
+        for (node, address, expected) in
+            [("edge", "192.0.2.1", true), ("edge", "192.0.2.66", false), ("agent", "192.0.2.66", true)]
+        {
+            let spec = json!({ "nodeName": node, "hostNetwork": true, "containers": [] });
+            let pod = json!({ "metadata": {}, "spec": spec, "status": { "podIPs": [{ "ip": address }] } });
+            let pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(has_trusted_address(&nodes, &pod), expected, "{node} {address}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn looks_up_zones_only_for_nodes_of_pods() {

@@ -3,6 +3,7 @@
 mod balanced_allocation;
 mod default_binder;
 mod default_preemption;
+mod devices;
 mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
@@ -29,6 +30,7 @@ pub const ALL: &[&dyn Plugin] = &[
     &pod_limits::PodLimits,
     &node_unschedulable::NodeUnschedulable,
     &node_name::NodeName,
+    &devices::Devices,
     &taint_toleration::TaintToleration,
     &node_affinity::NodeAffinity,
     &node_ports::NodePorts,

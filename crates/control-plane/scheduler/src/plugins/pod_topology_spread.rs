@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use coracle_objects::device;
 use coracle_objects::object::{is_empty_selector, selects};
 use k8s_openapi::api::core::v1::{Affinity, PodSpec, TopologySpreadConstraint};
 
@@ -255,6 +256,8 @@ fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo) -> EligibleNod
         labels: binding.map(|other| other.topology_key.clone()).collect(),
         affinity,
         tolerations: honors_taints.then(|| pod.tolerations().to_vec()),
+        namespace: pod.namespace().to_owned(),
+        allows_devices: device::opts_in(Some(pod.tolerations())),
     }
 }
 
@@ -283,6 +286,21 @@ mod tests {
             node.add_to(&mut cluster);
         }
         cluster
+    }
+
+    #[test]
+    fn a_device_is_not_an_empty_domain_for_pods_that_cannot_use_it() {
+        let mut cluster = cluster(&[("a", "east", 2)]);
+        let edge = MakeNode::new("edge").label("zone", "west").label(device::LABEL, "true");
+        edge.taint(device::TAINT, "", "NoSchedule").add_to(&mut cluster);
+        let min_count = |pod: MakePod| {
+            let pod = pod.info();
+            Spread::of(&constraints(&pod)[0], &pod, &cluster).min_count
+        };
+
+        let pod = || web("DoNotSchedule", |constraint| constraint.topology_key = "zone".to_owned());
+        assert_eq!(min_count(pod()), 2);
+        assert_eq!(min_count(pod().tolerate(device::TAINT, "Exists", "", "")), 0);
     }
 
     fn web(when: &str, change: impl FnOnce(&mut TopologySpreadConstraint)) -> MakePod {

@@ -1,5 +1,5 @@
 //! Handles tunneled traffic from other nodes. A peer may not use the addresses of another node's pods as its
-//! source, and can reach only this node's pods.
+//! source, and can reach only this node's pods. Traffic from a device always has a source in the device's pod range.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Weak};
@@ -12,6 +12,7 @@ use super::{Fabric, Inner, Originator};
 use crate::datagram::Datagram;
 use crate::error::Error;
 use crate::pod::Pod;
+use crate::routes::Routes;
 use crate::stream::{Io, Stream};
 use crate::tunnel::{
     DATAGRAMS, HANDSHAKE_TIMEOUT, Header, Identity, LinkStream, Verdict, read_datagram, splice,
@@ -62,11 +63,12 @@ async fn receive_datagrams(fabric: Weak<Inner>, peer: &Identity, mut stream: Lin
         let Some(inner) = fabric.upgrade() else { return };
         let fabric = Fabric { inner };
         let at = fabric.translate_destination(header.destination, true);
-        let delivered =
-            destination_pod(&fabric, peer, &Header { destination: at, ..header }).and_then(|pod| {
+        let delivered = destination_pod(&fabric, peer, &Header { destination: at, ..header }).and_then(
+            |(pod, header)| {
                 let datagram = Datagram { from: header.source, bytes };
                 fabric.deliver_datagram(&pod, Originator::Remote(header.originator()), datagram, at)
-            });
+            },
+        );
         if let Err(error) = delivered {
             debug!(peer = peer.name, %error, "dropped datagram");
         }
@@ -74,7 +76,7 @@ async fn receive_datagrams(fabric: Weak<Inner>, peer: &Identity, mut stream: Lin
 }
 
 async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Stream, Error> {
-    let Header { source, destination: to, .. } = *header;
+    let to = header.destination;
     if !peer.is_known_node(&fabric.routes()) {
         let mut syncs = fabric.inner.syncs.subscribe();
         // On timeout, the check below rejects the peer.
@@ -84,14 +86,16 @@ async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<St
         .await;
     }
     let at = fabric.translate_destination(to, false);
-    let pod = destination_pod(fabric, peer, &Header { destination: at, ..*header })?;
+    let (pod, header) = destination_pod(fabric, peer, &Header { destination: at, ..*header })?;
+    let source = header.source;
     fabric.authorize_ingress(&pod, Originator::Remote(header.originator()), at).await?;
     let end = fabric.deliver_connection(&pod, at, source).await?;
     Ok(Stream::new(Io::Pipe(end), source, to, None))
 }
 
-/// Validates the peer and the source addresses it claims, and returns the local destination pod.
-fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Arc<Pod>, Error> {
+/// Validates the peer and the source addresses it claims, and returns the local destination pod with the
+/// header to act on.
+fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<(Arc<Pod>, Header), Error> {
     let Header { source, destination: to, client } = *header;
     let routes = fabric.routes();
     if !peer.is_known_node(&routes) {
@@ -104,15 +108,29 @@ fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<
     // A guest would trust a localhost source as coming from its own pod.
     let is_localhost =
         [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].contains(&source.ip());
-    if is_localhost || is_spoofed(source.ip()) || client.is_some_and(is_spoofed) {
+    let is_forged = is_localhost || is_spoofed(source.ip()) || client.is_some_and(is_spoofed);
+    let (false, Some(header)) = (is_forged, masquerade(&routes, peer, *header)) else {
         return Err(Error::AccessDenied {
             to,
             reason: "the source address does not belong to the peer".into(),
         });
+    };
+    let pod = fabric.local_pod(to.ip());
+    let pod = pod.ok_or_else(|| Error::Unreachable { to, reason: "no pod has this address".to_owned() })?;
+    Ok((pod, header))
+}
+
+/// Replaces a device's claims to addresses outside its pod range with its own address. Otherwise it could pass
+/// NetworkPolicies as any host in an `ipBlock`, or as the name server in `kube-system`.
+fn masquerade(routes: &Routes, peer: &Identity, mut header: Header) -> Option<Header> {
+    let node = routes.node(&peer.name)?;
+    if node.is_device {
+        header.client = None;
+        if routes.node_by_pod_ip(&header.source.ip()).is_none() {
+            header.source.set_ip(node.own_address?);
+        }
     }
-    fabric
-        .local_pod(to.ip())
-        .ok_or_else(|| Error::Unreachable { to, reason: "no pod has this address".to_owned() })
+    Some(header)
 }
 
 #[cfg(test)]
@@ -123,6 +141,36 @@ mod tests {
 
     use super::*;
     use crate::fixtures::node_and_pod;
+
+    #[tokio::test]
+    async fn device_speaks_only_for_its_pod_range() {
+        let (fabric, pod) = node_and_pod();
+        let device = Node {
+            name: "edge".to_owned(),
+            pod_cidrs: vec!["10.128.64.0/24".to_owned()],
+            tunnel_address: "127.0.0.9:4000".to_owned(),
+            is_device: true,
+            ..Node::default()
+        };
+        fabric.sync(&SyncRequest { generation: 1, nodes: vec![device], ..SyncRequest::default() }).unwrap();
+        assert!(fabric.routes().node_by_ip("127.0.0.9".parse().unwrap()).is_none());
+
+        let peer = Identity { name: "edge".to_owned(), uid: None };
+        for (source, client, seen) in [
+            ("10.128.64.2:1", None, "10.128.64.2"),
+            ("10.128.64.1:1", Some("192.0.2.7"), "10.128.64.1"),
+            ("10.47.0.10:53", None, "10.128.64.1"),
+        ] {
+            let header = Header {
+                source: source.parse().unwrap(),
+                destination: SocketAddr::new(pod.ip(), 80),
+                client: client.map(|client| client.parse().unwrap()),
+            };
+            let (_, header) = destination_pod(&fabric, &peer, &header).unwrap();
+            assert_eq!(header.originator().to_string(), seen, "{source} {client:?}");
+            assert_eq!(header.source.ip().to_string(), seen);
+        }
+    }
 
     #[tokio::test]
     async fn peer_source_must_be_its_own_pod_or_an_external_client() {

@@ -76,6 +76,10 @@ pub(crate) struct NodeRoute {
     pub(crate) tunnel_address: String,
     /// A prefix of the Node's UID; empty if unknown.
     pub(crate) uid_prefix: String,
+    /// Whether it is a device, whose claims about addresses outside its pod ranges are not trusted.
+    pub(crate) is_device: bool,
+    /// The address that it has in its first pod range.
+    pub(crate) own_address: Option<IpAddr>,
 }
 
 impl Routes {
@@ -189,11 +193,12 @@ impl Routes {
         range.is_some_and(|range| crate::address::IpAllocator::new(range).node_ip() == address)
     }
 
-    /// The node whose tunnel listens at `address`, which its pods know as the node's IP.
+    /// The node whose tunnel listens at `address`, which its pods know as the node's IP. It is never a device, which
+    /// could advertise any address.
     pub(crate) fn node_by_ip(&self, address: IpAddr) -> Option<&Arc<NodeRoute>> {
         let is_there =
             |node: &NodeRoute| node.tunnel_address.parse().is_ok_and(|at: SocketAddr| at.ip() == address);
-        self.topology.nodes.values().map(|(_, node)| node).find(|node| is_there(node))
+        self.topology.nodes.values().map(|(_, node)| node).find(|node| !node.is_device && is_there(node))
     }
 
     /// The node of this name.
@@ -313,10 +318,13 @@ impl Topology {
     }
 
     fn add_node(&mut self, node: &wire::Node) -> Result<(), Error> {
+        let first_range = node.pod_cidrs.first().map(|text| parse_cidr(text)).transpose()?;
         let route = Arc::new(NodeRoute {
             name: node.name.clone(),
             tunnel_address: node.tunnel_address.clone(),
             uid_prefix: node.uid_prefix.clone(),
+            is_device: node.is_device,
+            own_address: first_range.map(|range| crate::address::IpAllocator::new(range).node_ip()),
         });
         self.nodes_by_name.insert(node.name.clone(), Arc::clone(&route));
         for text in &node.pod_cidrs {

@@ -1,9 +1,13 @@
 //! The text of the node directory, which servers send to agents. Each line is
-//! `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS] [UID_PREFIX]`, separated by single spaces; extra fields are ignored.
+//! `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS] [UID_PREFIX] [device]`, separated by single spaces; extra fields are
+//! ignored.
 
 use std::net::SocketAddr;
 
 use super::NodeRouting;
+
+/// The last field in the line of a device.
+const DEVICE: &str = "device";
 
 /// A node's line, without a line break.
 #[must_use]
@@ -11,7 +15,9 @@ pub fn format_line(node: &NodeRouting) -> String {
     let cidrs: Vec<String> = node.pod_cidrs.iter().map(ToString::to_string).collect();
     // Validate the address: the node writes it itself, and it goes to all other nodes.
     let address = node.tunnel_address.parse().map(|address: SocketAddr| address.to_string());
-    format!("{} {} {} {}", node.name, cidrs.join(","), address.unwrap_or_default(), node.uid_prefix)
+    let line =
+        format!("{} {} {} {}", node.name, cidrs.join(","), address.unwrap_or_default(), node.uid_prefix);
+    if node.is_device { format!("{line} {DEVICE}") } else { line }
 }
 
 /// Reads a line; `None` if it has no valid pod CIDRs.
@@ -21,7 +27,13 @@ pub fn parse_line(line: &str) -> Option<NodeRouting> {
     let name = words.next()?.to_owned();
     let pod_cidrs = words.next()?.split(',').map(|cidr| cidr.parse().ok()).collect::<Option<_>>()?;
     let mut word = || words.next().unwrap_or_default().to_owned();
-    Some(NodeRouting { name, pod_cidrs, tunnel_address: word(), uid_prefix: word() })
+    Some(NodeRouting {
+        name,
+        pod_cidrs,
+        tunnel_address: word(),
+        uid_prefix: word(),
+        is_device: word() == DEVICE,
+    })
 }
 
 #[cfg(test)]
@@ -33,6 +45,8 @@ mod tests {
         for text in ["a 10.128.0.0/18  0f3c9a1e", "b 10.128.64.0/18,fd00::/64 [2001:db8::1]:4000 7b524d6e"] {
             assert_eq!(format_line(&parse_line(text).unwrap()), text);
         }
+        let device = parse_line("a 10.128.0.0/24  0f device").unwrap();
+        assert!(device.is_device && format_line(&device).ends_with(" 0f device"));
         let newer = parse_line("a 10.128.0.0/18 192.0.2.1:1 0f later").unwrap();
         assert_eq!((&*newer.tunnel_address, &*newer.uid_prefix), ("192.0.2.1:1", "0f"));
         assert_eq!(parse_line("older 10.128.0.0/18 192.0.2.1:1").unwrap().uid_prefix, "");

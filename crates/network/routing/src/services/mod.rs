@@ -17,6 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use coracle_objects::autonomy::is_autonomous;
+use coracle_objects::device::is_device;
 use coracle_objects::object::is_deleting;
 use coracle_objects::well_known::{HOST_ADDRESS, TUNNEL_ADDRESS};
 use ipnet::IpNet;
@@ -154,6 +155,8 @@ pub struct NodeRouting {
     /// name. For a Node being deleted it matches no uid, so that its certificates are revoked when servers
     /// reject them, not only once its finalizers are removed.
     pub uid_prefix: String,
+    /// Whether it is a [device](coracle_objects::device).
+    pub is_device: bool,
 }
 
 /// Maps a fabric address to a socket of the host network.
@@ -470,6 +473,7 @@ pub fn node_routing(object: &core::Node) -> Option<NodeRouting> {
         pod_cidrs,
         tunnel_address: annotations.and_then(|all| all.get(TUNNEL_ADDRESS)).cloned().unwrap_or_default(),
         uid_prefix: uid.chars().take(UID_PREFIX_CHARS).collect(),
+        is_device: is_device(object),
     })
 }
 

@@ -4,15 +4,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_bootstrap::live_credentials::{LiveCredentials, NodeIdentity};
 use coracle_bootstrap::renewal::CertRenewer;
 use coracle_bootstrap::{address_ranges, ca_rotation, server_list};
 use coracle_client::{ApiServers, ClientMetrics, ClientOptions, Informer, Informers};
-use coracle_hint::Message;
+use coracle_hint::{Message, WithHint as _};
 use coracle_images::local::{open_node_images, puller};
 use coracle_metrics::{Component, Registration, Registry};
+use coracle_objects::device::is_device;
 use coracle_uplink::{Port, Uplink};
 use coracle_util::supervised::Supervised;
 use coracle_util::tasks::stop_deadline;
@@ -56,8 +57,8 @@ pub struct StandaloneAgent {
     client: kube::Client,
     nodes: Informer<Node>,
     shutdown_grace: Duration,
-    /// Completes if the node runs with the wrong address ranges.
-    range_check: JoinHandle<Option<anyhow::Error>>,
+    /// Completes if the node runs with the wrong address ranges, or is autonomous without being a device.
+    mismatch: JoinHandle<Option<anyhow::Error>>,
     stop: CancellationToken,
     _renewal_metrics: Registration,
 }
@@ -92,6 +93,7 @@ impl StandaloneAgent {
         } = config;
         let node_name = credentials.node_name().to_owned();
         let shutdown_grace = settings.shutdown_grace;
+        let is_autonomous = settings.autonomous;
         let metrics = Registry::default();
         let mut renewals = CertRenewer::default();
         let live = LiveCredentials::new(credentials, &mut renewals)?;
@@ -196,8 +198,16 @@ impl StandaloneAgent {
         tokio::spawn(stop.clone().run_until_cancelled_owned(report));
         let range_check =
             address_ranges::wait_for_mismatch(client.clone(), credentials.dir().to_owned(), ranges);
-        let range_check = tokio::spawn(stop.clone().run_until_cancelled_owned(range_check));
-        Ok(Self { agent, client, range_check, nodes, shutdown_grace, stop, _renewal_metrics })
+        let device_check =
+            wait_for_ordinary_node(Informer::clone(&nodes), credentials.node_name().to_owned());
+        let mismatch = async move {
+            tokio::select! {
+                error = range_check => error,
+                error = device_check, if is_autonomous => error,
+            }
+        };
+        let mismatch = tokio::spawn(stop.clone().run_until_cancelled_owned(mismatch));
+        Ok(Self { agent, client, mismatch, nodes, shutdown_grace, stop, _renewal_metrics })
     }
 
     /// A client that authenticates as the node.
@@ -218,11 +228,11 @@ impl StandaloneAgent {
         self.agent.kubelet()
     }
 
-    /// Waits until a component exits unexpectedly, or the address ranges turn out to be wrong.
+    /// Waits until a component exits unexpectedly, or the configuration turns out not to match the cluster.
     async fn wait_for_failure(&mut self) -> anyhow::Error {
         tokio::select! {
             error = self.agent.wait_for_failure() => error,
-            Ok(Some(error)) = &mut self.range_check => error,
+            Ok(Some(error)) = &mut self.mismatch => error,
         }
     }
 
@@ -243,6 +253,18 @@ impl Supervised for StandaloneAgent {
     fn shut_down(self) -> LocalBoxFuture<'static, ()> {
         Box::pin(self.stop())
     }
+}
+
+/// Returns an error if the Node, once it is known, is not a device and therefore cannot be autonomous.
+async fn wait_for_ordinary_node(nodes: Informer<Node>, name: String) -> anyhow::Error {
+    let mut changes = nodes.revision();
+    while nodes.get(None, &name).is_none() && changes.changed().await.is_ok() {}
+    if nodes.get(None, &name).is_none_or(|node| is_device(&node)) {
+        return std::future::pending().await;
+    }
+    anyhow!("node {name} cannot be autonomous, because it is not a device").hint(format!(
+        "run `kubectl delete node {name}`, and join with a token from `coracle join-token create --device`"
+    ))
 }
 
 /// Makes the runtime of this process send modules to a server for compilation.

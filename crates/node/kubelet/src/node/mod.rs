@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use coracle_client::events::Type;
 use coracle_client::{Api, Delta, Informer, api_message};
+use coracle_objects::device::is_device;
+use coracle_objects::object::has_labels;
 use coracle_util::backoff::Backoff;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
@@ -157,9 +159,7 @@ impl NodeReporter {
         node.status = Some(status);
         match self.api().create(&PostParams::default(), &node).await {
             Err(kube::Error::Api(status)) if status.is_already_exists() => {
-                let patch = object::metadata_patch(&node);
-                let params = PatchParams::default();
-                let stored = self.api().patch(&config.node_name, &params, &Patch::Strategic(patch)).await?;
+                let stored = self.update_metadata(node).await?;
                 taints::register(&self.api(), config, &stored).await?;
                 Ok(stored)
             }
@@ -171,6 +171,23 @@ impl NodeReporter {
             }
             other => other,
         }
+    }
+
+    /// Patches the existing Node. The labels of a device are not its own to choose, and must not keep it from starting.
+    async fn update_metadata(&self, mut node: Node) -> Result<Node, kube::Error> {
+        let name = &self.config.node_name;
+        let requested = &self.config.settings.labels;
+        if !requested.is_empty()
+            && let Some(stored) = self.api().get_opt(name).await?
+            && is_device(&stored)
+        {
+            if !has_labels(requested, stored.metadata.labels.as_ref()) {
+                tracing::warn!("--node-label does not change a device; use `kubectl label node`");
+            }
+            node.metadata.labels.get_or_insert_default().retain(|key, _| !requested.contains_key(key));
+        }
+        let patch = Patch::Strategic(object::metadata_patch(&node));
+        self.api().patch(name, &PatchParams::default(), &patch).await
     }
 
     /// Keeps the Node's status up to date for as long as the informer runs.

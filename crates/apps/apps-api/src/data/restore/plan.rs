@@ -84,8 +84,8 @@ pub(super) fn rank(nodes: &mut [Arc<Node>], current: Option<&str>, volumes: &[Ar
     });
 }
 
-/// Why the application's pods cannot run on a node.
-pub(super) fn node_problem(node: &Node) -> Option<&'static str> {
+/// Why the application's pods, which are in `namespace`, cannot run on a node.
+pub(super) fn node_problem(node: &Node, namespace: &str) -> Option<&'static str> {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     if !conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True") {
@@ -94,6 +94,8 @@ pub(super) fn node_problem(node: &Node) -> Option<&'static str> {
         Some("is cordoned")
     } else if taints.any(|taint| taint.effect != "PreferNoSchedule") {
         Some("has a taint that the application does not tolerate")
+    } else if coracle_objects::device::exclusion(node, namespace, false).is_some() {
+        Some("is a device that does not serve the application")
     } else {
         None
     }

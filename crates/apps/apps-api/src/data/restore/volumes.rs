@@ -114,7 +114,7 @@ fn build(
     app: &str,
     others: &[Arc<PersistentVolume>],
 ) -> Result<PersistentVolume, String> {
-    if let Some(problem) = plan::node_problem(node) {
+    if let Some(problem) = plan::node_problem(node, claim.metadata.namespace.as_deref().unwrap_or_default()) {
         return Err(format!("node {:?} {problem}", object::name(&node.metadata)));
     }
     let mut placeholder = claim.clone();

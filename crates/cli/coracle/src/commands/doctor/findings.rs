@@ -229,7 +229,7 @@ pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -
         let (level, text, hint) = if now < *not_before {
             (Level::Problem, format!("{path} is not valid until {}", date(not_before)), SET_CLOCK)
         } else if now > *not_after {
-            let hint = remedy("Rejoin the node with a token from `coracle join-token create --agent`.");
+            let hint = remedy("Rejoin with a token from `coracle join-token create --device` or `--agent`.");
             (Level::Problem, format!("{path} expired at {}", date(not_after)), hint)
         } else if not_after.duration_since(now) < not_after.duration_since(*not_before) / 10 {
             (

@@ -14,7 +14,7 @@ pub(in crate::commands) fn run(arguments: &AgentInstallArgs, matches: &ArgMatche
     let agent = &arguments.agent;
     // The service would fail to start with invalid flags.
     agent.runtime.isolation(false)?;
-    coracle_agent::check_heartbeat(agent.heartbeat_interval, agent.node.autonomous)?;
+    agent.check_autonomy()?;
     let service = Service {
         role: "agent",
         command: Agent::augment_args(clap::Command::new("agent")),

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::network::{Home, sh};
 use super::{Kubectl, containing, may_run, until};
 use crate::harness::{
-    IGNORE_DISK_USAGE, Process, agent_token, coracle, is_full_sweep, run_to_exit, try_stdout,
+    IGNORE_DISK_USAGE, Process, coracle, device_token, is_full_sweep, run_to_exit, try_stdout,
 };
 
 const DEVICES: u8 = 4;
@@ -123,7 +123,11 @@ fn daemon_set(number: u64, release: Release) -> Value {
             "updateStrategy": {"rollingUpdate": {"maxUnavailable": BUDGET}},
             "template": {
                 "metadata": {"labels": {"app": "web"}},
-                "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]},
+                "spec": {
+                    "terminationGracePeriodSeconds": 1,
+                    "tolerations": [{"key": "coracle.dev/device", "operator": "Exists"}],
+                    "containers": [container],
+                },
             },
         },
     })
@@ -169,7 +173,7 @@ fn fleet_survives_faults_and_bad_releases() -> Result<()> {
             "--server",
             &format!("https://{SERVER}:6443"),
             "--token",
-            &agent_token(&kubectl.0),
+            &device_token(&kubectl.0, &[]),
         ])?;
         devices.push(device);
     }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use self::network::{Home, sh};
 use crate::harness::{
     Cluster, IGNORE_DISK_USAGE, Process, Shell, WITH_WORKERS, agent_token, coracle, coracle_binary,
-    in_own_network, output, retry_within, spawn_until_line, try_stdout,
+    device_token, in_own_network, output, retry_within, spawn_until_line, try_stdout,
 };
 
 /// TCP doubles its retransmission timeout with each loss, so on the worst link here a request can take a
@@ -73,7 +73,8 @@ impl Kubectl {
         let for_node = |(node, node_port): (&&str, u16)| {
             let pod = |name: String, container: Value| {
                 json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
-                    "spec": {"nodeName": node, "containers": [container]}})
+                    "spec": {"nodeName": node, "containers": [container],
+                        "tolerations": [{"key": "coracle.dev/device", "operator": "Exists"}]}})
             };
             let web = format!("web-{node}");
             let ports = json!([{"port": 80, "targetPort": 8080, "nodePort": node_port}]);
@@ -275,7 +276,7 @@ fn device_reconnects_after_an_hour_offline() {
     });
     let kubeconfig = cluster.data.join("kubeconfig").display().to_string();
     let kubectl = Kubectl(cluster.data.clone());
-    let token = agent_token(&kubectl.0);
+    let token = device_token(&kubectl.0, &[]);
     let mut agent = device(&home, &cluster.home, "a", ("https://192.0.2.1:6443", &token));
     agent.arg("--autonomous");
     let _agent = Process::start(&mut agent);

@@ -28,6 +28,11 @@ pub(crate) fn agent_token(data: &Path) -> String {
     output(data, &["join-token", "create", "--agent"])
 }
 
+/// Creates a device token, with further `flags` of `coracle join-token create`.
+pub(crate) fn device_token(data: &Path, flags: &[&str]) -> String {
+    output(data, &[&["join-token", "create", "--device"], flags].concat())
+}
+
 /// Returns the URL of the server whose data directory is `data`.
 pub(crate) fn url_of(data: &Path) -> String {
     let kubeconfig = std::fs::read_to_string(data.join("kubeconfig")).unwrap();

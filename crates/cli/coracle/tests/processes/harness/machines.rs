@@ -61,6 +61,12 @@ impl Machines {
         format!("--server https://192.0.2.1:6443 --token {token}")
     }
 
+    /// Like [`Machines::agent_join_flags`], for a device.
+    pub(crate) fn device_join_flags(&self) -> String {
+        let token = self.run(SERVERS[0], "coracle join-token create --device");
+        format!("--server https://192.0.2.1:6443 --token {token}")
+    }
+
     /// Returns a script that runs a pod on a node and waits until it is Ready.
     pub(crate) fn run_pod(name: &str, image: &str, node: &str) -> String {
         let overrides = serde_json::json!({"spec": {"nodeName": node}});

@@ -16,6 +16,8 @@ mod process;
 mod procfs;
 mod rest;
 mod shell;
+#[cfg(target_os = "linux")]
+mod small_disk;
 mod testbed;
 mod traffic;
 mod wait;
@@ -29,7 +31,9 @@ pub(crate) use self::command::{
     IGNORE_DISK_USAGE, cold, coracle, coracle_binary, expect_exit, failure, output, run_to_exit, stdout,
     try_stdout,
 };
-pub(crate) use self::components::{agent_token, spawn_agent, start_runtime, start_server, url_of};
+pub(crate) use self::components::{
+    agent_token, device_token, spawn_agent, start_runtime, start_server, url_of,
+};
 pub(crate) use self::guests::{GUEST_P2, GUEST_P3, exponential_component, typed_module};
 pub(crate) use self::guides::{Steps, guide};
 pub(crate) use self::machines::{AGENTS, Machines, SERVERS};
@@ -41,6 +45,8 @@ pub(crate) use self::procfs::stat_field;
 #[cfg(target_os = "linux")]
 pub(crate) use self::procfs::{peak_memory_mib, peak_memory_with_workers_mib, pid_of, worker_of};
 pub(crate) use self::shell::Shell;
+#[cfg(target_os = "linux")]
+pub(crate) use self::small_disk::SmallDisk;
 pub(crate) use self::testbed::Testbed;
 pub(crate) use self::traffic::{assert_sheds_idle_connections, get_ok, get_web, wait_for_response};
 pub(crate) use self::wait::{TIMEOUT, retry, retry_within};

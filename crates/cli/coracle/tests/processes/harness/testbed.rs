@@ -9,9 +9,12 @@ use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
 use coracle_test_support::isolated;
 use coracle_testkit::eventually;
 use http::Request;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{Process, agent_token, client_of, cold, coracle, get_ok, ready_condition, unique_ip};
+use super::{
+    Process, agent_token, client_of, cold, coracle, device_token, get_ok, ready_condition, send_json,
+    unique_ip,
+};
 
 pub(crate) struct Testbed {
     pub(crate) dir: tempfile::TempDir,
@@ -60,6 +63,21 @@ impl Testbed {
 
     pub(crate) fn token(&self) -> String {
         agent_token(&self.data("server"))
+    }
+
+    /// Creates a device token, with further `flags` of `coracle join-token create`.
+    pub(crate) fn device_token(&self, flags: &[&str]) -> String {
+        device_token(&self.data("server"), flags)
+    }
+
+    /// Removes the taint of a device, so that pods need no toleration.
+    pub(crate) async fn untaint(&self, device: &str) -> Result<()> {
+        let path = format!("/api/v1/nodes/{device}");
+        self.ready(&path).await?;
+        let (code, body) =
+            send_json(&self.admin().await, "PATCH", &path, &json!({"spec": {"taints": null}})).await?;
+        ensure!(code == 200, "{body}");
+        Ok(())
     }
 
     /// Starts the agent of the node `name`, at the address `index`.

@@ -1,11 +1,13 @@
 //! The annotations that a node may not add, change or remove.
 
 use coracle_api::meta::annotation;
+use coracle_objects::node_grant::JOIN_TOKEN;
 use coracle_objects::well_known::PREFETCH;
 use serde_json::Value;
 
-/// By forging a rollback in the order that `coracle upgrade` writes, a node could stop every rollout.
-pub(super) const NODE: &[&str] = &["upgrade.coracle.dev/order"];
+/// By forging a rollback in the order that `coracle upgrade` writes, a node could stop every rollout. The token
+/// determines which joins may claim the Node.
+pub(super) const NODE: &[&str] = &["upgrade.coracle.dev/order", JOIN_TOKEN];
 /// These determine which images the pod's node can pull.
 pub(super) const POD: &[&str] = &[PREFETCH, super::MIRROR_ANNOTATION];
 

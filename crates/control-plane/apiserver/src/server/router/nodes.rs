@@ -3,6 +3,7 @@
 //!
 //! - pods are redacted to what NetworkPolicies need: no environment, commands or annotations;
 //! - gateway certificates go only to nodes whose labels allow it;
+//! - a device writes only its own load reports;
 //! - a node's watches end once its Node is deleted or it loses access to those certificates;
 //! - its watch of a Secret or ConfigMap ends once none of its pods uses the object.
 
@@ -16,6 +17,7 @@ use coracle_api::user::UserInfo;
 use coracle_authorization::node_access::node_of;
 use coracle_authorization::redaction::redact_pod;
 use coracle_objects::autonomy::{GATEWAY_CERTIFICATES, gets_gateway_certificates};
+use coracle_objects::device;
 use futures::{StreamExt as _, future};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, HeaderValue};
 use http::request::Parts;
@@ -23,7 +25,7 @@ use http::{Response, StatusCode};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::HandlerChain;
-use crate::authentication::BoundNode;
+use crate::authentication::{BOUND_NODE_UID, BoundNode};
 use crate::endpoints::respond::json_line;
 use crate::request::{Peer, RequestInfo, Verb};
 use crate::storage::Object;
@@ -37,7 +39,7 @@ impl HandlerChain {
         &self,
         parts: &Parts,
         info: &RequestInfo,
-        user: UserInfo,
+        mut user: UserInfo,
         body: Body,
     ) -> Result<Response<Body>, Status> {
         let certificate = parts.extensions.get::<Peer>().and_then(|peer| peer.certificate.as_deref());
@@ -59,6 +61,18 @@ impl HandlerChain {
                 return Err(Status::forbidden("", "secrets", "", message));
             }
         }
+        if let Some(node) = node
+            && user.name == PROXY
+            && info.plural == "leases"
+        {
+            self.check_load_report(node, info.name.as_deref().unwrap_or_default()).await?;
+        }
+        let bound = BoundNode::of(parts);
+        if let Some(bound) = &bound
+            && info.plural == "nodes"
+        {
+            user.extra.insert(BOUND_NODE_UID.to_owned(), vec![bound.uid().to_owned()]);
+        }
         let watcher = node.filter(|_| info.verb == Verb::Watch);
         let is_confidential = info.group.is_empty() && matches!(&*info.plural, "secrets" | "configmaps");
         let request = (watcher.is_some() && is_confidential).then(|| Arc::new((user.clone(), info.clone())));
@@ -70,13 +84,25 @@ impl HandlerChain {
         if let Some(request) = request {
             response = response.map(|body| self.while_authorized(body, request));
         }
-        let bound = BoundNode::of(parts);
         Ok(match watcher.filter(|_| bound.is_some() || reads_secrets) {
             Some(name) => {
                 response.map(|body| self.until_revoked(body, name.to_owned(), bound, reads_secrets))
             }
             None => response,
         })
+    }
+
+    /// Keeps a device from erasing the load that other nodes report, which would scale their workloads to zero.
+    async fn check_load_report(&self, node: &str, lease: &str) -> Result<(), Status> {
+        if device::is_own_load_report(node, lease) {
+            return Ok(());
+        }
+        let own = self.registry.lister().get_cached_or_latest("", "nodes", "", node).await?;
+        if own.is_some_and(|own| own.attributes.label(device::LABEL) == Some("true")) {
+            let message = "a device can only write its own load reports";
+            return Err(Status::forbidden("coordination.k8s.io", "leases", lease, message));
+        }
+        Ok(())
     }
 
     /// Authorizes a watch again before each chunk, because the client chooses how long it lasts.

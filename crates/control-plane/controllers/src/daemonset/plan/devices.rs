@@ -136,7 +136,7 @@ impl<'a> Cx<'a> {
         let Some(fallback) = self.fallback.as_ref().filter(|_| is_autonomous(entry.node)) else {
             return entry.pods.is_empty().then_some(NewPod::Current);
         };
-        if node::check_eligibility(&node::daemon_spec(&fallback.template), entry.node).should_run {
+        if node::check_eligibility(self.set, &node::daemon_spec(&fallback.template), entry.node).should_run {
             return Some(NewPod::Fallback);
         }
         (!fallback.is_stalled).then_some(NewPod::Current)

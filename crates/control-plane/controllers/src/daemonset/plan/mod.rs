@@ -118,7 +118,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let hash = history::hash_of(&history.update);
     let mut cx = Cx { set, spec, hash, fallback: None, delays_s: &snapshot.delays_s, now };
     let pod_spec = node::daemon_spec(&spec.template);
-    let (node_pods, stranded) = group_by_node(&snapshot.nodes, &pods, &pod_spec);
+    let (node_pods, stranded) = group_by_node(set, &snapshot.nodes, &pods, &pod_spec);
     cx.fallback = cx.find_fallback(&node_pods, &history, &mut plan);
 
     let mut changes = cx.manage(&node_pods, &mut plan);
@@ -166,7 +166,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 #[must_use]
 pub fn may_run_on(set: &DaemonSet, node: &Node) -> bool {
     is_autonomous(node)
-        || node::check_eligibility(&node::daemon_spec(&set.spec.template), node).may_keep_running
+        || node::check_eligibility(set, &node::daemon_spec(&set.spec.template), node).may_keep_running
 }
 
 /// Whether an update of a node calls for a reconcile. As in kube-controller-manager, a new `NoSchedule` taint does
@@ -177,13 +177,14 @@ pub fn reacts_to(set: &DaemonSet, old: &Node, new: &Node) -> bool {
         return true;
     }
     let pod_spec = node::daemon_spec(&set.spec.template);
-    let before = node::check_eligibility(&pod_spec, old);
-    let after = node::check_eligibility(&pod_spec, new);
+    let before = node::check_eligibility(set, &pod_spec, old);
+    let after = node::check_eligibility(set, &pod_spec, new);
     before.may_keep_running != after.may_keep_running || (after.should_run && !before.should_run)
 }
 
 /// Groups pods by node, oldest first. Also returns the pods whose node no longer exists.
 fn group_by_node<'a>(
+    set: &DaemonSet,
     nodes: &'a [Arc<Node>],
     pods: &[&'a Pod],
     pod_spec: &PodSpec,
@@ -197,7 +198,7 @@ fn group_by_node<'a>(
         pods.sort_by_key(|pod| {
             (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.metadata.name.clone())
         });
-        NodePods { node, fit: node::check_eligibility(pod_spec, node), pods }
+        NodePods { node, fit: node::check_eligibility(set, pod_spec, node), pods }
     });
     (node_pods.collect(), by_node.into_values().flatten().collect())
 }

@@ -1,8 +1,10 @@
 //! Which nodes should run a daemon pod, and how a pod is pinned to one.
 
 use coracle_objects::autonomy::{is_autonomous, is_node_away};
+use coracle_objects::device;
 use coracle_objects::node_selector::{matches_required, named_nodes};
 use coracle_objects::taint::tolerates;
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec,
     Toleration,
@@ -52,10 +54,13 @@ pub(super) fn daemon_spec(template: &PodTemplateSpec) -> PodSpec {
     spec
 }
 
-/// Checks `node`'s eligibility for `spec`, which must include the daemon tolerations.
-pub(super) fn check_eligibility(spec: &PodSpec, node: &Node) -> Eligibility {
+/// Checks `node`'s eligibility for a pod of `set` with `spec`, which must include the daemon tolerations.
+pub(super) fn check_eligibility(set: &DaemonSet, spec: &PodSpec, node: &Node) -> Eligibility {
     let named = spec.node_name.as_deref().filter(|name| !name.is_empty());
-    if named.is_some_and(|name| Some(name) != node.metadata.name.as_deref()) || !matches_required(spec, node)
+    let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
+    if named.is_some_and(|name| Some(name) != node.metadata.name.as_deref())
+        || !matches_required(spec, node)
+        || device::exclusion(node, namespace, device::opts_in(spec.tolerations.as_deref())).is_some()
     {
         return Eligibility { should_run: false, is_desired: false, may_keep_running: false };
     }

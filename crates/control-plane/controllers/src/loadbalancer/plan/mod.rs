@@ -14,6 +14,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use coracle_objects::action::{Plan, Severity, Write};
+use coracle_objects::device::trusted_addresses;
 use coracle_objects::object;
 use coracle_objects::well_known::ACTIVATION;
 use coracle_routing::services::load_balancer::{NODE_ADDRESS, VIRTUAL_ADDRESS, ingress, is_ours};
@@ -48,7 +49,8 @@ pub fn is_relevant(service: &Service) -> bool {
     is_ours(service) || condition(service).is_some()
 }
 
-/// The address at which a node is a load balancer; `None` for one that is not Ready, or excluded.
+/// The address at which a node is a load balancer; `None` for one that is not Ready, is excluded, or has no
+/// [trusted address](trusted_addresses).
 #[must_use]
 pub fn node_address(node: &Node) -> Option<IpAddr> {
     if object::label(&node.metadata, EXCLUDED).is_some() || object::is_deleting(&node.metadata) {
@@ -60,7 +62,7 @@ pub fn node_address(node: &Node) -> Option<IpAddr> {
         .iter()
         .flatten()
         .find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
-    status.addresses.iter().flatten().find(|address| address.type_ == "InternalIP")?.address.parse().ok()
+    trusted_addresses(node, "InternalIP").first().copied()
 }
 
 /// Brings the statuses of all load balancers up to date.

@@ -1,0 +1,131 @@
+//! The Node of a joining agent: created with the properties that its token [grants](NodeGrant), and shared only with
+//! requests that could have created the same Node.
+
+use std::sync::Arc;
+
+use coracle_objects::node_grant::{JOIN_TOKEN, NodeGrant};
+use coracle_objects::{device, object};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+/// Prefix of the user names of join tokens.
+pub(super) const BOOTSTRAP_USER_PREFIX: &str = "system:bootstrap:";
+/// Annotation on a Node that was created for a request; holds the request's name.
+pub(super) const CREATED_FOR: &str = "coracle.dev/created-for-request";
+
+/// The Node to create for a request.
+pub(super) fn new_node(request: &CertificateSigningRequest, name: String) -> Node {
+    let mut annotations = vec![(CREATED_FOR.to_owned(), object::name(&request.metadata).to_owned())];
+    annotations.extend(granting_token(request).map(|id| (JOIN_TOKEN.to_owned(), id.to_owned())));
+    let annotations = Some(annotations.into_iter().collect());
+    let metadata = ObjectMeta { name: Some(name), annotations, ..ObjectMeta::default() };
+
+    let mut node = Node { metadata, ..Node::default() };
+    grant(request).apply_to(&mut node);
+    node
+}
+
+/// Why a request may not get the credentials of an existing Node. `is_entitled` is whether it has the Node's key or an
+/// administrator's approval.
+///
+/// This is checked at signing, because the Node may have been created for another request after the approval.
+pub(super) fn conflict(
+    request: &CertificateSigningRequest,
+    node: &Node,
+    is_entitled: bool,
+) -> Option<String> {
+    token_id(request)?;
+    let name = object::name(&node.metadata);
+    if grant(request).is_device && !device::is_device(node) {
+        return Some(format!("Node {name} is not a device: delete it, or choose another node name"));
+    }
+    let is_same_token = object::annotation(&node.metadata, JOIN_TOKEN) == granting_token(request);
+    (!is_entitled && !is_same_token).then(|| {
+        format!("Node {name} was created with another token: delete it, or choose another node name")
+    })
+}
+
+/// Why a device may not take its name yet: `pods` that are already bound to that name have not passed admission for it.
+/// The pod garbage collector deletes them within a minute.
+pub(super) fn inherited_pods(node: &Node, pods: &[Arc<Pod>]) -> Option<String> {
+    let is_meant_for_it = |pod: &Arc<Pod>| {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        pod.spec.as_ref().is_some_and(|spec| {
+            device::exclusion(node, namespace, device::opts_in(spec.tolerations.as_deref())).is_none()
+                && coracle_objects::node_selector::matches_required(spec, node)
+        })
+    };
+    (device::is_device(node) && !pods.iter().all(is_meant_for_it)).then(|| {
+        format!(
+            "pods of an earlier Node named {} still exist: try again in a minute",
+            object::name(&node.metadata)
+        )
+    })
+}
+
+fn grant(request: &CertificateSigningRequest) -> NodeGrant {
+    let extra = token_id(request).and(request.spec.extra.as_ref());
+    extra.map(NodeGrant::from_extra).unwrap_or_default()
+}
+
+fn token_id(request: &CertificateSigningRequest) -> Option<&str> {
+    request.spec.username.as_deref()?.strip_prefix(BOOTSTRAP_USER_PREFIX)
+}
+
+/// The ID of the request's token, unless it is a plain agent token. Those are interchangeable.
+fn granting_token(request: &CertificateSigningRequest) -> Option<&str> {
+    if grant(request) == NodeGrant::default() { None } else { token_id(request) }
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_test_support::builders::MakePod;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn request(token: &str, extra: Value) -> CertificateSigningRequest {
+        let username = format!("{BOOTSTRAP_USER_PREFIX}{token}");
+        let spec = json!({"username": username, "extra": extra, "request": "", "signerName": ""});
+        serde_json::from_value(json!({"metadata": {"name": "r"}, "spec": spec})).unwrap()
+    }
+
+    fn device_request(token: &str) -> CertificateSigningRequest {
+        request(token, json!({"coracle.dev/node-device": ["true"], "coracle.dev/node-labels": ["site=a"]}))
+    }
+
+    #[test]
+    fn a_token_cannot_claim_the_node_of_another_kind_of_token() {
+        let agent = request("agent1", json!({}));
+        let device = device_request("device");
+        let rows = [
+            (&device, &device, false, true),
+            (&request("agent2", json!({})), &agent, false, true),
+            (&device, &agent, false, false),
+            (&device, &agent, true, false),
+            (&agent, &device, false, false),
+            (&device_request("other1"), &device, false, false),
+            (&device_request("other1"), &device, true, true),
+        ];
+        for (row, (joining, creator, is_entitled, is_signed)) in rows.into_iter().enumerate() {
+            let node = new_node(creator, "n".to_owned());
+            assert_eq!(conflict(joining, &node, is_entitled).is_none(), is_signed, "row {row}");
+        }
+    }
+
+    #[test]
+    fn a_device_does_not_inherit_the_pods_of_its_name() {
+        let node = new_node(&device_request("device"), "n".to_owned());
+        let opted_in = || MakePod::new("p").tolerate(device::TAINT, "Exists", "", "");
+        for (pod, is_blocked) in [
+            (MakePod::new("p"), true),
+            (opted_in().node_selector("site", "b"), true),
+            (opted_in().node_selector("site", "a"), false),
+        ] {
+            let pods = [Arc::new(pod.obj())];
+            assert_eq!(inherited_pods(&node, &pods).is_some(), is_blocked);
+            assert_eq!(inherited_pods(&Node::default(), &pods), None);
+        }
+    }
+}
