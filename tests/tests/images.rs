@@ -64,10 +64,11 @@ async fn rejects_and_reports_unsupported_imports() -> Result<()> {
             .and_then(|w| w.message)
             .or_else(|| state.terminated.and_then(|t| t.message))
             .unwrap_or_default();
-        if message.contains("alien") { Ok(message) } else { bail!("{}", serde_json::to_string(&pod.status)?) }
+        // The message for a compilation in progress names the image too.
+        if message.contains("beam") { Ok(message) } else { bail!("{}", serde_json::to_string(&pod.status)?) }
     })
     .await?;
-    ensure!(message.contains("beam"), "{message}");
+    ensure!(message.contains("alien"), "{message}");
     let events: Api<Event> = Api::default_namespaced(cluster.client());
     eventually("an event that names the import", || async {
         let all = events.list(&ListParams::default()).await?;

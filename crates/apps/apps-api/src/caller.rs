@@ -55,11 +55,12 @@ pub trait ApiServer: Send + Sync {
     /// Serves requests with admission and auditing, but without authorization.
     fn authorized_handler(&self) -> Handler;
 
-    /// Checks that the runtime can run a module: 422 with the problem if not. Memory and time are bounded.
-    fn validate<'a>(&'a self, module: Bytes) -> BoxFuture<'a, Result<(), Status>>;
+    /// Checks that the runtime can run a module: 422 with the problem if not. Returns whether it can serve
+    /// HTTP. Memory and time are bounded.
+    fn validate(&self, module: Bytes) -> BoxFuture<'_, Result<bool, Status>>;
 
-    /// Describes what a module can do in the runtime, as the fields that `inspect` adds to its metadata.
-    fn describe(&self, module: &coracle_images::ModuleInfo) -> Value;
+    /// Describes a module and what it can do in the runtime: 422 if it is malformed. Memory and time are bounded.
+    fn describe(&self, module: Bytes) -> BoxFuture<'_, Result<Value, Status>>;
 
     /// Canceled when the server stops.
     fn stopping(&self) -> CancellationToken;

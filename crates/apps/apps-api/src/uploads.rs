@@ -6,10 +6,8 @@ use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_apps_types::{ImageTraits, names};
-use coracle_hint::Message;
 use coracle_images::{
-    AppImage, AppKind, Digest, ModuleInfo, PackError, describe_module_limit, embedded, media,
-    module_bytes_max,
+    AppImage, AppKind, Digest, UploadError, describe_module_limit, media, module_bytes_max,
 };
 use coracle_util::fair::{Quota, Share, Turns};
 use coracle_util::lru::{self, LruCache};
@@ -30,7 +28,7 @@ const PUSHES_MAX: usize = 4;
 const REPOSITORIES: (&str, &str) = ("registry.coracle.dev", "repositories");
 /// Time to receive a module; 408 on expiry.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
-/// Uploads that are parsed at a time, each from a different namespace, which bounds the memory for unpacking. Others wait.
+/// Uploads that are parsed at a time, each from a different namespace, which bounds the confined processes. Others wait.
 const CHECKS_MAX: usize = 2;
 /// Valid modules that are remembered. The least recently used is evicted.
 const VALID_MAX: usize = 256;
@@ -119,39 +117,26 @@ impl Uploads {
         namespace: &str,
         module: Bytes,
     ) -> Result<Value, Status> {
-        let turn = self.checks.wait(namespace).await;
-        let read =
-            tokio::task::spawn_blocking(move || (ModuleInfo::of(&module), embedded::split(module), turn));
-        let (info, parts, _turn) = read.await.map_err(Status::internal)?;
-        let info = info.map_err(|error| {
-            Status::failure(422, INVALID_MODULE, format!("invalid WebAssembly module: {error}"))
-        })?;
-        let (module, _) = parts.map_err(|error| Status::failure(422, INVALID_MODULE, error.to_string()))?;
-        let mut description = caller.server.describe(&info);
+        let _turn = self.checks.wait(namespace).await;
+        let mut description = caller.server.describe(module.clone()).await?;
         match caller.server.validate(module).await {
             Err(status) if status.code == 422 => description["problem"] = status.message.into(),
-            result => result?,
+            result => _ = result?,
         }
         Ok(description)
     }
 
     /// Validates a module or archive and packages it as an image.
     pub(crate) async fn package(&self, caller: &Caller, id: &AppId, body: Bytes) -> Result<Package, Status> {
-        let is_archive = coracle_images::Bundle::is_archive(&body);
-        // The task holds the turn, because it continues if the client disconnects.
-        let turn = self.checks.wait(&id.namespace).await;
-        let packaging = tokio::task::spawn_blocking(move || (AppImage::from_body(body), turn));
-        let (app, _turn) = packaging.await.map_err(Status::internal)?;
-        let mut app = app.map_err(|error| match error {
-            PackError::TooLarge { .. } | PackError::TooMany(_) => {
-                Status::failure(413, "RequestEntityTooLarge", error.to_string())
-            }
-            _ => Status::failure(422, INVALID_MODULE, Message::from_error(&error).to_string()),
+        let _turn = self.checks.wait(&id.namespace).await;
+        let packed = AppImage::from_upload(body, &self.memory, &id.namespace).await;
+        let (mut app, memory) = packed.map_err(|error| match error {
+            UploadError::TooLarge(problem) => Status::failure(413, "RequestEntityTooLarge", problem),
+            UploadError::Invalid(problem) => Status::failure(422, INVALID_MODULE, problem),
+            UploadError::Busy => busy(),
+            UploadError::Interrupted(_) => Status::service_unavailable(error.to_string()),
         })?;
-        // An archive's buffer has been released by now, while a module's is part of the image.
-        let memory = is_archive
-            .then(|| self.memory.try_take(&id.namespace, app.size()).ok_or_else(busy))
-            .transpose()?;
+
         let mut traits = ImageTraits::default();
         match &app.kind {
             AppKind::Module(digest, module) => {
@@ -162,9 +147,9 @@ impl Uploads {
             }
             AppKind::Spin(spin) => {
                 traits.spin = true;
-                traits.sqlite = spin.components.iter().any(|component| !component.databases.is_empty());
-                traits.triggers = !spin.events.is_empty();
-                traits.cannot_serve = spin.router.routes().is_empty();
+                traits.sqlite = spin.has_databases;
+                traits.triggers = spin.has_event_triggers;
+                traits.cannot_serve = !spin.has_routes;
             }
             AppKind::Site => {}
         }
@@ -176,10 +161,7 @@ impl Uploads {
         if let Some(can_serve) = self.valid.lock().get(digest) {
             return Ok(*can_serve);
         }
-        caller.server.validate(module.clone()).await?;
-        let info =
-            tokio::task::spawn_blocking(move || ModuleInfo::of(&module)).await.map_err(Status::internal)?;
-        let can_serve = info.map_or(true, |info| caller.server.describe(&info)["canServe"] != false);
+        let can_serve = caller.server.validate(module).await?;
         self.valid.lock().insert(*digest, can_serve);
         Ok(can_serve)
     }

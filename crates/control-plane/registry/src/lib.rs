@@ -5,7 +5,7 @@
 //! - `route` parses requests; `pulls`, `uploads` and `manifests` handle them.
 //! - `metadata` keeps tags, manifests and repository-to-blob links in the cluster's store, so every server
 //!   sees them immediately.
-//! - `blobs` stores content by digest on this server's disk.
+//! - `blobs` stores content by digest on this server's disk, and `shares` divides that between namespaces.
 //! - `replication` copies blobs between servers: to a majority before a push succeeds, and to the rest in the
 //!   background.
 //! - `garbage` decides what can be deleted, and `prune` deletes one image at once.
@@ -23,7 +23,7 @@
 //!
 //! ```text
 //! <dir>/blobs/sha256/<hex>   a blob
-//! <dir>/uploads/<id>         one on its way
+//! <dir>/uploads/<id>         one on its way; for a namespace, followed by a dot and the hash of its name
 //! ```
 //!
 //! Garbage collection has no timer: it runs after writes, and when the quota is reached.
@@ -41,6 +41,7 @@ mod replication;
 mod response;
 mod route;
 mod service;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod uploads;

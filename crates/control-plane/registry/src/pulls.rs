@@ -114,6 +114,7 @@ impl Service {
         if !self.0.metadata.delete_keys(vec![key]).await? {
             return Err(RegistryError::not_found("BLOB_UNKNOWN", digest));
         }
+        self.note_link_change();
         self.trigger_gc();
         Ok(empty(StatusCode::ACCEPTED, &[]))
     }

@@ -17,7 +17,7 @@ use http::StatusCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::blobs::BLOB_AGE_MIN;
+use crate::blobs::{BLOB_AGE_MIN, RemoveOnDrop};
 use crate::metadata::{Inventory, link_keys};
 use crate::response::RegistryError;
 use crate::service::Service;
@@ -121,11 +121,10 @@ impl Service {
             if !std::mem::replace(&mut is_swept, true) {
                 self.remove_unlinked_blobs(Some(BLOB_AGE_MIN)).await?;
             }
-            self.reclaim(link.size).await?;
-            result = result.and(if self.0.blobs.fits_quota(link.size) {
-                self.fetch_from_peers(&repository, &digest, link.size).await
-            } else {
-                Err(self.0.blobs.quota_exceeded())
+            self.reclaim(None, link.size).await?;
+            result = result.and(match self.0.blobs.check_room(None, link.size) {
+                Ok(()) => self.fetch_from_peers(&repository, &digest, link.size).await,
+                full => full,
             });
         }
         result
@@ -191,7 +190,7 @@ impl Service {
         if self.0.blobs.find(digest, size).is_some() {
             return Ok(());
         }
-        self.reclaim(size).await?;
+        self.reclaim(None, size).await?;
         let servers = self.0.peers.servers().await?;
         // Concurrently, so that a server that is down does not delay the others.
         let mut lookups: FuturesUnordered<_> =
@@ -202,16 +201,17 @@ impl Service {
             if self.0.blobs.find(digest, size).is_some() {
                 return Ok(());
             }
-            let upload = self.0.blobs.create_upload(&format!("{:032x}", rand::random::<u128>()))?;
+            let namespace = repository.split_once('/').map(|(namespace, _)| namespace);
+            let upload =
+                self.0.blobs.create_replica(namespace, &format!("{:032x}", rand::random::<u128>()))?;
             // The caller may be canceled in the middle of the download.
-            let mut partial = RemoveOnDrop(Some(upload.clone()));
-            match server.download(repository, digest, size, &upload, FROM_SERVER).await {
+            let mut partial = RemoveOnDrop(&self.0.blobs, Some(&upload));
+            match server.download(repository, digest, size, &upload.path, FROM_SERVER).await {
                 Ok(()) => {
                     let _commit = self.0.commit_lock.read().await;
                     // The commit continues if the caller is canceled, so it needs the file.
-                    partial.0 = None;
-                    self.0.blobs.add_usage(size);
-                    return self.0.blobs.commit_upload(upload, *digest).await.map(drop);
+                    partial.1 = None;
+                    return self.0.blobs.commit_replica(&upload, *digest, size).await;
                 }
                 Err(error) => {
                     tracing::debug!(%digest, server = server.url, %error, "failed to fetch blob from peer server");
@@ -237,18 +237,6 @@ fn written_links(messages: Vec<Result<WatchMessage, coracle_store::Error>>) -> O
         }
     }
     Some(links.into_values().collect())
-}
-
-/// Removes an incomplete download.
-struct RemoveOnDrop(Option<std::path::PathBuf>);
-
-impl Drop for RemoveOnDrop {
-    fn drop(&mut self) {
-        if let Some(path) = &self.0 {
-            // If this fails, garbage collection removes the file.
-            let _ = std::fs::remove_file(path);
-        }
-    }
 }
 
 /// Returns `server` if it already has the blob.

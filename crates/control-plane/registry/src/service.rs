@@ -254,10 +254,13 @@ impl Service {
         self.0.have_links_changed.store(true, Ordering::Relaxed);
     }
 
-    /// Deletes unlinked blobs of any age, if `bytes` more do not fit the quota and the links have changed.
-    pub(crate) async fn reclaim(&self, bytes: u64) -> Result<(), RegistryError> {
-        if self.0.blobs.fits_quota(bytes) {
+    /// Deletes unlinked blobs of any age, and the idle uploads of `namespace`, if `bytes` more do not fit.
+    pub(crate) async fn reclaim(&self, namespace: Option<&str>, bytes: u64) -> Result<(), RegistryError> {
+        if self.0.blobs.check_room(namespace, bytes).is_ok() {
             return Ok(());
+        }
+        if let Some(namespace) = namespace {
+            self.0.blobs.remove_idle_uploads(namespace);
         }
         // A concurrent upload must wait for the space. The task finishes even if the request is canceled.
         let service = self.clone();

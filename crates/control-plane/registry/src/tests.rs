@@ -195,6 +195,39 @@ async fn deleting_images_frees_quota() {
 }
 
 #[tokio::test]
+async fn one_namespace_cannot_fill_the_registry() {
+    let registry = Registry::new(1000).await;
+    let push = async |namespace: &str, blob: Vec<u8>| {
+        let path = format!("/v2/{namespace}/x/blobs/uploads/?digest={}", Digest::of(&blob));
+        // Without a length, the limit applies while the body is written.
+        let chunks: Vec<_> = blob.chunks(50).map(|chunk| std::io::Result::Ok(chunk.to_vec())).collect();
+        registry.send("POST", &path, Body::from_stream(futures::stream::iter(chunks))).await.0
+    };
+    assert_eq!(push("a", vec![0; 600]).await, 507);
+    assert_eq!(push("a", vec![1; 300]).await, 201);
+
+    let (_, begun, _) = registry.send("POST", "/v2/a/y/blobs/uploads/", "").await;
+    let upload = begun.headers()["location"].to_str().unwrap();
+    assert_eq!(registry.send("PATCH", upload, vec![2; 200]).await.0, 202);
+    assert_eq!(registry.send("PATCH", &upload.replace("/a/", "/b/"), "x").await.0, 404);
+    assert_eq!(push("a", vec![3; 100]).await, 507);
+    assert_eq!(push("b", vec![4; 100]).await, 201);
+
+    // A restarted server finds both the blob and the unfinished upload.
+    let dir = registry.dir.path().join("registry");
+    let kv = Arc::clone(&registry.service.0.metadata.0);
+    let restarted =
+        Service::new(Config { dir, durable: false, quota_bytes: 1300, kv, peers: Arc::new(NoPeers) });
+    let request = Request::post("/v2/a/x/blobs/uploads/").body(Body::from(vec![0; 150])).unwrap();
+    assert_eq!(restarted.handle(&User, request).await.status(), 507);
+
+    let blob = format!("/v2/a/x/blobs/{}", Digest::of(&[1; 300]));
+    assert_eq!(registry.send("DELETE", &blob, "").await.0, 202);
+    assert_eq!(push("a", vec![3; 100]).await, 201);
+    assert_eq!(registry.blobs(), 2, "the deleted blob no longer takes space");
+}
+
+#[tokio::test]
 async fn rejected_chunk_does_not_declare_an_empty_body() {
     let registry = Registry::new(100).await;
     let (_, begun, _) = registry.send("POST", "/v2/a/blobs/uploads/", "").await;
@@ -263,19 +296,19 @@ async fn committed_blobs_are_immutable() {
     let registry = Registry::new(1 << 20).await;
     let digest = registry.push_blob("b/x", b"layer").await;
     let blobs = &registry.service.0.blobs;
-    let upload = blobs.create_upload("racing").unwrap();
+    let upload = blobs.create_upload(None, "racing").unwrap();
     blobs.append(&upload, "layer".into()).await.unwrap();
 
     let (sender, receiver) = futures::channel::mpsc::unbounded::<std::io::Result<&str>>();
     let mut late = Box::pin(blobs.append(&upload, Body::from_stream(receiver)));
     assert!(late.as_mut().now_or_never().is_none(), "the write should wait for its body");
-    assert_eq!(blobs.commit_upload(upload.clone(), digest).await.unwrap_err().status, 409);
+    assert_eq!(blobs.commit_upload(&upload, digest).await.unwrap_err().status, 409);
     sender.unbounded_send(Ok("more")).unwrap();
     drop(sender);
     late.await.unwrap();
     assert_eq!(registry.send("GET", &format!("/v2/b/x/blobs/{digest}"), "").await.2, b"layer");
 
-    blobs.commit_upload(upload.clone(), Digest::of(b"layermore")).await.unwrap();
+    blobs.commit_upload(&upload, Digest::of(b"layermore")).await.unwrap();
     assert_eq!(blobs.append(&upload, "late".into()).await.unwrap_err().status, 404);
 }
 

@@ -2,13 +2,14 @@
 
 use axum::body::{Body, HttpBody as _};
 use coracle_images::Digest;
+use coracle_store::KeyRange;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use tokio::sync::RwLockReadGuard;
 
-use crate::blobs::BLOB_BYTES_MAX;
-use crate::metadata::Link;
+use crate::blobs::{BLOB_BYTES_MAX, RemoveOnDrop};
+use crate::metadata::{LINK_PREFIX, Link};
 use crate::response::{HandlerResult, RegistryError, created, empty};
 use crate::route::Repository;
 use crate::service::{Access, Service, check_access, now_s};
@@ -62,34 +63,48 @@ impl Service {
             }
         }
         let body_bytes = body.size_hint().exact();
-        self.ensure_quota(parts, body_bytes).await?;
+        let (namespace, _) = repository.namespace_and_name();
+        let expected = parameter(parts, "digest").as_deref().map(digest).transpose()?;
+        self.ensure_room(namespace, parts, body_bytes).await?;
         let id = format!("{:032x}", rand::random::<u128>());
-        let path = self.0.blobs.create_upload(&id)?;
-        match parameter(parts, "digest") {
+        let upload = self.0.blobs.create_upload(namespace, &id)?;
+        match expected {
             None => Ok(upload_status(StatusCode::ACCEPTED, repository, &id, 0)),
             Some(expected) => {
-                let expected = digest(&expected)?;
-                self.0.blobs.append(&path, body).await?;
+                // The client cannot resume this upload.
+                let mut partial = RemoveOnDrop(&self.0.blobs, Some(&upload));
+                self.0.blobs.append(&upload, body).await?;
                 let commit = self.0.commit_lock.read().await;
-                let size = self.0.blobs.commit_upload(path, expected).await?;
+                // The commit continues if the request is canceled, so it needs the file.
+                partial.1 = None;
+                let size = self.0.blobs.commit_upload(&upload, expected).await?;
                 self.link_blob(repository, &expected, size, Some(commit)).await
             }
         }
     }
 
-    /// Collects garbage if the request's body would exceed the quota, and fails if it still would.
-    async fn ensure_quota(&self, parts: &Parts, body_bytes: Option<u64>) -> Result<(), RegistryError> {
+    /// Collects garbage if the request's body would not fit, and fails if it still would not.
+    async fn ensure_room(
+        &self,
+        namespace: Option<&str>,
+        parts: &Parts,
+        body_bytes: Option<u64>,
+    ) -> Result<(), RegistryError> {
+        let blobs = &self.0.blobs;
+        if let Some(namespace) = namespace.filter(|namespace| !blobs.is_tracked(namespace)) {
+            let linked =
+                self.0.metadata.inventory_of(KeyRange::prefix(format!("{LINK_PREFIX}{namespace}/"))).await?;
+            blobs.track(namespace, linked.links.into_iter().map(|(_, digest, link)| (digest, link.size)));
+        }
+
         let length = parts.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
         let length = length.or(body_bytes);
-        self.reclaim(length.unwrap_or(BLOB_BYTES_MAX)).await?;
+        self.reclaim(namespace, length.unwrap_or(BLOB_BYTES_MAX)).await?;
         let length = length.unwrap_or(0);
-        if !self.0.blobs.fits_quota(length) {
+        if blobs.check_room(namespace, length).is_err() {
             self.make_room().await?;
-            if !self.0.blobs.fits_quota(length) {
-                return Err(self.0.blobs.quota_exceeded());
-            }
         }
-        Ok(())
+        blobs.check_room(namespace, length)
     }
 
     /// Handles GET, PATCH, PUT and DELETE on an existing upload.
@@ -100,11 +115,12 @@ impl Service {
         parts: &Parts,
         body: Body,
     ) -> HandlerResult {
-        let (path, length) = self.0.blobs.stat_upload(id)?;
+        let (namespace, _) = repository.namespace_and_name();
+        let (upload, length) = self.0.blobs.stat_upload(namespace, id)?;
         match parts.method {
             Method::GET => return Ok(upload_status(StatusCode::NO_CONTENT, repository, id, length)),
             Method::DELETE => {
-                self.0.blobs.cancel_upload(&path)?;
+                self.0.blobs.cancel_upload(&upload)?;
                 return Ok(empty(StatusCode::NO_CONTENT, &[]));
             }
             Method::PATCH | Method::PUT => {}
@@ -129,8 +145,8 @@ impl Service {
             return Err(error);
         }
         let body_bytes = body.size_hint().exact();
-        self.ensure_quota(parts, body_bytes).await?;
-        let length = self.0.blobs.append(&path, body).await?;
+        self.ensure_room(namespace, parts, body_bytes).await?;
+        let length = self.0.blobs.append(&upload, body).await?;
         if parts.method == Method::PATCH {
             return Ok(upload_status(StatusCode::ACCEPTED, repository, id, length));
         }
@@ -139,7 +155,7 @@ impl Service {
             .ok_or_else(|| RegistryError::bad_request("DIGEST_INVALID", "missing digest parameter"))?;
         let expected = digest(&expected)?;
         let commit = self.0.commit_lock.read().await;
-        let size = self.0.blobs.commit_upload(path, expected).await?;
+        let size = self.0.blobs.commit_upload(&upload, expected).await?;
         self.link_blob(repository, &expected, size, Some(commit)).await
     }
 

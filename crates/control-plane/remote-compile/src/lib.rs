@@ -255,7 +255,7 @@ impl Inner {
     async fn compile(self: Arc<Self>, compilation: CompileRequest, wasm: Bytes) -> Result<(), String> {
         let code = {
             let _slot = self.compile_slot.acquire().await;
-            timeout(COMPILE_TIMEOUT, compilation.target.compile(&wasm))
+            timeout(COMPILE_TIMEOUT, compilation.target.compile(wasm))
                 .await
                 .map_err(|_| "compilation timed out")?
                 .map_err(|error| error.to_string())?

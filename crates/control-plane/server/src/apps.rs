@@ -10,7 +10,7 @@ use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_apps_api::reason::INVALID_MODULE;
 use coracle_apps_api::{ApiServer, Handler, Service};
-use coracle_wasi::ValidationError;
+use coracle_wasi::inspection::{self, JobError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -65,21 +65,27 @@ impl ApiServer for Api {
         self.0.authorized_handler()
     }
 
-    fn validate(&self, module: Bytes) -> BoxFuture<'_, Result<(), Status>> {
-        let to_status = |error| match error {
-            ValidationError::Invalid(problem) => {
-                Status::failure(422, INVALID_MODULE, format!("invalid module: {problem}"))
-            }
-            interrupted => Status::service_unavailable(interrupted.to_string()),
-        };
-        coracle_wasi::validate(module).map(move |result| result.map_err(to_status)).boxed()
+    fn validate(&self, module: Bytes) -> BoxFuture<'_, Result<bool, Status>> {
+        let to_status = |error| inspection_status("invalid module", error);
+        inspection::validate(module).map(move |result| result.map_err(to_status)).boxed()
     }
 
-    fn describe(&self, module: &coracle_images::ModuleInfo) -> serde_json::Value {
-        coracle_wasi::describe(module)
+    fn describe(&self, module: Bytes) -> BoxFuture<'_, Result<serde_json::Value, Status>> {
+        let to_status = |error| inspection_status("invalid WebAssembly module", error);
+        inspection::describe(module).map(move |result| result.map_err(to_status)).boxed()
     }
 
     fn stopping(&self) -> CancellationToken {
         self.0.shutdown_token()
+    }
+}
+
+/// Converts the failure of an inspection. `summary` precedes the problem of a rejected module.
+fn inspection_status(summary: &str, error: JobError) -> Status {
+    match error {
+        JobError::Rejected(problem) => Status::failure(422, INVALID_MODULE, format!("{summary}: {problem}")),
+        JobError::Interrupted(cause) => {
+            Status::service_unavailable(format!("failed to inspect the module: {cause}"))
+        }
     }
 }

@@ -158,6 +158,7 @@ impl Puller {
         let progress = Progress::default();
         let fetcher = Fetcher {
             inner: self.inner(),
+            account: self.store().account("")?,
             session: None,
             progress: &progress,
             purpose: Purpose::Run,

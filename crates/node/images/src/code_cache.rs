@@ -12,6 +12,7 @@
 //! | 8 | 32 | HMAC-SHA256 with the key over: module digest, engine hash, code |
 //! | 40 | rest | the code |
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,9 +21,9 @@ use std::time::SystemTime;
 use parking_lot::Mutex;
 use ring::hmac;
 
-use crate::Digest;
 use crate::delta::Content;
 use crate::disk::{self, DiskError};
+use crate::{Digest, Usage};
 
 const MAGIC: &[u8; 8] = b"CRCLAOT1";
 const TAG_BYTES: usize = 32;
@@ -111,6 +112,7 @@ impl CodeCache {
         let Some(disk) = &self.disk else {
             return Ok(());
         };
+        disk::check_reserve(&disk.dir, (HEADER_BYTES + code.len()) as u64)?;
         let tag = disk.tag(module, target, code);
         disk::replace(&disk.path(module, target), &[MAGIC, tag.as_ref(), code])?;
         disk.charge((HEADER_BYTES + code.len()) as u64);
@@ -132,6 +134,23 @@ impl CodeCache {
             }
         }
         Ok(())
+    }
+
+    /// The size of the code of `modules`.
+    pub(crate) fn usage_of(&self, modules: &HashSet<Digest>) -> Usage {
+        let files = self.files_of(modules);
+        Usage { bytes: files.iter().map(|(_, meta)| meta.len()).sum(), inodes: files.len() as u64 }
+    }
+
+    /// Evicts the least recently used code of `modules` until it has at most `bytes_max`.
+    pub(crate) fn evict_among(&self, modules: &HashSet<Digest>, bytes_max: u64) {
+        evict(self.files_of(modules), bytes_max);
+    }
+
+    fn files_of(&self, modules: &HashSet<Digest>) -> Vec<(PathBuf, fs::Metadata)> {
+        let mut files = self.disk.as_ref().map(|disk| disk.files()).unwrap_or_default();
+        files.retain(|(path, _)| parse_file_name(path).is_some_and(|(module, _)| modules.contains(&module)));
+        files
     }
 
     /// Drops the code of a module for every engine.
@@ -214,24 +233,25 @@ impl OnDisk {
         let mut allowance = self.allowance_bytes.lock();
         *allowance = match allowance.checked_sub(bytes) {
             Some(left) => left,
-            None => self.bytes_max.saturating_sub(self.evict()).min(UNMEASURED_BYTES_MAX),
+            None => {
+                self.bytes_max.saturating_sub(evict(self.files(), self.bytes_max)).min(UNMEASURED_BYTES_MAX)
+            }
         };
     }
+}
 
-    /// Returns the remaining size.
-    fn evict(&self) -> u64 {
-        let mut files = self.files();
-        let mut total: u64 = files.iter().map(|(_, meta)| meta.len()).sum();
-        files.sort_by_key(|(_, meta)| meta.modified().unwrap_or(SystemTime::UNIX_EPOCH));
-        for (path, meta) in files {
-            if total <= self.bytes_max {
-                break;
-            }
-            total -= meta.len();
-            let _ = disk::remove(&path);
+/// Deletes the least recently used of `files` until they have at most `bytes_max`. Returns the remaining size.
+fn evict(mut files: Vec<(PathBuf, fs::Metadata)>, bytes_max: u64) -> u64 {
+    let mut total: u64 = files.iter().map(|(_, meta)| meta.len()).sum();
+    files.sort_by_key(|(_, meta)| meta.modified().unwrap_or(SystemTime::UNIX_EPOCH));
+    for (path, meta) in files {
+        if total <= bytes_max {
+            break;
         }
-        total
+        total -= meta.len();
+        let _ = disk::remove(&path);
     }
+    total
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use coracle_util::disk_reserve::Unreserved;
 use coracle_util::durable;
 
 /// A file could not be read or written.
@@ -30,6 +31,11 @@ impl DiskError {
 /// Durably creates `path` and its parents, private to this user.
 pub(crate) fn create_dir(path: &Path) -> Result<(), DiskError> {
     durable::create_dir_all(path).map_err(DiskError::new("create directory", path))
+}
+
+/// Checks that `bytes` fit into `dir` without using the disk's reserve.
+pub(crate) fn check_reserve(dir: &Path, bytes: u64) -> Result<(), DiskError> {
+    Unreserved::at(dir).and_then(|free| free.check(bytes)).map_err(DiskError::new("write to", dir))
 }
 
 /// Atomically and durably replaces `path` with `parts` joined.

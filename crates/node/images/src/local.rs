@@ -44,6 +44,7 @@ pub fn open_node_images(dir: &Path) -> Result<Store, Error> {
     if let Err(error) = store.remove_orphans() {
         tracing::warn!(%error, "failed to delete unreferenced image content");
     }
+    crate::pull::blobs::remove_leftovers_at_start(&dir.join("ingest"));
     Ok(store)
 }
 

@@ -5,6 +5,7 @@
 //! user may replace a sample. Images from registries are in `store/content.rs`.
 
 mod access;
+mod account;
 mod bases;
 mod builtin;
 mod content;
@@ -22,14 +23,17 @@ use parking_lot::{Mutex, RwLock};
 use crate::disk::{self, DiskError};
 use crate::index::{self, Images, IndexedImage, OpenError, Stamp};
 use crate::module_size::{describe_module_limit, mebibytes, module_bytes_max};
+use crate::weak_map::WeakMap;
 use crate::{CodeCache, Digest, InvalidReference, Reference};
 
 pub use access::PrivateImage;
+pub(crate) use account::{DiskAccount, NAMESPACES_DIR};
 pub use builtin::{Builtin, BuiltinEntry};
 pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};
 pub(crate) use integrity::tree_checksum;
-pub use usage::Usage;
+pub(crate) use usage::measure;
+pub use usage::{SHARE_BYTES_MIN, SpaceError, Usage};
 
 /// Modules under their names. Clones share one store.
 #[derive(Clone, Debug)]
@@ -47,8 +51,10 @@ struct Inner {
     code: CodeCache,
     /// The images whose record and files this process has checked.
     verified: Mutex<HashSet<Digest>>,
-    /// Held during a check, so that pods that start together share it.
-    verifying: Mutex<()>,
+    /// Held during an image's check, so that pods that start together share it.
+    verifying: WeakMap<Digest, Mutex<()>>,
+    /// The accounts of the namespaces that are writing.
+    accounts: WeakMap<String, DiskAccount>,
     /// The disk usage of blobs and roots, and the index that it was measured for.
     measured: Mutex<Option<(Arc<Images>, Usage)>>,
 }
@@ -196,7 +202,8 @@ impl Store {
             scratch: Mutex::default(),
             code,
             verified: Mutex::default(),
-            verifying: Mutex::default(),
+            verifying: WeakMap::default(),
+            accounts: WeakMap::default(),
             measured: Mutex::default(),
         };
         inner.refresh(&mut inner.loaded.lock())?;
@@ -233,7 +240,10 @@ impl Store {
         let _lock = self.inner.write_lock()?;
         self.inner.refresh(&mut loaded)?;
         match &self.inner.dir {
-            Some(dir) => disk::replace(&content::blob_path(dir, &entry.digest), &[module])?,
+            Some(dir) => {
+                disk::check_reserve(dir, entry.size)?;
+                disk::replace(&content::blob_path(dir, &entry.digest), &[module])?;
+            }
             None => {
                 let bytes = Bytes::copy_from_slice(module);
                 loaded.in_memory.insert(entry.digest, bytes);

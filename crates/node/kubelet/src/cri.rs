@@ -109,7 +109,7 @@ pub(crate) struct Runtime {
     network: Arc<NodeNetworkClient<Channel>>,
     databases: Arc<DatabasesClient<Channel>>,
     creations: Arc<Turns>,
-    pulls: Arc<PullQueue>,
+    pub(crate) pulls: Arc<PullQueue>,
     has_machine: bool,
     /// Holds the containers that image rules simulate.
     simulator: Option<FakeRuntime>,
@@ -456,7 +456,11 @@ impl Runtime {
         let pull =
             || self.call("PullImage", PULL_TIMEOUT, self.images.pull_image(Request::new(request.clone())));
         let is_unfinished = |error: &CallError| matches!(error, CallError::Timeout { .. });
-        let (reply, took) = self.pulls.run(&namespace, &name, pull, is_unfinished).await?;
+        let pulled = self.pulls.run(&namespace, &name, pull, is_unfinished).await;
+        if matches!(pulled, Err(CallError::Rpc { code: Code::ResourceExhausted, .. })) {
+            self.pulls.report_out_of_space(namespace);
+        }
+        let (reply, took) = pulled?;
         Ok((reply.image_ref, took))
     }
 

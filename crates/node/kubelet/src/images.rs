@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
+use coracle_cri::CHARGED_TO;
+use coracle_cri::runtime::v1 as cri;
 use jiff::Timestamp;
 use tokio::sync::Mutex;
 
@@ -42,8 +44,33 @@ impl ImageGc {
         Self { config, runtime, events, pods, records: Mutex::default(), reported_at: Mutex::default() }
     }
 
-    /// Collects periodically; never returns.
+    /// Collects periodically, and for each namespace that has used up its share of the disk. Never returns.
     pub(crate) async fn run(&self) {
+        tokio::join!(self.collect_periodically(), self.collect_for_namespaces());
+    }
+
+    async fn collect_for_namespaces(&self) {
+        loop {
+            let namespaces = self.runtime.pulls.next_out_of_space().await;
+            if let Err(error) = self.remove_unused_of(&namespaces).await {
+                tracing::warn!(%error, "image garbage collection failed");
+            }
+        }
+    }
+
+    /// Removes the unused images that are charged to `namespaces`, so that their next pulls have space.
+    async fn remove_unused_of(&self, namespaces: &BTreeSet<String>) -> Result<(), CallError> {
+        let _collecting = self.records.lock().await;
+        let (images, in_use) = self.list_images().await?;
+        let is_garbage = |image: &cri::Image| {
+            let owner = image.spec.as_ref().and_then(|spec| spec.annotations.get(CHARGED_TO));
+            owner.is_some_and(|owner| namespaces.contains(owner)) && !in_use.contains(&image.id)
+        };
+        self.remove(images.into_iter().filter(is_garbage).map(|image| image.id).collect()).await;
+        Ok(())
+    }
+
+    async fn collect_periodically(&self) {
         loop {
             tokio::time::sleep(PERIOD.min(self.shortest_age())).await;
             if let Err(error) = self.collect_once(self.config.settings.image_gc).await {
@@ -71,23 +98,11 @@ impl ImageGc {
         let mut records = self.records.lock().await;
         let runtime = &self.runtime;
         let recorded = self.config.image_pulls.ids();
-        let images = runtime.list_images().await?;
-        let mut in_use = BTreeSet::new();
-        for container in runtime.containers(None).await? {
-            in_use.extend([container.image_id, container.image_ref]);
-            in_use.extend(container.image.map(|image| image.image));
-        }
-        // Images that are being compiled or that an update needs are in use, even without a container.
-        for image in self.pods.all().iter().flat_map(|pod| pod.observed().reserved_images.clone()) {
-            in_use.extend(runtime.image_status(&image).await?.map(|found| found.id));
-        }
-        // Containers may refer to an image by tag or digest instead of its ID.
-        let listed = images.into_iter().map(|image| {
-            let names = image.repo_tags.iter().chain(&image.repo_digests);
-            if names.into_iter().any(|name| in_use.contains(name)) {
-                in_use.insert(image.id.clone());
-            }
-            ListedImage { id: image.id, size: image.size, pinned: image.pinned }
+        let (images, in_use) = self.list_images().await?;
+        let listed = images.into_iter().map(|image| ListedImage {
+            id: image.id,
+            size: image.size,
+            pinned: image.pinned,
         });
         let listed: Vec<ListedImage> = listed.collect();
         let present: BTreeSet<&str> = listed.iter().map(|image| image.id.as_str()).collect();
@@ -103,16 +118,7 @@ impl ImageGc {
             available: disk.f_bavail.saturating_mul(disk.f_frsize),
         };
         let Removal { images, shortfall } = records.plan_removal(policy, disk, now);
-        let mut removed = 0;
-        for image in images {
-            match runtime.remove_image(&image).await {
-                Ok(()) => {
-                    tracing::info!(%image, "removed unused image");
-                    removed += 1;
-                }
-                Err(error) => tracing::warn!(%image, %error, "failed to remove unused image"),
-            }
-        }
+        let removed = self.remove(images).await;
         if let Some((wanted, found)) = shortfall.filter(|_| policy == self.config.settings.image_gc) {
             let mut reported_at = self.reported_at.lock().await;
             if self.config.settings.autonomous
@@ -128,5 +134,42 @@ impl ImageGc {
             self.events.node_event(Type::Warning, "FreeDiskSpaceFailed", &message);
         }
         Ok(removed)
+    }
+
+    /// Returns all images, and a set that contains the IDs of those in use.
+    async fn list_images(&self) -> Result<(Vec<cri::Image>, BTreeSet<String>), CallError> {
+        let runtime = &self.runtime;
+        let images = runtime.list_images().await?;
+        let mut in_use = BTreeSet::new();
+        for container in runtime.containers(None).await? {
+            in_use.extend([container.image_id, container.image_ref]);
+            in_use.extend(container.image.map(|image| image.image));
+        }
+        // Images that are being compiled or that an update needs are in use, even without a container.
+        for image in self.pods.all().iter().flat_map(|pod| pod.observed().reserved_images.clone()) {
+            in_use.extend(runtime.image_status(&image).await?.map(|found| found.id));
+        }
+        // Containers may refer to an image by tag or digest instead of its ID.
+        for image in &images {
+            if image.repo_tags.iter().chain(&image.repo_digests).any(|name| in_use.contains(name)) {
+                in_use.insert(image.id.clone());
+            }
+        }
+        Ok((images, in_use))
+    }
+
+    /// Removes images by ID, and returns how many were removed.
+    async fn remove(&self, images: Vec<String>) -> usize {
+        let mut removed = 0;
+        for image in images {
+            match self.runtime.remove_image(&image).await {
+                Ok(()) => {
+                    tracing::info!(%image, "removed unused image");
+                    removed += 1;
+                }
+                Err(error) => tracing::warn!(%image, %error, "failed to remove unused image"),
+            }
+        }
+        removed
     }
 }

@@ -1,18 +1,19 @@
-//! Limits concurrent image pulls, so that slow ones do not block the others.
+//! Limits the concurrent image pulls of each namespace. There is no common limit, because a registry decides how long a
+//! pull holds its turn. The runtime limits unpacking.
 //!
 //! A pull from the cluster registry may need hours on a slow link. When it times out, it queues again and resumes
 //! instead of failing. Other registries are not trusted to make progress.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use coracle_util::fair::Turns;
-use tokio::sync::Semaphore;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
 
 /// The prefix of the images in the cluster registry.
 pub(crate) const CLUSTER_REGISTRY_PREFIX: &str = "coracle.local/";
-/// Maximum concurrent image pulls; further ones queue.
-const CONCURRENT_PULLS_MAX: usize = 5;
-/// How many of those one namespace can have, so that its slow registry does not block the others.
+/// Maximum concurrent image pulls of a namespace; further ones queue.
 const NAMESPACE_PULLS_MAX: usize = 3;
 /// How often a pull queues again before its timeout is reported, in case the runtime hangs.
 const REQUEUES_MAX: usize = 100;
@@ -22,18 +23,35 @@ pub(crate) struct PullQueue {
     namespaces: Turns,
     /// Keeps replicas from using all turns of their namespace to wait for one download.
     images: Turns,
+    /// The namespaces whose pulls have failed for lack of disk space, until their unused images are collected.
+    out_of_space: Mutex<BTreeSet<String>>,
+    has_out_of_space: Notify,
 }
 
 impl Default for PullQueue {
     fn default() -> Self {
         Self {
-            namespaces: Turns::new(CONCURRENT_PULLS_MAX, NAMESPACE_PULLS_MAX),
+            namespaces: Turns::new(Semaphore::MAX_PERMITS, NAMESPACE_PULLS_MAX),
             images: Turns::new(Semaphore::MAX_PERMITS, 1),
+            out_of_space: Mutex::default(),
+            has_out_of_space: Notify::new(),
         }
     }
 }
 
 impl PullQueue {
+    /// Records that a pull for `namespace` has failed for lack of disk space.
+    pub(crate) fn report_out_of_space(&self, namespace: String) {
+        self.out_of_space.lock().insert(namespace);
+        self.has_out_of_space.notify_one();
+    }
+
+    /// Waits for such reports, and returns their namespaces. Cancel safe.
+    pub(crate) async fn next_out_of_space(&self) -> BTreeSet<String> {
+        self.has_out_of_space.notified().await;
+        std::mem::take(&mut self.out_of_space.lock())
+    }
+
     /// Calls `pull` in its turn. Returns the result and the duration, excluding time spent queued.
     pub(crate) async fn run<T, E, F: Future<Output = Result<T, E>>>(
         &self,
@@ -68,6 +86,19 @@ mod tests {
     use futures::future::select_all;
 
     use super::*;
+
+    #[tokio::test]
+    async fn slow_registries_of_other_namespaces_take_no_turns() {
+        let queue = PullQueue::default();
+        let stall = |namespace| {
+            Box::pin(queue.run(namespace, "slow.test/app", pending::<Result<(), ()>>, |()| false))
+        };
+        let mut slow = select_all(["a", "b", "c"].repeat(NAMESPACE_PULLS_MAX).into_iter().map(stall));
+        assert!(futures::poll!(&mut slow).is_pending());
+
+        let other = queue.run("team", "coracle.local/app", || ready(Ok::<(), ()>(())), |()| false);
+        assert!(futures::poll!(Box::pin(other)).is_ready());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn slow_pulls_leave_turns_for_others() {

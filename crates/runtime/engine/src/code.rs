@@ -1,31 +1,40 @@
 //! Gets the native code of a module: from the code cache, a server or the compiler. This is the node's task, since it
-//! holds the image store and the keys that verify code.
+//! holds the image store and the keys that verify code. It leaves parsing to the [`compiler`] jobs, and loading to the
+//! process that runs the guests.
 
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 use std::{fmt, thread};
 
 use bytes::Bytes;
-use coracle_images::{CompilationTarget, Digest, ModuleReport, Store, embedded};
+use coracle_confined_job::{JobError, Request};
+use coracle_images::{CompilationTarget, Digest, Store};
+use coracle_util::fair::{Turn, Turns};
+use coracle_util::lru::{self, LruCache};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
-use wasmtime::{Engine, Strategy};
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+use wasmtime::Engine;
 
-use crate::compile_queue::{CompileQueue, SMALL_BYTES_MAX};
-use crate::compiler::CompilerError;
-use crate::cost::CostError;
+use crate::compile_queue::{CompileQueue, Demand, Demands};
+use crate::compiler::{
+    CheckCode, Compiler, EstimateCost, EstimateInstance, REPLY_BYTES_MAX, Settings, Unfit,
+};
 use crate::error::HostError;
 use crate::error::ProgramError;
 use crate::metrics::ModuleMetrics;
-use crate::native::{Code, NativeCode};
+use crate::native::NativeCode;
 use crate::remote::{self, RemoteCompiler};
-use crate::{compiler, config, cost, instance_size, settings};
+use crate::{compiler, config, settings};
 
-/// Modules and cached code that are read at a time, which bounds the memory of those that wait.
-const READING_MAX: usize = 2;
-/// Larger modules queue by their whole size, since estimating their cost takes several times that much memory.
-const ESTIMATED_BYTES_MAX: usize = 8 << 20;
+/// Files of cached code that are read at a time, in total and for one namespace. This bounds their memory.
+const READING_MAX: usize = 3;
+const NAMESPACE_READING_MAX: usize = 2;
+/// Modules that are inspected at a time, each for a different namespace. Others wait.
+const INSPECTIONS_MAX: usize = 2;
+/// Estimates of instance sizes that are remembered. The least recently used is evicted.
+const INSTANCE_SIZES_MAX: usize = 256;
 
 /// Where a process that runs guests gets their code.
 pub trait CodeSource: Send + Sync {
@@ -37,35 +46,25 @@ pub trait CodeSource: Send + Sync {
 
     /// Records that a module was needed and already loaded.
     fn count_reuse(&self) {}
+
+    /// Records that a module is needed, which another namespace may already be loading.
+    fn join(&self, _module: Digest) {}
 }
 
 /// One of wasmtime's compilers. Each has its own entries in the code cache.
 #[derive(Clone)]
 struct Backend {
-    /// Never runs a guest.
-    engine: Engine,
     target: CompilationTarget,
-    strategy: Strategy,
+    compiler: Compiler,
 }
 
 impl Backend {
-    fn new(engine: Engine, strategy: Strategy) -> Self {
-        Self { target: config::target(&engine), engine, strategy }
+    fn new(engine: &Engine, compiler: Compiler) -> Self {
+        Self { target: config::target(engine), compiler }
     }
 
     async fn compile(&self, wasm: Bytes) -> Result<Vec<u8>, ProgramError> {
-        if !compiler::is_available() {
-            let engine = self.engine.clone();
-            return in_thread(move || Code::compile(&engine, &wasm)).await;
-        }
-        let compiled = match self.strategy {
-            Strategy::Winch => compiler::compile_with_winch(&wasm).await,
-            _ => compiler::compile(&wasm, None).await,
-        };
-        compiled.map_err(|error| match error {
-            CompilerError::Rejected(reason) => ProgramError::Compile(reason),
-            CompilerError::Interrupted(reason) => ProgramError::Interrupted(reason),
-        })
+        Ok(compiler::compile(wasm, self.compiler.clone()).await?)
     }
 }
 
@@ -73,8 +72,11 @@ impl Backend {
 pub struct Compilations {
     cranelift: Backend,
     winch: Option<Backend>,
-    read_permits: Arc<Semaphore>,
+    reading: Turns,
+    inspections: Turns,
     queue: CompileQueue,
+    demands: Demands,
+    instance_sizes: Mutex<LruCache<Digest, u64>>,
     /// Counts the loads and compilations of all nodes in this process.
     pub metrics: ModuleMetrics,
 }
@@ -98,10 +100,13 @@ impl Compilations {
         }
         let engine = Engine::new(&config::compile_config())?;
         let created = Arc::new(Self {
-            cranelift: Backend::new(engine, Strategy::Cranelift),
-            winch: config::new_winch()?.map(|engine| Backend::new(engine, Strategy::Winch)),
-            read_permits: Arc::new(Semaphore::new(READING_MAX)),
+            cranelift: Backend::new(&engine, Compiler::Cranelift),
+            winch: config::new_winch()?.map(|engine| Backend::new(&engine, Compiler::Winch)),
+            reading: Turns::new(READING_MAX, NAMESPACE_READING_MAX),
+            inspections: Turns::new(INSPECTIONS_MAX, 1),
             queue: CompileQueue::default(),
+            demands: Demands::default(),
+            instance_sizes: Mutex::new(lru::new(INSTANCE_SIZES_MAX)),
             metrics: ModuleMetrics::default(),
         });
         *shared = Arc::downgrade(&created);
@@ -141,14 +146,23 @@ impl CodeSource for CodeLoader {
     }
 
     fn instance_bytes(&self, module: Digest) -> BoxFuture<'_, Result<u64, ProgramError>> {
-        Box::pin(self.read(move |loader| {
-            instance_size::estimate(&loader.images.module(&module)?)
-                .map_err(|error| ProgramError::Invalid(error.to_string()))
-        }))
+        Box::pin(async move {
+            if let Some(bytes) = self.shared.instance_sizes.lock().get(&module) {
+                return Ok(*bytes);
+            }
+            let estimate = |wasm| compiler::request(&EstimateInstance, wasm);
+            let bytes = self.inspect(module, estimate, REPLY_BYTES_MAX).await?;
+            self.shared.instance_sizes.lock().insert(module, bytes);
+            Ok(bytes)
+        })
     }
 
     fn count_reuse(&self) {
         self.shared.metrics.loads.with(["memory"]).inc();
+    }
+
+    fn join(&self, module: Digest) {
+        self.demand(module);
     }
 }
 
@@ -163,7 +177,10 @@ impl CodeLoader {
 
     async fn load_inner(&self, module: Digest) -> Result<(Vec<u8>, bool), ProgramError> {
         let count = |source| self.shared.metrics.loads.with([source]).inc();
-        if let Some(code) = self.read(move |loader| Ok(loader.cached(module))).await? {
+        let demand = self.demand(module);
+        let turn = demand.wait(&self.shared.reading).await;
+        let loader = self.clone();
+        if let Some(code) = with_turn(turn, move || Ok(loader.cached(module))).await?.0 {
             count("disk");
             return Ok((code, true));
         }
@@ -180,23 +197,36 @@ impl CodeLoader {
             }
         }
 
-        let code = self.compile(module).await?;
+        let code = self.compile(module, &demand).await?;
         count("compiler");
         Ok((code, false))
     }
 
-    /// Runs `work`, which reads a large file. It holds a permit even if the caller is canceled.
-    async fn read<T: Send + 'static>(
+    /// Runs the job that `prepare` returns for a module, and returns its reply of up to `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// If the module cannot be read, or the job fails.
+    pub async fn inspect<T: DeserializeOwned + Send + 'static>(
         &self,
-        work: impl FnOnce(&Self) -> Result<T, ProgramError> + Send + 'static,
+        module: Digest,
+        prepare: fn(Bytes) -> Request,
+        bytes_max: usize,
     ) -> Result<T, ProgramError> {
-        let permit = Arc::clone(&self.shared.read_permits).acquire_owned().await;
-        let loader = self.clone();
-        in_thread(move || {
-            let _permit = permit;
-            work(&loader)
+        let turn = self.demand(module).wait(&self.shared.inspections).await;
+        let (wasm, _turn) = self.read_module(module, turn).await?;
+        prepare(wasm).reply(bytes_max).await.map_err(|error| match error {
+            JobError::Rejected(problem) => ProgramError::Invalid(problem),
+            JobError::Interrupted(cause) => ProgramError::Interrupted(cause),
         })
-        .await
+    }
+
+    fn demand(&self, module: Digest) -> Arc<Demand> {
+        self.shared.demands.add(module, &self.namespace)
+    }
+
+    async fn read_module(&self, module: Digest, turn: Turn) -> Result<(Bytes, Turn), ProgramError> {
+        let images = self.images.clone();
+        with_turn(turn, move || Ok(images.module(&module)?)).await
     }
 
     async fn compile_remotely(
@@ -208,23 +238,29 @@ impl CodeLoader {
             .compile(&self.images, module, &self.shared.cranelift.target)
             .await
             .map_err(|error| ProgramError::Compile(error.reason))?;
+        let code = Bytes::from(code);
+
+        // The server may have another version of wasmtime.
+        let check = compiler::request(&CheckCode(Settings::current()), code.clone());
+        match check.reply(0).await {
+            Ok(()) => {}
+            Err(rejected @ JobError::Rejected(_)) => return Err(rejected.into()),
+            // The code is checked again when it is loaded, but must not be cached.
+            Err(JobError::Interrupted(_)) => return Ok(code.into()),
+        }
         let loader = self.clone();
-        in_thread(move || {
-            // The server may have another version of wasmtime.
-            Code::from_bytes(&loader.shared.cranelift.engine, &code)
-                .map_err(|error| compile_error(&format!("{error:#}")))?;
-            Ok(loader.cache(module, &loader.shared.cranelift, code))
-        })
-        .await
+        in_thread(move || Ok(loader.cache(module, &loader.shared.cranelift, code.into()))).await
     }
 
-    async fn compile(&self, module: Digest) -> Result<Vec<u8>, ProgramError> {
-        let code_bytes = self.read(move |loader| check_module(&loader.images.module(&module)?)).await?;
-        let _turn = self.shared.queue.wait(&self.namespace, code_bytes).await;
+    async fn compile(&self, module: Digest, demand: &Demand) -> Result<Vec<u8>, ProgramError> {
+        let estimate = |wasm| {
+            compiler::request(&EstimateCost { has_limits: coracle_confined_job::is_available() }, wasm)
+        };
+        let code_bytes: Result<usize, Unfit> = self.inspect(module, estimate, REPLY_BYTES_MAX).await?;
+        let turn = demand.wait(self.shared.queue.for_size(code_bytes?)).await;
 
         // Read again, so that queued compilations do not hold their modules in memory.
-        let images = self.images.clone();
-        let wasm = in_thread(move || Ok(images.module(&module)?)).await?;
+        let (wasm, _turn) = self.read_module(module, turn).await?;
         let started_at = Instant::now();
         let compiled = self.shared.compile(wasm).await;
         let result = if compiled.is_ok() { "success" } else { "error" };
@@ -235,8 +271,7 @@ impl CodeLoader {
         in_thread(move || Ok(loader.cache(module, &backend, code))).await
     }
 
-    /// Returns cached code if it loads. The node checks that itself, since a worker's report of a failure could force
-    /// any number of compilations. Blocking.
+    /// Returns cached code. Its signature covers the engine's identity, so it need not be loaded to be checked. Blocking.
     pub fn cached(&self, module: Digest) -> Option<Vec<u8>> {
         // Cranelift's code is faster, so it is preferred.
         self.cached_for(module, &self.shared.cranelift)
@@ -245,8 +280,8 @@ impl CodeLoader {
 
     fn cached_for(&self, module: Digest, backend: &Backend) -> Option<Vec<u8>> {
         let code = self.images.code_cache().get(&module, &backend.target)?;
-        if let Err(error) = Code::from_bytes(&backend.engine, &code) {
-            tracing::warn!(%module, %error, "failed to load cached code; recompiling");
+        if Engine::detect_precompiled(&code).is_none() {
+            tracing::warn!(%module, "cached code has an unknown format; recompiling");
             return None;
         }
         Some(code)
@@ -254,29 +289,19 @@ impl CodeLoader {
 
     fn cache(&self, module: Digest, backend: &Backend, code: Vec<u8>) -> Vec<u8> {
         // A failed cache write only costs a recompilation later.
-        if let Err(error) = self.images.code_cache().put(&module, &backend.target, &code) {
+        if let Err(error) = self.images.cache_code(&module, &backend.target, &code) {
             tracing::warn!(%module, %error, "failed to cache compiled code");
         }
         code
     }
 }
 
-/// Returns the amount of code to queue a module by. Only a compiler process may try one that looks too expensive.
-fn check_module(wasm: &[u8]) -> Result<usize, ProgramError> {
-    embedded::check_absent(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;
-    if compiler::is_available() {
-        // This parser is bounded for any input, unlike the estimate.
-        ModuleReport::of(wasm).map_err(|error| ProgramError::Invalid(error.to_string()))?;
-        if wasm.len() > ESTIMATED_BYTES_MAX {
-            return Ok(wasm.len());
-        }
-    }
-    match cost::check_compile_cost(wasm) {
-        Ok(code_bytes) => Ok(code_bytes),
-        Err(CostError::Invalid(error)) => Err(ProgramError::Invalid(error.to_string())),
-        Err(_) if compiler::is_available() => Ok(wasm.len().max(SMALL_BYTES_MAX + 1)),
-        Err(error) => Err(error.into()),
-    }
+/// Runs `work`, which reads a large file. It holds the turn even if the caller is canceled.
+async fn with_turn<T: Send + 'static>(
+    turn: Turn,
+    work: impl FnOnce() -> Result<T, ProgramError> + Send + 'static,
+) -> Result<(T, Turn), ProgramError> {
+    in_thread(move || Ok((work()?, turn))).await
 }
 
 /// Runs slow work on a dedicated thread.

@@ -59,8 +59,15 @@ pub const FRAMES_MAX: usize = 64;
 /// Maximum size of a function name, in bytes. Each frame of a backtrace holds a copy. A name section with a longer
 /// name is ignored.
 const FUNCTION_NAME_BYTES_MAX: usize = 64 << 10;
+/// Initial memory is mapped from an image if at least half of it is data. Sparser images are allowed for a module if
+/// together they have at most this many bytes, and in addition this many for each byte of the module. Otherwise,
+/// instances copy their data.
+const SPARSE_IMAGES_BASE_BYTES: u64 = 256 << 10;
+const SPARSE_IMAGES_PER_BYTE: u64 = 8;
+/// Maximum size of one sparse image, in bytes.
+const SPARSE_IMAGE_BYTES_MAX: u64 = 16 << 20;
 /// Code cache version. Bump it whenever the code generated for a given module changes.
-pub(crate) const FORMAT: &str = "coracle-code-6";
+pub(crate) const FORMAT: &str = "coracle-code-7";
 /// The part of a processor's name that marks an engine without the component model's async feature.
 const NO_ASYNC: &str = "noasync";
 
@@ -168,8 +175,12 @@ fn processor() -> String {
 ///
 /// # Errors
 /// If `wasm` is invalid.
-pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Vec<u8>> {
+pub(crate) fn compile(mut config: Config, wasm: &[u8]) -> wasmtime::Result<Vec<u8>> {
     check_passive_elements(wasm)?;
+    // This setting is not part of an engine's identity.
+    config.memory_guaranteed_dense_image_size(sparse_image_bytes_max(wasm)?);
+    let engine = Engine::new(&config)?;
+
     let wasm = &*without_oversized_names(wasm)?;
     if wasmparser::Parser::is_component(wasm) {
         engine.precompile_component(&crate::release_candidate::as_release(wasm)?).map_err(|error| {
@@ -183,6 +194,18 @@ pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Vec<u8>>
     } else {
         engine.precompile_module(&crate::go::without_signal_loop(wasm))
     }
+}
+
+/// wasmtime stores an image for each memory in the compiled code, including the zeros between data segments.
+fn sparse_image_bytes_max(wasm: &[u8]) -> wasmparser::Result<u64> {
+    let mut memories = 0;
+    for payload in wasmparser::Parser::new(0).parse_all(wasm) {
+        if let Payload::MemorySection(section) = payload? {
+            memories += u64::from(section.count());
+        }
+    }
+    let total = SPARSE_IMAGES_BASE_BYTES + SPARSE_IMAGES_PER_BYTE * wasm.len() as u64;
+    Ok((total / memories.max(1)).min(SPARSE_IMAGE_BYTES_MAX))
 }
 
 /// wasmtime allocates passive element segments for each core instance, without asking the limiter.
@@ -346,15 +369,22 @@ mod tests {
 
     #[test]
     fn compiled_code_has_no_oversized_names_for_backtraces_to_copy() {
-        let engine = Engine::new(&compile_config()).unwrap();
         for (bytes, is_retained) in [(FUNCTION_NAME_BYTES_MAX, true), (FUNCTION_NAME_BYTES_MAX + 1, false)] {
             let name = "x".repeat(bytes);
             let module = format!(r#"module (func ${name} (export "run"))"#);
             for text in [format!("({module})"), format!("(component (core {module}))")] {
-                let code = compile(&engine, &wat::parse_str(text).unwrap()).unwrap();
+                let code = compile(compile_config(), &wat::parse_str(text).unwrap()).unwrap();
                 assert_eq!(memchr::memmem::find(&code, name.as_bytes()).is_some(), is_retained, "{bytes}");
             }
         }
+    }
+
+    #[test]
+    fn sparse_data_does_not_inflate_compiled_code() {
+        let module = r#"(core module (memory 240) (data (i32.const 0) "a") (data (i32.const 15000000) "b"))"#;
+        let component = wat::parse_str(format!("(component {})", module.repeat(10))).unwrap();
+        let code = compile(compile_config(), &component).unwrap();
+        assert!(code.len() < 1 << 20, "{} bytes", code.len());
     }
 
     #[test]

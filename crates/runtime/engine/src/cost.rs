@@ -19,7 +19,7 @@ const BRANCH_COST: u64 = 64;
 
 /// A module is invalid or too expensive to compile.
 #[derive(Debug, thiserror::Error)]
-pub enum CostError {
+pub(crate) enum CostError {
     /// The module cannot be parsed.
     #[error("not valid WebAssembly: {0}")]
     Invalid(#[from] BinaryReaderError),

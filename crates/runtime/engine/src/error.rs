@@ -1,8 +1,7 @@
 //! The errors of setting up the engine and of loading a module.
 
+use coracle_confined_job::JobError;
 use coracle_util::budget::Exhausted;
-
-use crate::cost::CostError;
 
 /// The process could not be made ready to run guests.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +46,7 @@ pub enum ProgramError {
     OutOfMemory(#[from] Exhausted),
     /// The estimated cost is too high for compiling in this process.
     #[error("the module is too complex to compile: {0}")]
-    TooExpensive(#[from] CostError),
+    TooExpensive(String),
     /// No export can start the module.
     #[error(
         "no entry point: the module must export wasi:cli/run, wasi:http/incoming-handler (WASI 0.2), \
@@ -63,6 +62,15 @@ pub enum ProgramError {
     /// The image store cannot provide the module.
     #[error(transparent)]
     Read(#[from] coracle_images::ReadError),
+}
+
+impl From<JobError> for ProgramError {
+    fn from(error: JobError) -> Self {
+        match error {
+            JobError::Rejected(reason) => Self::Compile(reason),
+            JobError::Interrupted(reason) => Self::Interrupted(reason),
+        }
+    }
 }
 
 impl ProgramError {

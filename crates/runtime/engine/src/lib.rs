@@ -2,16 +2,16 @@
 //! `coracle-wasi`.
 //!
 //! - [`config`] configures wasmtime's engines, according to the process's [`settings`].
-//! - [`code`] gets a module's native code from the cache, from a server ([`remote`]), or from a [`compiler`] process.
+//! - [`code`] gets a module's native code from the cache, from a server ([`remote`]), or from a [`compiler`] job.
 //!   `compile_queue` orders compilations by their `cost`.
 //! - `go` and [`release_candidate`] patch modules before they are compiled.
 //! - [`native`] loads compiled code into an engine, and [`load_cache`] shares the result between containers.
-//! - [`reexec`] starts this executable as a compiler or a worker.
+//! - [`reexec`] starts this executable as a worker.
 //!
 //! # Invariants
 //!
 //! - Native code is loaded only if this node compiled it or has verified its signature.
-//! - The node does not trust a compiler process to finish, or to stay within its memory.
+//! - Only jobs parse modules, and only they and the processes that run guests load compiled code.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -32,6 +32,5 @@ pub mod release_candidate;
 pub mod remote;
 pub mod settings;
 
-pub use cost::CostError;
 pub use error::{HostError, ProgramError, UnsupportedImport};
 pub use precompile::{CompileError, compile};

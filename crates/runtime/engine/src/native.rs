@@ -47,14 +47,6 @@ impl Code {
         }
     }
 
-    /// Precompiles a module into its serialized form. Blocking.
-    ///
-    /// # Errors
-    /// If `wasm` is invalid.
-    pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> Result<Vec<u8>, ProgramError> {
-        crate::config::compile(engine, wasm).map_err(|error| ProgramError::Compile(format!("{error:#}")))
-    }
-
     /// Loads code into the first engine that accepts it, starting with the pooled one. Blocking.
     ///
     /// # Errors

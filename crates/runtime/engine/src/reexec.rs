@@ -1,4 +1,4 @@
-//! Starts this executable again, as a compiler or a worker. `argv[0]` selects the role.
+//! Starts this executable again, as a worker with the engine's settings. `argv[0]` selects the role.
 
 use std::io;
 use std::path::Path;
@@ -11,21 +11,10 @@ use crate::settings;
 const WASI_P3_VARIABLE: &str = "CORACLE_CHILD_WASI_P3";
 const WINCH_VARIABLE: &str = "CORACLE_CHILD_WINCH_THRESHOLD";
 
-/// The only variables that a child inherits. Others may hold credentials.
-const INHERITED: [&str; 3] = ["LD_LIBRARY_PATH", "RUST_BACKTRACE", "CORACLE_TEST_FAULTS"];
-
 /// Prepares a child that is killed when its handle is dropped. `executable` defaults to this one.
 pub fn command(executable: Option<&Path>, role: &str) -> io::Result<Command> {
-    let mut command = match executable {
-        Some(path) => Command::new(path),
-        // This works even if the file was replaced or deleted.
-        None if cfg!(target_os = "linux") => Command::new("/proc/self/exe"),
-        None => Command::new(std::env::current_exe()?),
-    };
+    let mut command = Command::from(coracle_confined_job::command(executable, role)?);
     command
-        .arg0(role)
-        .env_clear()
-        .envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
         .env(WASI_P3_VARIABLE, if settings::has_wasi_p3() { "1" } else { "0" })
         .envs(settings::winch_threshold().map(|bytes| (WINCH_VARIABLE, bytes.to_string())))
         .kill_on_drop(true);

@@ -3,11 +3,13 @@
 
 use std::sync::OnceLock;
 
+use bytes::Bytes;
+use coracle_confined_job::JobError;
 use coracle_images::{CompilationTarget, Digest, Store};
 use futures::future::BoxFuture;
 use wasmtime::Engine;
 
-use crate::compiler::CompilerError;
+use crate::compiler::Compiler;
 use crate::{compiler, config};
 
 /// The path below which a server compiles modules for agents.
@@ -51,7 +53,7 @@ pub(crate) fn compiler() -> Option<&'static dyn RemoteCompiler> {
     COMPILER.get().map(|compiler| &**compiler)
 }
 
-/// The name of a target in requests, such as `coracle-code-6+aarch64.lse.fp16`. wasmtime checks its own
+/// The name of a target in requests, such as `coracle-code-7+aarch64.lse.fp16`. wasmtime checks its own
 /// version when loading the code.
 #[must_use]
 pub fn target_name(target: &CompilationTarget) -> String {
@@ -85,7 +87,7 @@ pub enum CrossCompileError {
     Unavailable,
     /// The compiler process failed.
     #[error(transparent)]
-    Compiler(CompilerError),
+    Compiler(JobError),
 }
 
 /// A cross-compilation target.
@@ -117,14 +119,13 @@ impl ForeignTarget {
     ///
     /// # Errors
     /// If the compiler cannot run, rejects the module or exceeds its limits.
-    pub fn compile<'a>(&'a self, wasm: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, CrossCompileError>> {
+    pub fn compile(&self, wasm: Bytes) -> BoxFuture<'_, Result<Vec<u8>, CrossCompileError>> {
         Box::pin(async move {
-            if !compiler::is_available() {
+            if !coracle_confined_job::is_available() {
                 return Err(CrossCompileError::Unavailable);
             }
-            coracle_images::embedded::check_absent(wasm)
-                .map_err(|error| CrossCompileError::Compiler(CompilerError::Rejected(error.to_string())))?;
-            compiler::compile(wasm, Some(&self.0.processor)).await.map_err(CrossCompileError::Compiler)
+            let compiler = Compiler::Cross(self.0.processor.clone());
+            compiler::compile(wasm, compiler).await.map_err(CrossCompileError::Compiler)
         })
     }
 }

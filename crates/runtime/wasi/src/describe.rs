@@ -25,8 +25,7 @@ const CAPABILITIES: [(&str, &str, &str); 11] = [
 ];
 
 /// Returns a module's metadata with the additional fields `capabilities`, `httpHandler` and `canServe`.
-#[must_use]
-pub fn describe(module: &ModuleInfo) -> Value {
+pub(crate) fn describe(module: &ModuleInfo) -> Value {
     let ModuleReport { imports, exports, .. } = &module.facts;
     let granting = |id: &str| imports.iter().filter(|name| capability(name) == Some(id)).collect::<Vec<_>>();
     let has = |id: &str| !granting(id).is_empty();

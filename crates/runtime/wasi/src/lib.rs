@@ -16,7 +16,7 @@
 //! - [`process`] tracks a container's processes, [`exec`] starts additional ones, and [`profile`] samples their stacks.
 //! - [`cpu`] schedules guests, and [`account`] tracks their usage and limits. `footprint` and `stacks` measure what
 //!   wasmtime holds for an instance.
-//! - [`validate()`] and [`describe()`] examine a module without running it.
+//! - [`inspection`] examines a module without running it.
 //! - [`Functions`] and [`BuildTool`] run commands outside of pods.
 //!
 //! # Invariants
@@ -49,6 +49,7 @@ pub mod host;
 pub mod http;
 pub mod image;
 mod imports;
+pub mod inspection;
 mod lifecycle;
 pub mod log;
 mod p3;
@@ -63,17 +64,14 @@ mod spawn;
 pub mod spec;
 pub mod spin;
 mod stacks;
-pub mod static_check;
+mod static_check;
 pub mod stdio;
 mod telemetry;
 mod thread_usage;
 mod trigger_status;
 pub mod usage;
-mod validate;
 pub mod workload;
 
 pub use build_tool::{BuildTool, BuildToolError};
-pub use describe::describe;
 pub use functions::{FunctionError, Functions, Limits};
 pub use imports::is_unimplemented;
-pub use validate::{ValidationError, validate};

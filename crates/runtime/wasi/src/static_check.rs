@@ -1,5 +1,5 @@
 //! Finds out whether a module can run, without compiling it: validates it, and checks its imports and its entry
-//! point. Memory is not bounded for hostile input, so this runs in the compiler process where there is one.
+//! point. Memory is not bounded for hostile input, so this runs in a confined job.
 //!
 //! It never rejects what a node would run without a Spin manifest. Imports of the wrong type are found only when the
 //! module is linked.
@@ -20,7 +20,7 @@ const ENTRY_POINTS: [&str; 3] =
     ["wasi:cli/run@0.", "wasi:http/incoming-handler@0.2.", "wasi:http/handler@0.3."];
 
 /// Checks a module or component. Blocking.
-pub fn check(wasm: &[u8]) -> Result<(), ProgramError> {
+pub(crate) fn check(wasm: &[u8]) -> Result<(), ProgramError> {
     if !wasm.starts_with(b"\0asm") {
         return Err(ProgramError::Invalid("the file does not start with the magic number \\0asm".to_owned()));
     }

@@ -88,11 +88,11 @@ impl ApiServer for Server {
         self.handler.clone()
     }
 
-    fn validate(&self, _: Bytes) -> Reply<'_, ()> {
+    fn validate(&self, _: Bytes) -> Reply<'_, bool> {
         unreachable!()
     }
 
-    fn describe(&self, _: &coracle_images::ModuleInfo) -> Value {
+    fn describe(&self, _: Bytes) -> Reply<'_, Value> {
         unreachable!()
     }
 

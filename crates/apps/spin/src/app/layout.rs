@@ -1,6 +1,6 @@
 //! Reads only the modules and static files of a locked application.
 //!
-//! This runs in the node's process, so other fields are skipped without allocating. [`App`](super::App) validates
+//! Other fields are skipped without allocating. [`App`](super::App) validates
 //! them when a container is created.
 
 use std::collections::{BTreeMap, BTreeSet};

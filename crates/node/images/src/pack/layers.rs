@@ -1,26 +1,13 @@
 //! Checks the untrusted layers that are embedded in a module. Together, they have the limits of an archive.
-//!
-//! Most layers are the same in each release, so the results are cached by digest.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock};
 
-use coracle_util::lru::{self, LruCache};
 use flate2::bufread::MultiGzDecoder;
-use parking_lot::Mutex;
 
 use super::PackError;
 use super::bundle::{ENTRIES_MAX, NAMES_BYTES_MAX, check_path, for_each_file};
 use crate::Digest;
 use crate::unpack::Meter;
-
-/// Maximum cached summaries. The least recently used is evicted.
-const CACHED_MAX: usize = 16;
-/// The summary of a layer with more bytes of paths is not cached.
-const CACHED_NAMES_BYTES_MAX: usize = 2 << 20;
-
-static CACHE: LazyLock<Mutex<LruCache<Digest, Arc<Summary>>>> =
-    LazyLock::new(|| Mutex::new(lru::new(CACHED_MAX)));
 
 /// What an image needs to know about a layer.
 pub(super) struct Summary {
@@ -40,21 +27,12 @@ pub(super) struct Size {
 }
 
 /// Reads a layer, and adds it to `total`, which may reach `bytes_max`.
-pub(super) fn summarize(
-    digest: Digest,
-    layer: &[u8],
-    total: &mut Size,
-    bytes_max: u64,
-) -> Result<Arc<Summary>, PackError> {
-    let cached = CACHE.lock().get(&digest).cloned();
-    let summary = cached.map_or_else(|| read(layer, bytes_max).map(Arc::new), Ok)?;
+pub(super) fn summarize(layer: &[u8], total: &mut Size, bytes_max: u64) -> Result<Summary, PackError> {
+    let summary = read(layer, bytes_max)?;
     total.bytes += summary.size.bytes;
     total.entries += summary.size.entries;
     total.name_bytes += summary.size.name_bytes;
     total.check(bytes_max)?;
-    if summary.size.name_bytes <= CACHED_NAMES_BYTES_MAX {
-        CACHE.lock().insert(digest, Arc::clone(&summary));
-    }
     Ok(summary)
 }
 

@@ -12,14 +12,15 @@ mod gzip;
 mod layers;
 mod select;
 mod spin;
+mod upload;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use coracle_spin::App;
 use coracle_spin::manifest::FILE_NAME;
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::oci::media;
@@ -33,6 +34,8 @@ pub use bundle::{Bundle, ImageSettings};
 use bundle::{METADATA_DIR, MODULE, gzip, normalize, to_tar};
 pub use error::PackError;
 pub use select::Selector;
+pub(crate) use upload::Pack;
+pub use upload::UploadError;
 
 /// The label that makes the image configuration unique, since some runtimes identify images by it.
 const LOCKED_APP_LABEL: &str = "com.fermyon.spin.lockedAppDigest";
@@ -60,11 +63,23 @@ pub enum AppKind {
     /// The built-in static server.
     Site,
     /// A Spin application.
-    Spin(Box<App>),
+    Spin(SpinSummary),
+}
+
+/// What a Spin application needs from its deployment.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct SpinSummary {
+    /// Whether a component uses SQLite.
+    pub has_databases: bool,
+    /// Whether it has MQTT or cron triggers.
+    pub has_event_triggers: bool,
+    /// Whether it serves HTTP.
+    pub has_routes: bool,
 }
 
 impl AppImage {
-    /// Packages an untrusted module, or an archive of up to [`module_bytes_max`] bytes after decompression.
+    /// Packages a module, or an archive of up to [`module_bytes_max`] bytes after decompression. Memory and time are not
+    /// bounded, so a server calls [`Self::from_upload`] instead.
     ///
     /// # Errors
     /// See [`PackError`].
@@ -92,7 +107,12 @@ impl AppImage {
             files.retain(|name, _| name.ends_with(".sql"));
             let run = json!({"Labels": {LOCKED_APP_LABEL: digest}});
             let layers = layers.into_iter().map(hashed).collect();
-            return Self::new(AppKind::Spin(Box::new(app)), &run, layers, Vec::new(), files);
+            let summary = SpinSummary {
+                has_databases: app.components.iter().any(|component| !component.databases.is_empty()),
+                has_event_triggers: !app.events.is_empty(),
+                has_routes: !app.router.routes().is_empty(),
+            };
+            return Self::new(AppKind::Spin(summary), &run, layers, Vec::new(), files);
         }
         let top: Vec<String> = files.keys().filter(|name| !name.contains('/')).cloned().collect();
         let modules: Vec<&str> =
@@ -118,12 +138,6 @@ impl AppImage {
         let path = normalize(&path.to_string_lossy());
         let prefix = if path.is_empty() { path } else { format!("{path}/") };
         self.names.iter().any(|name| name.starts_with(&prefix))
-    }
-
-    /// The approximate size in memory, in bytes.
-    #[must_use]
-    pub fn size(&self) -> usize {
-        self.blobs.iter().map(|(_, blob)| blob.len()).chain(self.names.iter().map(String::len)).sum()
     }
 
     /// By default, the files are in the root, because wasi-libc resolves relative paths there, whatever the working directory.
@@ -182,8 +196,8 @@ impl AppImage {
         let mut total = layers::Size::default();
         for layer in embedded {
             let digest = Digest::of(&layer);
-            let summary = layers::summarize(digest, &layer, &mut total, module_bytes_max() as u64)?;
-            names.extend(summary.directories.iter().cloned());
+            let summary = layers::summarize(&layer, &mut total, module_bytes_max() as u64)?;
+            names.extend(summary.directories);
             diff_ids.push(summary.diff_id);
             blobs.push((media::FILES, digest, layer));
         }

@@ -4,6 +4,8 @@ mod embedded_layers;
 
 use std::fs;
 
+use coracle_spin::App;
+use coracle_util::fair::Quota;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::*;
@@ -51,6 +53,7 @@ async fn import(store: &Store, manifest: Bytes, blobs: &[(Digest, Bytes)]) -> Re
     let progress = Progress::default();
     let fetcher = Fetcher {
         inner: puller.inner(),
+        account: store.account("").unwrap(),
         session: None,
         progress: &progress,
         purpose: Purpose::Run,
@@ -86,7 +89,11 @@ async fn packed_application_survives_restart_and_is_removed_completely() {
     );
     let artifact = pack(&project).await.unwrap();
     assert_eq!(artifact.digest(), pack(&project).await.unwrap().digest());
-    let AppKind::Spin(app) = &artifact.kind else { panic!("expected a Spin application") };
+    assert!(matches!(
+        artifact.kind,
+        AppKind::Spin(SpinSummary { has_routes: true, has_databases: false, .. })
+    ));
+    let app = App::from_json(&artifact.blobs.last().unwrap().1).unwrap();
     let names: Vec<&str> = app.components[0].files.keys().map(String::as_str).collect();
     assert_eq!(names, ["b/two.txt", "index.html", "one.txt", "static/css/a.css"]);
 
@@ -247,4 +254,36 @@ fn rejects_hostile_and_ambiguous_archives() {
     }
     let bomb = gzip(&to_tar([("a".to_owned(), vec![0_u8; 1 << 16].into())].into()).unwrap()).unwrap();
     assert!(matches!(Bundle::from_archive(&bomb, 1 << 15), Err(PackError::TooLarge { .. })));
+}
+
+#[tokio::test]
+async fn uploads_give_the_same_image_and_archives_take_a_share() {
+    let site = Bytes::from(archive("index.html", ""));
+    for (body, capacity, expected) in [
+        (Bytes::from_static(COMPONENT), 0, Some(false)),
+        (site.clone(), 64 << 20, Some(true)),
+        (site, 1000, None),
+    ] {
+        let local = AppImage::from_body(body.clone()).unwrap();
+        match AppImage::from_upload(body, &Quota::new(capacity), "a").await {
+            Ok((packed, share)) => {
+                assert!(packed.manifest == local.manifest && packed.blobs == local.blobs);
+                assert_eq!(Some(share.is_some()), expected);
+            }
+            Err(error) => assert!(matches!(error, UploadError::Busy) && expected.is_none(), "{error}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn declared_sizes_are_verified_for_cached_blobs() {
+    let store = Store::open(None).unwrap();
+    let layers = vec![(media::WASM, Bytes::from_static(COMPONENT))];
+    let (manifest, blobs) = describe((media::CONFIG, Bytes::from_static(b"{}")), layers);
+    import(&store, manifest.clone(), &blobs).await.unwrap();
+    for size in ["\"size\":2", "\"size\":8"] {
+        let understated = String::from_utf8_lossy(&manifest).replace(size, "\"size\":1");
+        let error = import(&store, understated.into(), &[]).await.unwrap_err();
+        assert!(matches!(error, PullError::WrongSize { declared: 1, .. }), "{error}");
+    }
 }

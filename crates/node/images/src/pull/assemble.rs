@@ -1,23 +1,29 @@
-//! Turns a manifest into a stored image: fetches its blobs, validates module layers and unpacks tar layers.
+//! Turns a manifest into a stored image: fetches its blobs, and has a confined job, [`Unpack`], inspect its modules and
+//! unpack its layers.
 
 mod contents;
+mod job;
 mod spin;
 
+use std::collections::HashSet;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use oci_spec::image::{Descriptor, ImageManifest};
+use oci_spec::image::{Descriptor, ImageConfiguration, ImageManifest};
+use tempfile::TempDir;
+use tokio_util::sync::CancellationToken;
 
 use super::PullError;
 use super::blobs::{self, Fetcher};
 use crate::form::{FormatError, ImageFormat, Purpose};
-use crate::module_size::module_bytes_max;
 use crate::oci::{self, DOCUMENT_BYTES_MAX, Document, digest_of, media};
-use crate::store::{CommitError, NewImage, Record, Root, tree_checksum};
-use crate::unpack::Unpacker;
-use crate::{Digest, DiskError, ImageInfo, InspectError, ModuleReport, Reference, Store, disk};
+use crate::store::{CommitError, DiskAccount, NewImage, Record, measure, tree_checksum};
+use crate::unpack::{self, Unpacked};
+use crate::{Digest, DiskError, ImageInfo, Reference, Store, Usage, disk};
+pub(crate) use job::Unpack;
 
 /// Maximum total size of an image's blobs, in bytes. Larger images are rejected.
 pub(crate) const IMAGE_BYTES_MAX: u64 = 2 << 30;
@@ -31,67 +37,44 @@ pub(crate) async fn assemble(
     id: Digest,
     names: Vec<Reference>,
 ) -> Result<ImageInfo, PullError> {
-    let inner = fetcher.inner;
-    let document = Document::parse(&body)?;
-    let media_type = document.media_type().unwrap_or(media::MANIFEST).to_owned();
-    let Document::Image(manifest) = document else {
-        return Err(FormatError::EmptyIndex.into());
-    };
-    blobs::remove_stale_downloads(&inner.store.ingest_dir()?, &manifest);
-    let size = check_sizes(&manifest)? + body.len() as u64;
+    let store = fetcher.inner.store.clone();
+    let account = Arc::clone(&fetcher.account);
+    let manifest = parse_manifest(&body)?;
+    let digests: Vec<Digest> = oci::blobs(&manifest).map(digest_of).collect::<Result<_, _>>()?;
+    blobs::remove_stale_downloads(&store.ingest_dir()?, &digests);
+    let digests = account.protect(digests);
+    check_sizes(&manifest)?;
+
     fetcher.progress.add_total(oci::blobs(&manifest).map(Descriptor::size).sum());
     fetcher.fetch(&manifest, manifest.config()).await?;
-    let config = read_blob(fetcher, &digest_of(manifest.config())?)?;
     let purpose = fetcher.purpose;
     if oci::spin_application(&manifest).is_none() {
-        ImageFormat::of(&manifest, &config, purpose)?;
+        ImageFormat::of(&manifest, &read_blob(fetcher, &digest_of(manifest.config())?)?, purpose)?;
     }
     let fetches: Vec<_> =
         manifest.layers().iter().map(|layer| fetcher.fetch(&manifest, layer).boxed()).collect();
     stream::iter(fetches).buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
 
-    let scratch = inner.store.ingest_dir()?.join(format!("unpack-{:016x}", rand::random::<u64>()));
-    let store = inner.store.clone();
-    let opened = manifest.layers().iter().map(|layer| Ok(fetcher.open(&digest_of(layer)?)?.1));
-    let paths: Vec<PathBuf> = opened.collect::<Result<_, PullError>>()?;
-    let staged: Vec<(Digest, PathBuf)> = oci::blobs(&manifest)
-        .map(|blob| Ok((digest_of(blob)?, fetcher.open(&digest_of(blob)?)?.1)))
-        .collect::<Result<_, PullError>>()?;
-    let downloads: Vec<PathBuf> =
-        staged.iter().map(|(digest, _)| fetcher.download_path(digest)).collect::<Result<_, _>>()?;
+    // The blobs are located afterward, because the namespace's previous turn may move them into the store.
+    let turn = fetcher.inner.unpacking.wait(account.namespace().unwrap_or_default()).await;
+    let locate = |digest: &Digest| Ok((*digest, fetcher.open(digest)?.1));
+    let blobs = digests.iter().map(locate).collect::<Result<_, PullError>>()?;
+    let downloads: Vec<PathBuf> = digests.iter().map(|digest| fetcher.download_path(digest)).collect();
     let is_local = fetcher.session.is_none();
-    // A copy in a namespace's repository must not expose an image that was pulled with credentials.
-    let is_private = fetcher.session.is_some_and(|session| session.has_credentials())
-        || store.record(&id).is_some_and(|record| record.is_private);
-    let work = move || {
-        let manifest = &manifest;
-        let config = &config;
-        let work = Assembly {
-            media_type: &media_type,
-            manifest,
-            config,
-            paths: &paths,
-            scratch: &scratch,
-            is_local,
-            is_private,
-            purpose,
-            previous: names.first().and_then(|name| store.newest_root(name)),
-        };
-        let done = work.build(&body, id, names, size, staged).and_then(|(image, unpacker)| {
-            let info = store.commit(image)?;
-            drop(unpacker);
-            Ok(info)
-        });
-        let _ = std::fs::remove_dir_all(&scratch);
-        if done.is_ok() {
-            for download in &downloads {
-                // The blob is in the store now.
-                disk::remove(download)?;
-            }
-        }
-        done
+    let has_credentials = fetcher.session.is_some_and(|session| session.has_credentials());
+
+    let work = move |cancel: &CancellationToken| {
+        let _held = (turn, digests);
+        let assembly = Assembly { store: &store, account: &account, id, body, blobs, purpose };
+        let (mut image, _scratch) = assembly.build(names, cancel)?;
+        image.is_local = is_local;
+        image.record.is_private |= has_credentials;
+        let info = store.commit(image)?;
+        // The blobs are in the store now.
+        downloads.iter().try_for_each(|download| disk::remove(download))?;
+        Ok(info)
     };
-    tokio::task::spawn_blocking(work).await.map_err(|error| PullError::Aborted(error.to_string()))?
+    coracle_confined_job::supervise(work).await?
 }
 
 /// Commits a local image under `names`. `blobs` are its configuration and layers, in the manifest's order. Blocking.
@@ -101,31 +84,19 @@ pub(crate) fn load(
     blobs: &[(Digest, Bytes)],
     names: Vec<Reference>,
 ) -> Result<ImageInfo, PullError> {
-    let (Document::Image(manifest), Some((_, config))) = (Document::parse(body)?, blobs.first()) else {
-        return Err(FormatError::EmptyIndex.into());
-    };
-    let size = check_sizes(&manifest)? + body.len() as u64;
-    let ingest = store.ingest_dir()?;
-    let scratch = tempfile::tempdir_in(&ingest).map_err(DiskError::new("create directory in", &ingest))?;
-    let mut staged = Vec::new();
-    for (digest, blob) in blobs {
-        let path = scratch.path().join(digest.to_hex());
-        std::fs::write(&path, blob).map_err(DiskError::new("write", &path))?;
-        staged.push((*digest, path));
-    }
-    let assembly = Assembly {
-        media_type: media::MANIFEST,
-        manifest: &manifest,
-        config,
-        paths: &staged.iter().skip(1).map(|(_, path)| path.clone()).collect::<Vec<_>>(),
-        scratch: &scratch.path().join("unpack"),
-        is_local: true,
-        is_private: false,
-        purpose: Purpose::Run,
-        previous: names.first().and_then(|name| store.newest_root(name)),
-    };
-    let (image, _unpacker) = assembly.build(body, Digest::of(body), names, size, staged)?;
-    Ok(store.commit(image)?)
+    check_sizes(&parse_manifest(body)?)?;
+    let account = store.account("")?;
+    let scratch = create_scratch(&account)?;
+    let blobs = blobs
+        .iter()
+        .map(|(digest, blob)| stage(&account, &scratch, *digest, blob))
+        .collect::<Result<_, _>>()?;
+
+    let id = Digest::of(body);
+    let body = Bytes::copy_from_slice(body);
+    let assembly = Assembly { store, account: &account, id, body, blobs, purpose: Purpose::Run };
+    let (image, _scratch) = assembly.build(names, &CancellationToken::new())?;
+    Ok(store.commit(NewImage { is_local: true, ..image })?)
 }
 
 /// Checks an image's record and unpacked files, and rebuilds them from its layers if they are corrupt. If that fails,
@@ -140,30 +111,20 @@ pub fn verify(store: &Store, image: &ImageInfo) {
 }
 
 fn rebuild(store: &Store, image: &ImageInfo, purpose: Purpose) -> Result<(), PullError> {
-    let read = |digest: &Digest| {
-        let path = intact_blob(store, digest)?;
-        Ok::<_, PullError>(std::fs::read(&path).map_err(DiskError::new("read", &path))?)
+    let path = intact_blob(store, &image.id)?;
+    let body = Bytes::from(std::fs::read(&path).map_err(DiskError::new("read", &path))?);
+    let locate = |blob| {
+        let digest = digest_of(blob)?;
+        Ok((digest, intact_blob(store, &digest)?))
     };
-    let body = read(&image.id)?;
-    let document = Document::parse(&body)?;
-    let media_type = document.media_type().unwrap_or(media::MANIFEST).to_owned();
-    let Document::Image(manifest) = document else { return Err(FormatError::EmptyIndex.into()) };
-    let paths = manifest.layers().iter().map(|layer| intact_blob(store, &digest_of(layer)?));
-    let ingest = store.ingest_dir()?;
-    let scratch = tempfile::tempdir_in(&ingest).map_err(DiskError::new("create directory in", &ingest))?;
-    let assembly = Assembly {
-        media_type: &media_type,
-        manifest: &manifest,
-        config: &read(&digest_of(manifest.config())?)?,
-        paths: &paths.collect::<Result<Vec<_>, _>>()?,
-        scratch: &scratch.path().join("unpack"),
-        // `is_local` applies only to newly added image names, and this rebuild adds none.
-        is_local: false,
-        is_private: store.record(&image.id).is_none_or(|record| record.is_private),
-        purpose,
-        previous: None,
-    };
-    let (rebuilt, _unpacker) = assembly.build(&body, image.id, Vec::new(), image.size, Vec::new())?;
+    let manifest = parse_manifest(&body)?;
+    let blobs = oci::blobs(&manifest).map(locate).collect::<Result<_, PullError>>()?;
+
+    // The new files replace the old ones, so they need no more of the owner's share.
+    let account = store.account("")?;
+    let assembly = Assembly { store, account: &account, id: image.id, body, blobs, purpose };
+    let (mut rebuilt, _scratch) = assembly.build(Vec::new(), &CancellationToken::new())?;
+    rebuilt.record.is_private |= store.record(&image.id).is_none();
     store.remove_root_if_corrupt(&image.id, rebuilt.record.root_checksum)?;
     store.commit(rebuilt)?;
     Ok(())
@@ -178,7 +139,14 @@ fn intact_blob(store: &Store, digest: &Digest) -> Result<PathBuf, PullError> {
     if found == *digest { Ok(path) } else { Err(lost()) }
 }
 
-fn check_sizes(manifest: &ImageManifest) -> Result<u64, PullError> {
+fn parse_manifest(body: &[u8]) -> Result<ImageManifest, PullError> {
+    match Document::parse(body)? {
+        Document::Image(manifest) => Ok(ImageManifest::clone(&manifest)),
+        Document::Index(_) => Err(FormatError::EmptyIndex.into()),
+    }
+}
+
+fn check_sizes(manifest: &ImageManifest) -> Result<(), PullError> {
     let too_large = |what, bytes, max| Err(PullError::TooLarge { what, bytes, max });
     let bytes = oci::blobs(manifest).fold(0_u64, |sum, blob| sum.saturating_add(blob.size()));
     if bytes > IMAGE_BYTES_MAX {
@@ -187,7 +155,7 @@ fn check_sizes(manifest: &ImageManifest) -> Result<u64, PullError> {
     if manifest.config().size() > DOCUMENT_BYTES_MAX as u64 {
         return too_large("configuration", manifest.config().size(), DOCUMENT_BYTES_MAX as u64);
     }
-    Ok(bytes)
+    Ok(())
 }
 
 fn read_blob(fetcher: &Fetcher<'_>, digest: &Digest) -> Result<Vec<u8>, PullError> {
@@ -197,69 +165,95 @@ fn read_blob(fetcher: &Fetcher<'_>, digest: &Digest) -> Result<Vec<u8>, PullErro
     Ok(bytes)
 }
 
+fn create_scratch(account: &DiskAccount) -> Result<TempDir, DiskError> {
+    let dir = account.dir();
+    tempfile::Builder::new()
+        .prefix("unpack-")
+        .tempdir_in(dir)
+        .map_err(DiskError::new("create directory in", dir))
+}
+
+/// Writes a blob for a commit, which syncs it.
+fn stage(
+    account: &DiskAccount,
+    scratch: &TempDir,
+    digest: Digest,
+    blob: &[u8],
+) -> Result<(Digest, PathBuf), PullError> {
+    account.charge(Usage::of_file(blob.len() as u64))?;
+    let path = scratch.path().join(digest.to_hex());
+    std::fs::write(&path, blob).map_err(DiskError::new("write", &path))?;
+    Ok((digest, path))
+}
+
 /// The inputs for building an image once all its blobs are fetched.
 struct Assembly<'a> {
-    media_type: &'a str,
-    manifest: &'a ImageManifest,
-    config: &'a [u8],
-    /// The path of each layer's blob.
-    paths: &'a [PathBuf],
-    scratch: &'a Path,
-    is_local: bool,
-    is_private: bool,
+    store: &'a Store,
+    account: &'a DiskAccount,
+    id: Digest,
+    /// The manifest's text.
+    body: Bytes,
+    /// The files of the configuration and of the layers, in the manifest's order.
+    blobs: Vec<(Digest, PathBuf)>,
     purpose: Purpose,
-    /// The root to share unchanged files with.
-    previous: Option<Root>,
 }
 
 impl Assembly<'_> {
-    /// Builds the image. The returned unpacker owns staged files and must outlive the commit.
+    /// Builds the image. The returned directory has its files, and must outlive the commit. Blocking.
     fn build(
-        &self,
-        body: &[u8],
-        id: Digest,
+        self,
         names: Vec<Reference>,
-        size: u64,
-        mut staged: Vec<(Digest, PathBuf)>,
-    ) -> Result<(NewImage, Option<Unpacker>), PullError> {
-        // The commit syncs these files.
-        std::fs::create_dir(self.scratch).map_err(DiskError::new("create directory", self.scratch))?;
-        let manifest_path = self.scratch.join("manifest");
-        std::fs::write(&manifest_path, body).map_err(DiskError::new("write", &manifest_path))?;
-        staged.push((id, manifest_path));
-        let config = oci::parse_config(self.config);
-        let target = self.scratch.join("root");
-        let locked_app = oci::spin_application(self.manifest);
-        let (modules, unpacker) = match locked_app {
-            Some(locked) => self.spin_contents(locked, &target)?,
-            None => self.contents(&config, &target, &mut staged)?,
-        };
-        let root = unpacker.is_some().then_some(target);
+        cancel: &CancellationToken,
+    ) -> Result<(NewImage, TempDir), PullError> {
+        let Self { store, account, id, body, blobs, purpose } = self;
+        let manifest = parse_manifest(&body)?;
+        let scratch = create_scratch(account)?;
+        let previous = names.first().and_then(|name| store.newest_root(name));
+
+        let mut job = Unpack::request(purpose, body.clone(), &blobs).start(cancel)?;
+        let Unpacked { modules, mut module_files, root } =
+            unpack::receive(&mut job, account, scratch.path(), previous.as_ref().map(crate::Root::path))?;
+
+        // A job must not gain access to another image's module by naming it.
+        let mut staged = blobs.clone();
+        let mut available: HashSet<Digest> = blobs.iter().map(|(digest, _)| *digest).collect();
+        for module in modules.iter().filter(|module| available.insert(module.digest)) {
+            staged.push((module.digest, module_files.remove(&module.digest).ok_or_else(|| job.violation())?));
+        }
+        drop(job);
+        staged.push(stage(account, &scratch, id, &body)?);
+
+        let (_, config_path) = blobs.first().ok_or(FormatError::EmptyIndex)?;
+        let config =
+            oci::parse_config(&std::fs::read(config_path).map_err(DiskError::new("read", config_path))?);
+        let spin = oci::spin_application(&manifest).map(digest_of).transpose()?;
+        if modules.is_empty() && spin.is_none() && purpose == Purpose::Run {
+            return Err(without_module(&config));
+        }
+
+        let earlier = store.record(&id);
         let record = Record {
-            media_type: self.media_type.to_owned(),
-            blobs: oci::blobs(self.manifest).map(digest_of).collect::<Result<_, _>>()?,
+            media_type: Document::parse(&body)?.media_type().unwrap_or(media::MANIFEST).to_owned(),
+            blobs: blobs.iter().map(|(digest, _)| *digest).collect(),
             modules,
             has_root: root.is_some(),
-            is_private: self.is_private,
+            // A copy in a namespace's repository must not expose an image that was pulled with credentials.
+            is_private: earlier.as_ref().is_some_and(|record| record.is_private),
             root_checksum: root.as_deref().and_then(|root| tree_checksum(root).ok()),
+            owner: earlier.map_or_else(|| account.namespace().map(str::to_owned), |record| record.owner),
+            root_usage: root.is_some().then(|| measure(root.as_slice())),
             platform: oci::platform_of(&config),
             run: config.config().clone().unwrap_or_default(),
-            spin: locked_app.map(digest_of).transpose()?,
+            spin,
         };
-        let image = NewImage { id, record, size, names, is_local: self.is_local, staged, root };
-        Ok((image, unpacker))
+        let size = oci::blobs(&manifest).map(Descriptor::size).sum::<u64>() + body.len() as u64;
+        Ok((NewImage { id, record, size, names, is_local: false, staged, root }, scratch))
     }
 }
 
-/// Parses a layer that is a module.
-fn inspect_layer(layer: &Descriptor, path: &Path) -> Result<ModuleReport, PullError> {
-    if layer.size() > module_bytes_max() as u64 {
-        return Err(PullError::ModuleTooLarge { bytes: layer.size() });
-    }
-    let bytes = std::fs::read(path).map_err(DiskError::new("read", path))?;
-    if !bytes.starts_with(b"\0asm") {
-        return Err(PullError::NotWasm(InspectError::MissingMagic));
-    }
-    // Full validation can take far more memory than the module's size, so it is left to the compiler process.
-    ModuleReport::of(&bytes).map_err(PullError::NotWasm)
+/// Explains why an image has nothing to run.
+fn without_module(config: &ImageConfiguration) -> PullError {
+    let os = config.os().to_string();
+    let is_native = !os.is_empty() && !os.starts_with("wasi");
+    if is_native { FormatError::native_platform(config).into() } else { PullError::NoModule }
 }

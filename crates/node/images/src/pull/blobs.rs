@@ -1,11 +1,11 @@
-//! Blob downloads: serialized per digest, resumable even across processes, and verified against the
+//! Blob downloads: resumable even across processes, charged to a namespace, and verified against the
 //! manifest's size and digest.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -13,15 +13,15 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use http::HeaderMap;
 use http_body_util::BodyDataStream;
 use oci_spec::image::{Descriptor, ImageManifest};
-use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 
 use super::download::{Blob, Download, Source, SourceResponse};
 use super::{Inner, Progress, PullError};
 use crate::delta::Content;
 use crate::form::Purpose;
-use crate::oci::{self, digest_of};
+use crate::oci::digest_of;
 use crate::registry::{RegistryError, Session};
+use crate::store::{DiskAccount, NAMESPACES_DIR};
 use crate::{CompilationTarget, Digest, DiskError, Reference, Store};
 
 /// Leftovers of pulls are never deleted before this age, since the pull may be in progress.
@@ -31,33 +31,17 @@ const LEFTOVER_AGE_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Maximum total size of the downloads between those ages. The newest that fit are kept.
 const LEFTOVER_BYTES_MAX: u64 = 512 << 20;
 
-/// Per-digest download locks.
-#[derive(Default)]
-pub(crate) struct Locks(Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>);
-
-impl Locks {
-    fn for_digest(&self, digest: Digest) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.0.lock();
-        if let Some(lock) = locks.get(&digest).and_then(Weak::upgrade) {
-            return lock;
-        }
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = Arc::default();
-        locks.insert(digest, Arc::downgrade(&lock));
-        lock
-    }
-}
-
 /// Downloads blobs into the ingest directory.
 pub(crate) struct Fetcher<'a> {
     pub(crate) inner: &'a Inner,
+    pub(crate) account: Arc<DiskAccount>,
     /// `None` for archives, whose blobs must already be present.
     pub(crate) session: Option<&'a Session>,
     pub(crate) progress: &'a Progress,
     pub(crate) purpose: Purpose,
     /// The pulled name, which decides the stored blobs that need not be downloaded. An archive has none, and may use any.
     pub(crate) name: Option<Reference>,
-    /// The repository, if it is private. Pulls from other repositories do not see its unfinished downloads.
+    /// The registry or, if that is private, the repository. Pulls from others neither see nor wait for its downloads.
     pub(crate) scope: Option<String>,
     /// The images that deltas may be based on. `None` requests plain blobs.
     pub(crate) earlier: Option<Vec<ImageManifest>>,
@@ -71,18 +55,24 @@ impl Fetcher<'_> {
         descriptor: &Descriptor,
     ) -> Result<(), PullError> {
         let blob = Blob { digest: digest_of(descriptor)?, size: descriptor.size() };
-        let lock = self.inner.blob_locks.for_digest(blob.digest);
+        let complete = self.download_path(&blob.digest);
+        let lock = self.inner.download_locks.get_or_create(complete.clone(), Default::default);
         let _guard = lock.lock().await;
-        let complete = self.download_path(&blob.digest)?;
         let stored = self.inner.store.existing_blob_path(&blob.digest);
         let store = self.inner.store.clone();
         let name = self.name.clone();
         let downloaded = complete.clone();
         let is_present = tokio::task::spawn_blocking(move || {
-            // Checked even if it may not be reused, because a commit does not replace a stored blob.
-            let is_stored = remove_corrupt(stored.as_slice(), &blob.digest)?;
             let may_reuse = || name.is_none_or(|name| store.may_reuse_blob(&name, &blob.digest));
-            Ok::<_, DiskError>(remove_corrupt(&[downloaded], &blob.digest)? || (is_stored && may_reuse()))
+            // Checked even if it may not be reused, because a commit does not replace a stored blob.
+            let stored_size = stored.map(|path| intact_size(&path, &blob.digest)).transpose()?.flatten();
+            match intact_size(&downloaded, &blob.digest)?.or_else(|| stored_size.filter(|_| may_reuse())) {
+                // Limits are checked against the declared size.
+                Some(found) if found != blob.size => {
+                    Err(PullError::WrongSize { digest: blob.digest, declared: blob.size, found })
+                }
+                found => Ok(found.is_some()),
+            }
         });
         if is_present.await.map_err(|error| PullError::Aborted(error.to_string()))?? {
             self.progress.add_done(blob.size);
@@ -98,7 +88,7 @@ impl Fetcher<'_> {
         let bases =
             self.earlier.as_ref().map(|earlier| self.inner.store.blob_bases(earlier, manifest, descriptor));
         let source = RegistryBlob(session, blob.digest);
-        download(&source, blob, bases.as_deref(), &complete, self.progress, |part| {
+        download(&source, blob, bases.as_deref(), &complete, &self.account, self.progress, |part| {
             fs::rename(part, &complete)
         })
         .await
@@ -106,7 +96,7 @@ impl Fetcher<'_> {
 
     /// Opens a fetched blob in the ingest directory or the store, where a concurrent pull may have moved it.
     pub(crate) fn open(&self, digest: &Digest) -> Result<(File, PathBuf), PullError> {
-        let fetched = self.download_path(digest)?;
+        let fetched = self.download_path(digest);
         let candidates = [Some(fetched.clone()), self.inner.store.existing_blob_path(digest), Some(fetched)];
         let opened =
             candidates.into_iter().flatten().find_map(|path| File::open(&path).ok().map(|file| (file, path)));
@@ -114,12 +104,12 @@ impl Fetcher<'_> {
     }
 
     /// Where a downloaded blob stays until its image is committed.
-    pub(crate) fn download_path(&self, digest: &Digest) -> Result<PathBuf, DiskError> {
+    pub(crate) fn download_path(&self, digest: &Digest) -> PathBuf {
         let name = match &self.scope {
             Some(scope) => format!("{}-{}", digest.to_hex(), Digest::of(scope.as_bytes()).to_hex()),
             None => digest.to_hex(),
         };
-        Ok(self.inner.store.ingest_dir()?.join(name))
+        self.account.dir().join(name)
     }
 }
 
@@ -150,12 +140,15 @@ pub fn download_code<'a>(
     code: Blob,
 ) -> BoxFuture<'a, Result<Vec<u8>, PullError>> {
     Box::pin(async move {
-        let path = store.ingest_dir()?.join(format!("code-{}", code.digest.to_hex()));
+        let account = store.account(&store.module_owner(&module).unwrap_or_default())?;
+        let _needed = account.protect(vec![code.digest]);
+        let path = account.dir().join(format!("code-{}", code.digest.to_hex()));
         let bases = store.code_bases(&module, target);
         let progress = Progress::default();
         let take = |part: &Path| File::open(part).and_then(|file| fs::remove_file(part).map(|()| file));
-        let mut file =
-            tokio::fs::File::from(download(source, code, Some(&bases), &path, &progress, take).await?);
+        let mut file = tokio::fs::File::from(
+            download(source, code, Some(&bases), &path, &account, &progress, take).await?,
+        );
         let mut bytes = Vec::with_capacity(code.size as usize);
         tokio::io::copy(&mut file, &mut bytes).await.map_err(DiskError::new("read", &path))?;
         Ok(bytes)
@@ -168,11 +161,13 @@ async fn download<T>(
     blob: Blob,
     bases: Option<&[Content]>,
     path: &Path,
+    account: &Arc<DiskAccount>,
     progress: &Progress,
     take: impl FnOnce(&Path) -> std::io::Result<T>,
 ) -> Result<T, PullError> {
     let (part, file) = open_partial(path)?;
     let mut download = Download::resume(source, blob, (&part, file), progress).await?;
+    download.charge_to(account).await?;
     let outcome = download.run(bases).await;
     if matches!(outcome, Err(PullError::Corrupt { .. } | PullError::TooLarge { .. })) {
         crate::disk::remove(&part)?;
@@ -181,19 +176,14 @@ async fn download<T>(
     Ok(take(&part).map_err(DiskError::new("write", &part))?)
 }
 
-/// Removes those of a blob's files that do not match its digest, as after a power loss. Returns whether an
-/// intact one remains.
-fn remove_corrupt(paths: &[PathBuf], digest: &Digest) -> Result<bool, DiskError> {
-    let mut is_present = false;
-    for path in paths {
-        match File::open(path).and_then(Digest::of_reader) {
-            Ok((found, _)) if found == *digest => is_present = true,
-            Ok(_) => crate::disk::remove(path)?,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(DiskError::new("read", path)(error)),
-        }
+/// Returns the size of a blob's file. Removes one that does not match the digest, as after a power loss.
+fn intact_size(path: &Path, digest: &Digest) -> Result<Option<u64>, DiskError> {
+    match File::open(path).and_then(Digest::of_reader) {
+        Ok((found, size)) if found == *digest => Ok(Some(size)),
+        Ok(_) => crate::disk::remove(path).map(|()| None),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(DiskError::new("read", path)(error)),
     }
-    Ok(is_present)
 }
 
 /// Downloads a blob into an existing file, without retries or digest verification.
@@ -222,14 +212,29 @@ fn open_partial(complete: &Path) -> Result<(PathBuf, File), DiskError> {
     opened.ok_or_else(|| DiskError::new("write", complete)(std::io::ErrorKind::Other.into()))
 }
 
-/// Deletes old leftovers of interrupted pulls, except those that a pull of `manifest` can use.
-pub(crate) fn remove_stale_downloads(ingest: &Path, manifest: &ImageManifest) {
-    let old = fs::read_dir(ingest).into_iter().flatten().flatten().filter_map(|entry| {
+/// Deletes what a node's earlier process has left: old downloads, and the scratch directories of namespaces.
+pub(crate) fn remove_leftovers_at_start(ingest: &Path) {
+    remove_stale_downloads(ingest, &[]);
+    for namespace in entries(&ingest.join(NAMESPACES_DIR)) {
+        entries(&namespace.path())
+            .filter(|entry| entry.path().is_dir())
+            .for_each(|entry| remove(&entry.path()));
+        // It remains if it has downloads.
+        let _ = fs::remove_dir(namespace.path());
+    }
+}
+
+/// Deletes old leftovers of the interrupted pulls of all namespaces, except those of the `needed` blobs.
+pub(crate) fn remove_stale_downloads(ingest: &Path, needed: &[Digest]) {
+    let of_namespaces =
+        entries(&ingest.join(NAMESPACES_DIR)).flat_map(|namespace| entries(&namespace.path()));
+    let all = entries(ingest).filter(|entry| entry.file_name() != NAMESPACES_DIR).chain(of_namespaces);
+    let old = all.filter_map(|entry| {
         let meta = entry.metadata().ok()?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let age = meta.modified().ok()?.elapsed().ok()?;
-        let is_needed = oci::blobs(manifest).any(|blob| name.starts_with(blob.digest().digest()));
-        (age >= LEFTOVER_AGE_MIN && !is_needed).then(|| (age, entry.path(), meta.len()))
+        let is_needed = || needed.iter().any(|digest| name.starts_with(&digest.to_hex()));
+        (age >= LEFTOVER_AGE_MIN && !is_needed()).then(|| (age, entry.path(), meta.len()))
     });
     let mut room = LEFTOVER_BYTES_MAX;
     for (age, path, bytes) in old.collect::<BTreeSet<_>>() {
@@ -237,10 +242,17 @@ pub(crate) fn remove_stale_downloads(ingest: &Path, manifest: &ImageManifest) {
             room -= bytes;
             continue;
         }
-        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        if let Err(error) = removed {
-            tracing::debug!(path = %path.display(), %error, "failed to remove stale download");
-        }
+        remove(&path);
+    }
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+fn remove(path: &Path) {
+    if let Err(error) = coracle_util::fs::remove_tree(path) {
+        tracing::debug!(path = %path.display(), %error, "failed to remove stale download");
     }
 }
 
@@ -258,16 +270,17 @@ mod tests {
             ("large.part".to_owned(), 3, LEFTOVER_BYTES_MAX, false),
             ("small.part".to_owned(), 4, 1, true),
             ("expired.part".to_owned(), 15, 1, false),
+            ("namespaces/a/recent.part".to_owned(), 0, 1, true),
+            ("namespaces/a/expired.part".to_owned(), 15, 1, false),
             (needed.to_hex(), 15, 1, true),
         ];
+        fs::create_dir_all(dir.path().join("namespaces/a")).unwrap();
         for (name, days, bytes, _) in &cases {
             let file = File::create(dir.path().join(name)).unwrap();
             file.set_len(*bytes).unwrap();
             file.set_modified(std::time::SystemTime::now() - Duration::from_secs(*days * 24 * 3600)).unwrap();
         }
-        let config = serde_json::json!({"digest": needed, "size": 1, "mediaType": "x"});
-        let manifest = serde_json::json!({"schemaVersion": 2, "config": config, "layers": []});
-        remove_stale_downloads(dir.path(), &serde_json::from_str(&manifest.to_string()).unwrap());
+        remove_stale_downloads(dir.path(), &[needed]);
         for (name, _, _, is_kept) in cases {
             assert_eq!(dir.path().join(&name).exists(), is_kept, "{name}");
         }

@@ -5,11 +5,14 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::os::fd::AsFd as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coracle_util::backoff::Backoff;
+use coracle_util::disk_reserve::Unreserved;
 use coracle_util::durable;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -21,7 +24,8 @@ use zstd::stream::raw::{Decoder, Operation as _};
 
 use super::{Progress, PullError};
 use crate::delta::{self, Content};
-use crate::{Digest, DiskError, Hasher, RegistryError};
+use crate::store::DiskAccount;
+use crate::{Digest, DiskError, Hasher, RegistryError, SpaceError, Usage};
 
 /// How long a download may stall before it is resumed with a new request.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,6 +66,8 @@ pub(super) struct Download<'a> {
     blob: Blob,
     path: &'a Path,
     progress: &'a Progress,
+    /// Without one, the download must only leave the disk's reserve.
+    account: Option<Arc<DiskAccount>>,
     file: tokio::fs::File,
     hasher: Hasher,
     received: u64,
@@ -84,11 +90,21 @@ impl<'a> Download<'a> {
             blob,
             path,
             progress,
+            account: None,
             file: file.into(),
             hasher,
             received,
             synced_at: Instant::now(),
         })
+    }
+
+    /// Charges the rest of the download to `account`. Fails at once if it would not fit.
+    pub(super) async fn charge_to(&mut self, account: &Arc<DiskAccount>) -> Result<(), SpaceError> {
+        self.account = Some(Arc::clone(account));
+        let account = Arc::clone(account);
+        let rest = Usage::of_bytes(self.blob.size.saturating_sub(self.received));
+        self.off_thread(move || account.charge(Usage::of_file(0)).and_then(|()| account.make_room(rest)))
+            .await
     }
 
     /// Completes and verifies the file. Requests plain bytes if `bases` is `None`.
@@ -201,6 +217,7 @@ impl<'a> Download<'a> {
         if self.received > self.blob.size {
             return Err(PullError::TooLarge { what: "blobs", bytes: self.received, max: self.blob.size });
         }
+        self.charge(Usage::of_bytes(data.len() as u64)).await?;
         self.hasher.update(data);
         self.file.write_all(data).await.map_err(DiskError::new("write", self.path))?;
         self.progress.add_done(data.len() as u64);
@@ -208,6 +225,24 @@ impl<'a> Download<'a> {
             self.sync().await?;
         }
         Ok(())
+    }
+
+    async fn charge(&self, more: Usage) -> Result<(), SpaceError> {
+        match self.account.clone() {
+            Some(account) if account.try_charge(more) => Ok(()),
+            Some(account) => self.off_thread(move || account.charge(more)).await,
+            None => {
+                let free = Unreserved::of(self.file.as_fd()).map_err(DiskError::new("measure", self.path))?;
+                Usage::default().check_share(None, more, free)
+            }
+        }
+    }
+
+    async fn off_thread(
+        &self,
+        accounting: impl FnOnce() -> Result<(), SpaceError> + Send + 'static,
+    ) -> Result<(), SpaceError> {
+        blocking(move || Ok(accounting())).await.map_err(DiskError::new("measure", self.path))?
     }
 
     async fn sync(&mut self) -> Result<(), DiskError> {

@@ -1,14 +1,14 @@
 //! Pull errors, worded for pod events.
 
+use coracle_confined_job::JobError;
+
 use crate::form::FormatError;
-use crate::module_size::{describe_module_limit, mebibytes};
 use crate::oci::ManifestError;
 use crate::pull::signatures::SignatureError;
 use crate::registry::RegistryError;
 use crate::registry::hosts::HostsError;
 use crate::store::CommitError;
-use crate::unpack::UnpackError;
-use crate::{DiskError, InspectError, InvalidReference, OpenError};
+use crate::{DiskError, InvalidReference, OpenError, SpaceError};
 
 /// An image was not pulled.
 #[derive(Debug, thiserror::Error)]
@@ -31,28 +31,23 @@ pub enum PullError {
     /// The image is not a WebAssembly image.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// The image is a Spin application that cannot run here.
-    #[error(transparent)]
-    Spin(#[from] coracle_spin::AppError),
     /// It has files, and no module among them. A module that is too large counts as an ordinary file.
     #[error("the image contains no WebAssembly module, or only modules that exceed --max-module-size")]
     NoModule,
-    /// A module layer is not valid WebAssembly.
-    #[error("invalid WebAssembly layer: {0}")]
-    NotWasm(InspectError),
-    /// A module's embedded layers cannot be used.
-    #[error(transparent)]
-    Layers(#[from] crate::embedded::LayerError),
-    /// An earlier pull found the image's layers to be invalid or too large.
+    /// The image's layers or modules are invalid, or exceed a limit.
     #[error("{0}")]
     Rejected(String),
-    /// A module exceeds the node's size limit.
-    #[error("the module is too large: {} exceeds {}", mebibytes(*.bytes), describe_module_limit())]
-    ModuleTooLarge {
-        /// Its size in bytes.
-        bytes: u64,
+    /// A blob does not have the size that the manifest declares.
+    #[error("invalid manifest: blob {digest} has {found} bytes, but {declared} are declared")]
+    WrongSize {
+        /// The blob.
+        digest: crate::Digest,
+        /// The size in the manifest.
+        declared: u64,
+        /// The actual size.
+        found: u64,
     },
-    /// The image exceeds another size limit.
+    /// The image exceeds a size limit.
     #[error("image {what} too large: {bytes} bytes exceeds the limit of {max}")]
     TooLarge {
         /// The part that is too large.
@@ -72,9 +67,9 @@ pub enum PullError {
         /// What was received instead.
         found: String,
     },
-    /// Its files cannot be unpacked.
+    /// There is not enough disk space.
     #[error(transparent)]
-    Unpack(#[from] UnpackError),
+    Space(#[from] SpaceError),
     /// The signature policy rejects the image.
     #[error(transparent)]
     Signature(#[from] SignatureError),
@@ -84,23 +79,17 @@ pub enum PullError {
     /// It was removed while it was pulled.
     #[error("image content was removed during the pull; pull the image again")]
     Removed,
-    /// The pull's task was canceled at shutdown, or panicked.
+    /// The pull's task was canceled or panicked, or its job was interrupted.
     #[error("image pull aborted: {0}")]
     Aborted(String),
 }
 
-impl PullError {
-    /// Whether unpacking the same layers would fail again.
-    pub(super) fn is_caused_by_layers(&self) -> bool {
-        matches!(
-            self,
-            Self::NotWasm(_)
-                | Self::Layers(_)
-                | Self::Spin(_)
-                | Self::Unpack(
-                    UnpackError::Name { .. } | UnpackError::TooLarge { .. } | UnpackError::Archive(_)
-                )
-        )
+impl From<JobError> for PullError {
+    fn from(error: JobError) -> Self {
+        match error {
+            JobError::Rejected(reason) => Self::Rejected(reason),
+            JobError::Interrupted(cause) => Self::Aborted(cause),
+        }
     }
 }
 

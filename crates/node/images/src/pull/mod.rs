@@ -1,7 +1,8 @@
 //! Pulling: from a name to an image in the store.
 //!
-//! [`blobs`] fetches what the store lacks; [`assemble`] builds the image. Concurrent requests for the same
-//! image with the same credentials share one pull, which is canceled when all of them are dropped.
+//! [`blobs`] fetches what the store lacks; [`assemble`] builds the image. A namespace's concurrent requests
+//! for the same image with the same credentials share one pull, which is canceled when all of them are dropped. Different
+//! namespaces share only finished images, so that none waits for the registry of another.
 
 pub(crate) mod assemble;
 pub(crate) mod blobs;
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use coracle_util::fair::Turns;
 use coracle_util::lru::{self, LruCache};
 use futures::FutureExt;
 use futures::future::{self, BoxFuture, Shared, WeakShared};
@@ -27,6 +29,7 @@ use crate::registry::hosts::{self, Capability, Endpoint, TlsSettings};
 use crate::registry::http::HttpClient;
 use crate::registry::{RegistryError, Session};
 use crate::store::NewImage;
+use crate::weak_map::WeakMap;
 use crate::{Credentials, Digest, ImageInfo, Reference, Store};
 use blobs::Fetcher;
 pub use error::PullError;
@@ -36,6 +39,8 @@ pub use signatures::SignatureError;
 pub const CLUSTER_REGISTRY: &str = "coracle.local";
 /// Maximum number of rejected images that are remembered. The least recently used is evicted.
 const REJECTED_MAX: usize = 1024;
+/// Images that are unpacked at a time, each for a different namespace. Others wait.
+const UNPACKING_MAX: usize = 3;
 
 /// Configuration for pulls.
 #[derive(Clone, Default)]
@@ -132,7 +137,13 @@ impl Pull {
 type SharedPull = (WeakShared<BoxFuture<'static, Outcome>>, Arc<Progress>);
 
 /// Callers with the same key share one pull.
-type Key = (String, Credentials, Purpose);
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Key {
+    namespace: String,
+    name: String,
+    credentials: Credentials,
+    purpose: Purpose,
+}
 
 /// Pulls images into a store. Clones share their work.
 #[derive(Clone)]
@@ -154,7 +165,9 @@ pub(crate) struct Inner {
     pulls: Mutex<HashMap<Key, SharedPull>>,
     /// The images that can never be unpacked, and why.
     rejected: Mutex<LruCache<(Digest, Purpose), String>>,
-    pub(crate) blob_locks: blobs::Locks,
+    /// Held while a file is downloaded.
+    pub(crate) download_locks: WeakMap<PathBuf, tokio::sync::Mutex<()>>,
+    pub(crate) unpacking: Turns,
 }
 
 impl std::fmt::Debug for Puller {
@@ -173,7 +186,8 @@ impl Puller {
     /// Pulls into `store`.
     #[must_use]
     pub fn new(store: Store, config: PullConfig) -> Self {
-        let (cluster, uses_deltas, pulls_loaded_images, default_http, pulls, blob_locks) = Default::default();
+        let (cluster, uses_deltas, pulls_loaded_images, default_http, pulls, download_locks) =
+            Default::default();
         let rejected = Mutex::new(lru::new(REJECTED_MAX));
         let inner = Inner {
             store,
@@ -184,7 +198,8 @@ impl Puller {
             default_http,
             pulls,
             rejected,
-            blob_locks,
+            download_locks,
+            unpacking: Turns::new(UNPACKING_MAX, 1),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -226,17 +241,22 @@ impl Puller {
     /// contacting a registry. Must be called inside a tokio runtime.
     #[must_use]
     pub fn start(&self, name: &str, credentials: &Credentials) -> Pull {
-        self.start_for(name, credentials, Purpose::Run)
+        self.start_for("", name, credentials, Purpose::Run)
     }
 
-    fn start_for(&self, name: &str, credentials: &Credentials, purpose: Purpose) -> Pull {
+    fn start_for(&self, namespace: &str, name: &str, credentials: &Credentials, purpose: Purpose) -> Pull {
         if let Some(image) = self.inner.store.resolve_local(name)
             && (image.builtin || !self.inner.pulls_loaded_images.load(Ordering::Relaxed))
         {
             let running = future::ready(Ok(image)).boxed().shared();
             return Pull { running, progress: Arc::default() };
         }
-        let key = (name.to_owned(), credentials.clone(), purpose);
+        let key = Key {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            credentials: credentials.clone(),
+            purpose,
+        };
         let mut pulls = self.inner.pulls.lock();
         if let Some((running, progress)) = pulls.get(&key)
             && let Some(running) = running.upgrade()
@@ -265,15 +285,21 @@ impl Puller {
     /// # Errors
     /// See [`PullError`].
     pub async fn pull(&self, name: &str, credentials: &Credentials) -> Outcome {
-        self.pull_for(name, credentials, Purpose::Run).await
+        self.pull_for("", name, credentials, Purpose::Run).await
     }
 
-    /// Like [`Puller::pull`], for the given `purpose`.
+    /// Like [`Puller::pull`], for the given `purpose`, and within the share of the disk that `namespace` has.
     ///
     /// # Errors
     /// See [`PullError`].
-    pub async fn pull_for(&self, name: &str, credentials: &Credentials, purpose: Purpose) -> Outcome {
-        self.start_for(name, credentials, purpose).wait().await
+    pub async fn pull_for(
+        &self,
+        namespace: &str,
+        name: &str,
+        credentials: &Credentials,
+        purpose: Purpose,
+    ) -> Outcome {
+        self.start_for(namespace, name, credentials, purpose).wait().await
     }
 }
 
@@ -327,7 +353,7 @@ impl Inner {
 
 async fn run_pull(
     inner: Arc<Inner>,
-    (name, credentials, purpose): Key,
+    Key { namespace, name, credentials, purpose }: Key,
     progress: Arc<Progress>,
 ) -> Result<ImageInfo, PullError> {
     let reference: Reference = name.parse()?;
@@ -335,7 +361,7 @@ async fn run_pull(
     let sessions = inner.sessions(&reference, &credentials, capability)?;
     let last = sessions.len() - 1;
     for (index, session) in sessions.iter().enumerate() {
-        match pull_from(&inner, session, &reference, purpose, &progress).await {
+        match pull_from(&inner, session, &namespace, &reference, purpose, &progress).await {
             // On a registry error or corrupt data, try the next server.
             Err(error @ (PullError::Registry(_) | PullError::Corrupt { .. })) if index < last => {
                 tracing::info!(%name, %error, "failed to pull image from mirror");
@@ -349,6 +375,7 @@ async fn run_pull(
 async fn pull_from(
     inner: &Inner,
     session: &Session,
+    namespace: &str,
     name: &Reference,
     purpose: Purpose,
     progress: &Progress,
@@ -385,11 +412,13 @@ async fn pull_from(
     if let Some(reason) = inner.rejected.lock().get(&(id, purpose)) {
         return Err(PullError::Rejected(reason.clone()));
     }
-    let scope = (name.owner().is_some() || session.has_credentials()).then(|| name.repository());
+    let is_private = name.owner().is_some() || session.has_credentials();
+    let scope = Some(if is_private { name.repository() } else { name.domain().to_owned() });
     let uses_deltas = name.domain() == CLUSTER_REGISTRY && inner.uses_deltas.load(Ordering::Relaxed);
     let earlier = uses_deltas.then(|| store.recent_manifests(name));
     let fetcher = Fetcher {
         inner,
+        account: store.account(namespace)?,
         session: Some(session),
         progress,
         purpose,
@@ -397,9 +426,15 @@ async fn pull_from(
         scope,
         earlier,
     };
-    let assembled = assemble::assemble(&fetcher, body, id, names).await;
-    if let Some(error) = assembled.as_ref().err().filter(|error| error.is_caused_by_layers()) {
-        inner.rejected.lock().insert((id, purpose), error.to_string());
+    let assembled = assemble::assemble(&fetcher, body.clone(), id, names).await;
+    if let Err(PullError::Rejected(reason)) = &assembled {
+        inner.rejected.lock().insert((id, purpose), reason.clone());
+        // No later pull will use these downloads.
+        let blobs = Document::parse(&body)?.references()?;
+        let account = Arc::clone(&fetcher.account);
+        let cleanup = move || account.remove_abandoned_downloads(Some(&blobs));
+        // It fails only at shutdown.
+        let _ = tokio::task::spawn_blocking(cleanup).await;
     }
     assembled
 }

@@ -15,7 +15,7 @@ use coracle_util::{durable, sealed};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use super::{ImageInfo, Inner, Loaded, OpenError, ReadError, Store};
+use super::{ImageInfo, Inner, Loaded, OpenError, ReadError, Store, Usage};
 use crate::disk::{self, DiskError};
 use crate::index::IndexedImage;
 use crate::{Digest, Platform, Reference, RunConfig};
@@ -88,6 +88,12 @@ pub(crate) struct Record {
     /// The [`tree_checksum`](super::tree_checksum) of the root, if there is one and it could be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root_checksum: Option<u32>,
+    /// The namespace that was the first to pull it, and whose share of the disk it counts against.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<String>,
+    /// The size of the root, including the files that it shares with others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) root_usage: Option<Usage>,
     pub(crate) platform: Platform,
     pub(crate) run: RunConfig,
     /// The blob that holds the locked application of a Spin artifact.

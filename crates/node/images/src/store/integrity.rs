@@ -4,9 +4,11 @@
 //! record and files are checked at its first use in a process. A module is checked whenever it is read, which
 //! happens only if its compiled code is not cached.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::content::{blob_path, read_record, record_path, root_path};
@@ -25,7 +27,8 @@ impl Store {
     /// Checks an image's record and files. If they are corrupt, calls `rebuild`, and removes the image unless that
     /// returns `true`. An image that cannot be read for another reason is kept.
     pub(crate) fn verify(&self, image: &ImageInfo, rebuild: impl FnOnce() -> bool) {
-        let _verifying = self.inner.verifying.lock();
+        let lock = self.inner.verifying.get_or_create(image.id, Default::default);
+        let _verifying = lock.lock();
         let Some(dir) = self.inner.existing_dir().filter(|_| !self.is_verified(image)) else { return };
         if let Some(path) = find_corruption(&dir, &image.id) {
             if !rebuild() {
@@ -93,6 +96,8 @@ pub(crate) fn tree_checksum(root: &Path) -> io::Result<u32> {
     let mut sum = 0_u32;
     let mut pending = vec![PathBuf::new()];
     let mut chunk = vec![0; CHUNK_BYTES];
+    // A layer can give one large file any number of names.
+    let mut by_inode = HashMap::new();
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(root.join(&dir))? {
             let entry = entry?;
@@ -105,13 +110,27 @@ pub(crate) fn tree_checksum(root: &Path) -> io::Result<u32> {
             } else if kind.is_symlink() {
                 hasher.update(fs::read_link(entry.path())?.as_os_str().as_bytes());
             } else {
-                let mut file = File::open(entry.path())?;
-                while let count @ 1.. = file.read(&mut chunk)? {
-                    hasher.update(&chunk[..count]);
+                let metadata = entry.metadata()?;
+                let content = match by_inode.get(&metadata.ino()) {
+                    Some(known) => crc32fast::Hasher::clone(known),
+                    None => hash_file(&entry.path(), &mut chunk)?,
+                };
+                hasher.combine(&content);
+                if metadata.nlink() > 1 && metadata.len() > 0 {
+                    by_inode.insert(metadata.ino(), content);
                 }
             }
             sum = sum.wrapping_add(hasher.finalize());
         }
     }
     Ok(sum)
+}
+
+fn hash_file(path: &Path, chunk: &mut [u8]) -> io::Result<crc32fast::Hasher> {
+    let mut hasher = crc32fast::Hasher::new();
+    let mut file = File::open(path)?;
+    while let count @ 1.. = file.read(chunk)? {
+        hasher.update(&chunk[..count]);
+    }
+    Ok(hasher)
 }

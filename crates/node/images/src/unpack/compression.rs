@@ -1,6 +1,6 @@
 //! Layer decompression. The format is detected from magic bytes, since media types are often wrong.
 //!
-//! Layers are untrusted and are decoded outside the sandbox, so this does not use the C library that decodes deltas.
+//! Layers are untrusted, so this does not use the C library that decodes deltas.
 
 use std::io::{self, BufRead, BufReader, Read};
 

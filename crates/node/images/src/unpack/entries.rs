@@ -25,8 +25,6 @@ pub(crate) struct Member {
     pub(crate) kind: EntryType,
     /// The permission bits and the sticky bit.
     pub(crate) mode: u32,
-    /// The declared size of the content in bytes.
-    pub(crate) size: u64,
 }
 
 /// Overrides from extension headers, for the next member.
@@ -65,7 +63,6 @@ pub(crate) fn for_each_member<E: From<UnpackError>>(
                     link: link.or_else(|| link_of(header)).unwrap_or_default(),
                     kind,
                     mode: header.mode().unwrap_or(MODE_DEFAULT) & MODE_BITS,
-                    size: entry.size(),
                 };
                 visit(member, &mut entry)?;
             }

@@ -4,7 +4,9 @@
 //! and symlink targets are rewritten to be relative and to resolve within the root. Writing the tree to disk
 //! traverses only real directories.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
 
 /// Longest path within an image, in bytes (PATH_MAX of Linux).
 pub(super) const PATH_BYTES_MAX: usize = 4096;
@@ -19,6 +21,8 @@ const LINKS_MAX: usize = 40;
 const TREE_BYTES_MAX: usize = 64 << 20;
 /// The memory of an entry besides its path and link target, in bytes.
 const ENTRY_BYTES: usize = 96;
+/// The most entries that fit into that memory.
+pub(super) const ENTRIES_MAX: usize = TREE_BYTES_MAX / ENTRY_BYTES;
 
 /// The mode of implicitly created parent directories.
 const DIRECTORY_MODE: u32 = 0o755;
@@ -41,7 +45,7 @@ pub(crate) enum PathError {
 }
 
 /// A file of the image.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TreeEntry {
     /// A directory and its mode.
     Directory(u32),
@@ -71,12 +75,17 @@ pub(crate) struct Tree {
     bytes: usize,
     entries: BTreeMap<Vec<u8>, Entry>,
     layer: usize,
+    /// The paths that a whiteout of this layer has yet to look at. Each is visited once, however many whiteouts cover it.
+    lower: BTreeSet<Vec<u8>>,
+    /// The paths that join `lower` with the next layer.
+    upper: Vec<Vec<u8>>,
 }
 
 impl Tree {
     /// Starts the next layer.
     pub(super) fn next_layer(&mut self) {
         self.layer += 1;
+        self.lower.extend(self.upper.drain(..));
     }
 
     /// Iterates over all entries, parents first.
@@ -101,9 +110,10 @@ impl Tree {
         }
         self.make_parents(&path);
         if !node.is_directory() {
-            self.remove_below(&path, usize::MAX);
+            self.remove_below(&path);
         }
         let layer = self.layer;
+        self.upper.push(path.clone());
         self.entries.insert(path, Entry { node, layer });
         Ok(())
     }
@@ -121,15 +131,15 @@ impl Tree {
     /// Applies a whiteout: removes lower layers' entries at and below `name`.
     pub(super) fn white_out(&mut self, name: &[u8]) -> Result<(), PathError> {
         let path = self.resolve(name)?;
-        self.remove_below(&path, self.layer);
-        self.remove_if_empty(&path, self.layer);
+        self.remove_lower_below(&path);
+        self.remove_if_lower(&path);
         Ok(())
     }
 
     /// Applies an opaque whiteout: removes lower layers' entries in the directory `name`.
     pub(super) fn white_out_opaque(&mut self, name: &[u8]) -> Result<(), PathError> {
         let path = self.resolve(name)?;
-        self.remove_below(&path, self.layer);
+        self.remove_lower_below(&path);
         Ok(())
     }
 
@@ -211,7 +221,10 @@ impl Tree {
             let layer = self.layer;
             let parent = path[..end].to_vec();
             let new = || Entry { node: TreeEntry::Directory(DIRECTORY_MODE), layer };
-            self.bytes += if self.entries.contains_key(&parent) { 0 } else { ENTRY_BYTES + end };
+            if !self.entries.contains_key(&parent) {
+                self.bytes += ENTRY_BYTES + end;
+                self.upper.push(parent.clone());
+            }
             let entry = self.entries.entry(parent).or_insert_with(new);
             if !entry.node.is_directory() {
                 entry.node = new().node;
@@ -219,25 +232,38 @@ impl Tree {
         }
     }
 
-    /// Removes what is below `path` and older than `layer`; the root's path is empty.
-    fn remove_below(&mut self, path: &[u8], layer: usize) {
+    fn remove_below(&mut self, path: &[u8]) {
         let below: Vec<Vec<u8>> = self.descendants(path).map(<[u8]>::to_vec).collect();
-        // Remove children before their parents.
-        for path in below.iter().rev() {
-            self.remove_if_empty(path, layer);
+        for path in below {
+            self.entries.remove(&path);
         }
     }
 
-    /// Removes an entry older than `layer`, unless it still has children from a newer layer.
-    fn remove_if_empty(&mut self, path: &[u8], layer: usize) {
-        let is_old = self.entries.get(path).is_some_and(|entry| entry.layer < layer);
+    /// Removes what lower layers have put below `path`; the root's path is empty.
+    fn remove_lower_below(&mut self, path: &[u8]) {
+        let start = prefix_below(path);
+        let below = self.lower.range(start.clone()..).take_while(|path| path.starts_with(&start));
+        let below: Vec<Vec<u8>> = below.cloned().collect();
+        // Remove children before their parents.
+        for path in below.into_iter().rev() {
+            self.lower.remove(&path);
+            self.remove_if_lower(&path);
+            if self.entries.contains_key(&path) {
+                self.upper.push(path);
+            }
+        }
+    }
+
+    /// Removes an entry of a lower layer, unless it still has children from this one.
+    fn remove_if_lower(&mut self, path: &[u8]) {
+        let is_old = self.entries.get(path).is_some_and(|entry| entry.layer < self.layer);
         if is_old && self.descendants(path).next().is_none() {
             self.entries.remove(path);
         }
     }
 
     fn descendants(&self, path: &[u8]) -> impl Iterator<Item = &[u8]> {
-        let start = if path.is_empty() { Vec::new() } else { joined(path, b"") };
+        let start = prefix_below(path);
         let paths = self.entries.range(start.clone()..).map(|(path, _)| path.as_slice());
         paths.take_while(move |path| path.starts_with(&start))
     }
@@ -248,7 +274,7 @@ impl Tree {
 ///
 /// The result has `..` only at its start, where it climbs real directories. After a name, which may be
 /// another symlink, `..` could leave the root.
-fn confine_symlink_target(path: &[u8], target: &[u8]) -> Vec<u8> {
+pub(super) fn confine_symlink_target(path: &[u8], target: &[u8]) -> Vec<u8> {
     let depth = path.iter().filter(|b| **b == b'/').count();
     let mut must_rewrite = target.starts_with(b"/");
     let mut up: usize = if must_rewrite { depth } else { 0 };
@@ -275,6 +301,11 @@ fn split(name: &[u8]) -> Result<VecDeque<Vec<u8>>, PathError> {
     let parts = name.split(|b| *b == b'/').filter(|part| !part.is_empty() && *part != b".");
     let parts: VecDeque<Vec<u8>> = parts.map(<[u8]>::to_vec).collect();
     if parts.iter().any(|part| part.len() > NAME_BYTES_MAX) { Err(PathError::TooLong) } else { Ok(parts) }
+}
+
+/// The prefix of the paths in a directory.
+fn prefix_below(path: &[u8]) -> Vec<u8> {
+    if path.is_empty() { Vec::new() } else { joined(path, b"") }
 }
 
 fn joined(parent: &[u8], name: &[u8]) -> Vec<u8> {
@@ -326,6 +357,25 @@ mod tests {
         tree.next_layer();
         tree.white_out_opaque(b"").unwrap();
         assert_eq!(shown(&tree), Vec::<String>::new());
+    }
+
+    /// With a scan of the directory for each whiteout, this would not end.
+    #[test]
+    fn repeated_whiteouts_visit_each_entry_once() {
+        const COUNT: usize = 30_000;
+        let mut tree = Tree::default();
+        tree.put(b"d/sub/old", TreeEntry::File(0)).unwrap();
+        tree.next_layer();
+        for number in 0..COUNT {
+            tree.put(format!("d/sub/{number}").as_bytes(), TreeEntry::File(0)).unwrap();
+            tree.white_out_opaque(b"d").unwrap();
+        }
+        assert_eq!(tree.iter().count(), COUNT + 2);
+        assert_eq!(tree.lower, BTreeSet::from([b"d".to_vec()]));
+
+        tree.next_layer();
+        tree.white_out(b"d").unwrap();
+        assert_eq!(tree.iter().count(), 0);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use coracle_containers::backend::RunningContainer;
 use coracle_cri::runtime::v1 as cri;
-use coracle_images::{ModuleInfo, Reference};
+use coracle_images::Reference;
 use coracle_wasi::account::Account;
 use coracle_wasi::account::PodAccount;
 use coracle_wasi::exit::Exit;
@@ -37,7 +37,7 @@ pub(crate) struct Container {
     /// Empty unless the container runs.
     pub(super) paths: Mutex<HostPaths>,
     /// The main module's metadata, parsed on first use.
-    pub(crate) module_info: tokio::sync::OnceCell<Option<Box<ModuleInfo>>>,
+    pub(crate) module_info: tokio::sync::OnceCell<Box<serde_json::Value>>,
     pub(crate) resources: Mutex<cri::LinuxContainerResources>,
     pub(crate) signals: Signals,
     /// Built by CreateContainer and consumed by StartContainer; no larger than what a running container

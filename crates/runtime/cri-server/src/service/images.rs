@@ -6,10 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::image_service_server::ImageService;
-use coracle_cri::{COMPILE_FOR, IMAGE_VOLUME};
+use coracle_cri::{CHARGED_TO, COMPILE_FOR, IMAGE_VOLUME};
 use coracle_engine::ProgramError;
 use coracle_images::{
-    Credentials, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError, UnpackError,
+    Credentials, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError, SpaceError,
 };
 use coracle_wasi::program::ProgramSource;
 use tonic::{Request, Response, Status};
@@ -40,7 +40,15 @@ impl Cri {
             "" => store.list(),
             name => store.resolve(name).into_iter().collect(),
         };
-        found.into_iter().map(|image| self.to_cri_image(image)).collect()
+        let with_owner = |image: ImageInfo| {
+            let spec = store.owner(&image).map(|namespace| cri::ImageSpec {
+                image: image.id.to_string(),
+                annotations: [(CHARGED_TO.to_owned(), namespace)].into(),
+                ..cri::ImageSpec::default()
+            });
+            cri::Image { spec, ..self.to_cri_image(image) }
+        };
+        found.into_iter().map(with_owner).collect()
     }
 }
 
@@ -96,14 +104,16 @@ impl ImageService for Cri {
         let is_volume =
             request.image.as_ref().is_some_and(|image| image.annotations.contains_key(IMAGE_VOLUME));
         let name = image_name(request.image)?;
-        if let Some(pod) = request.sandbox_config.as_ref().and_then(|config| config.metadata.as_ref()) {
+        let pod = request.sandbox_config.as_ref().and_then(|config| config.metadata.as_ref());
+        if let Some(pod) = pod {
             let allowed = self.node.images.check_pull(&name, &pod.namespace);
             allowed.map_err(|error| Status::permission_denied(error.to_string()))?;
         }
         let credentials = credentials(request.auth.unwrap_or_default(), &name)?;
         let purpose = if is_volume { Purpose::Files } else { Purpose::Run };
         self.resolve_intact(&name).await;
-        let pulled = self.node.puller.pull_for(&name, &credentials, purpose).await;
+        let namespace = pod.map_or("", |pod| &pod.namespace);
+        let pulled = self.node.puller.pull_for(namespace, &name, &credentials, purpose).await;
         let image = pulled.map_err(|error| pull_status(&error))?;
         self.precompile(&image, request.sandbox_config.as_ref());
         Ok(Response::new(cri::PullImageResponse { image_ref: image.id.to_string() }))
@@ -167,8 +177,10 @@ impl Cri {
             sandbox.and_then(|config| config.metadata.as_ref()).map_or("", |metadata| &metadata.namespace);
         let code = self.node.compilations.loader(&self.node.images, namespace);
         let Some(program) = self.node.backend.precompile(code, source) else { return };
-        match sandbox.and_then(|config| self.node.sandbox_of(config)) {
-            Some(sandbox) => sandbox.retain_compilation(program),
+        match sandbox.map(|config| self.node.sandbox_of(config)) {
+            Some(Some(sandbox)) => sandbox.retain_compilation(program),
+            // The pod has been deleted, so nothing needs the code.
+            Some(None) => drop(program),
             // Errors are reported when a container is created.
             None => drop(tokio::spawn(program)),
         }
@@ -279,8 +291,9 @@ fn pull_status(error: &PullError) -> Status {
         PullError::Registry(RegistryError::Invalid { .. }) | PullError::Corrupt { .. } => {
             Status::data_loss(text)
         }
+        PullError::Space(SpaceError::Share { .. } | SpaceError::Reserve) => Status::resource_exhausted(text),
         PullError::Store(_)
-        | PullError::Unpack(UnpackError::Disk(_))
+        | PullError::Space(SpaceError::Disk(_))
         | PullError::Removed
         | PullError::Aborted(_) => Status::internal(text),
         _ => Status::failed_precondition(text),

@@ -2,23 +2,22 @@
 
 use std::collections::HashMap;
 
-use coracle_images::{ModuleInfo, Store};
-use coracle_wasi::describe;
+use coracle_wasi::inspection::describe_stored;
 use serde_json::json;
 
-use crate::node::Container;
+use crate::node::{Container, NodeRuntime};
 
 /// The container's `info` map; empty unless it is running.
-pub(super) async fn info(container: &Container, images: Store) -> HashMap<String, String> {
+pub(super) async fn info(container: &Container, node: &NodeRuntime) -> HashMap<String, String> {
     container.measure().await;
     let usage = container.usage();
     let Some(program) = usage.program else { return HashMap::new() };
     // Parsed lazily, since most modules are never inspected.
-    let read = move || ModuleInfo::of(&images.module(&program.module).ok()?).ok().map(Box::new);
-    let module =
-        container.module_info.get_or_init(|| async { tokio::task::spawn_blocking(read).await.ok()? }).await;
+    let loader = node.compilations.loader(&node.images, &container.account.pod().namespace);
+    let describe = || async { describe_stored(&loader, program.module).await.map(Box::new) };
+    let module = container.module_info.get_or_try_init(describe).await.ok();
     let details = json!({
-        "module": module.as_deref().map(describe),
+        "module": module,
         "instances": usage.instances,
         "coldStarts": usage.cold_starts,
         "warmStarts": usage.warm_starts,

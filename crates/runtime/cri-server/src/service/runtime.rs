@@ -268,7 +268,7 @@ impl RuntimeService for Cri {
         Ok(Response::new(cri::ContainerStatusResponse {
             status: Some(Container::status(&container)),
             info: if request.verbose {
-                super::module::info(&container, self.node.images.clone()).await
+                super::module::info(&container, &self.node).await
             } else {
                 HashMap::new()
             },

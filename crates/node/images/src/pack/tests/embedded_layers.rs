@@ -82,7 +82,7 @@ async fn rejects_hostile_and_misplaced_layers() {
     }
     let mut total = layers::Size::default();
     for (bytes_max, fits) in [(1024, false), (8192, true), (8192, false)] {
-        assert_eq!(layers::summarize(Digest::of(&valid), &valid, &mut total, bytes_max).is_ok(), fits);
+        assert_eq!(layers::summarize(&valid, &mut total, bytes_max).is_ok(), fits);
     }
 
     let wasm = module(&[valid]);

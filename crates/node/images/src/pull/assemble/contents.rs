@@ -3,40 +3,35 @@
 //! Other tools push a module with its [`embedded`] layers. Those of the entry point are unpacked below the image's own
 //! layers. Any other module may be only data, such as a download on a static site, so it is left unchanged.
 
-use std::collections::HashSet;
-use std::path::{Path, PathBuf};
-
 use bytes::Bytes;
+use coracle_confined_job::Failure;
 use oci_spec::image::{ANNOTATION_TITLE, ImageConfiguration};
 
-use super::{Assembly, inspect_layer};
-use crate::form::{FormatError, ImageFormat, LayerKind, Purpose};
+use super::job::Source;
+use crate::form::{ImageFormat, LayerKind, Purpose};
 use crate::oci::{self, digest_of};
 use crate::program::{PATH_DEFAULT, resolve_command};
-use crate::pull::PullError;
 use crate::store::Module;
 use crate::unpack::{Limits, UnpackError, Unpacker};
-use crate::{Digest, DiskError, embedded};
+use crate::{Digest, embedded};
 
-impl Assembly<'_> {
-    /// Returns the image's modules, and writes its files to `root` if it has any.
-    pub(super) fn contents(
-        &self,
-        config: &ImageConfiguration,
-        root: &Path,
-        staged: &mut Vec<(Digest, PathBuf)>,
-    ) -> Result<(Vec<Module>, Option<Unpacker>), PullError> {
-        // `sources` are the files of the modules that may have embedded layers.
+/// The mode of a module without its embedded layers.
+const MODULE_MODE: u32 = 0o600;
+
+impl Source<'_> {
+    /// Returns the image's modules, and sends its files if it has any.
+    pub(super) fn contents(&self) -> Result<Vec<Module>, Failure> {
+        let config = oci::parse_config(&self.config);
         let mut modules = Vec::new();
+        // The modules that may have embedded layers, each with its index for `read_layer`.
         let mut sources = Vec::new();
         let mut files = Vec::new();
-        for (index, layer, kind) in ImageFormat::of(self.manifest, self.config, self.purpose)?.layers {
+        for (index, layer, kind) in ImageFormat::of(&self.manifest, &self.config, self.purpose)?.layers {
             match kind {
                 LayerKind::Module => {
                     let digest = digest_of(layer)?;
-                    let path = &self.paths[index];
-                    if inspect_layer(layer, path)?.has_layers {
-                        sources.push((digest, path.clone()));
+                    if self.inspect_layer(index)?.has_layers {
+                        sources.push((digest, index));
                     }
                     let title = oci::annotation(layer, ANNOTATION_TITLE).unwrap_or_default();
                     modules.push(Module { path: title.to_owned(), digest });
@@ -44,75 +39,60 @@ impl Assembly<'_> {
                 LayerKind::Files => files.push(index),
             }
         }
-        let mut unpacker = self.unpack(&[], &files, config)?;
+
+        let mut unpacker = Unpacker::new(self.parent, Limits::default());
+        self.apply_layers(&mut unpacker, &[], &files, &config)?;
         for found in unpacker.modules() {
-            sources.push((found.digest, found.content));
+            sources.push((found.digest, self.manifest.layers().len() + found.content));
             modules.push(Module { path: found.path, digest: found.digest });
         }
+        // The node rejects such an image.
         if modules.is_empty() && self.purpose == Purpose::Run {
-            let os = config.os().to_string();
-            let is_native = !os.is_empty() && !os.starts_with("wasi");
-            return Err(if is_native {
-                FormatError::native_platform(config).into()
-            } else {
-                PullError::NoModule
-            });
+            return Ok(modules);
         }
 
-        let entry_point = entry_point(&modules, config);
+        let entry_point = entry_point(&modules, &config);
         let mut has_root = !files.is_empty();
-        if let Some((whole, path)) = sources.iter().find(|(digest, _)| Some(*digest) == entry_point) {
-            let (code, layers) =
-                embedded::split(std::fs::read(path).map_err(DiskError::new("read", path))?.into())?;
+        if let Some((whole, index)) = sources.iter().find(|(digest, _)| Some(*digest) == entry_point) {
+            let (code, layers) = embedded::split(self.read_layer(*index)?.into())?;
             if !layers.is_empty() {
                 let digest = Digest::of(&code);
-                let path = self.scratch.join("module");
-                std::fs::write(&path, code).map_err(DiskError::new("write", &path))?;
-                staged.push((digest, path));
-                modules
-                    .iter_mut()
-                    .filter(|module| module.digest == *whole)
-                    .for_each(|module| module.digest = digest);
-                // Both use the same scratch directory.
-                drop(unpacker);
-                unpacker = self.unpack(&layers, &files, config)?;
+                for module in modules.iter_mut().filter(|module| module.digest == *whole) {
+                    module.digest = digest;
+                }
+                unpacker.restart()?;
+                unpacker.stage_content(&mut &code[..], b"", MODULE_MODE)?;
+                self.apply_layers(&mut unpacker, &layers, &files, &config)?;
                 has_root = true;
             }
         }
         if has_root {
-            let needed: HashSet<Digest> = modules.iter().map(|module| module.digest).collect();
-            let found = unpacker.write(root)?.into_iter().filter(|module| needed.contains(&module.digest));
-            staged.extend(found.map(|module| (module.digest, module.content)));
+            unpacker.send_tree()?;
         }
-        Ok((modules, has_root.then_some(unpacker)))
+        Ok(modules)
     }
 
-    fn unpack(
+    fn apply_layers(
         &self,
+        unpacker: &mut Unpacker<'_>,
         embedded: &[Bytes],
         layers: &[usize],
         config: &ImageConfiguration,
-    ) -> Result<Unpacker, PullError> {
-        let mut unpacker = Unpacker::new(self.scratch.join("contents"), Limits::default())?;
-        if let Some(previous) = &self.previous {
-            unpacker.reuse_files_of(previous.path());
-        }
+    ) -> Result<(), UnpackError> {
         for layer in embedded {
             unpacker.apply_layer(&layer[..])?;
         }
         for (order, index) in layers.iter().enumerate() {
-            let path = &self.paths[*index];
-            let tar = unpacker.apply_layer(crate::unpack::open(path)?)?;
+            let tar = unpacker.apply_layer(self.open_layer(*index))?;
             // Verify the diff id only if the configuration lists exactly one per tar layer.
             let diff_id = config.rootfs().diff_ids().get(order);
             if let Some(diff_id) = diff_id.filter(|_| config.rootfs().diff_ids().len() == layers.len())
                 && *diff_id != tar.to_string()
             {
-                let problem = format!("diff ID mismatch: expected {diff_id}, got {tar}");
-                return Err(UnpackError::Archive(problem).into());
+                return Err(UnpackError::Archive(format!("diff ID mismatch: expected {diff_id}, got {tar}")));
             }
         }
-        Ok(unpacker)
+        Ok(())
     }
 }
 

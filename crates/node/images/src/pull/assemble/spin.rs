@@ -6,66 +6,64 @@
 
 use std::collections::HashSet;
 use std::io::Read as _;
-use std::path::Path;
 
+use coracle_confined_job::Failure;
 use coracle_spin::{AppError, ComponentLayout, Content};
 use oci_spec::image::{Descriptor, MediaType};
 
-use super::{Assembly, inspect_layer};
+use super::job::Source;
 use crate::embedded::LayerError;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
 use crate::pull::PullError;
 use crate::store::Module;
-use crate::unpack::{self, DigestUnpacker, Limits, Unpacker};
-use crate::{Digest, DiskError, InvalidDigest};
+use crate::unpack::{DigestUnpacker, Limits};
+use crate::{Digest, InvalidDigest};
 
-impl Assembly<'_> {
-    /// Returns one module per component, and writes the static files to `root` if there are any.
-    pub(super) fn spin_contents(
-        &self,
-        locked: &Descriptor,
-        root: &Path,
-    ) -> Result<(Vec<Module>, Option<Unpacker>), PullError> {
+impl Source<'_> {
+    /// Returns one module per component, and sends the static files if there are any.
+    pub(super) fn spin_contents(&self, locked: &Descriptor) -> Result<Vec<Module>, Failure> {
         let components = self.read_components(locked)?;
         let mut modules = Vec::new();
         let mut checked = HashSet::new();
         for component in &components {
-            let (layer, path) = self.find_layer(&component.digest).ok_or_else(|| {
+            let index = self.find_layer(&component.digest).ok_or_else(|| {
                 AppError::Malformed(format!("no layer contains the source of component {:?}", component.id))
             })?;
             let digest = parse_digest(&component.digest)?;
-            if checked.insert(digest) && inspect_layer(layer, path)?.has_layers {
+            if checked.insert(digest) && self.inspect_layer(index)?.has_layers {
                 return Err(LayerError::Unsupported.into());
             }
             modules.push(Module { path: component.id.clone(), digest });
         }
         let has_files = components.iter().any(|component| !component.files.is_empty())
             || self.manifest.layers().iter().any(|layer| *layer.media_type() == MediaType::ImageLayerGzip);
-        let unpacker = if has_files { Some(self.unpack_files(&components, root)?) } else { None };
-        Ok((modules, unpacker))
+        if has_files {
+            self.unpack_files(&components)?;
+        }
+        Ok(modules)
     }
 
-    fn read_components(&self, locked: &Descriptor) -> Result<Vec<ComponentLayout>, PullError> {
-        let Some((_, path)) = self.find_layer(locked.digest().as_ref()) else {
-            return Ok(ComponentLayout::list(self.config)?);
+    fn read_components(&self, locked: &Descriptor) -> Result<Vec<ComponentLayout>, Failure> {
+        let Some(index) = self.find_layer(locked.digest().as_ref()) else {
+            return Ok(ComponentLayout::list(&self.config)?);
         };
         let mut json = Vec::new();
         let max = DOCUMENT_BYTES_MAX as u64;
-        unpack::open(path)?.take(max + 1).read_to_end(&mut json).map_err(DiskError::new("read", path))?;
+        self.open_layer(index).take(max + 1).read_to_end(&mut json)?;
         if json.len() > DOCUMENT_BYTES_MAX {
-            return Err(PullError::TooLarge { what: "configuration", bytes: locked.size(), max });
+            return Err(PullError::TooLarge { what: "configuration", bytes: locked.size(), max }.into());
         }
         Ok(ComponentLayout::list(&json)?)
     }
 
-    fn unpack_files(&self, components: &[ComponentLayout], root: &Path) -> Result<Unpacker, PullError> {
-        let mut files = DigestUnpacker::new(self.scratch.join("contents"), Limits::default())?;
-        for (layer, path) in self.manifest.layers().iter().zip(self.paths) {
+    fn unpack_files(&self, components: &[ComponentLayout]) -> Result<(), Failure> {
+        let mut files = DigestUnpacker::new(self.parent, Limits::default());
+        for (index, layer) in self.manifest.layers().iter().enumerate() {
             let media_type: &str = layer.media_type().as_ref();
             if media_type == media::SPIN_ARCHIVE {
-                files.add_archive(unpack::open(path)?)?;
+                files.add_archive(self.open_layer(index))?;
             } else if media_type == media::FILES {
-                files.apply_layer(unpack::open(path)?)?;
+                files.apply_layer(self.open_layer(index))?;
             }
         }
         for component in components {
@@ -75,9 +73,9 @@ impl Assembly<'_> {
                     Content::Digest(text) => {
                         let digest = parse_digest(text)?;
                         if !files.contains(&digest)
-                            && let Some((_, path)) = self.find_layer(text)
+                            && let Some(index) = self.find_layer(text)
                         {
-                            files.add(unpack::open(path)?)?;
+                            files.add(self.open_layer(index))?;
                         }
                         digest
                     }
@@ -85,18 +83,16 @@ impl Assembly<'_> {
                 files.place(&format!("{}/{name}", component.files_dir), &digest)?;
             }
         }
-        Ok(files.write(root)?)
+        Ok(files.send_tree()?)
     }
 
-    /// Finds a layer and its blob. Only this image's layers are searched, so an application cannot name the
+    /// Finds a layer's index. Only this image's layers are searched, so an application cannot name the
     /// content of another image.
-    fn find_layer(&self, digest: &str) -> Option<(&Descriptor, &Path)> {
-        let layers = self.manifest.layers();
-        let index = layers.iter().position(|layer| {
+    fn find_layer(&self, digest: &str) -> Option<usize> {
+        self.manifest.layers().iter().position(|layer| {
             let own: &str = layer.digest().as_ref();
             own == digest
-        })?;
-        Some((&layers[index], self.paths[index].as_path()))
+        })
     }
 }
 

@@ -1,0 +1,121 @@
+//! Tests that a tenant's uploads, images and registries harm only that tenant.
+
+pub(crate) mod inputs;
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Result, ensure};
+use coracle_images::media;
+use coracle_test_support::{isolated, skip, tool};
+use coracle_testkit::eventually;
+use serde_json::Value;
+
+use self::inputs::{
+    SlowRegistry, Tenant, expanding_layer, memory_hungry_upload, slow_layer, sparse_component,
+};
+use crate::harness::{
+    IGNORE_DISK_USAGE, Process, children_of, client_of, cold, coracle_binary, local_cluster, peak_memory_mib,
+    send_json,
+};
+
+const DISK_MIB: u64 = 300;
+
+#[tokio::test]
+async fn untrusted_input_is_processed_within_limits_and_only_while_it_is_needed() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let data = dir.path().join("data");
+    let up = Process::try_start(&mut local_cluster(&data, &[]))?;
+    let pid = up.pid().as_raw_nonzero().get();
+    let attacker = Tenant::create(client_of(&data).await, "attacker").await?;
+
+    let before = peak_memory_mib(pid)?;
+    let (code, body) = attacker.upload("x?dryRun=All", memory_hungry_upload()).await?;
+    ensure!(code == 422 && body.contains("packing exceeded"), "{code}: {body}");
+    ensure!(peak_memory_mib(pid)? < before + 100);
+
+    attacker.create_pod("sparse", &attacker.push_image(media::WASM, sparse_component(0)).await?).await?;
+    attacker.wait_for_status("sparse", "running").await?;
+    let code_bytes = shared_code_bytes(pid)?;
+    ensure!((1..4 << 20).contains(&code_bytes), "{code_bytes} bytes of compiled code");
+
+    attacker.create_pod("slow", &attacker.push_image(media::FILES, slow_layer()).await?).await?;
+    let wait_for_unpacking = async |expected: usize| {
+        let check = || async {
+            ensure!(children_of(&up, "coracle-compiler\0unpacking\0").len() == expected);
+            Ok(())
+        };
+        eventually(&format!("{expected} processes to unpack"), check).await
+    };
+    wait_for_unpacking(1).await?;
+    send_json(&attacker.client, "DELETE", "/api/v1/namespaces/attacker", &Value::Null).await?;
+    // The process would run for longer than this waits.
+    wait_for_unpacking(0).await
+}
+
+#[tokio::test]
+async fn a_slow_registry_does_not_block_the_same_layer_for_others() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let data = dir.path().join("data");
+    let _up = Process::try_start(&mut local_cluster(&data, &[]))?;
+    let attacker = Tenant::create(client_of(&data).await, "attacker").await?;
+    let victim = Tenant::create(client_of(&data).await, "victim").await?;
+
+    let registry = SlowRegistry::start().await?;
+    attacker.create_pod("slow", &registry.image).await?;
+    registry.wait_until_stalled().await;
+    victim.deploy_site("shop").await?;
+
+    let images = coracle_images::Store::open(Some(&data.join("images")))?;
+    ensure!(images.has_downloads("attacker"));
+    send_json(&attacker.client, "DELETE", "/api/v1/namespaces/attacker", &Value::Null).await?;
+    eventually("the unfinished download to be deleted", || async {
+        ensure!(!images.has_downloads("attacker"));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn images_leave_disk_space_for_others_and_are_collected() -> Result<()> {
+    let (Some(unshare), Some(_)) = (tool("unshare"), tool("mount")) else { return Ok(()) };
+    if !Command::new(&unshare).args(["-Urm", "true"]).status()?.success() {
+        skip("unshare", "this user cannot create mount namespaces");
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let mount =
+        format!(r#"mount -t tmpfs -o size={DISK_MIB}m,mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#);
+    let mut command = cold(isolated(unshare));
+    command.args(["-Urm", "sh", "-c", &mount, "sh", coracle_binary(), "up", "--port=0"]);
+    command.args(["--gateway-http-port=0", "--gateway-https-port=0"]).args(IGNORE_DISK_USAGE);
+    command.env("CORACLE_DATA_DIR", dir.path()).env("KUBECONFIG", dir.path().join("kubeconfig"));
+    let up = Process::try_start(command.stderr(Stdio::piped()))?;
+    let data = PathBuf::from(format!("/proc/{}/root{}", up.pid().as_raw_nonzero(), dir.path().display()));
+    let attacker = Tenant::create(client_of(&data).await, "attacker").await?;
+    let victim = Tenant::create(client_of(&data).await, "victim").await?;
+
+    let first = attacker.push_image(media::FILES, expanding_layer(40, 1)).await?;
+    let second = attacker.push_image(media::FILES, expanding_layer(40, 2)).await?;
+    let accepted_mib = attacker.fill_registry().await?;
+    ensure!((64..DISK_MIB / 2).contains(&accepted_mib), "{accepted_mib} MiB");
+
+    // The namespace's share of what is left has room for one of the images.
+    attacker.create_pod("first", &first).await?;
+    attacker.wait_for_status("first", "Succeeded").await?;
+    attacker.create_pod("second", &second).await?;
+    attacker.wait_for_status("second", "exceed its share of the free disk space").await?;
+    victim.deploy_site("shop").await?;
+
+    send_json(&attacker.client, "DELETE", "/api/v1/namespaces/attacker/pods/first", &Value::Null).await?;
+    attacker.wait_for_status("second", "Succeeded").await
+}
+
+/// The size of the memory files in which a node holds compiled code.
+fn shared_code_bytes(pid: i32) -> Result<u64> {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten().map(|entry| entry.path());
+    let is_code =
+        |path: &PathBuf| fs::read_link(path).is_ok_and(|to| to.to_string_lossy().contains("coracle-code"));
+    Ok(descriptors.filter(is_code).filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum())
+}
