@@ -8,6 +8,8 @@ pub mod checkpoint;
 pub mod clock;
 pub mod coalesce;
 pub mod datadir;
+pub mod disk_reserve;
+pub mod disk_usage;
 pub mod durable;
 pub mod fair;
 pub mod fs;

@@ -19,6 +19,8 @@ const OLDEST_READER: u32 = 2;
 pub(crate) const LOG_FILE: &str = "log.wal";
 /// File name of the state file, which holds the keyspace.
 pub(crate) const STATE_FILE: &str = "state.redb";
+/// File name of the space that is held for a full disk.
+pub(crate) const BALLAST_FILE: &str = "ballast";
 const LOCK: &str = "LOCK";
 const VERSION: &str = "VERSION";
 /// Marks the directory of a member that no longer belongs to its cluster.

@@ -1,5 +1,6 @@
 //! Tracks disk write failures. On a full or failing disk, writes in progress are retried until they succeed,
 //! and new writes are rejected meanwhile. Corruption is permanent: it stops the store.
+//! A full disk is first met with the [`Ballast`].
 
 use std::{
     io,
@@ -16,6 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::{
+    ballast::Ballast,
     datadir::{LOG_FILE, STATE_FILE},
     fault::Fault,
     kv::Error,
@@ -41,6 +43,7 @@ struct Inner {
     corruption: watch::Sender<Option<Error>>,
     /// When the log commit in progress started.
     commit_started: Mutex<Option<Instant>>,
+    ballast: Option<Ballast>,
     shutting_down: AtomicBool,
     metrics: DiskMetrics,
 }
@@ -62,6 +65,20 @@ impl DiskFile {
 }
 
 impl DiskHealth {
+    pub(crate) fn new(ballast: Option<Ballast>) -> Self {
+        Self(Arc::new(Inner { ballast, ..Inner::default() }))
+    }
+
+    /// Whether the disk is so full that only writes that add no data are accepted.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.0.ballast.as_ref().is_some_and(Ballast::is_low)
+    }
+
+    /// Checks the free space, and restores the ballast if there is enough. Blocking.
+    pub(crate) fn check_space(&self) {
+        self.0.ballast.iter().for_each(Ballast::replenish);
+    }
+
     /// Where the writers record their latency.
     pub(crate) fn metrics(&self) -> &DiskMetrics {
         &self.0.metrics
@@ -72,9 +89,10 @@ impl DiskHealth {
         self.0.errors.read().iter().flatten().next().cloned()
     }
 
-    /// Why this member is unfit to lead: a write has failed or hangs.
+    /// Why this member is unfit to lead: a write has failed or hangs, or the disk is nearly full.
     pub(crate) fn problem(&self) -> Option<String> {
-        self.problem_at(Instant::now())
+        let nearly_full = || self.is_nearly_full().then(|| "the disk is nearly full".to_owned());
+        self.problem_at(Instant::now()).or_else(nearly_full)
     }
 
     fn problem_at(&self, now: Instant) -> Option<String> {
@@ -150,6 +168,10 @@ impl DiskHealth {
                 }
                 Err(e) => e,
             };
+            if e.kind() == io::ErrorKind::StorageFull && self.0.ballast.as_ref().is_some_and(Ballast::release)
+            {
+                continue;
+            }
             if self.is_shutting_down() {
                 return Err(e);
             }

@@ -197,6 +197,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod auto_compaction;
+mod ballast;
 mod check;
 mod checksums;
 pub mod clock;

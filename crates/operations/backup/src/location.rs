@@ -171,8 +171,8 @@ impl Location {
     /// Fails if this is a local directory with less than `needed` bytes of free space.
     pub(crate) fn check_free_space(&self, needed: u64) -> Result<(), Error> {
         let Self::Local(dir) = self else { return Ok(()) };
-        let disk = rustix::fs::statvfs(dir).map_err(Error::io("write to", self))?;
-        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let available =
+            coracle_util::disk_reserve::Unreserved::at(dir).map_err(Error::io("write to", self))?.bytes;
         if available < needed {
             return Err(Error::NoSpace { dir: dir.clone(), needed, available });
         }

@@ -269,6 +269,12 @@ impl Embedded {
         if let Some(e) = self.disk_health.error() {
             return Err(e.into());
         }
+        if self.disk_health.is_nearly_full()
+            && let Command::Txn(request) = proposal.command()
+            && self.adds_data(request)?
+        {
+            return Err(Error::NoSpace.into());
+        }
 
         // The permits limit the bytes of pending proposals, since the log writer's queue has no limit.
         let kib = u32::try_from(proposal.bytes().div_ceil(1024)).unwrap_or(u32::MAX).max(1);

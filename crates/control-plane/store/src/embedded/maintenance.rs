@@ -15,7 +15,7 @@ use crate::{
     clock::Clock,
     command::{AlarmKind, Command, Reply},
     db::blocking,
-    kv::{Error, Kv, TxnRequest},
+    kv::{Error, KeyRange, Kv, Op, RangeRequest, TxnRequest},
     mvcc::{
         hash::HashKv,
         store::{Store, io_error},
@@ -88,6 +88,31 @@ impl Embedded {
         );
         self.set_alarm(Alarm { member: self.member_id(), kind: AlarmKind::NoSpace }, true).await?;
         Err(Error::NoSpace)
+    }
+
+    /// Whether a transaction can create a key, or grow a value by more than deleting an object requires. Deleting
+    /// updates the object first, and its namespace and quota.
+    pub(super) fn adds_data(&self, request: &TxnRequest) -> Result<bool, Error> {
+        /// Enough for a deletion timestamp, a condition, or a pod's final status, in bytes.
+        const GROWTH_BYTES_MAX: usize = 8 << 10;
+
+        for op in request.success.iter().chain(&request.failure) {
+            let adds_data = match op {
+                Op::Put(put) => {
+                    let current = self.store.range(&RangeRequest::new(KeyRange::Key(put.key.clone())))?;
+                    current
+                        .kvs
+                        .first()
+                        .is_none_or(|current| put.value.len() > current.value.len() + GROWTH_BYTES_MAX)
+                }
+                Op::Txn(nested) => self.adds_data(nested)?,
+                Op::Range(_) | Op::Delete(_) => false,
+            };
+            if adds_data {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The cached file size plus the unflushed memtables. A `stat` per write would cost more than the rest of

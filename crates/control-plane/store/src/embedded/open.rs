@@ -30,6 +30,7 @@ use super::{
     reclaim, reset,
 };
 use crate::{
+    ballast::Ballast,
     datadir::{DataDir, OpenError, STATE_FILE, check_not_removed},
     db::blocking,
     disk_health::DiskHealth,
@@ -66,11 +67,17 @@ impl Embedded {
             Storage::Dir(dir) | Storage::Unsynced(dir) => Some(dir.clone()),
             Storage::Memory | Storage::Backends { .. } => None,
         };
-        let disk_health = DiskHealth::default();
         let lock = dir.as_deref().map(DataDir::open).transpose()?;
         if let Some(dir) = dir.as_deref().filter(|_| !config.cluster_reset) {
             check_not_removed(dir)?;
         }
+        let ballast = match &config.storage {
+            Storage::Dir(dir) => Some(
+                Ballast::open(dir).map_err(|source| OpenError::NotWritable { path: dir.clone(), source })?,
+            ),
+            _ => None,
+        };
+        let disk_health = DiskHealth::new(ballast);
         let files = Files { dir: dir.clone().unwrap_or_default(), inline: settings.inline };
         let (log, disk) = files.open(config.storage, config.cache_bytes, disk_health.clone()).await?;
         let lessor = Arc::new(Lessor::new(config.clock.clone()));

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{Alarm, Embedded};
-use crate::{command::AlarmKind, kv::Error};
+use crate::{command::AlarmKind, db::blocking, kv::Error};
 
 /// How often disk usage and alarms are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -46,6 +46,8 @@ pub(super) async fn run(node: Weak<Embedded>, dir: PathBuf, may_compact: bool) {
     loop {
         clock.sleep_until(clock.now() + CHECK_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
+        let disk_health = node.disk_health.clone();
+        drop(blocking(node.settings.inline, move || disk_health.check_space()).await);
         let reclaimed = node.reclaim_space(&dir, may_compact, &mut last).await;
         if let Err(error) = reclaimed.and(node.clear_stale_alarms().await) {
             tracing::debug!(%error, "failed to reclaim datastore space");
@@ -65,12 +67,13 @@ impl Embedded {
         }
         let is_over_quota = self.alarms().contains(&self.own_space_alarm());
         let meta = self.store.meta();
-        if is_over_quota && may_compact && meta.compact_revision < meta.revision {
+        let is_full = is_over_quota || self.disk_health.is_nearly_full();
+        if is_full && may_compact && meta.compact_revision < meta.revision {
             // Accepting writes again matters more than the remaining minutes of history.
             self.compact_physically(meta.revision).await?;
         }
         let usage = self.usage();
-        if !should_defragment(usage, *last, self.clock.now(), is_over_quota) || !has_room(dir, usage) {
+        if !should_defragment(usage, *last, self.clock.now(), is_full) || !has_room(dir, usage) {
             return Ok(());
         }
         // A member that is behind may be receiving a snapshot, which defragmentation would abort.
