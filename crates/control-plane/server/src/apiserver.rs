@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use coracle_apiserver::Extension;
+use coracle_apiserver::config::StoreShares;
 use coracle_apiserver::config::{
     Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, ServiceRanges, TOKEN_ISSUER,
 };
@@ -19,6 +20,7 @@ use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
 use coracle_remote_compile::Compiler;
 use coracle_uplink::Hub;
+use coracle_util::disk_reserve::Unreserved;
 
 use crate::address_ranges::{self, AddressRangesApi};
 use crate::api_host::ApiHost;
@@ -142,6 +144,13 @@ pub(crate) async fn build_api_server(
     })
 }
 
+/// The size of an external store's disk is unknown. That store has a quota of its own.
+fn store_shares(config: &ServerConfig, store: &Store) -> StoreShares {
+    let disk = Unreserved::at(&config.dir).ok().filter(|_| !store.is_external());
+    let memory_bytes = Some(coracle_util::memory::capacity_bytes()).filter(|bytes| *bytes > 0);
+    StoreShares::of_machine(disk.map(|disk| disk.capacity).filter(|bytes| *bytes > 0), memory_bytes)
+}
+
 fn api_config(
     config: &ServerConfig,
     fabric_ip: Ipv4Addr,
@@ -188,6 +197,7 @@ fn api_config(
         has_apps: overrides.has_apps,
         served_apis: overrides.served_apis.clone(),
         event_ttl_s: overrides.event_ttl_s,
+        store_shares: store_shares(config, store),
         disabled_admission_plugins: overrides.disabled_admission_plugins.clone(),
         initializes_quotas: overrides.controllers.has(coracle_controllers::RESOURCE_QUOTA),
         always_allow: overrides.always_allow,

@@ -13,6 +13,7 @@ use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::emulation;
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::permissions::authorize_fields;
+use crate::registry::store_shares::TenantWrite;
 use crate::registry::strategy::{ObjectPart, Reservation, WriteRequest};
 use crate::registry::write::{Write, WriteOp};
 use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas};
@@ -226,6 +227,8 @@ impl Registry {
         let stored = row.encode(&object)?;
         super::write::check_headroom(&stored, None)?;
         super::write::check_nesting(row, &stored)?;
+        let write = TenantWrite { user: &call.user, row, key: &key, bytes: stored.json.len(), old_bytes: 0 };
+        self.admit_to_store(write).await?;
 
         let write = Write { row, key: &key, expected: 0, old: None, op: WriteOp::Put(object, &stored) };
         let prepared = write.prepare(self, reservation).await?;

@@ -18,6 +18,7 @@ use serde_json::Value;
 use crate::registry::Registry;
 use crate::registry::emulation;
 use crate::registry::managed_fields::FieldTracking;
+use crate::registry::store_shares::TenantWrite;
 use crate::registry::strategy::{ObjectPart, Reservation};
 use crate::registry::write::{Write, WriteOp, delete_if_unchanged};
 use crate::request::{Call, Verb};
@@ -209,6 +210,15 @@ impl Registry {
                 super::write::check_headroom(&stored, Some((&current.body, expected)))?;
             }
             super::write::check_nesting(row, &stored)?;
+            let bytes = stored.json.len();
+            self.admit_to_store(TenantWrite {
+                user: target.user,
+                row,
+                key,
+                bytes,
+                old_bytes: current.body.len(),
+            })
+            .await?;
             let write = Write { row, key, expected, old: Some(old), op: WriteOp::Put(object, &stored) };
             match write.prepare(self, reservation).await {
                 Ok(_) if target.dry_run => return Ok(Ok(stored.with_version(expected))),

@@ -45,6 +45,7 @@ mod scale_conversion;
 mod secrets;
 mod selection;
 mod services;
+mod store_shares;
 mod strategy;
 mod unstored;
 mod update;
@@ -74,6 +75,7 @@ pub(crate) use self::reply::{ListMeta, Payload, Reply};
 pub(crate) use self::reset::reset_namespace;
 pub(crate) use self::services::ip_family;
 pub use self::services::{InvalidServiceRanges, ServiceRanges};
+pub use self::store_shares::StoreShares;
 use self::strategy::{ObjectPart, Strategy};
 pub(crate) use self::unstored::{admit_connection, admit_posted};
 pub(crate) use self::watcher::{FrameEncoder, Frames};
@@ -102,6 +104,8 @@ pub struct Config {
     /// Bytes of past events that one kind's watch cache keeps for watches that resume. A large kind keeps
     /// more: up to an eighth of the size of its objects.
     pub history_bytes_per_kind: usize,
+    /// What one tenant may put into the store.
+    pub store_shares: StoreShares,
     /// The kubelet client, through which webhooks behind Services are reached.
     pub kubelets: Option<crate::outbound::kubelet::Kubelets>,
     /// The front-proxy client certificate, presented to extension servers.
@@ -143,6 +147,7 @@ impl Default for Config {
             served_apis: ServedApis::default(),
             event_ttl_s: EVENT_TTL_S,
             history_bytes_per_kind: 4 * 1024 * 1024,
+            store_shares: StoreShares::default(),
             kubelets: None,
             front_proxy: None,
             encryption: Encryption::default(),
@@ -210,6 +215,7 @@ struct Inner {
     initializes_quotas: bool,
     recent_writes: recent_writes::RecentWrites,
     event_leases: event_ttl::EventLeases,
+    store_usage: store_shares::StoreUsage,
     request_metrics: RequestMetrics,
 }
 
@@ -260,6 +266,7 @@ impl Registry {
             charges_quotas: !config.disabled_admission_plugins.iter().any(|name| name == RESOURCE_QUOTA),
             recent_writes: recent_writes::RecentWrites::default(),
             event_leases,
+            store_usage: store_shares::StoreUsage::new(config.store_shares),
             request_metrics: RequestMetrics::default(),
         }))
     }

@@ -213,6 +213,39 @@ async fn protobuf_and_json_responses_agree() {
 }
 
 #[tokio::test]
+async fn namespace_cannot_exceed_its_share_of_the_store() {
+    let store_shares = StoreShares { namespace_bytes: 250_000, ..StoreShares::default() };
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let registry = Registry::new(kv, Config { store_shares, ..Config::default() });
+    registry.start(CancellationToken::new()).await.unwrap();
+    for name in ["ns", "other"] {
+        send(&registry, Method::POST, "/api/v1/namespaces", json!({"metadata": {"name": name}}))
+            .await
+            .unwrap();
+    }
+
+    let large = "x".repeat(100_000);
+    let maps = "/api/v1/namespaces/ns/configmaps";
+    let first = format!("{maps}/a");
+    for (method, uri, body, expected) in [
+        (Method::POST, maps, map("a", &large), None),
+        (Method::POST, maps, map("b", &large), None),
+        (Method::POST, maps, map("c", &large), Some(403)),
+        (Method::PATCH, &first, json!({"data": {"more": large}}), Some(403)),
+        (Method::POST, "/api/v1/namespaces/other/configmaps", map("c", &large), None),
+        (Method::PUT, &first, map("a", "small"), None),
+        (Method::POST, maps, map("c", &large), None),
+    ] {
+        let call = Call { user: UserInfo::new("tenant", ["tenants"]), ..call(method, uri, &body) };
+        let denial = rendered(&registry, &call).await.err();
+        assert_eq!(denial.as_ref().map(Status::http_code), expected, "{uri}: {denial:?}");
+        // A list waits for the cache.
+        get(&registry, maps).await.unwrap();
+    }
+    send(&registry, Method::POST, maps, map("by-administrator", &large)).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_dry_run_stores_nothing() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, &format!("{MAPS}?dryRun=All"), map("a", "1")).await.unwrap();

@@ -23,6 +23,7 @@ pub use crate::authentication::{
 };
 pub use crate::outbound::ConfigFile;
 pub use crate::outbound::kubelet::Kubelets;
+pub use crate::registry::StoreShares;
 pub use crate::registry::{EVENT_TTL_S, InvalidServiceRanges, ServiceRanges};
 pub use crate::server::embedding::{Access, AuthenticationMethod, Backend};
 pub use crate::storage::{Encryption, EncryptionError};
@@ -120,6 +121,8 @@ pub struct Config {
     pub served_apis: ServedApis,
     /// The Event TTL, in seconds.
     pub event_ttl_s: i64,
+    /// What one tenant may put into the store.
+    pub store_shares: StoreShares,
     /// Those of [`admission_plugins`] that do not run.
     pub disabled_admission_plugins: Vec<String>,
     /// Whether to calculate the status of a new ResourceQuota, as Kubernetes' quota controller does.

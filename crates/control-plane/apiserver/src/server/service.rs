@@ -67,6 +67,7 @@ impl Service {
                 served_apis: config.served_apis.clone(),
                 has_apps: config.has_apps,
                 event_ttl_s: config.event_ttl_s,
+                store_shares: config.store_shares,
                 disabled_admission_plugins: config.disabled_admission_plugins.clone(),
                 initializes_quotas: config.initializes_quotas,
                 always_allow: config.always_allow,

@@ -116,6 +116,14 @@ impl Caches {
         self.0.kinds.read().get(path).filter(|cache| cache.is_ready()).cloned()
     }
 
+    /// The memory of one namespace's objects in the loaded caches, in bytes. Events are not included.
+    pub(crate) fn namespace_bytes(&self, namespace: &str) -> u64 {
+        let events = crate::storage::key::kind_path("", "events");
+        let kinds = self.0.kinds.read();
+        let caches = kinds.iter().filter(|(path, _)| **path != events);
+        caches.map(|(_, cache)| cache.namespace_bytes(namespace) as u64).sum()
+    }
+
     fn insert(&self, kind: &Arc<dyn Codec>) -> Arc<KindCache> {
         self.0
             .kinds

@@ -195,6 +195,11 @@ impl KindCache {
         matches!(state.phase, Phase::Ready).then(|| state.objects.len() + state.corrupt.len())
     }
 
+    /// The memory of one namespace's objects, in bytes.
+    pub(crate) fn namespace_bytes(&self, namespace: &str) -> usize {
+        self.state.read().objects.namespace_bytes(namespace)
+    }
+
     /// The newest revision that changed the kind.
     pub(crate) fn last_changed_revision(&self) -> i64 {
         self.state.read().changed_at

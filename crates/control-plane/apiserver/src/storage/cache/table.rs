@@ -17,12 +17,20 @@ pub(super) struct Table {
     /// The objects in which the indexed field is not empty, by its value. No entry is empty.
     by_field: HashMap<Box<str>, ByKey>,
     bytes: usize,
+    /// The part of `bytes` that belongs to each namespace. No entry is zero.
+    namespace_bytes: HashMap<Box<str>, usize>,
 }
 
 impl Table {
     /// Creates an empty table that is indexed by `indexed_field`.
     pub(super) fn new(indexed_field: &'static str) -> Self {
-        Self { indexed_field, all: ByKey::new(), by_field: HashMap::new(), bytes: 0 }
+        Self {
+            indexed_field,
+            all: ByKey::new(),
+            by_field: HashMap::new(),
+            bytes: 0,
+            namespace_bytes: HashMap::new(),
+        }
     }
 
     pub(super) fn get(&self, tail: &str) -> Option<&Arc<Object>> {
@@ -38,6 +46,11 @@ impl Table {
         self.bytes
     }
 
+    /// The same for the objects of one namespace.
+    pub(super) fn namespace_bytes(&self, namespace: &str) -> usize {
+        self.namespace_bytes.get(namespace).copied().unwrap_or(0)
+    }
+
     /// Adds an object and returns the one that it replaces.
     pub(super) fn insert(&mut self, object: Arc<Object>) -> Option<Arc<Object>> {
         let old = self.all.insert(object.key_suffix().clone(), object.clone());
@@ -45,6 +58,7 @@ impl Table {
             self.release(old);
         }
         self.bytes += object.size_bytes();
+        *self.namespace_bytes.entry(object.namespace().into()).or_default() += object.size_bytes();
         if let Some(value) = object.attributes.field(self.indexed_field).filter(|value| !value.is_empty()) {
             let objects = self.by_field.entry(value.into()).or_default();
             objects.insert(object.key_suffix().clone(), object);
@@ -62,6 +76,10 @@ impl Table {
     /// Removes an object that is no longer in `all` from the index and the total size.
     fn release(&mut self, old: &Object) {
         self.bytes = self.bytes.saturating_sub(old.size_bytes());
+        match self.namespace_bytes.get_mut(old.namespace()) {
+            Some(bytes) if *bytes > old.size_bytes() => *bytes -= old.size_bytes(),
+            _ => _ = self.namespace_bytes.remove(old.namespace()),
+        }
         let Some(value) = old.attributes.field(self.indexed_field) else { return };
         let Some(objects) = self.by_field.get_mut(value) else { return };
         objects.remove(old.key_suffix());

@@ -1,0 +1,166 @@
+//! Limits what tenants can put into the store, so that none can fill a server's disk or memory.
+//!
+//! There are two limits. The objects of a namespace have a total size, which the watch caches know. And because the
+//! store retains every revision for some minutes, each tenant has a rate of written bytes, which each server counts
+//! separately. Events count only toward the rate, because any node can create them in any namespace, and they expire.
+//!
+//! Administrators and the cluster's own components are exempt. Deleting is always possible.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use parking_lot::Mutex;
+
+use crate::registry::Registry;
+use crate::request::tenant_of;
+use crate::resources::ResourceRow;
+use crate::storage::ObjectKey;
+
+/// The longest that the store retains a replaced revision.
+const HISTORY_PERIOD: Duration = Duration::from_secs(600);
+
+/// Both limits are at most this fraction of the disk. The store needs up to twice the size of its rows.
+const DISK_DIVISOR: u64 = 32;
+
+/// The objects of a namespace take at most this fraction of the memory, since they are cached.
+const MEMORY_DIVISOR: u64 = 8;
+
+/// The lowest value of both limits, in bytes.
+const BYTES_MIN: u64 = 8 << 20;
+
+/// The delay that a client is told to wait when it exceeds the rate, in seconds.
+const RETRY_AFTER_S: u32 = 10;
+
+/// What one tenant may put into the store, in bytes. The default is unlimited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoreShares {
+    /// The total size of a namespace's objects. Writes that add to it then get 403.
+    pub namespace_bytes: u64,
+    /// What a user, or the ServiceAccounts of a namespace, may write in ten minutes. Further writes get 429.
+    pub written_bytes: u64,
+}
+
+/// Enforces [`StoreShares`].
+pub(super) struct StoreUsage {
+    shares: StoreShares,
+    /// When each tenant's recent writes will have drained, at the permitted rate.
+    drained_at: Mutex<HashMap<String, Instant>>,
+}
+
+/// A write to check.
+pub(super) struct TenantWrite<'a> {
+    pub(super) user: &'a UserInfo,
+    pub(super) row: &'a ResourceRow,
+    pub(super) key: &'a ObjectKey,
+    /// The size of the new revision, and of the one that it replaces.
+    pub(super) bytes: usize,
+    pub(super) old_bytes: usize,
+}
+
+impl StoreShares {
+    /// The shares on a server with a disk and a memory of these sizes in bytes. `None` means unknown.
+    #[must_use]
+    pub fn of_machine(disk_bytes: Option<u64>, memory_bytes: Option<u64>) -> Self {
+        let of_disk = disk_bytes.map_or(u64::MAX, |bytes| bytes / DISK_DIVISOR);
+        let of_memory = memory_bytes.map_or(u64::MAX, |bytes| bytes / MEMORY_DIVISOR);
+        Self { namespace_bytes: of_disk.min(of_memory).max(BYTES_MIN), written_bytes: of_disk.max(BYTES_MIN) }
+    }
+}
+
+impl Default for StoreShares {
+    fn default() -> Self {
+        Self::of_machine(None, None)
+    }
+}
+
+impl Registry {
+    /// Checks that a write fits into its tenant's share of the store, and counts it.
+    ///
+    /// # Errors
+    /// 403 if its namespace is full, or 429 if its tenant has written too much recently.
+    pub(super) async fn admit_to_store(&self, write: TenantWrite<'_>) -> Result<(), Status> {
+        let TenantWrite { user, row, key, bytes, old_bytes } = write;
+        let is_event = self.settings(row).has_ttl;
+        let is_node = user.in_group("system:nodes") || user.name == "system:kube-proxy";
+        if is_component(user) || (is_node && !is_event) {
+            return Ok(());
+        }
+
+        let usage = &self.0.store_usage;
+        if let Some((namespace, _)) = key.suffix().split_once('/').filter(|_| !is_event && bytes > old_bytes)
+        {
+            let caches = &self.0.storage.caches;
+            caches.get_or_load(&row.stored).await?;
+            let limit = usage.shares.namespace_bytes;
+            if caches.namespace_bytes(namespace).saturating_add((bytes - old_bytes) as u64) > limit {
+                let message =
+                    format!("the objects in namespace {namespace} would exceed {} MiB", limit >> 20);
+                return Err(Status::forbidden(&row.stored.group, &row.stored.plural, key.name(), message));
+            }
+        }
+
+        if usage.try_write(tenant_of(user), bytes, Instant::now()) {
+            return Ok(());
+        }
+        Err(Status::too_many_requests(
+            "too much data was written recently, please try again later",
+            RETRY_AFTER_S,
+        ))
+    }
+}
+
+impl StoreUsage {
+    pub(super) fn new(shares: StoreShares) -> Self {
+        Self { shares, drained_at: Mutex::default() }
+    }
+
+    /// Counts a write in a leaky bucket, unless that is full.
+    fn try_write(&self, tenant: String, bytes: usize, now: Instant) -> bool {
+        let cost = HISTORY_PERIOD.mul_f64(bytes as f64 / self.shares.written_bytes as f64);
+        let mut tenants = self.drained_at.lock();
+        if tenants.len() == tenants.capacity() {
+            tenants.retain(|_, at| *at > now);
+        }
+        let drained_at = tenants.entry(tenant).or_insert(now);
+        let next = now.max(*drained_at) + cost;
+        let fits = next <= now + HISTORY_PERIOD;
+        if fits {
+            *drained_at = next;
+        }
+        fits
+    }
+}
+
+/// Whether a user is an administrator, or a part of the control plane.
+fn is_component(user: &UserInfo) -> bool {
+    user.in_group(UserInfo::MASTERS)
+        || matches!(user.name.as_str(), "system:kube-controller-manager" | "system:kube-scheduler")
+        || user.service_account().is_some_and(|(namespace, _)| namespace == "kube-system")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_tenant_has_a_rate_of_written_bytes() {
+        let usage = StoreUsage::new(StoreShares { written_bytes: 1000, ..StoreShares::default() });
+        let start = Instant::now();
+        for (tenant, bytes, seconds, expected) in [
+            ("a", 900, 0, true),
+            ("a", 200, 0, false),
+            ("b", 1000, 0, true),
+            ("a", 200, 50, false),
+            ("a", 200, 70, true),
+        ] {
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(
+                usage.try_write(tenant.to_owned(), bytes, now),
+                expected,
+                "{tenant} {bytes} {seconds}"
+            );
+        }
+    }
+}
