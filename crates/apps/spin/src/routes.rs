@@ -61,7 +61,7 @@ pub struct StaticResponse {
     /// Its headers.
     pub headers: HeaderMap,
     /// Its body.
-    pub body: String,
+    pub body: std::sync::Arc<[u8]>,
 }
 
 /// An application's routes.

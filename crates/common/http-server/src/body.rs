@@ -49,6 +49,9 @@ impl HttpBody for RequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let this = self.get_mut();
         let polled = Pin::new(&mut this.incoming).poll_frame(cx);
+        if let (Poll::Ready(_), Some(account)) = (&polled, &this.account) {
+            account.mark_parsed();
+        }
         if !matches!(polled, Poll::Ready(Some(Ok(_)))) || this.incoming.is_end_stream() {
             this.unread = None;
         } else if this.unread.is_none() {

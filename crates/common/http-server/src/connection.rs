@@ -25,8 +25,8 @@ const FIRST_READ_BYTES: usize = 1024;
 /// Serves a connection until it is closed or upgraded. After `stop`, it finishes the requests in flight and accepts
 /// no others. Dropping the future closes the connection. Errors are logged at the debug level.
 ///
-/// An HTTP/2 connection counts against `account`, and is closed if its pool evicts it. Pass `None` only if the client
-/// is trusted, or if `limits` keep its connection small.
+/// The connection counts against `account`, and is closed if its pool evicts it. Pass `None` only if the client is
+/// trusted, or if `limits` keep its connection small.
 pub fn serve(
     io: BoxIo,
     handler: Handler,
@@ -37,7 +37,7 @@ pub fn serve(
     // Polling a token takes its lock, which connections should not share.
     let stop = stop.child_token();
     Box::pin(async move {
-        let mut transport = Transport { io, unread: Bytes::new(), meter: None };
+        let mut transport = Transport { io, unread: Bytes::new(), meter: None, http1_account: None };
         let is_http2 = match limits.protocol {
             Protocol::Http1 => false,
             Protocol::Http2 => true,
@@ -53,17 +53,20 @@ pub fn serve(
                 transport.unread.starts_with(PREFACE)
             }
         };
+        let account = account.filter(|account| is_http2 || account.limits().counts_http1);
+        let service = Service { handler, account: account.clone() };
         // Boxed, so that a connection holds only the state of its own protocol.
-        let served = if is_http2 {
+        let serving: BoxFuture<'_, _> = if is_http2 {
             transport.meter = account.clone().map(|account| Meter::new(account, &limits));
-            let service = Service { handler, account: account.clone() };
-            tokio::select! {
-                biased;
-                () = evicted(account) => return,
-                served = Box::pin(serve_http2(transport, service, &limits, &stop)) => served,
-            }
+            Box::pin(serve_http2(transport, service, &limits, &stop))
         } else {
-            Box::pin(serve_http1(transport, Service { handler, account: None }, &limits, &stop)).await
+            transport.http1_account.clone_from(&account);
+            Box::pin(serve_http1(transport, service, &limits, &stop))
+        };
+        let served = tokio::select! {
+            biased;
+            () = evicted(account) => return,
+            served = serving => served,
         };
         if let Err(error) = served {
             tracing::debug!(%error, "HTTP connection failed");

@@ -136,12 +136,18 @@ pub struct MemoryLimits {
     /// The limit of one client. Its new streams are refused beyond half of it, and its largest connections are
     /// closed beyond all of it.
     pub client_bytes: usize,
+    /// What each connection may hold without being counted. A request that fits is never refused, so a client cannot
+    /// lock out others at its address.
+    pub free_bytes: usize,
     /// The cost of a request that is waiting for its response, in addition to its head.
     pub request_bytes: usize,
     /// The cost of a stream with unsent response data, in addition to that data.
     pub backlog_bytes: usize,
     /// Whether unsent response data is counted.
     pub counts_response_data: bool,
+    /// Whether HTTP/1 connections are counted too, because the listener accepts more than it could afford with full
+    /// buffers.
+    pub counts_http1: bool,
 }
 
 impl MemoryLimits {
@@ -149,24 +155,35 @@ impl MemoryLimits {
     pub const API_SERVER: Self = Self {
         total_bytes: 256 << 20,
         client_bytes: 128 << 20,
+        free_bytes: 128 << 10,
         request_bytes: 16 << 10,
         backlog_bytes: 4 << 10,
         counts_response_data: false,
+        counts_http1: false,
     };
 
     /// The gateway's direct clients. The costs include the buffers of the connection to the endpoint.
     pub const GATEWAY: Self = Self {
         total_bytes: 512 << 20,
         client_bytes: 128 << 20,
+        free_bytes: 128 << 10,
         request_bytes: 32 << 10,
         backlog_bytes: 64 << 10,
         counts_response_data: true,
+        counts_http1: false,
     };
 
     /// The gateway's trusted proxies. One may use the whole pool, since it carries many clients.
     pub const GATEWAY_PROXIES: Self = Self { client_bytes: Self::GATEWAY.total_bytes, ..Self::GATEWAY };
 
-    /// All `wasi:http` components of a process.
-    pub const COMPONENTS: Self =
-        Self { request_bytes: 8 << 10, counts_response_data: true, ..Self::API_SERVER };
+    /// All `wasi:http` components of a process. One client may use the whole pool, since it is usually a gateway.
+    pub const COMPONENTS: Self = Self {
+        total_bytes: 96 << 20,
+        client_bytes: 96 << 20,
+        free_bytes: 32 << 10,
+        request_bytes: 8 << 10,
+        backlog_bytes: 4 << 10,
+        counts_response_data: true,
+        counts_http1: true,
+    };
 }

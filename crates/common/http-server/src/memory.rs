@@ -1,9 +1,9 @@
-//! Limits the memory that a listener's HTTP/2 clients hold.
+//! Limits the memory that a listener's clients hold.
 //!
 //! An HTTP/1 connection has one request and fixed buffers, so a limit on connections bounds its memory. An HTTP/2
 //! connection has hundreds of requests, which are almost free to send and which the client can stall. Each such
 //! connection therefore has an [`Account`] with an estimate of what it holds, and a [`MemoryPool`] adds up the
-//! accounts of each client.
+//! accounts of each client. A listener can [count](MemoryLimits::counts_http1) its HTTP/1 connections too.
 //!
 //! An account's lock is taken before the pool's. Between its creation and its end, only an account above its
 //! allowance takes the pool's lock.
@@ -18,15 +18,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits::MemoryLimits;
 
-/// What each connection may hold without being counted, which is comparable to an HTTP/1 connection's buffers. A
-/// request that fits is never refused, so a client cannot lock out others at its address.
-const FREE_BYTES: usize = 128 << 10;
-/// How many open connections of one client get that allowance. Further ones are counted in full.
+/// How many open connections of one client get the allowance of [`MemoryLimits::free_bytes`]. Further ones are counted in full.
 const FREE_CONNECTIONS_MAX: usize = 512;
 /// Accounts are reported to the pool in multiples of this size.
 const STEP_BYTES: usize = 64 << 10;
 
-/// The memory of one listener's HTTP/2 clients. Clones share the state.
+/// The memory of one listener's clients. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct MemoryPool(Arc<Pool>);
 
@@ -35,7 +32,7 @@ struct Pool {
     limits: MemoryLimits,
     next_id: AtomicU64,
     ledger: Mutex<Ledger>,
-    /// How many connections of each client have the allowance of [`FREE_BYTES`].
+    /// How many connections of each client have an allowance.
     allowances: Mutex<HashMap<Client, usize>>,
 }
 
@@ -82,6 +79,12 @@ struct Usage {
     /// The cost of the largest trailers so far. h2 retains unread trailers for as long as their stream is in use, and
     /// does not expose which streams have them, so each counts as if it did.
     trailer_bytes: usize,
+    /// HTTP/1: the input that hyper has not passed on as a request or as part of a body.
+    unparsed: usize,
+    /// The highest value of `unparsed`. hyper's buffer can be twice as large, and it does not shrink.
+    unparsed_peak: usize,
+    /// The size of the largest response head. hyper's buffer for it does not shrink either.
+    head_peak: usize,
     /// This connection's size in the ledger.
     reported: usize,
 }
@@ -128,8 +131,7 @@ impl MemoryPool {
     }
 
     /// The bytes that are counted against all clients.
-    #[cfg(test)]
-    pub(crate) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.0.ledger.lock().bytes
     }
 }
@@ -164,7 +166,7 @@ impl Account {
     pub(crate) fn admit(&self, bytes: usize) -> Option<Hold> {
         let Pool { limits, ledger, .. } = &*self.0.pool;
         let mut usage = self.0.usage.lock();
-        if usage.bytes() + bytes > FREE_BYTES
+        if usage.bytes() + bytes > limits.free_bytes
             && let Some(client) = &usage.client
             && (self.0.evicted.is_cancelled() || ledger.lock().bytes_of(client) >= limits.client_bytes / 2)
         {
@@ -192,6 +194,24 @@ impl Account {
         self.update(|usage| usage.received = window.min(usage.received + bytes));
     }
 
+    /// Records data from an HTTP/1 client.
+    pub(crate) fn receive_unparsed(&self, bytes: usize) {
+        self.update(|usage| {
+            usage.unparsed += bytes;
+            usage.unparsed_peak = usage.unparsed_peak.max(usage.unparsed);
+        });
+    }
+
+    /// Records that hyper has passed on what an HTTP/1 client has sent so far.
+    pub(crate) fn mark_parsed(&self) {
+        self.0.usage.lock().unparsed = 0;
+    }
+
+    /// Records that hyper buffers a response head of `bytes`.
+    pub(crate) fn send_head(&self, bytes: usize) {
+        self.update(|usage| usage.head_peak = usage.head_peak.max(bytes));
+    }
+
     /// Records that a stream has received trailers that take `bytes` of memory.
     pub(crate) fn receive_trailers(&self, bytes: usize) {
         self.update(|usage| usage.trailer_bytes = usage.trailer_bytes.max(bytes));
@@ -205,7 +225,7 @@ impl Account {
 
     /// Updates the ledger, unless the account is unchanged or has shrunk only slightly.
     fn report(&self, usage: &mut Usage) {
-        let free = if self.0.allowance.is_some() { FREE_BYTES } else { 0 };
+        let free = if self.0.allowance.is_some() { self.limits().free_bytes } else { 0 };
         let bytes = usage.bytes().saturating_sub(free).next_multiple_of(STEP_BYTES);
         if (usage.reported - usage.reported / 8..=usage.reported).contains(&bytes) {
             return;
@@ -227,7 +247,8 @@ impl Usage {
     fn bytes(&self) -> usize {
         // A request body can outlive the response.
         let trailers = (self.requests + self.unread_bodies) * self.trailer_bytes;
-        self.held + trailers + if self.unread_bodies > 0 { self.received } else { 0 }
+        let unread = if self.unread_bodies > 0 { self.received } else { 0 };
+        self.held + trailers + unread + 2 * self.unparsed_peak + self.head_peak
     }
 }
 
@@ -278,7 +299,7 @@ impl Ledger {
 
     fn evict_largest(&mut self, client: &Client) -> Option<()> {
         let id = *self.clients.get(client)?.connections.iter().max_by_key(|(_, entry)| entry.0)?.0;
-        tracing::debug!(?client, "closing HTTP/2 connection to stay within memory limits");
+        tracing::debug!(?client, "closing HTTP connection to stay within memory limits");
         self.remove(client, id)?.cancel();
         Some(())
     }
@@ -324,6 +345,7 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
+    const FREE_BYTES: usize = MemoryLimits::GATEWAY.free_bytes;
 
     fn pool() -> MemoryPool {
         MemoryPool::new(MemoryLimits {

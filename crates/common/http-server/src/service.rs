@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use hyper::body::Incoming;
 
 use crate::body::{RequestBody, ResponseBody};
@@ -55,6 +55,7 @@ impl hyper::service::Service<Request<Incoming>> for Service {
 
     fn call(&self, request: Request<Incoming>) -> Responding {
         let account = self.account.as_ref().filter(|account| !account.is_exempt());
+        account.inspect(|account| account.mark_parsed());
         let hold =
             account.and_then(|account| account.admit(account.limits().request_bytes + head_bytes(&request)));
         if account.is_some() && hold.is_none() {
@@ -67,17 +68,20 @@ impl hyper::service::Service<Request<Incoming>> for Service {
 /// Estimates the memory of a decoded request head. HPACK can make it a hundred times larger than on the wire.
 fn head_bytes(request: &Request<Incoming>) -> usize {
     let uri = request.uri();
-    let headers = request.headers();
     let target = uri.authority().map_or(0, |authority| authority.as_str().len())
         + uri.path_and_query().map_or(0, |path| path.as_str().len());
-    let fields: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    request.method().as_str().len() + target + fields + headers.len() * FIELD_OVERHEAD_BYTES
+    request.method().as_str().len() + target + field_bytes(request.headers())
+}
+
+fn field_bytes(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD_BYTES).sum()
 }
 
 /// A request that is waiting for its response.
 pub(crate) enum Responding {
     Admitted(BoxFuture<'static, Response<Body>>, Option<Hold>),
-    /// The stream is reset with `REFUSED_STREAM`, which tells the client that it can safely retry.
+    /// The stream is reset with `REFUSED_STREAM`, which tells the client that it can safely retry. An HTTP/1
+    /// connection is closed.
     Refused,
 }
 
@@ -93,6 +97,9 @@ impl Future for Responding {
         if let Some(hold) = &mut hold {
             let released = hold.account().limits().request_bytes + ORDINARY_HEAD_BYTES;
             hold.shrink(released);
+            if hold.account().limits().counts_http1 {
+                hold.account().send_head(field_bytes(response.headers()));
+            }
         }
         Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, hold))))
     }

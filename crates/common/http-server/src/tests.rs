@@ -123,6 +123,46 @@ async fn refuses_streams_of_a_client_with_large_pending_requests() {
 }
 
 #[tokio::test]
+async fn closes_the_http1_connections_that_hold_the_most() {
+    let limits = MemoryLimits { client_bytes: CLIENT_BYTES, ..MemoryLimits::COMPONENTS };
+    let unfinished = format!("GET / HTTP/1.1\r\nx: {}", "x".repeat(120_000));
+    for request in [unfinished.as_str(), "GET /large HTTP/1.1\r\n\r\n"] {
+        let pool = MemoryPool::new(limits);
+        let open = |connections: &mut tokio::task::JoinSet<()>| {
+            let (near, far) = tokio::io::duplex(1 << 10);
+            let account = pool.account(Client::unidentified([10, 0, 0, 1].into()));
+            let stop = CancellationToken::new();
+            connections.spawn(serve(
+                Box::new(far),
+                handler(respond),
+                Limits::COMPONENT,
+                Some(account),
+                &stop,
+            ));
+            near
+        };
+        let mut connections = tokio::task::JoinSet::new();
+        let mut held = Vec::new();
+        for _ in 0..40 {
+            let mut stream = open(&mut connections);
+            // This fails if the connection is the one that is closed.
+            let _ = stream.write_all(request.as_bytes()).await;
+            held.push(stream);
+        }
+        for _ in 0..20 {
+            tokio::time::timeout(TIMEOUT, connections.join_next()).await.unwrap();
+        }
+        assert!(pool.used() <= CLIENT_BYTES);
+
+        let mut stream = open(&mut connections);
+        let mut response = Vec::new();
+        stream.write_all(b"GET / HTTP/1.1\r\nconnection: close\r\n\r\n").await.unwrap();
+        stream.read_to_end(&mut response).await.unwrap();
+        assert!(response.ends_with(b"HTTP/1.1"), "a small request at the same address is served");
+    }
+}
+
+#[tokio::test]
 async fn closes_a_connection_with_too_much_unread_response_data() {
     let pool = pool();
     let deaf = counted(&pool, 1, 0).await;

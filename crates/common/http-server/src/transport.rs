@@ -8,6 +8,7 @@ use bytes::Bytes;
 use coracle_util::io::BoxIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::memory::Account;
 use crate::meter::Meter;
 
 /// A connection that replays the bytes that were read to detect its protocol.
@@ -16,6 +17,8 @@ pub(crate) struct Transport {
     pub(crate) unread: Bytes,
     /// Counts the input of an HTTP/2 connection that has an account.
     pub(crate) meter: Option<Meter>,
+    /// The same for HTTP/1.
+    pub(crate) http1_account: Option<Account>,
 }
 
 impl AsyncRead for Transport {
@@ -32,6 +35,9 @@ impl AsyncRead for Transport {
         }
         if let Some(meter) = &mut this.meter {
             meter.receive(&buf.filled()[before..]);
+        }
+        if let Some(account) = &this.http1_account {
+            account.receive_unparsed(buf.filled().len() - before);
         }
         Poll::Ready(Ok(()))
     }

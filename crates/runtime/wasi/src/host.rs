@@ -11,6 +11,7 @@ use coracle_engine::code::{CodeSource, in_thread};
 use coracle_engine::config::{Engines, SLOTS};
 use coracle_engine::load_cache::{LoadCache, SharedLoad};
 use coracle_engine::native::Code;
+use coracle_http_server::{MemoryLimits, MemoryPool};
 use coracle_util::budget::Resource;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -37,6 +38,9 @@ pub struct Host {
     scheduler: CpuScheduler,
     guest_runtime: Option<Runtime>,
     account: NodeAccount,
+    /// What the clients of HTTP components hold. It does not count against a container, so that a client cannot cause
+    /// an OOM kill.
+    pub(crate) client_memory: MemoryPool,
     programs: Arc<LoadCache<ProgramSource, Program>>,
 }
 
@@ -82,14 +86,19 @@ impl Host {
             .enable_all()
             .build()?;
         let all: Vec<_> = [&engines.pooled, &engines.on_demand].into_iter().chain(&engines.winch).collect();
+        let account = NodeAccount::new(capacity);
+        account.job_monitor.set_cores(threads);
+        let client_bytes = capacity.client_bytes() as usize;
+        let limits = MemoryLimits { total_bytes: client_bytes, client_bytes, ..MemoryLimits::COMPONENTS };
         Ok(Self {
+            client_memory: MemoryPool::new(limits),
             scheduler: CpuScheduler::new(&all, threads)?,
             engines,
             on_demand_linkers: OnceLock::new(),
             winch_linkers: OnceLock::new(),
             linkers,
             guest_runtime: Some(guest_runtime),
-            account: NodeAccount::new(capacity),
+            account,
             programs: LoadCache::new(capacity.memory_bytes, |program: &Program| {
                 program.origin.memory.amount()
             }),
@@ -126,6 +135,8 @@ impl Host {
     ) -> SharedCompilation {
         if self.programs.is_loaded(&source) {
             code.count_reuse();
+        } else {
+            code.join(source.module);
         }
         let load = Box::pin(Arc::clone(self).load_program(Arc::clone(code), source.clone()));
         self.programs.get_or_load(source, self.guest_runtime(), load)

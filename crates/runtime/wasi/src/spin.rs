@@ -30,7 +30,7 @@ pub struct SpinApp {
     /// In the order of the application's components.
     pub(crate) components: Vec<Arc<SpinComponent>>,
     /// The body of the well-known info path.
-    pub(crate) info: String,
+    pub(crate) info: bytes::Bytes,
     pub(crate) triggers: Vec<SpinTrigger>,
     /// Whether it serves HTTP. Without routes, it needs a port only for health checks.
     pub(crate) listens: bool,
@@ -140,7 +140,7 @@ impl SpinApp {
         }
         let has_port = !spec.ports.is_empty() || variable(spec, "SPIN_HTTP_LISTEN_ADDR").is_some();
         let listens = has_port || !app.router.routes().is_empty();
-        Ok(Self { components, triggers, listens, info: app.info(&image.id.to_string()), app })
+        Ok(Self { components, triggers, listens, info: app.info(&image.id.to_string()).into(), app })
     }
 }
 

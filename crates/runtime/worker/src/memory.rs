@@ -56,12 +56,13 @@ impl Sample {
     }
 }
 
-/// The memory that a worker's pods and their code entitle it to, in bytes; `u64::MAX` if a pod has no limit.
+/// The memory that a worker's pods entitle it to, in bytes; `u64::MAX` if a pod has no limit.
 ///
-/// Each limit counts twice, because a host call can copy all of its guest's memory.
-pub(crate) fn allowance(pod_limits: impl Iterator<Item = Option<u64>>, code_bytes: u64) -> u64 {
+/// Each limit counts twice, because a host call can copy all of its guest's memory. `other_bytes` are for their
+/// code and their clients.
+pub(crate) fn allowance(pod_limits: impl Iterator<Item = Option<u64>>, other_bytes: u64) -> u64 {
     let pods = pod_limits.map(|limit| limit.map_or(u64::MAX, |bytes| bytes.saturating_mul(2)));
-    pods.fold(BASE_BYTES + code_bytes, u64::saturating_add)
+    pods.fold(BASE_BYTES + other_bytes, u64::saturating_add)
 }
 
 /// The limit that follows `previous`. After a pod has left, it falls only as fast as the memory is released.

@@ -75,6 +75,6 @@ fn to_response(config: ResponseConfig) -> Option<StaticResponse> {
     (!status.is_informational()).then(|| StaticResponse {
         status,
         headers,
-        body: config.body.unwrap_or_default(),
+        body: config.body.unwrap_or_default().into_bytes().into(),
     })
 }

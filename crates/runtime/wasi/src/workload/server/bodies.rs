@@ -1,4 +1,4 @@
-//! Request and response bodies that notice when they are dropped early.
+//! Request and response bodies that notice when they are dropped early, and bodies that responses share.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -15,6 +15,9 @@ use wasmtime_wasi_http::{Error, WasiBody};
 
 /// How long the rest of an upload is discarded before the connection is closed.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The size of the pieces of a shared body. Only those that a connection has queued count against its client.
+const SHARED_CHUNK_BYTES: usize = 32 << 10;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Error>>>;
 
@@ -134,5 +137,30 @@ impl Drop for Download {
         if self.remaining == Some(0) || self.body.is_end_stream() {
             self.progress.send_replace(Progress::Complete);
         }
+    }
+}
+
+/// A response body with content that other responses use too, and so is not copied.
+pub(super) fn shared(content: Bytes) -> WasiBody {
+    Shared(content).boxed_unsync()
+}
+
+struct Shared(Bytes);
+
+impl Body for Shared {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Polled {
+        let length = self.0.len().min(SHARED_CHUNK_BYTES);
+        Poll::Ready((length > 0).then(|| Ok(Frame::data(self.0.split_to(length)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.len() as u64)
     }
 }

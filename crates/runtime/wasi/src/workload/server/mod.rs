@@ -15,11 +15,11 @@ mod shared;
 mod spin;
 mod triggers;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use coracle_http_server::{Body, Limits, MemoryLimits, MemoryPool, RequestBody};
+use coracle_http_server::{Body, Limits, RequestBody};
 use coracle_pod_network::{Listener, Stream};
 use coracle_util::fair::Client;
 use http::{HeaderValue, Request, Version, header};
@@ -41,10 +41,6 @@ const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// An idle HTTP/1 connection stays open this long after a stop request, since closing first could lose a request in
 /// transit. Gateways and other pods close theirs sooner.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The memory that HTTP/2 clients hold in all components. It does not count against a container, so that a client
-/// cannot cause an OOM kill.
-static MEMORY: LazyLock<MemoryPool> = LazyLock::new(|| MemoryPool::new(MemoryLimits::COMPONENTS));
 
 /// Why a server ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,7 +174,8 @@ impl Server {
             }
         });
         // A gateway is a client of many pods, so it has a separate share for each.
-        let account = MEMORY.account(Client::new(stream.local_addr().ip().to_string(), address.ip()));
+        let client = Client::new(stream.local_addr().ip().to_string(), address.ip());
+        let account = workload.host.client_memory.account(client);
         let stop = CancellationToken::new();
         let mut connection =
             coracle_http_server::serve(Box::new(stream), handler, Limits::COMPONENT, Some(account), &stop);

@@ -1,6 +1,7 @@
 //! Routes a request within a Spin application, and adds the headers that Spin's SDKs read.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_spin::Target;
@@ -8,9 +9,9 @@ use coracle_spin::outbound::chained_component;
 use coracle_spin::routes::{HEALTH_PATH, INFO_PATH, PARAMETER_HEADER_PREFIX, WELL_KNOWN_PREFIX};
 use http::uri::{Authority, Scheme};
 use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Full};
-use wasmtime_wasi_http::{Error, WasiBody};
+use wasmtime_wasi_http::WasiBody;
 
+use super::bodies;
 use crate::spin::SpinApp;
 
 pub(super) enum Routed {
@@ -46,7 +47,7 @@ pub(super) fn route(
     let index = match found.target {
         Target::Component(id) => app.app.components.iter().position(|component| component.id == *id),
         Target::Static(fixed) => {
-            let mut response = respond(fixed.status, &fixed.body);
+            let mut response = respond(fixed.status, Bytes::from_owner(Arc::clone(&fixed.body)));
             response.headers_mut().clone_from(&fixed.headers);
             return Routed::Response(response);
         }
@@ -77,7 +78,7 @@ fn well_known(app: &SpinApp, path: &str) -> Response<WasiBody> {
     match path {
         HEALTH_PATH => respond(StatusCode::OK, "OK"),
         INFO_PATH => {
-            let mut response = respond(StatusCode::OK, &app.info);
+            let mut response = respond(StatusCode::OK, app.info.clone());
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
             response
         }
@@ -85,9 +86,8 @@ fn well_known(app: &SpinApp, path: &str) -> Response<WasiBody> {
     }
 }
 
-fn respond(status: StatusCode, body: &str) -> Response<WasiBody> {
-    let mut response =
-        Response::new(Full::new(Bytes::from(body.to_owned())).map_err(Error::from).boxed_unsync());
+fn respond(status: StatusCode, body: impl Into<Bytes>) -> Response<WasiBody> {
+    let mut response = Response::new(bodies::shared(body.into()));
     *response.status_mut() = status;
     response
 }
