@@ -77,6 +77,11 @@ pub trait Pod: Send + Sync {
         launch: Launch,
         net: PodNet,
     ) -> BoxFuture<'static, Result<Box<dyn CreatedContainer>, ContainerError>>;
+
+    /// Completes once the pod has been dropped and its last host call has ended. `None` if nothing can end them.
+    fn host_calls_ended(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
 }
 
 /// A container that is ready to start.

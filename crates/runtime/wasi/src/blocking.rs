@@ -21,7 +21,7 @@ pub(crate) fn charged<T>(operation: impl FnOnce() -> T) -> impl FnOnce() -> T {
     move || {
         let Some(account) = account else { return operation() };
         let _running = account.pod().threads.running.token();
-        account.cpu().run_job(operation)
+        account.pod().job_monitor.run(&account, operation)
     }
 }
 

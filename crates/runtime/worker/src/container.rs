@@ -72,7 +72,7 @@ pub(crate) async fn create(
     let network = AbortOnDropHandle::new(process.spawn_service(net.serve(near)));
     process.exchange::<()>(&channel, &launch, &[far.as_fd()]).await?;
 
-    let entry = Arc::new(ContainerEntry { log_path: launch.log_path });
+    let entry = Arc::new(ContainerEntry { log_path: launch.log_path, cpu: Default::default() });
     let container = RemoteContainer { process, pod, entry, channel, exited: CancellationToken::new() };
     Ok(Box::new(Created { container, network, grants, upper_dir: launch.upper_dir }))
 }
@@ -91,7 +91,12 @@ fn grant_files(grants: &Grants, launch: &Launch) -> Vec<Grant> {
         ResolvedSource::Memory(_) => None,
     });
     let shared = launch.image.root.iter().chain(&launch.ca_bundle).map(|path| (path, Access::Read));
+    let limits = launch.mounts.iter().filter_map(|mount| mount.limit.as_ref()).flat_map(|limit| {
+        let capacity_file = limit.capacity_file.as_ref().map(|path| (path, Access::Read));
+        capacity_file.into_iter().chain([(&limit.root, Access::Measure)])
+    });
     mounts
+        .chain(limits)
         .chain(shared)
         .chain([(&launch.upper_dir, Access::Layer)])
         .map(|(path, access)| grants.add(path, access))
@@ -129,6 +134,7 @@ impl CreatedContainer for Created {
 impl RemoteContainer {
     /// Returns the task that relays telemetry, if the node exports any.
     async fn start(&self, options: StartOptions) -> Result<Option<AbortOnDropHandle<()>>, ContainerError> {
+        *self.entry.cpu.lock() = (&options.limits).into();
         // Registered first, since the node opens log files only for the containers that it knows.
         self.pod.containers.lock().push(Arc::downgrade(&self.entry));
 
@@ -201,6 +207,7 @@ impl RemoteContainer {
 
 impl RunningContainer for RemoteContainer {
     fn set_limits(&self, limits: ContainerLimits) -> BoxFuture<'_, Result<(), ContainerError>> {
+        *self.entry.cpu.lock() = (&limits).into();
         Box::pin(self.call(ContainerCall::SetLimits(limits)))
     }
 

@@ -22,6 +22,7 @@
 
 mod child;
 mod container;
+mod cpu;
 #[cfg(debug_assertions)]
 mod faults;
 mod memory;

@@ -25,6 +25,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 use crate::container;
 use crate::process::{PodEntry, REPLY_TIMEOUT, WorkerProcess, channel_error};
@@ -37,6 +38,9 @@ const SLOTS_PER_POD: u32 = 4;
 
 /// How long an unused worker waits for another pod.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the host calls of a deleted pod can continue in a worker that has no other pod. It is then killed.
+const LAST_POD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The `oom_score_adj` of a database job: that of a `BestEffort` pod.
 const JOB_OOM_SCORE_ADJ: i64 = 1000;
@@ -63,6 +67,8 @@ struct Placement {
     process: Arc<WorkerProcess>,
     entry: Arc<PodEntry>,
     channel: Arc<Channel>,
+    /// Canceled when nothing of the pod runs any more.
+    removed: CancellationToken,
     _removal: oneshot::Sender<()>,
 }
 
@@ -98,7 +104,11 @@ impl Backend for WorkerPool {
             let (lease, entry) = self.assign(&Arc::new(parts)).map_err(channel_error)?;
             entry.oom_score_adj.store(JOB_OOM_SCORE_ADJ, Ordering::Relaxed);
             let process = Arc::clone(&lease.0);
-            let mut grants = vec![process.grants.add(&job.volume, Access::Write)];
+            let mut grants = vec![
+                process.grants.add(&job.volume, Access::Write),
+                process.grants.add(&job.volume, Access::Measure),
+                process.grants.add(&job.capacity_file, Access::Read),
+            ];
             if let Operation::Backup { destination, .. } = &job.operation {
                 grants.extend(
                     destination.parent().map(|directory| process.grants.add(directory, Access::Write)),
@@ -198,6 +208,12 @@ impl Drop for Lease {
 }
 
 impl Pod for RemotePod {
+    fn host_calls_ended(&self) -> Option<BoxFuture<'static, ()>> {
+        let removed = self.placement.try_lock().ok()?.as_ref()?.removed.clone();
+        // The node kills the worker before this limit, unless something still holds the pod.
+        Some(Box::pin(async move { _ = tokio::time::timeout(2 * REPLY_TIMEOUT, removed.cancelled()).await }))
+    }
+
     fn create(
         self: Arc<Self>,
         launch: Launch,
@@ -237,12 +253,18 @@ impl RemotePod {
 
         // The task owns the lease, because the worker must outlive the placement until the pod has stopped.
         let (_removal, removed) = oneshot::channel();
-        let placement =
-            Placement { process, entry: Arc::clone(&entry), channel: Arc::clone(&channel), _removal };
+        let placement = Placement {
+            process,
+            entry: Arc::clone(&entry),
+            channel: Arc::clone(&channel),
+            removed: CancellationToken::new(),
+            _removal,
+        };
+        let running = placement.removed.clone().drop_guard();
         let has_memory_volumes = Arc::clone(&self.has_memory_volumes);
         tokio::spawn(async move {
             tokio::select! {
-                _ = removed => remove_pod(lease, entry, channel).await,
+                _ = removed => remove_pod(lease, (entry, running), channel).await,
                 _ = lease.0.wait() => if has_memory_volumes.load(Ordering::Relaxed) {
                     (entry.parts.on_volumes_lost)();
                 },
@@ -258,7 +280,12 @@ async fn remove_pod(lease: Arc<Lease>, held: impl Send, channel: Arc<Channel>) {
 
     // The worker closes its side once the pod's last host call has returned.
     channel.close_write();
+    let is_last = async {
+        tokio::time::sleep(LAST_POD_TIMEOUT).await;
+        process.pods().len() == 1
+    };
     tokio::select! {
+        true = is_last => process.ending.cancel(),
         () = channel.readable() => {}
         () = process.fail_after(REPLY_TIMEOUT, "stop the host calls of a deleted pod") => {}
     }

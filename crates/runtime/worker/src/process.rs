@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use coracle_containers::backend::PodParts;
+use coracle_containers::backend::{ContainerLimits, PodParts};
 use coracle_containers::error::ContainerError;
 use coracle_file_broker::Grants;
 use coracle_images::Digest;
@@ -73,6 +73,25 @@ pub(crate) struct PodEntry {
 /// A container that has started and not exited.
 pub(crate) struct ContainerEntry {
     pub(crate) log_path: Option<PathBuf>,
+    pub(crate) cpu: Mutex<CpuResources>,
+}
+
+/// The CPU request and limit of a container.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CpuResources {
+    pub(crate) shares: u64,
+    /// In cores.
+    pub(crate) limit: Option<f64>,
+}
+
+impl From<&ContainerLimits> for CpuResources {
+    fn from(ContainerLimits { resources, .. }: &ContainerLimits) -> Self {
+        let has_limit = resources.cpu_quota > 0 && resources.cpu_period > 0;
+        Self {
+            shares: u64::try_from(resources.cpu_shares).unwrap_or(0),
+            limit: has_limit.then(|| resources.cpu_quota as f64 / resources.cpu_period as f64),
+        }
+    }
 }
 
 impl WorkerProcess {

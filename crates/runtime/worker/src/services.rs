@@ -87,7 +87,7 @@ impl Services {
     async fn code(&self, module: Digest) -> Result<Arc<SharedCode>, String> {
         let load = self.supervisor.load_code(self.loader(&module)?, module);
         let code = load.await.map_err(|error| with_causes(&*error))?;
-        self.process.code.lock().insert(module, Arc::clone(&code));
+        code.charge_to(&self.process, module)?;
         Ok(code)
     }
 
@@ -176,7 +176,8 @@ mod tests {
             cluster: Some(Arc::new(Echo)),
             on_volumes_lost: Box::new(|| {}),
         }));
-        let container = Arc::new(ContainerEntry { log_path: Some("/logs/a".into()) });
+        let container =
+            Arc::new(ContainerEntry { log_path: Some("/logs/a".into()), cpu: Default::default() });
         pod.containers.lock().push(Arc::downgrade(&container));
         pod.modules.lock().insert(Digest::of(b"own"));
         let supervisor = Supervisor::shared().unwrap();

@@ -29,6 +29,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::cpu::CpuSharing;
 use crate::memory::{self, Candidate, Relief, Sample};
 use crate::process::{PodEntry, STATS_TIMEOUT, WorkerProcess};
 use crate::protocol::WorkerCall;
@@ -63,6 +64,7 @@ pub(crate) struct Supervisor {
     pub(crate) worker_slots: u32,
     pub(crate) confinement: Level,
     pub(crate) code: Arc<LoadCache<Digest, SharedCode>>,
+    cpu: Arc<CpuSharing>,
     runtime: Handle,
     state: Mutex<State>,
     _stop: DropGuard,
@@ -100,10 +102,12 @@ impl Supervisor {
             worker_slots,
             confinement: Support::detect().level(),
             code: LoadCache::new(capacity.memory_bytes, SharedCode::bytes),
+            cpu: Arc::default(),
             runtime: runtime.handle().clone(),
             state: Mutex::default(),
             _stop: stop.clone().drop_guard(),
         });
+        runtime.spawn(Arc::clone(&supervisor.cpu).run());
         std::thread::Builder::new()
             .name("supervisor".to_owned())
             .spawn(move || runtime.block_on(stop.cancelled()))?;
@@ -114,6 +118,8 @@ impl Supervisor {
     pub(crate) fn load_code(&self, loader: CodeLoader, module: Digest) -> SharedLoad<SharedCode> {
         if self.code.is_loaded(&module) {
             loader.count_reuse();
+        } else {
+            loader.join(module);
         }
         let load = SharedCode::load(loader, module, self.account.budget().clone());
         self.code.get_or_load(module, &Handle::current(), Box::pin(load))
@@ -154,6 +160,8 @@ impl Supervisor {
         }
         let candidate = Candidate { worker_score: Some(0), ..Candidate::default() };
         self.state.lock().workers.push(Measured { process: Arc::clone(process), candidate });
+
+        self.cpu.add(Arc::clone(process), pid);
 
         let grown = Notify::new();
         let mut oom_kills = kernel_oom_kills();
@@ -200,6 +208,7 @@ impl Supervisor {
 
     fn retire(&self, process: &Arc<WorkerProcess>) {
         process.code.lock().clear();
+        self.cpu.remove(process);
         let mut state = self.state.lock();
         state.workers.retain(|worker| !Arc::ptr_eq(&worker.process, process));
         state.retired.add(process.budget_usage.lock().counters());
@@ -240,7 +249,10 @@ impl Supervisor {
                 process.fail(KILLED, "WorkerCrashed", &format!("started more than {THREADS_MAX} threads"));
             }
 
-            let candidate = candidate(&process.pods(), bytes, allowance);
+            let mut candidate = candidate(&process.pods(), bytes, allowance);
+            if crate::shared_code::exceeds_pod_limits(process, bytes) {
+                candidate.worker_score = None;
+            }
             // The kernel must prefer any worker to the node, and a compiler to any worker.
             let wanted =
                 node_score + (1000 - node_score) * (1500 + candidate.worker_score.unwrap_or(1000)) / 4000;
@@ -259,10 +271,15 @@ impl Supervisor {
         let code: u64 = process.code.lock().values().map(|code| code.bytes()).sum();
         // A worker decodes the metadata of shared code. Without Landlock, it must also copy components.
         let private = if self.confinement == Level::Partial { code * 2 } else { code / 4 };
-        memory::allowance(
-            process.pods().iter().map(|pod| pod.parts.account.budget().limit(Resource::Memory)),
-            private,
-        )
+        let pods = process.pods();
+        let budgets = || pods.iter().map(|pod| pod.parts.account.budget());
+
+        // What clients can make a worker hold must not get it killed. Each of its sockets has a descriptor here.
+        let clients = match budgets().map(|budget| budget.used(Resource::Descriptors)).sum::<u64>() {
+            0 => 0,
+            sockets => self.account.capacity.client_bytes() + sockets * Capacity::CONNECTION_BYTES,
+        };
+        memory::allowance(budgets().map(|budget| budget.limit(Resource::Memory)), private + clients)
     }
 
     /// Records a measurement, and acts if the node is out of memory. Returns the free memory in bytes.

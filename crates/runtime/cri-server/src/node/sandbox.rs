@@ -79,6 +79,11 @@ impl Sandbox {
         self.ready.lock().as_mut().map(get).ok_or_else(not_ready)
     }
 
+    /// See [`Pod::host_calls_ended`].
+    pub(super) fn host_calls_ended(&self) -> Option<BoxFuture<'static, ()>> {
+        self.ready.lock().as_ref()?.pod.as_ref()?.host_calls_ended()
+    }
+
     /// Marks the sandbox not ready and returns its network to detach; `None` if already done.
     pub(super) fn mark_not_ready(&self) -> Option<PodNet> {
         let ready = self.ready.lock().take();

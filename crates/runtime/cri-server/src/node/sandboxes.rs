@@ -18,6 +18,9 @@ use coracle_wasi::spec::SpecError;
 use super::{NodeError, NodeRuntime, OBJECTS_MAX, Sandbox, new_id, now_ns, sandbox_name};
 use crate::record::SandboxRecord;
 
+/// How long a namespace without pods retains its unfinished downloads, so that a replacement pod can resume them.
+const DOWNLOAD_RETENTION: Duration = Duration::from_secs(15);
+
 impl NodeRuntime {
     /// Creates a sandbox and attaches it to the network (CRI `RunPodSandbox`).
     pub(crate) fn run_sandbox(
@@ -118,10 +121,16 @@ impl NodeRuntime {
         for container in sandbox.containers() {
             self.stop(&container, Duration::ZERO).await?;
         }
+        let host_calls_ended = sandbox.host_calls_ended();
         let Some(net) = sandbox.mark_not_ready() else { return Ok(()) };
         net.detach();
         self.records.put_sandbox(&sandbox.to_record())?;
         self.emit_event(&sandbox.id, ContainerEventType::ContainerStoppedEvent, Some(&sandbox));
+
+        // A pod that is still using CPU time must continue to count against its node and its quota.
+        if let Some(ended) = host_calls_ended {
+            ended.await;
+        }
         Ok(())
     }
 
@@ -141,7 +150,29 @@ impl NodeRuntime {
         let metadata = sandbox.config.metadata.clone().unwrap_or_default();
         self.names.lock().remove(&sandbox_name(&metadata));
         self.emit_event(&sandbox.id, ContainerEventType::ContainerDeletedEvent, Some(&sandbox));
+        self.collect_downloads(metadata.namespace);
         Ok(())
+    }
+
+    /// Deletes a namespace's unfinished downloads later, unless it has a pod then.
+    fn collect_downloads(self: &Arc<Self>, namespace: String) {
+        if !self.images.has_downloads(&namespace) {
+            return;
+        }
+        let node = Arc::downgrade(self);
+        tokio::spawn(async move {
+            tokio::time::sleep(DOWNLOAD_RETENTION).await;
+            let Some(node) = node.upgrade() else { return };
+            if node.sandboxes.read().values().any(|sandbox| sandbox.account.namespace == namespace) {
+                return;
+            }
+            let images = node.images.clone();
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = images.remove_downloads(&namespace) {
+                    tracing::warn!(%namespace, %error, "failed to remove unfinished downloads");
+                }
+            });
+        });
     }
 }
 

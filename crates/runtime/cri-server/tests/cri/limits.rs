@@ -242,6 +242,31 @@ async fn sql_counts_against_the_cpu_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sql_is_subject_to_cpu_shares() {
+    let _guard = CPU_LOCK.lock().await;
+    let node = Node::start().await;
+    let wasm = wat::parse_str(include_str!("endless_sql.wat")).unwrap();
+    node.store.load(&wasm, "coracle.local/samples/sql:latest").unwrap();
+    std::fs::create_dir(node.path("data")).unwrap();
+    let shares = |cpu_shares| LinuxContainerResources { cpu_shares, ..Default::default() };
+    let mut ids = vec![spin(&node.sandbox("guaranteed").await, 0, shares(10_240)).await];
+    for number in 0..4 * std::thread::available_parallelism().unwrap().get() {
+        let mut config = with_mount(container("sql", &[]), &node.path("data"), "/data", false);
+        config.linux = Some(LinuxContainerConfig { resources: Some(shares(2)), security_context: None });
+        ids.push(node.sandbox(&format!("best-effort-{number}")).await.run(config).await);
+    }
+
+    // The kernel alone would give each container the same.
+    for _ in 0..WINDOWS_MAX {
+        let (spent, _) = usage(&node, &ids).await;
+        if spent[1..].iter().all(|best_effort| *best_effort > 0.0 && spent[0] > 3.0 * best_effort) {
+            return;
+        }
+    }
+    panic!("used {:?}", usage(&node, &ids).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pods_containers_share_its_quota() {
     let _guard = CPU_LOCK.lock().await;
     let node = Node::start().await;

@@ -4,6 +4,7 @@
 //! [`NodeAccount`], a namespace, the [`PodAccount`], and the container's [`Account`].
 
 mod current;
+mod job_monitor;
 mod metrics;
 mod node;
 mod pod;

@@ -4,10 +4,12 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use coracle_http_server::MemoryLimits;
 use coracle_util::budget::{Budget, Resource};
 use parking_lot::Mutex;
 
 use super::Account;
+use super::job_monitor::JobMonitor;
 
 /// Memory that is always left for Coracle and the operating system, in bytes. An eighth of the total is added.
 const RESERVED_BYTES_MIN: u64 = 96 << 20;
@@ -48,6 +50,16 @@ impl Capacity {
         self.memory_bytes / 2
     }
 
+    /// The memory that the clients of all HTTP components in a process can hold, beyond
+    /// [`CONNECTION_BYTES`](Self::CONNECTION_BYTES) for each connection.
+    #[must_use]
+    pub fn client_bytes(&self) -> u64 {
+        (self.memory_bytes / 16).min(MemoryLimits::COMPONENTS.total_bytes as u64)
+    }
+
+    /// The most that a connection takes without counting against [`Self::client_bytes`], with a margin.
+    pub const CONNECTION_BYTES: u64 = 128 << 10;
+
     /// How many single-instance pods can run, even if all are in one namespace.
     #[must_use]
     pub fn pods(&self) -> u32 {
@@ -63,6 +75,7 @@ pub struct NodeAccount {
     budget: Budget,
     namespaces: Mutex<HashMap<String, Weak<Budget>>>,
     containers: Arc<Mutex<Vec<Weak<Account>>>>,
+    pub(crate) job_monitor: Arc<JobMonitor>,
     pub(super) instance_starts: Arc<AtomicU64>,
     pub(super) pod_network_bytes_min: u64,
 }
@@ -87,6 +100,7 @@ impl NodeAccount {
             capacity,
             budget,
             namespaces: Mutex::default(),
+            job_monitor: Arc::new(JobMonitor::new(Arc::clone(&containers))),
             containers,
             instance_starts: Arc::default(),
             pod_network_bytes_min: NETWORK_BYTES_MIN,

@@ -11,6 +11,7 @@ use coracle_pod_network::Traffic;
 use coracle_util::budget::{Budget, Resource};
 
 use super::NodeAccount;
+use super::job_monitor::JobMonitor;
 use super::threads::ThreadShare;
 use crate::cpu::Quota;
 use crate::spec::SpecError;
@@ -33,6 +34,8 @@ pub struct PodAccount {
     network_bytes_min: u64,
     pub(crate) cpu: Arc<Quota>,
     pub(crate) threads: ThreadShare,
+    /// The node's monitor.
+    pub(crate) job_monitor: Arc<JobMonitor>,
     /// Shared by the pod's containers, so that the counters survive their restarts.
     pub traffic: Arc<Traffic>,
     /// The node's counter.
@@ -74,6 +77,7 @@ impl PodAccount {
             namespace: namespace.to_owned(),
             _namespace_budget: parent,
             network_bytes_min: node.pod_network_bytes_min,
+            job_monitor: Arc::clone(&node.job_monitor),
             instance_starts: Arc::clone(&node.instance_starts),
             ..Self::default()
         }

@@ -1,14 +1,17 @@
-//! Charges a container for the tasks and blocking jobs that work on behalf of its guests. They are subject to its
-//! quota, but not to its shares.
+//! Charges a container for the tasks and blocking jobs that work on behalf of its guests, and holds them to its
+//! quota and its fair share.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 
-use super::{Cpu, thread_cpu_ns};
+use super::preemption::Thread;
+use super::{Cpu, own_cpu_ns, thread_cpu_ns};
 
 /// Without a quota, only one in this many polls is measured, since that takes two system calls. It is a prime, so
 /// that it does not select the same step of every request.
@@ -18,8 +21,41 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 thread_local! {
     static POLLS: Cell<u64> = const { Cell::new(0) };
-    /// The thread's CPU clock when its job was last charged, in nanoseconds.
-    static CHARGED_AT_NS: Cell<u64> = const { Cell::new(0) };
+    static CURRENT_JOB: RefCell<Option<CurrentJob>> = const { RefCell::new(None) };
+}
+
+/// A job that has computed for this long without calling [`Cpu::throttle_job`] is paused from outside.
+const COOPERATIVE_NS_MAX: u64 = 10_000_000;
+
+/// A blocking job that is running, as other threads see it.
+#[derive(Debug)]
+pub(crate) struct Job {
+    thread: Thread,
+    /// The thread's CPU clock when the job was last charged, in nanoseconds.
+    charged_at_ns: AtomicU64,
+    /// Whether another thread has had to charge it since it last did so itself.
+    is_uncooperative: AtomicBool,
+}
+
+/// The same job, as its own thread sees it.
+struct CurrentJob {
+    job: Arc<Job>,
+    /// What the node had spent on this thread's file operations when the job was last charged.
+    node_time: Duration,
+    throttled_at: Option<Instant>,
+}
+
+impl Job {
+    /// Starts to measure the current thread.
+    pub(crate) fn start() -> Arc<Self> {
+        let charged_at_ns = AtomicU64::new(own_cpu_ns());
+        Arc::new(Self { thread: Thread::current(), charged_at_ns, is_uncooperative: AtomicBool::new(false) })
+    }
+
+    /// Returns the nanoseconds that have not been charged yet, given the thread's CPU clock.
+    fn advance(&self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.charged_at_ns.fetch_max(now_ns, Ordering::Relaxed))
+    }
 }
 
 impl Cpu {
@@ -45,27 +81,65 @@ impl Cpu {
         }
     }
 
-    /// Runs a blocking job on the current thread.
-    pub(crate) fn run_job<T>(&self, job: impl FnOnce() -> T) -> T {
-        CHARGED_AT_NS.set(thread_cpu_ns());
-        let output = job();
-        self.charge_job();
+    /// Runs the work of a blocking job, on the thread that has started it.
+    pub(crate) fn run_job<T>(&self, job: Arc<Job>, work: impl FnOnce() -> T) -> T {
+        CURRENT_JOB.set(Some(CurrentJob {
+            job,
+            node_time: coracle_file_broker::node_cpu_time(),
+            throttled_at: None,
+        }));
+        let output = work();
+        if let Some(mut current) = CURRENT_JOB.take() {
+            self.charge_job(&mut current);
+        }
         output
     }
 
-    /// Charges the job's time so far. If the quota is exhausted, sleeps briefly and returns `true`. Must be called
-    /// within [`Self::run_job`].
+    /// Charges the job's time so far. If the container must not run now, sleeps briefly and returns `true`. Must be
+    /// called within [`Self::run_job`].
     pub(crate) fn throttle_job(&self) -> bool {
-        self.charge_job();
-        let Some(pause) = self.throttle_delay().map(|delay| delay.min(PAUSE_MAX)) else { return false };
-        std::thread::sleep(pause);
-        self.quota.record_throttled(pause);
-        true
+        CURRENT_JOB.with_borrow_mut(|current| {
+            let Some(current) = current else { return false };
+            let spent = self.charge_job(current);
+            let was_paused = current.job.is_uncooperative.swap(false, Ordering::Relaxed);
+            if let Some(since) = current.throttled_at.filter(|_| !was_paused) {
+                self.record_wait(since.elapsed().saturating_sub(spent));
+            }
+
+            let pause = self.throttle_delay().map(|delay| delay.min(PAUSE_MAX));
+            if let Some(pause) = pause {
+                std::thread::sleep(pause);
+                self.quota.record_throttled(pause);
+            }
+            current.throttled_at = Some(Instant::now());
+            pause.is_some()
+        })
     }
 
-    fn charge_job(&self) {
-        let now = thread_cpu_ns();
-        self.charge(&self.host_time, now.saturating_sub(CHARGED_AT_NS.replace(now)));
+    /// Charges a job of another thread that does not call [`Self::throttle_job`], such as a password hash or SQL
+    /// without loops. Pauses it briefly if the quota is exhausted, or if `must_yield` and the container exceeds its
+    /// fair share.
+    pub(crate) fn preempt_job(&self, job: &Job, must_yield: bool) {
+        let Some(now_ns) = job.thread.cpu_ns() else { return };
+        if now_ns.saturating_sub(job.charged_at_ns.load(Ordering::Relaxed)) >= COOPERATIVE_NS_MAX {
+            job.is_uncooperative.store(true, Ordering::Relaxed);
+        }
+        if !job.is_uncooperative.load(Ordering::Relaxed) {
+            return;
+        }
+        self.charge(&self.host_time, job.advance(now_ns));
+        if self.quota_delay().is_some() || (must_yield && self.is_restricted()) {
+            job.thread.pause();
+        }
+    }
+
+    /// Returns the time that it has charged.
+    fn charge_job(&self, current: &mut CurrentJob) -> Duration {
+        let node_time = coracle_file_broker::node_cpu_time();
+        let in_node = node_time.saturating_sub(std::mem::replace(&mut current.node_time, node_time));
+        let ns = current.job.advance(own_cpu_ns()) + in_node.as_nanos() as u64;
+        self.charge(&self.host_time, ns);
+        Duration::from_nanos(ns)
     }
 
     fn measure<T>(&self, poll: impl FnOnce() -> T) -> T {
@@ -81,8 +155,6 @@ impl Cpu {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures::FutureExt as _;
 
     use super::super::Quota;
@@ -106,11 +178,11 @@ mod tests {
             if is_task {
                 cpu.run_task(Box::pin(async { compute() })).await;
             } else {
-                cpu.run_job(compute);
+                cpu.run_job(Job::start(), compute);
             }
             assert!(cpu.used() >= WORK && sibling.used().is_zero());
             assert!(sibling.run_task(Box::pin(async {})).now_or_never().is_none());
-            assert!(sibling.run_job(|| sibling.throttle_job()));
+            assert!(sibling.run_job(Job::start(), || sibling.throttle_job()));
         }
     }
 }

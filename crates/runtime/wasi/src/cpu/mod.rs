@@ -3,10 +3,13 @@
 //! A guest yields at every tick of the `ticker`. Whether it resumes depends on its container's quota
 //! (`bandwidth`) and, under contention, on CPU shares (`run_queue`). Profiles are sampled at the same
 //! ticks (`sampler`). What other tasks and threads do for a guest uses the same quota (`host_work`).
+//! The kernel schedules those threads, so their shares are enforced by pauses ([`fair_share`], `preemption`).
 
 mod bandwidth;
 mod call_stacks;
+pub mod fair_share;
 mod host_work;
+mod preemption;
 mod quota;
 mod run_queue;
 mod sampler;
@@ -27,10 +30,12 @@ use wasmtime::Engine;
 
 pub(crate) use bandwidth::Throttling;
 pub(crate) use call_stacks::{CallStacks, FunctionId, Symbol};
+pub(crate) use host_work::Job;
 pub(crate) use quota::Quota;
 pub(crate) use sampler::{Sampling, SamplingError};
 pub(crate) use ticker::{FINE_TICK, has_used_time_slice};
 
+use fair_share::PAUSE_WINDOW;
 use run_queue::RunQueue;
 use sampler::{PROFILES_MAX, Sampler};
 use ticker::Ticker;
@@ -79,6 +84,10 @@ pub struct Cpu {
     guest_time: CpuTime,
     /// Time in other tasks and on blocking threads.
     host_time: CpuTime,
+    /// Time in which its guests or jobs were runnable, but did not run.
+    wait_time: CpuTime,
+    /// For how long it pauses at the start of each [`PAUSE_WINDOW`], in nanoseconds.
+    pause_ns: AtomicU64,
     shares: AtomicU64,
     /// CPU time weighted by shares; advances only under contention.
     vruntime: AtomicU64,
@@ -94,6 +103,8 @@ impl Cpu {
         Self {
             guest_time: CpuTime::default(),
             host_time: CpuTime::default(),
+            wait_time: CpuTime::default(),
+            pause_ns: AtomicU64::new(0),
             shares: AtomicU64::new(SHARES_DEFAULT),
             vruntime: AtomicU64::new(0),
             quota: Quota::default(),
@@ -117,13 +128,8 @@ impl Cpu {
 
     /// How many threads the container can keep busy within its quota.
     pub(crate) fn parallelism(&self, scheduler: &CpuScheduler) -> usize {
-        let threads = |(quota, period): (Option<Duration>, Duration)| {
-            Some(quota?.div_duration_f64(period).ceil() as usize)
-        };
-        [self.quota.get(), self.pod.get()]
-            .into_iter()
-            .filter_map(threads)
-            .fold(scheduler.run_queue.threads, usize::min)
+        let threads = scheduler.run_queue.threads;
+        self.limit().map_or(threads, |cores| threads.min(cores.ceil() as usize))
     }
 
     /// The container's weight when guests compete for CPUs.
@@ -134,6 +140,27 @@ impl Cpu {
     /// CPU time used by the container's guests, and by the host on their behalf.
     pub(crate) fn used(&self) -> Duration {
         self.guest_time.get() + self.host_time.get()
+    }
+
+    /// The part of [`Self::used`] that the host has used.
+    pub(crate) fn used_by_host(&self) -> Duration {
+        self.host_time.get()
+    }
+
+    /// The time that the container has waited for a CPU.
+    pub(crate) fn waited(&self) -> Duration {
+        self.wait_time.get()
+    }
+
+    /// The lower of the container's and the pod's limit, in cores.
+    pub(crate) fn limit(&self) -> Option<f64> {
+        let cores = |(quota, period): (Option<Duration>, Duration)| Some(quota?.div_duration_f64(period));
+        [self.quota.get(), self.pod.get()].into_iter().filter_map(cores).reduce(f64::min)
+    }
+
+    /// Pauses the container for a `fraction` of the time. All containers pause at the same moments.
+    pub(crate) fn set_pause(&self, fraction: f64) {
+        self.pause_ns.store(PAUSE_WINDOW.mul_f64(fraction).as_nanos() as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn sampler(&self) -> &Sampler {
@@ -156,13 +183,7 @@ impl Cpu {
         let detector = Arc::new(YieldDetector::default());
         let waker = Waker::from(Arc::clone(&detector));
         let mut position = scheduler.run_queue.position();
-        // The cost of the last time slice, if the guest is still runnable.
-        let mut last_cost = None;
         loop {
-            if let Some(cost) = last_cost.take() {
-                poll_fn(|cx| position.poll(cx, &self.vruntime, cost)).await;
-            }
-
             let slice = poll_fn(|cx| {
                 if let Some(delay) = self.throttle_delay() {
                     return Poll::Ready(SliceOutcome::Throttled(delay));
@@ -195,9 +216,12 @@ impl Cpu {
                 }
                 SliceOutcome::Yielded(spent) => {
                     let shares = self.shares.load(Ordering::Relaxed);
-                    last_cost = Some(spent.saturating_mul(SHARES_DEFAULT) / shares);
+                    let cost = spent.saturating_mul(SHARES_DEFAULT) / shares;
+                    let yielded_at = Instant::now();
                     // Let other tasks on this thread run, without giving up the slot in the run queue.
                     tokio::task::yield_now().await;
+                    poll_fn(|cx| position.poll(cx, &self.vruntime, cost)).await;
+                    self.record_wait(yielded_at.elapsed());
                 }
             }
         }
@@ -209,24 +233,48 @@ impl Cpu {
         self.quota.record_throttled(started_at.elapsed());
     }
 
+    /// Returns how long the container must wait before it runs, or `None` if it may run now.
     fn throttle_delay(&self) -> Option<Duration> {
+        self.quota_delay().or_else(|| self.pause_delay())
+    }
+
+    fn pause_delay(&self) -> Option<Duration> {
+        let pause_ns = self.pause_ns.load(Ordering::Relaxed);
+        if pause_ns == 0 {
+            return None;
+        }
+        let in_window_ns = clock_ns(ClockId::Monotonic) % PAUSE_WINDOW.as_nanos() as u64;
+        (in_window_ns < pause_ns).then(|| Duration::from_nanos(pause_ns - in_window_ns))
+    }
+
+    fn quota_delay(&self) -> Option<Duration> {
         let now = || Duration::from_nanos(clock_ns(ClockId::Monotonic));
         self.quota.throttle_delay(now).max(self.pod.throttle_delay(now))
     }
 
     /// Runs `guest` with the ticker active. Charges and returns the thread CPU time used, in nanoseconds.
     fn poll<T>(&self, scheduler: &CpuScheduler, guest: impl FnOnce() -> T) -> (u64, T) {
-        let running = scheduler.ticker.enter(self.is_limited());
+        let running = scheduler.ticker.enter(self.is_limited() || self.is_restricted());
+        let started_at = Instant::now();
         let before = thread_cpu_ns();
         let polled = guest();
         let spent = thread_cpu_ns().saturating_sub(before);
         drop(running);
         self.charge(&self.guest_time, spent);
+        self.record_wait(started_at.elapsed().saturating_sub(Duration::from_nanos(spent)));
         (spent, polled)
     }
 
     fn is_limited(&self) -> bool {
         self.quota.is_limited() || self.pod.is_limited()
+    }
+
+    fn is_restricted(&self) -> bool {
+        self.pause_ns.load(Ordering::Relaxed) > 0
+    }
+
+    fn record_wait(&self, time: Duration) {
+        self.wait_time.add(time.as_nanos() as u64);
     }
 
     fn charge(&self, total: &CpuTime, ns: u64) {
@@ -263,7 +311,12 @@ impl Wake for YieldDetector {
     }
 }
 
+/// The CPU time of this thread, and of the file operations that the node has performed for it.
 fn thread_cpu_ns() -> u64 {
+    own_cpu_ns() + coracle_file_broker::node_cpu_time().as_nanos() as u64
+}
+
+fn own_cpu_ns() -> u64 {
     clock_ns(ClockId::ThreadCPUTime)
 }
 
