@@ -26,10 +26,17 @@ pub const IMAGE_VOLUME: &str = "runtime.coracle.dev/image-volume";
 /// `ImageSpec` annotation that makes ImageStatus compile the image before it responds. The value is the namespace
 /// whose turns in the compiler's queue are used.
 pub const COMPILE_FOR: &str = "runtime.coracle.dev/compile-for";
+/// `ImageSpec` annotation of a listed image: the namespace whose share of the disk it counts against. A pull that
+/// exceeds the share fails with `ResourceExhausted`.
+pub const CHARGED_TO: &str = "runtime.coracle.dev/charged-to";
 /// Container annotation: its in-memory volumes, by mount path. CRI has no fields for this or the following.
 pub const MEMORY_VOLUMES: &str = "runtime.coracle.dev/memory-volumes";
 /// Container annotation: how many bytes it may write outside its volumes.
 pub const EPHEMERAL_STORAGE: &str = "runtime.coracle.dev/ephemeral-storage-bytes";
+/// Container annotation: how many bytes of ephemeral storage all containers of its pod may use together.
+pub const POD_EPHEMERAL_STORAGE: &str = "runtime.coracle.dev/pod-ephemeral-storage-bytes";
+/// Container annotation: the storage limits of its mounts, by mount path.
+pub const VOLUME_LIMITS: &str = "runtime.coracle.dev/volume-limits";
 /// Container annotation: the mounted files that are never replaced during its lifetime.
 pub const LASTING_FILES: &str = "runtime.coracle.dev/lasting-files";
 /// Container annotation: the mounts whose host paths the kubelet has resolved, and so must contain no symlinks.

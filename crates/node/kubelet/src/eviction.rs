@@ -1,12 +1,13 @@
 //! Evicts pods that exceed their limits, and pods on a node under pressure. This module measures;
 //! `crate::plan::limits` and `eviction` decide.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
+use coracle_cri::runtime::v1 as cri;
 use coracle_objects::object::is_finished;
 use coracle_objects::pod::reason;
 use coracle_objects::pod::resources::pod_requests;
@@ -21,17 +22,14 @@ use crate::node_state::NodeState;
 use crate::plan::eviction::{
     Candidate, Level, Pressures, Shortage, Signal, ThresholdTracker, message, select_victim,
 };
-use crate::plan::limits::Usage;
-use crate::plan::volume::{VolumeKind, kind};
+use crate::plan::limits::{CONTAINER_SIGNAL, EMPTY_DIR_SIGNAL, POD_SIGNAL, Usage, disk_bytes};
 use crate::plan::{ContainerPhase, Eviction, limits};
 use crate::pods::{PodEntry, PodManager};
 use crate::stats::{Stats, disk, memory, pid_availability};
-use crate::volumes;
+use crate::{hosts_file, logs, termination_message, volumes};
 
 /// Monitoring interval, as upstream.
 const PERIOD: Duration = Duration::from_secs(10);
-/// The `eviction_signal` label of a pod that exceeds an `emptyDir` size limit.
-const EMPTY_DIR_SIGNAL: &str = "emptydirfs.limit";
 
 /// Evicts pods when their limits or the node's eviction thresholds are exceeded.
 pub(crate) struct EvictionManager {
@@ -58,11 +56,7 @@ impl EvictionManager {
             if image_dir.is_none() {
                 image_dir = self.runtime.image_mountpoint().await.map(PathBuf::from).ok();
             }
-            for entry in self.pods.all() {
-                if let Some(message) = self.exceeded_limit(&entry).await {
-                    self.evict(&entry, EMPTY_DIR_SIGNAL, message, limits::GRACE_S);
-                }
-            }
+            self.enforce_limits().await;
             let policy = &self.config.settings.eviction;
             // Only differences matter, and the wall clock may be set back.
             let now = Timestamp::UNIX_EPOCH + started.elapsed();
@@ -81,20 +75,43 @@ impl EvictionManager {
     fn initialize_metrics(&self) {
         let Some(metrics) = &self.node.metrics else { return };
         let thresholds = self.config.settings.eviction.thresholds.iter();
-        for signal in thresholds.map(|threshold| threshold.signal.name()).chain([EMPTY_DIR_SIGNAL]) {
+        let limits = [EMPTY_DIR_SIGNAL, POD_SIGNAL, CONTAINER_SIGNAL];
+        for signal in thresholds.map(|threshold| threshold.signal.name()).chain(limits) {
             metrics.evictions.with([signal]);
         }
     }
 
-    /// Returns the eviction message if a running pod exceeds a storage limit.
-    async fn exceeded_limit(&self, entry: &PodEntry) -> Option<String> {
-        let observed = entry.observed();
-        let is_running = observed.containers.iter().any(|c| c.state == ContainerPhase::Running);
-        if !is_running || !limits::has_empty_dir_limit(&observed.pod) {
-            return None;
+    /// Evicts the pods that exceed a storage limit.
+    async fn enforce_limits(&self) {
+        let mut limited = self.pods.all();
+        limited.retain(|entry| {
+            let observed = entry.observed();
+            let is_active =
+                !observed.containers.is_empty() && !observed.is_evicted && !is_finished(&observed.pod);
+            is_active && limits::has_limit(&observed.pod)
+        });
+        if limited.is_empty() || !self.config.is_real_node() {
+            return;
         }
-        let usage = Usage { empty_dirs: self.empty_dir_usage(entry).await };
-        limits::exceeded_message(&observed.pod, &usage)
+
+        // Without statistics, the other files still count.
+        let stats = self.runtime.container_stats().await.unwrap_or_default();
+        let layer = |stats: cri::ContainerStats| {
+            Some((stats.attributes?.id, stats.writable_layer?.used_bytes?.value))
+        };
+        let layers: Arc<HashMap<String, u64>> = Arc::new(stats.into_iter().filter_map(layer).collect());
+        for entry in limited {
+            let measure = {
+                let config = Arc::clone(&self.config);
+                let entry = Arc::clone(&entry);
+                let layers = Arc::clone(&layers);
+                move || local_storage_usage(&config, &entry, &layers)
+            };
+            let usage = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
+            if let Some((signal, message)) = limits::exceeded(&entry.observed().pod, &usage) {
+                self.evict(&entry, signal, message, limits::GRACE_S);
+            }
+        }
     }
 
     async fn empty_dir_usage(&self, entry: &PodEntry) -> BTreeMap<String, u64> {
@@ -209,11 +226,30 @@ impl EvictionManager {
     }
 }
 
-/// Sums the usage of a pod's disk-backed emptyDirs.
-fn disk_bytes(pod: &Pod, empty_dirs: &BTreeMap<String, u64>) -> u64 {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let on_disk = volumes.filter(|volume| matches!(kind(volume), VolumeKind::EmptyDir));
-    on_disk.filter_map(|volume| empty_dirs.get(&volume.name)).sum()
+/// Measures a pod's files. `layers` has the size of each writable layer, by container ID. Blocking.
+fn local_storage_usage(config: &Config, entry: &PodEntry, layers: &HashMap<String, u64>) -> Usage {
+    let observed = entry.observed();
+    let uid = &entry.id.uid;
+    let size = |path: &Path| path.metadata().map_or(0, |metadata| metadata.len());
+    let mut usage = Usage {
+        empty_dirs: volumes::empty_dir_usage(config, uid, &observed.pod),
+        managed_files: size(&hosts_file::host_path(config, uid)),
+        ..Usage::default()
+    };
+    for container in &observed.containers {
+        let message = termination_message::host_path(config, uid, &container.name, container.attempt);
+        usage.managed_files = usage.managed_files.saturating_add(size(&message));
+        if container.state == ContainerPhase::Running {
+            let log = logs::files::attempt_bytes(
+                &entry.id.log_dir(&config.log_dir),
+                &container.name,
+                container.attempt,
+            );
+            let layer = layers.get(&container.id).copied().unwrap_or(0);
+            usage.containers.insert(container.name.clone(), layer.saturating_add(log));
+        }
+    }
+    usage
 }
 
 fn candidate(entry: &PodEntry, pod: &Pod, signal: Signal, usage: u64) -> Candidate {
@@ -229,21 +265,5 @@ fn candidate(entry: &PodEntry, pod: &Pod, signal: Signal, usage: u64) -> Candida
         priority: spec.and_then(|spec| spec.priority).unwrap_or(0),
         request: u64::try_from(request).unwrap_or(0),
         usage,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn memory_backed_empty_dirs_use_no_disk() {
-        let volumes = json!([{"name": "d", "emptyDir": {}}, {"name": "m", "emptyDir": {"medium": "Memory"}}]);
-        let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": volumes}});
-        let pod: Pod = serde_json::from_value(pod).unwrap();
-        let usage = BTreeMap::from([("d".to_owned(), 1), ("m".to_owned(), 2)]);
-        assert_eq!(disk_bytes(&pod, &usage), 1);
     }
 }

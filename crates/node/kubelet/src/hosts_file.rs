@@ -49,7 +49,7 @@ pub(crate) fn write_and_mount(
     let Some(spec) = pod.spec.as_ref().filter(|_| !is_taken && !addresses.is_empty()) else {
         return Ok(None);
     };
-    let file = config.pod_dir(&id.uid).join("etc-hosts");
+    let file = host_path(config, &id.uid);
     // Written in place, so that running containers see the same content.
     disk::create(&file, 0o644)?.write_all(content(config, id, pod, spec, addresses).as_bytes())?;
     Ok(Some(cri::Mount {
@@ -57,6 +57,11 @@ pub(crate) fn write_and_mount(
         host_path: file.to_string_lossy().into_owned(),
         ..Default::default()
     }))
+}
+
+/// The file that a pod's containers share.
+pub(crate) fn host_path(config: &Config, uid: &str) -> std::path::PathBuf {
+    config.pod_dir(uid).join("etc-hosts")
 }
 
 fn content(config: &Config, id: &PodId, pod: &Pod, spec: &PodSpec, addresses: &[String]) -> String {

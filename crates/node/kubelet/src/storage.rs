@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use coracle_cri::{EPHEMERAL_STORAGE, MEMORY_VOLUMES};
+use coracle_cri::{EPHEMERAL_STORAGE, MEMORY_VOLUMES, POD_EPHEMERAL_STORAGE};
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
 use serde_json::json;
 
 use crate::plan::env::expand_path;
+use crate::plan::limits::{container_limit, enforced_bytes, pod_limit};
 use crate::plan::quantity;
 
 /// The annotations of a container that has such limits.
@@ -17,9 +18,10 @@ pub(crate) fn limit_annotations(
     environment: &[(String, String)],
 ) -> Vec<(String, String)> {
     let mut annotations = Vec::new();
-    let limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
-    if let Some(bytes) = limits.and_then(|limits| limits.get("ephemeral-storage")).and_then(quantity::units) {
-        annotations.push((EPHEMERAL_STORAGE.to_owned(), u64::try_from(bytes).unwrap_or(0).to_string()));
+    for (name, limit) in
+        [(EPHEMERAL_STORAGE, container_limit(container)), (POD_EPHEMERAL_STORAGE, pod_limit(spec))]
+    {
+        annotations.extend(limit.map(|bytes| (name.to_owned(), enforced_bytes(bytes).to_string())));
     }
     let mounts = container.volume_mounts.iter().flatten();
     let in_memory: BTreeMap<_, _> = mounts.filter_map(|mount| in_memory(spec, mount, environment)).collect();
@@ -53,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn annotates_only_containers_with_storage_limits() {
+    fn annotates_containers_with_their_storage_limits() {
         let spec: PodSpec = serde_json::from_value(json!({
             "volumes": [
                 {"name": "disk", "emptyDir": {}},
@@ -68,11 +70,13 @@ mod tests {
             ]
         }))
         .unwrap();
-        assert!(limit_annotations(&spec, &spec.containers[0], &[]).is_empty());
+        let bytes = enforced_bytes(2048).to_string();
+        let of_pod = (POD_EPHEMERAL_STORAGE.to_owned(), bytes.clone());
+        assert_eq!(limit_annotations(&spec, &spec.containers[0], &[]), [of_pod]);
         let environment = [("WHO".to_owned(), "me".to_owned())];
         let actual = limit_annotations(&spec, &spec.containers[1], &environment);
-        assert_eq!(actual[0], (EPHEMERAL_STORAGE.to_owned(), "2048".to_owned()));
-        let volumes: serde_json::Value = serde_json::from_str(&actual[1].1).unwrap();
+        assert_eq!(actual[0], (EPHEMERAL_STORAGE.to_owned(), bytes));
+        let volumes: serde_json::Value = serde_json::from_str(&actual[2].1).unwrap();
         assert_eq!(volumes, json!({"/c": {"volume": "cache", "bytes": 1_048_576, "path": "of-me"}}));
     }
 }

@@ -26,7 +26,8 @@ use serde_json::{Value, json};
 pub const CLASS: &str = "local-path";
 /// On a Node: the directory that its volumes are in.
 pub const DIRECTORY: &str = "storage.coracle.dev/local-path";
-/// On a Node: `"true"` lets the capacities of its volumes exceed its disk, as in kind.
+/// On a Node: `"true"` lets the capacities of its volumes exceed its disk, as in kind. Its volumes get the annotation
+/// too, and can then exceed their capacities.
 pub const OVERCOMMIT: &str = "storage.coracle.dev/overcommit";
 
 /// Why a volume cannot be provisioned for a claim on a node.
@@ -200,7 +201,7 @@ pub fn provision<'a>(
     let rule: Value = json!({
         "key": HOSTNAME, "operator": "In", "values": [hostname.map_or(node_name, String::as_str)],
     });
-    let object = json!({
+    let mut object = json!({
         "metadata": {
             "name": volume,
             "labels": { NODE: node_name },
@@ -218,6 +219,9 @@ pub fn provision<'a>(
             "claimRef": reference(claim),
         },
     });
+    if let Some(value) = annotation(&node.metadata, OVERCOMMIT) {
+        object["metadata"]["annotations"][OVERCOMMIT] = value.into();
+    }
     // Cannot fail: every value has its field's type.
     Ok(PersistentVolume::from_value(&object).unwrap_or_default())
 }
@@ -260,7 +264,11 @@ mod tests {
         );
         let mut node = node;
         node.metadata.annotations.as_mut().unwrap().insert(OVERCOMMIT.to_owned(), "true".to_owned());
-        assert!(provision(&two("b"), &class, &node, [&first]).is_ok());
+        let second = provision(&two("b"), &class, &node, [&first]).unwrap();
+        assert_eq!(
+            [&first, &second].map(|volume| annotation(&volume.metadata, OVERCOMMIT)),
+            [None, Some("true")]
+        );
     }
 
     #[test]

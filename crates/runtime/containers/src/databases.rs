@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use coracle_cri::DATABASE_DIRECTORY;
 use coracle_file_broker::{self as broker, Location, Open};
-use coracle_host_interfaces::maintenance::{self, DatabaseFile, Maintenance, MaintenanceError};
+use coracle_file_quota::{Quota, VolumeLimit, VolumeQuota};
+use coracle_host_interfaces::files::PrivateFile;
+use coracle_host_interfaces::maintenance::{self, Maintenance, MaintenanceError};
 use coracle_util::budget::Resource;
 use coracle_wasi::account::{NodeAccount, PodAccount};
 use coracle_wasi::files::{is_private, path_of_open};
@@ -29,6 +31,8 @@ pub struct DatabaseJob {
     pub namespace: String,
     /// The canonical host path.
     pub volume: PathBuf,
+    /// The canonical host path of the file with the volume's capacity.
+    pub capacity_file: PathBuf,
     /// What to do in the volume.
     pub operation: Operation,
 }
@@ -96,11 +100,18 @@ impl DatabaseJob {
         let account = self.account(node);
         let maintenance = Maintenance::new(account.budget().clone());
         let stop = StopOnDrop(maintenance.clone());
-        let Self { volume, operation, .. } = self;
+        let Self { namespace, volume, capacity_file, operation } = self;
+        let limit = VolumeLimit {
+            root: volume.clone(),
+            capacity_file: Some(capacity_file),
+            ..VolumeLimit::default()
+        };
+        let quota = VolumeQuota::shared(limit, &Quota::of_namespace(&namespace));
         let (limit, mut task) = match operation {
             Operation::Backup { path, destination } => {
                 let copy = move || -> Result<String> {
-                    maintenance.back_up(&locate(&volume.join(path))?, &locate(&destination)?)?;
+                    let copy = locate(&destination, VolumeQuota::default())?;
+                    maintenance.back_up(&locate(&volume.join(path), quota)?, &copy)?;
                     Ok(String::new())
                 };
                 (COPY_TIMEOUT, tokio::task::spawn_blocking(copy))
@@ -111,7 +122,9 @@ impl DatabaseJob {
                 let limit = if matches!(command.action, Action::Revert) { COPY_TIMEOUT } else { SQL_TIMEOUT };
                 (
                     limit,
-                    tokio::task::spawn_blocking(move || command.run(&maintenance, &volume, &image_config)),
+                    tokio::task::spawn_blocking(move || {
+                        command.run(&maintenance, &volume, quota, &image_config)
+                    }),
                 )
             }
         };
@@ -125,16 +138,22 @@ impl DatabaseJob {
 }
 
 impl Command {
-    fn run(self, maintenance: &Maintenance, volume: &Path, image_config: &[u8]) -> Result<String> {
+    fn run(
+        self,
+        maintenance: &Maintenance,
+        volume: &Path,
+        quota: VolumeQuota,
+        image_config: &[u8],
+    ) -> Result<String> {
         let config = self.config.as_ref().map_or(image_config, String::as_bytes);
         let path = maintenance::database_path(config, &self.database)?;
         let relative = path_in_volume(&self.mounts, Path::new(&path)).ok_or_else(|| {
             failed(format!("database {:?} at {path} is not on the application's volume", self.database))
         })?;
-        let private = private_path(&volume.join(relative)).map_err(|error| {
+        let private = private_path(&volume.join(relative), &quota).map_err(|error| {
             failed(format!("failed to open database {:?} at {path}: {error}", self.database))
         })?;
-        let file = locate(&private)?;
+        let file = locate(&private, quota)?;
         match self.action {
             Action::Execute { sql, parameters } => maintenance.execute(&file, &sql, parameters),
             Action::CheckRevert => maintenance.check_revert(&file).map(|()| "{}".to_owned()),
@@ -161,7 +180,7 @@ fn path_in_volume(mounts: &[(PathBuf, Option<PathBuf>)], path: &Path) -> Option<
 }
 
 /// Returns the private file that stands for a host path, and creates its directory, as a guest's connection does.
-fn private_path(path: &Path) -> std::io::Result<PathBuf> {
+fn private_path(path: &Path, quota: &VolumeQuota) -> std::io::Result<PathBuf> {
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::INVAL)?;
     let directory = broker::open(Location::Canonical(parent), Open::List)?;
     match broker::open(Location::entry(&directory, name), Open::Inspect) {
@@ -169,10 +188,13 @@ fn private_path(path: &Path) -> std::io::Result<PathBuf> {
         Err(Errno::NOENT) => {}
         Err(error) => return Err(error.into()),
     }
-    match broker::create_directory(Location::entry(&directory, DATABASE_DIRECTORY), 0o700) {
-        Err(Errno::EXIST) => {}
-        Err(error) => return Err(error.into()),
-        Ok(()) => directory.sync_all()?,
+    // On a full volume, creating fails even if the directory exists.
+    if broker::open(Location::entry(&directory, DATABASE_DIRECTORY), Open::Inspect).is_err() {
+        match quota.create_directory(&directory, DATABASE_DIRECTORY, 0o700) {
+            Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+            Ok(()) => directory.sync_all()?,
+        }
     }
     let mut name = name.to_owned();
     name.push(maintenance::SUFFIX);
@@ -180,12 +202,12 @@ fn private_path(path: &Path) -> std::io::Result<PathBuf> {
 }
 
 /// Opens the directory of a file, without following any symlink.
-fn locate(path: &Path) -> Result<DatabaseFile> {
+fn locate(path: &Path, quota: VolumeQuota) -> Result<PrivateFile> {
     let (parent, name) =
         path.parent().zip(path.file_name()).ok_or_else(|| failed("invalid database path"))?;
     let directory = broker::open(Location::Canonical(parent), Open::List)
         .map_err(|error| failed(format!("failed to open the database directory: {error}")))?;
-    Ok(DatabaseFile { path: path_of_open(&directory).map_err(failed)?.join(name), directory })
+    Ok(PrivateFile { path: path_of_open(&directory).map_err(failed)?.join(name), directory, quota })
 }
 
 fn failed(message: impl ToString) -> MaintenanceError {

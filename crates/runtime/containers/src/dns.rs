@@ -27,6 +27,7 @@ pub(crate) fn resolv_conf_mount(dns: &DnsConfig, others: &[MountPoint]) -> Optio
         source: MountSource::Text(content),
         writable: false,
         ownership: Ownership::default(),
+        limit: None,
     })
 }
 

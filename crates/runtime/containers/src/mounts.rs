@@ -11,6 +11,8 @@
 //! |---|---|
 //! | `runtime.coracle.dev/memory-volumes` | by mount path, the volumes of the pod that are in memory: `{"/cache": {"volume": "cache", "bytes": 1048576, "path": "below/it"}}`; without `bytes` the runtime's default applies |
 //! | `runtime.coracle.dev/ephemeral-storage-bytes` | how many bytes the container may write outside its volumes |
+//! | `runtime.coracle.dev/pod-ephemeral-storage-bytes` | how many bytes of ephemeral storage the pod may use |
+//! | `runtime.coracle.dev/volume-limits` | by mount path, a [`VolumeLimit`]: `{"/cache": {"root": "/host/cache", "bytes": 1048576, "ephemeral": true}}` |
 //! | `runtime.coracle.dev/volume-groups` | by mount path, the group to which a volume belongs (`fsGroup`): `{"/cache": 2000}` |
 //! | `runtime.coracle.dev/private-files` | by mount path, the names of the files that belong to the container's user: `{"/var/run/secrets": ["token"]}` |
 //! | `runtime.coracle.dev/lasting-files` | the mount paths of files that are never replaced during the container's life, and so need no hard link: `["/etc/hosts"]` |
@@ -24,9 +26,10 @@ use std::path::{Component, Path, PathBuf};
 
 use coracle_cri::runtime::v1::{ContainerConfig, Mount};
 use coracle_cri::{
-    EPHEMERAL_STORAGE, EXISTING_MOUNTS, LASTING_FILES, MEMORY_VOLUMES, PRIVATE_FILES, RESOLVED_MOUNTS,
-    VOLUME_GROUPS,
+    EPHEMERAL_STORAGE, EXISTING_MOUNTS, LASTING_FILES, MEMORY_VOLUMES, POD_EPHEMERAL_STORAGE, PRIVATE_FILES,
+    RESOLVED_MOUNTS, VOLUME_GROUPS, VOLUME_LIMITS,
 };
+use coracle_file_quota::VolumeLimit;
 use coracle_wasi::files::{self, HostDevice, MountPoint, MountSource, Ownership, Volumes};
 use coracle_wasi::spec::SpecError;
 use serde::{Deserialize, Serialize};
@@ -55,6 +58,8 @@ pub struct ResolvedMount {
     /// Whether the container may change it.
     pub writable: bool,
     ownership: Ownership,
+    /// The storage limit of a source on the host, if it has one.
+    pub limit: Option<VolumeLimit>,
 }
 
 /// Host paths are canonical.
@@ -83,7 +88,7 @@ pub enum ResolvedSource {
 impl ResolvedMount {
     /// `volumes` are the pod's in-memory volumes.
     pub(crate) fn into_mount_point(self, volumes: &Volumes) -> MountPoint {
-        let Self { target, source, writable, ownership } = self;
+        let Self { target, source, writable, ownership, limit } = self;
         let source = match source {
             ResolvedSource::Directory(path) => MountSource::Directory(path),
             ResolvedSource::File(path) => MountSource::File(path),
@@ -93,7 +98,7 @@ impl ResolvedMount {
                 MountSource::Memory(volumes.get_or_create(&volume, bytes, ownership.group), path)
             }
         };
-        MountPoint { target, source, writable, ownership }
+        MountPoint { target, source, writable, ownership, limit }
     }
 }
 
@@ -122,6 +127,7 @@ impl MountResolver<'_> {
         let private: HashMap<String, Vec<String>> = annotation(config, PRIVATE_FILES)?.unwrap_or_default();
         let resolved: Vec<String> = annotation(config, RESOLVED_MOUNTS)?.unwrap_or_default();
         let existing: Vec<String> = annotation(config, EXISTING_MOUNTS)?.unwrap_or_default();
+        let limits: HashMap<String, VolumeLimit> = annotation(config, VOLUME_LIMITS)?.unwrap_or_default();
         // The guest that planted a symlink may have exited since the kubelet resolved the path.
         let without_symlinks = MountResolver { is_guest_writable: &|_| true, ..*self };
         let mounts = config.mounts.iter().enumerate();
@@ -132,7 +138,10 @@ impl MountResolver<'_> {
             let ownership = Ownership { group, private_files };
             let resolver = if resolved.contains(&mount.container_path) { &without_symlinks } else { self };
             let may_create = !existing.contains(&mount.container_path);
-            resolver.mount_point(mount, may_be_replaced.then_some(index), may_create, &in_memory, ownership)
+            let index = may_be_replaced.then_some(index);
+            let point = resolver.mount_point(mount, index, may_create, &in_memory, ownership)?;
+            let limit = limits.get(&mount.container_path).map(|limit| self.canonical_limit(limit));
+            Ok(ResolvedMount { limit: limit.transpose()?, ..point })
         });
         points.chain(config.devices.iter().map(device)).collect()
     }
@@ -153,7 +162,21 @@ impl MountResolver<'_> {
             (None, None) => self.host_source(Path::new(&mount.host_path), index, may_create)?,
         };
         let writable = !mount.readonly && !matches!(source, ResolvedSource::Image { .. });
-        Ok(ResolvedMount { target, source, writable, ownership })
+        Ok(ResolvedMount { target, source, writable, ownership, limit: None })
+    }
+
+    fn canonical_limit(&self, limit: &VolumeLimit) -> Result<VolumeLimit, SpecError> {
+        let canonical = |path: &Path| {
+            if coracle_file_broker::stat_without_links(path).is_some() {
+                return Ok(path.to_owned());
+            }
+            real_path(path, self.is_guest_writable).map_err(|error| SpecError::Mount {
+                what: path.display().to_string(),
+                problem: error.to_string(),
+            })
+        };
+        let capacity_file = limit.capacity_file.as_deref().map(canonical).transpose()?;
+        Ok(VolumeLimit { root: canonical(&limit.root)?, capacity_file, ..*limit })
     }
 
     fn image_source(&self, name: &str, path: &str) -> Result<ResolvedSource, SpecError> {
@@ -217,12 +240,22 @@ fn device(device: &coracle_cri::runtime::v1::Device) -> Result<ResolvedMount, Sp
         source,
         writable: is_writable,
         ownership: Ownership::default(),
+        limit: None,
     })
 }
 
-/// Bytes that a container may write outside of its volumes.
-pub(crate) fn ephemeral_limit_bytes(config: &ContainerConfig) -> Result<u64, SpecError> {
-    Ok(annotation(config, EPHEMERAL_STORAGE)?.unwrap_or(EPHEMERAL_BYTES_DEFAULT))
+/// The limits of ephemeral storage, in bytes.
+pub(crate) struct EphemeralLimits {
+    pub(crate) pod: Option<u64>,
+    /// The writable layer and the log.
+    pub(crate) container: Option<u64>,
+    pub(crate) layer: u64,
+}
+
+pub(crate) fn ephemeral_limits(config: &ContainerConfig) -> Result<EphemeralLimits, SpecError> {
+    let container = annotation(config, EPHEMERAL_STORAGE)?;
+    let layer = container.unwrap_or(EPHEMERAL_BYTES_DEFAULT);
+    Ok(EphemeralLimits { pod: annotation(config, POD_EPHEMERAL_STORAGE)?, container, layer })
 }
 
 fn annotation<T: for<'a> Deserialize<'a>>(

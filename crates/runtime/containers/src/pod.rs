@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coracle_cri::runtime::v1::PodSandboxConfig;
 use coracle_engine::code::{CodeLoader, CodeSource};
+use coracle_file_quota::Quota;
 use coracle_host_interfaces::keyvalue::cluster;
 use coracle_pod_network::PodNet;
 use coracle_wasi::account::{Account, BudgetUsage, NodeAccount, PodAccount};
@@ -29,7 +30,7 @@ use crate::databases::DatabaseJob;
 use crate::dns;
 use crate::error::ContainerError;
 use crate::identity::Identity;
-use crate::mounts::ephemeral_limit_bytes;
+use crate::mounts::ephemeral_limits;
 use crate::running::Running;
 
 /// How long CreateContainer waits for compilation before telling the caller to retry. Small programs finish
@@ -65,6 +66,7 @@ struct LocalContainer {
     main: Main,
     spec: GuestSpec,
     files: ContainerFs,
+    quota: Quota,
     net: PodNet,
 }
 
@@ -111,6 +113,9 @@ impl Pod for LocalPod {
     ) -> BoxFuture<'static, Result<Box<dyn CreatedContainer>, ContainerError>> {
         Box::pin(async move {
             let mut spec = GuestSpec::new(&launch.config, &self.config)?;
+            let limits = ephemeral_limits(&launch.config)?;
+            self.volumes.ephemeral_quota().set_limit(limits.pod);
+            let quota = self.volumes.ephemeral_quota().child(limits.container);
 
             // Programs are loaded before the file system is built, since a slow compilation repeats this call.
             let load = |source| self.load_program(&launch.image.name, source);
@@ -119,7 +124,7 @@ impl Pod for LocalPod {
                     let app = spin::configure(manifest, &mut spec)?;
                     let sources = spin::sources(&app, &launch.image)?;
                     let programs = try_join_all(sources.into_iter().map(load)).await?;
-                    let files = self.build_root_fs(&mut launch, &net)?;
+                    let files = self.build_root_fs(&mut launch, &net, &quota, limits.layer)?;
                     let app = SpinApp::new(app, programs, &launch.image, &spec, &files)?;
                     (Main::Spin(Arc::new(app)), files)
                 }
@@ -128,12 +133,12 @@ impl Pod for LocalPod {
                         load(ProgramSource::new(*tools, "")).await?;
                     }
                     let program = load(source.clone()).await?;
-                    let files = self.build_root_fs(&mut launch, &net)?;
+                    let files = self.build_root_fs(&mut launch, &net, &quota, limits.layer)?;
                     spec.select_process_type(&files)?;
                     (Main::Program(program), files)
                 }
             };
-            Ok(Box::new(LocalContainer { pod: self, launch, main, spec, files, net }) as _)
+            Ok(Box::new(LocalContainer { pod: self, launch, main, spec, files, quota, net }) as _)
         })
     }
 }
@@ -146,7 +151,7 @@ impl LocalPod {
         config: PodSandboxConfig,
         account: Arc<PodAccount>,
     ) -> Arc<Self> {
-        let volumes = Arc::new(Volumes::new(account.budget().clone()));
+        let volumes = Arc::new(Volumes::new(&account.namespace, account.budget().clone()));
         Arc::new(Self { host, node, config, account, volumes, compilations: Mutex::default() })
     }
 
@@ -165,7 +170,13 @@ impl LocalPod {
         result.map_err(|source| ContainerError::Program { image: image.to_owned(), source })
     }
 
-    fn build_root_fs(&self, launch: &mut Launch, net: &PodNet) -> Result<ContainerFs, SpecError> {
+    fn build_root_fs(
+        &self,
+        launch: &mut Launch,
+        net: &PodNet,
+        quota: &Quota,
+        bytes_max: u64,
+    ) -> Result<ContainerFs, SpecError> {
         let mut mounts: Vec<_> =
             launch.mounts.drain(..).map(|mount| mount.into_mount_point(&self.volumes)).collect();
         let Launch { config, image, upper_dir, .. } = &*launch;
@@ -185,7 +196,8 @@ impl LocalPod {
         let layout = Layout {
             image: image.root.clone(),
             upper_dir,
-            bytes_max: ephemeral_limit_bytes(config)?,
+            bytes_max,
+            quota: quota.clone(),
             writable,
             builtin: &image.builtin,
             directories: &[&config.working_dir],
@@ -223,12 +235,12 @@ impl LocalContainer {
         self,
         StartOptions { limits, signals, telemetry }: StartOptions,
     ) -> Result<Started, ContainerError> {
-        let Self { pod, launch, main, spec, files, net } = self;
+        let Self { pod, launch, main, spec, files, quota, net } = self;
         let account = Arc::new(Account::new(0, Arc::clone(&pod.account)));
         account.set_limits(&limits.resources);
         pod.account.update_sum(limits.pod_memory_sum);
 
-        let log = ContainerLog::open_with(pod.node.logs, launch.log_path.as_deref())
+        let log = ContainerLog::open_with(pod.node.logs, launch.log_path.as_deref(), &quota)
             .map_err(ContainerError::Log)?;
         let console = Console::new(log, launch.config.stdin, launch.config.tty);
         let console = if spec.is_session() { console.into_session() } else { console };

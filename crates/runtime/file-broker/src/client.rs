@@ -1,8 +1,10 @@
 //! The worker's side: a pool of channels, each used by one thread at a time.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use coracle_ipc::Channel;
 use parking_lot::Mutex;
@@ -13,6 +15,10 @@ use crate::{Location, system};
 
 static CLIENT: OnceLock<Client> = OnceLock::new();
 
+thread_local! {
+    static NODE_CPU_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
 /// Sends all later operations of this process to the node that serves `channel`. Only the first call has an effect.
 pub fn connect(channel: Channel) {
     CLIENT.get_or_init(|| Client::new(channel));
@@ -22,6 +28,12 @@ pub fn connect(channel: Channel) {
 #[must_use]
 pub fn is_connected() -> bool {
     CLIENT.get().is_some()
+}
+
+/// The CPU time that the node has spent on the calling thread's operations.
+#[must_use]
+pub fn node_cpu_time() -> Duration {
+    NODE_CPU_TIME.get()
 }
 
 pub(crate) fn run(operation: Operation<'_>, locations: &[Location<'_>]) -> Result<Output> {
@@ -62,7 +74,8 @@ impl Client {
             channel.receive_blocking::<Response>(MESSAGE_BYTES_MAX).map_err(failed)?;
         *slot = Some(channel);
 
-        let bytes = response.map_err(Errno::from_raw_os_error)?;
+        NODE_CPU_TIME.set(NODE_CPU_TIME.get() + response.cpu_time);
+        let bytes = response.result.map_err(Errno::from_raw_os_error)?;
         Ok(Output { bytes, file: files.pop().map(Into::into) })
     }
 }

@@ -9,6 +9,8 @@ use parking_lot::RwLock;
 /// What a worker may do with a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
+    /// Measure the disk usage of exactly this path.
+    Measure,
     /// Read a directory tree or a single file.
     Read,
     /// Also change it, but not create, rename or remove the path itself.
@@ -44,7 +46,8 @@ impl Grants {
     }
 
     pub(crate) fn can_read(&self, path: &Path) -> bool {
-        path.ancestors().any(|root| self.has(root, |access| !matches!(access, Access::Device { .. })))
+        path.ancestors()
+            .any(|root| self.has(root, |access| !matches!(access, Access::Measure | Access::Device { .. })))
     }
 
     /// The writable grants at or above `path`.

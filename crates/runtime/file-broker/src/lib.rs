@@ -28,7 +28,7 @@ use rustix::io::{Errno, Result};
 use serde::{Deserialize, Serialize};
 
 use client::run;
-pub use client::{connect, is_connected};
+pub use client::{connect, is_connected, node_cpu_time};
 pub use database_lock::DatabaseLock;
 pub use grants::{Access, Grant, Grants};
 use protocol::{Operation, Output};
@@ -91,6 +91,13 @@ pub fn open(location: Location<'_>, how: Open) -> Result<File> {
 /// Describes the regular file, directory or granted device at a [trusted](Location::Trusted) path.
 pub fn metadata(path: &Path) -> io::Result<Metadata> {
     if is_connected() { open(Location::Trusted(path), Open::Inspect)?.metadata() } else { path.metadata() }
+}
+
+/// Returns the [usage](coracle_util::disk_usage) of the directory tree or file at a canonical path, in bytes. A tree
+/// that cannot be scanned completely is reported as larger than any disk.
+pub fn measure(path: &Path) -> Result<u64> {
+    let bytes = run(Operation::Measure, &[Location::Canonical(path)])?.bytes;
+    bytes.try_into().map(u64::from_le_bytes).map_err(|_| Errno::IO)
 }
 
 /// Returns the target of a symlink.

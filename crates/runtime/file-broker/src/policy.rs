@@ -56,6 +56,7 @@ fn allows(grants: &Grants, operation: &Operation<'_>, path: &Path) -> bool {
     match operation {
         Operation::Open(Open::Inspect | Open::Search | Open::List | Open::File(Direction::Read))
         | Operation::ReadLink => grants.can_read(path),
+        Operation::Measure => grants.has(path, |access| access == Access::Measure),
         Operation::Open(Open::File(_)) | Operation::SetMode(_) | Operation::SetTimes(..) => {
             grants.writable_roots(path).next().is_some()
         }

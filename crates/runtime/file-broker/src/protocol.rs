@@ -23,6 +23,8 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 3 * PATH_BYTES_MAX;
 pub(crate) enum Operation<'a> {
     Open(Open),
     ReadLink,
+    /// Returns the disk usage of a tree, as a little-endian `u64`.
+    Measure,
     CreateDirectory(u32),
     Symlink(Cow<'a, str>),
     HardLink,
@@ -47,8 +49,13 @@ impl From<OwnedFd> for Output {
     }
 }
 
-/// The bytes of an [`Output`], whose file is attached, or an error number.
-pub(crate) type Response = std::result::Result<Vec<u8>, i32>;
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Response {
+    /// The bytes of an [`Output`], whose file is attached, or an error number.
+    pub(crate) result: std::result::Result<Vec<u8>, i32>,
+    /// The CPU time that the node has used since its previous response on the channel.
+    pub(crate) cpu_time: Duration,
+}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Request<'a> {

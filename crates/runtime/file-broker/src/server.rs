@@ -2,10 +2,12 @@
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{io, thread};
 
 use coracle_ipc::{Channel, violation};
 use futures::future::BoxFuture;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
 use crate::protocol::{CHANNELS_MAX, MESSAGE_BYTES_MAX, Request, Response};
@@ -35,14 +37,18 @@ async fn run_thread(channel: Channel, grants: Grants) -> io::Result<()> {
 }
 
 fn respond(channel: &Channel, grants: &Grants) -> io::Result<()> {
+    let mut reported = Duration::ZERO;
     loop {
         let (request, descriptors) = channel.receive_blocking::<Request<'_>>(MESSAGE_BYTES_MAX)?;
         let locations =
             request.locations(&descriptors).ok_or_else(|| violation("a file request lacks a descriptor"))?;
-        let (response, file): (Response, _) = match policy::perform(grants, &request.operation, &locations) {
+        let (result, file) = match policy::perform(grants, &request.operation, &locations) {
             Ok(output) => (Ok(output.bytes), output.file),
             Err(error) => (Err(error.raw_os_error()), None),
         };
+        let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or(reported);
+        let response = Response { result, cpu_time: used.saturating_sub(reported) };
+        reported = used;
         channel.send_blocking(&response, file.as_ref().map(AsFd::as_fd).as_slice())?;
     }
 }

@@ -6,12 +6,16 @@ use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::{Component, Path};
 use std::time::Duration;
 
+use coracle_util::disk_usage::DiskUsage;
 use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, RawMode, Timespec, Timestamps, UTIME_OMIT};
 use rustix::io::{Errno, Result};
 
 pub(crate) use self::platform::{INSPECT, is_procfs};
 use crate::protocol::{Operation, Output};
 use crate::{Direction, Location, Open};
+
+/// The usage of a tree that could hide files. Sums of it do not overflow.
+const UNKNOWN_USAGE_BYTES: u64 = 1 << 50;
 
 /// Stats an absolute path that has no symlinks or `..`, in a single lookup. Returns `None` for other paths,
 /// missing files, or if the kernel lacks support. Not available in a worker.
@@ -29,6 +33,11 @@ pub(crate) fn perform(operation: &Operation<'_>, locations: &[Location<'_>]) -> 
         (Operation::ReadLink, [at]) => {
             let target = with_entry(*at, |parent, name| fs::readlinkat(parent, name, Vec::new()))?;
             return Ok(Output { file: None, bytes: target.into_bytes() });
+        }
+        (Operation::Measure, [at]) => {
+            let usage = DiskUsage::of(open(*at, Open::Inspect)?.as_fd(), u64::MAX)?;
+            let bytes = if usage.is_partial { UNKNOWN_USAGE_BYTES } else { usage.bytes };
+            return Ok(Output { file: None, bytes: bytes.to_le_bytes().into() });
         }
         (Operation::CreateDirectory(mode), [at]) => {
             with_entry(*at, |parent, name| fs::mkdirat(parent, name, to_mode(mode & 0o777)))

@@ -64,3 +64,13 @@ pub struct Metadata {
     /// The time of the last modification, in seconds since the Unix epoch.
     pub modified: u64,
 }
+
+/// A file on a volume that no guest can access.
+pub struct PrivateFile {
+    /// The host path of the file, which leads through `directory`.
+    pub path: std::path::PathBuf,
+    /// The open directory of the file.
+    pub directory: std::fs::File,
+    /// The quota of the volume.
+    pub quota: coracle_file_quota::VolumeQuota,
+}

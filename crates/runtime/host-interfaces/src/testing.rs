@@ -99,10 +99,10 @@ impl Container for FakeContainer {
         Box::pin(async move { std::fs::read(self.host_path(path)).map(Some) })
     }
 
-    fn private_file(&self, path: &str) -> io::Result<(PathBuf, File)> {
+    fn private_file(&self, path: &str) -> io::Result<crate::files::PrivateFile> {
         let path = self.host_path(path);
         let directory = File::open(path.parent().unwrap())?;
-        Ok((path, directory))
+        Ok(crate::files::PrivateFile { path, directory, quota: Default::default() })
     }
 
     fn open_directory_store<'a>(

@@ -117,6 +117,7 @@ fn file_system(root: &Path, mounts: &[(&str, &Path)]) -> Result<ContainerFs, Bui
             source,
             writable: true,
             ownership: Ownership::default(),
+            limit: None,
         })
     };
     let layout = Layout {
@@ -124,6 +125,7 @@ fn file_system(root: &Path, mounts: &[(&str, &Path)]) -> Result<ContainerFs, Bui
         // Never created, since the root is read-only.
         upper_dir: &root.join("upper"),
         bytes_max: u64::MAX,
+        quota: Default::default(),
         writable: false,
         builtin: &[],
         ca_bundle: None,

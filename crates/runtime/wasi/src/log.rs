@@ -3,13 +3,15 @@
 //! `LINE_BYTES_MAX`, or final output without a newline.
 //!
 //! Writing is synchronous: a line that a guest has written is in the file, whatever
-//! happens to the guest next.
+//! happens to the guest next. Records that do not fit into the container's storage quota are dropped.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use coracle_file_quota::Quota;
 use parking_lot::Mutex;
 
 /// Longest piece of a line in one record, in bytes.
@@ -66,6 +68,8 @@ struct Inner {
     stdout: Vec<u8>,
     stderr: Vec<u8>,
     bytes_max: u64,
+    /// Counts the current file. The kubelet limits those that were rotated.
+    quota: Quota,
 }
 
 #[derive(Debug)]
@@ -86,13 +90,19 @@ impl ContainerLog {
     /// # Errors
     /// If the file or its directory cannot be created.
     pub fn open(path: Option<&Path>) -> io::Result<Self> {
-        Self::open_with(&LocalLogFiles, path)
+        Self::open_with(&LocalLogFiles, path, &Quota::default())
     }
 
-    /// Like [`Self::open`], through `files`.
-    pub fn open_with(files: &'static dyn LogFiles, path: Option<&Path>) -> io::Result<Self> {
+    /// Like [`Self::open`], through `files`. The file counts against `quota`.
+    pub fn open_with(files: &'static dyn LogFiles, path: Option<&Path>, quota: &Quota) -> io::Result<Self> {
         let file = path.map(|path| LogFile::open(files, path)).transpose()?;
-        let inner = Inner { file, stdout: Vec::new(), stderr: Vec::new(), bytes_max: FILE_BYTES_MAX };
+        let inner = Inner {
+            file,
+            stdout: Vec::new(),
+            stderr: Vec::new(),
+            bytes_max: FILE_BYTES_MAX,
+            quota: quota.child(None),
+        };
         Ok(Self { inner: Mutex::new(inner) })
     }
 
@@ -179,11 +189,8 @@ impl Inner {
         {
             tracing::warn!(path = %open.path.display(), %error, "failed to rotate container log");
         }
-        match open.file.write_all(records) {
-            Ok(()) => {
-                open.bytes += records.len() as u64;
-                open.is_failing = false;
-            }
+        match open.write(records, &self.quota) {
+            Ok(()) => open.is_failing = false,
             Err(_) if open.is_failing => {}
             Err(error) => {
                 open.is_failing = true;
@@ -198,6 +205,18 @@ impl LogFile {
         let file = files.open(path)?;
         let bytes = file.metadata()?.len();
         Ok(Self { files, path: path.to_path_buf(), file, bytes, is_rotated: false, is_failing: false })
+    }
+
+    /// Appends the records that fit into `quota`, and fails if that is not all of them.
+    fn write(&mut self, records: &[u8], quota: &Quota) -> io::Result<()> {
+        // After a rotation, the quota still counts the previous file.
+        quota.release(quota.used().saturating_sub(self.bytes));
+        quota.check_disk(self.file.as_fd(), records.len() as u64)?;
+        let charged = quota.charge_up_to(records.len() as u64) as usize;
+        let fitting = records[..charged].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        self.file.write_all(&records[..fitting])?;
+        self.bytes += fitting as u64;
+        if fitting < records.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     /// Opens a new file if the current one was rotated.
@@ -279,6 +298,20 @@ mod tests {
             assert_eq!(log.inner.lock().file.as_ref().unwrap().is_failing, is_failing);
         }
         assert_eq!(records(&path), ["stdout F line"]);
+    }
+
+    #[test]
+    fn drops_records_beyond_the_quota_until_the_log_is_rotated() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        let quota = Quota::default().child(Some(100));
+        let log = ContainerLog::open_with(&LocalLogFiles, Some(&path), &quota).unwrap();
+        log.write(LogStream::Stdout, b"a\nb\nc\n");
+        assert_eq!(records(&path), ["stdout F a", "stdout F b"]);
+        std::fs::remove_file(&path).unwrap();
+        log.reopen().unwrap();
+        log.write(LogStream::Stdout, b"d\ne\n");
+        assert_eq!(records(&path), ["stdout F d", "stdout F e"]);
     }
 
     #[test]

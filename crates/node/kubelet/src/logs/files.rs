@@ -13,19 +13,31 @@ use crate::convert::log_path;
 pub(crate) fn remove_attempt(pod_dir: &Path, container: &str, attempt: u32) -> io::Result<()> {
     let path = pod_dir.join(log_path(container, attempt));
     retained::retain(pod_dir, &path);
-    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+    parts(&path)?.iter().try_for_each(|part| fs::remove_file(part.path()))
+}
+
+/// The size of the log of one attempt of a container in bytes, rotated parts included, as far as it can be read.
+pub(crate) fn attempt_bytes(pod_dir: &Path, container: &str, attempt: u32) -> u64 {
+    let parts = parts(&pod_dir.join(log_path(container, attempt))).unwrap_or_default();
+    parts
+        .iter()
+        .filter_map(|part| part.metadata().ok())
+        .map(|metadata| metadata.len())
+        .fold(0, u64::saturating_add)
+}
+
+/// The log at `path` and its rotated parts.
+fn parts(path: &Path) -> io::Result<Vec<fs::DirEntry>> {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return Ok(Vec::new()) };
     let rotated = format!("{}.", name.to_string_lossy());
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
+    let mut entries: Vec<_> = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<io::Result<_>>()?,
     };
-    for entry in entries {
-        let entry = entry?;
-        if entry.file_name() == name || entry.file_name().to_string_lossy().starts_with(&rotated) {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
+    entries.retain(|entry| {
+        entry.file_name() == name || entry.file_name().to_string_lossy().starts_with(&rotated)
+    });
+    Ok(entries)
 }
 
 /// Removes everything that a pod has logged.

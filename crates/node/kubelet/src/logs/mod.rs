@@ -4,6 +4,7 @@
 //!
 //! A compromised worker process controls the content and size of its logs, including sparse files of terabytes.
 
+mod budget;
 pub(crate) mod files;
 mod follow;
 mod line;

@@ -1,5 +1,5 @@
 //! Rotates the logs of running containers, which CRI leaves to the kubelet. Retention is decided by
-//! `plan::log_rotation`.
+//! `plan::log_rotation`, and by the [`budget`] of each namespace.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -10,6 +10,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
 
+use super::budget;
 use crate::config::Config;
 use crate::convert::log_path;
 use crate::cri::Runtime;
@@ -46,6 +47,26 @@ pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &PodManager) {
                 }
             }
         }
+        enforce_budgets(config, pods).await;
+    }
+}
+
+async fn enforce_budgets(config: &Config, pods: &PodManager) {
+    let mut in_use = std::collections::HashSet::new();
+    for entry in pods.all() {
+        let dir = entry.id.log_dir(&config.log_dir);
+        let observed = entry.observed();
+        let running = observed.containers.iter().filter(|record| record.state != ContainerPhase::Exited);
+        in_use.extend(running.map(|record| dir.join(log_path(&record.name, record.attempt))));
+    }
+    let root = config.log_dir.clone();
+    let enforce = move || match crate::stats::disk(&root).capacity {
+        // The disk cannot be measured.
+        0 => {}
+        capacity => budget::enforce(&root, budget::budget_bytes(capacity), &in_use),
+    };
+    if let Err(error) = tokio::task::spawn_blocking(enforce).await {
+        tracing::warn!(%error, "failed to enforce the log budgets");
     }
 }
 

@@ -147,13 +147,19 @@ pub(super) async fn create(
     } else if workers.config.is_real_node() {
         mounts = volumes::mounts(&workers.config, spec, container, &input).map_err(mount_error)?;
         let stores = volumes::node_stores::mount(&workers.config.state_dir, &state.pod.metadata);
-        mounts.list.extend(stores.map_err(config_error)?);
+        if let Some(stores) = stores.map_err(config_error)? {
+            mounts.limits.add_node_stores(&stores.container_path, &stores.host_path);
+            mounts.list.push(stores);
+        }
         let message = termination_message::create_mount(&workers.config, &entry.id.uid, container, attempt);
         managed_files.extend(message.map_err(config_error)?);
         let facts = workers.node.facts();
         let addresses = sandbox.pod_ips(Some(spec), &facts);
         let hosts = hosts_file::write_and_mount(&workers.config, &entry.id, &state.pod, container, addresses);
         managed_files.extend(hosts.map_err(config_error)?);
+        for file in &managed_files {
+            mounts.limits.add_ephemeral(&file.container_path, file.host_path.as_ref(), None);
+        }
     }
     let expanded = |list: &Option<Vec<String>>| {
         let texts = expand_all(list.as_deref().unwrap_or_default(), &environment);
@@ -171,6 +177,7 @@ pub(super) async fn create(
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
     config.annotations.extend(mounts.annotations);
+    config.annotations.extend(mounts.limits.into_annotation());
     if let Some(resources) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
         resources.oom_score_adj = convert::oom_score_adj(&state.pod);
     }

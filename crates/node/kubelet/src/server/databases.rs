@@ -16,7 +16,7 @@ use super::Host;
 use crate::api_call::{ApiError, with_timeout};
 use crate::convert::image_spec;
 use crate::cri::CallError;
-use crate::volumes::local_path_dir;
+use crate::volumes::{capacity_file, local_path_dir};
 
 /// Timeout for reading a PersistentVolume.
 const GET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +88,11 @@ async fn request_for(
     // An unclaimed volume gets a separate worker.
     let namespace =
         claim.as_ref().and_then(|claim| claim.namespace.clone()).unwrap_or_else(|| format!("volume:{name}"));
-    Ok((RunRequest { namespace, volume: directory.display().to_string(), operation: None }, claim))
+    let capacity_file = capacity_file(&directory).display().to_string();
+    Ok((
+        RunRequest { namespace, volume: directory.display().to_string(), capacity_file, operation: None },
+        claim,
+    ))
 }
 
 /// Pulls an image if it is missing, as it can be while an application is scaled to zero.

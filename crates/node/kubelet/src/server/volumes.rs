@@ -12,6 +12,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use coracle_util::disk_reserve::Unreserved;
 use futures::StreamExt as _;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
@@ -22,7 +23,6 @@ use tonic::Code;
 use super::Host;
 use super::databases::{self, DatabaseError};
 use crate::cri::CallError;
-use crate::stats;
 use crate::volumes::databases::Databases;
 use crate::volumes::{archive, local_path_dir};
 
@@ -90,7 +90,8 @@ pub(super) async fn restore(
         return Ok(StatusCode::NO_CONTENT);
     }
     let restored = spawn_blocking(move || {
-        let bytes_max = stats::disk(&host.config.state_dir).available / 10 * FREE_TENTHS_MAX;
+        let bytes_max =
+            Unreserved::at(&host.config.state_dir).map_or(0, |disk| disk.bytes) / 10 * FREE_TENTHS_MAX;
         let mut from = BodyReader { body: body.into_data_stream(), rest: Bytes::new() };
         let result = archive::restore(&directory, &mut from, bytes_max.min(limit.unwrap_or(u64::MAX)));
         drop(guard);

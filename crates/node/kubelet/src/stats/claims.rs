@@ -1,6 +1,6 @@
 //! `kubelet_volume_stats_*`: the space and inodes of the PersistentVolumeClaims that pods mount.
 //!
-//! Volumes have no quota, so capacity and free space are those of the file system. Usage of a provisioned volume
+//! A provisioned volume has its own capacity, and other volumes have that of their file system. Usage of the former
 //! takes a directory walk. A scrape therefore only starts a measurement when the last one is old, one runs at a time,
 //! and a slow one finishes in the background. Nothing is measured on a node that is not scraped.
 
@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use coracle_metrics::{MetricSet as _, metrics};
 use coracle_objects::storage::claim::volume_claim_name;
+use coracle_util::disk_usage::DiskUsage;
 use parking_lot::Mutex;
 
 use super::{Disk, disk};
 use crate::config::Config;
 use crate::pods::ObservedPod;
-use crate::volumes::{self, TreeUsage};
+use crate::volumes;
 
 /// How long a measurement is reused, as in Kubernetes.
 const REUSE_PERIOD: Duration = Duration::from_secs(60);
@@ -25,9 +26,9 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 
 metrics! {
     pub(crate) struct ClaimMetrics {
-        /// Size in bytes of the file system that holds the volume.
+        /// Capacity in bytes of a provisioned volume, or of the file system of any other volume.
         capacity: Gauge("kubelet_volume_stats_capacity_bytes", ["namespace", "persistentvolumeclaim"]),
-        /// Free bytes in the file system that holds the volume.
+        /// Bytes of that capacity that are free.
         available: Gauge("kubelet_volume_stats_available_bytes", ["namespace", "persistentvolumeclaim"]),
         /// Bytes used by a provisioned volume, or by the whole file system of any other volume.
         used: Gauge("kubelet_volume_stats_used_bytes", ["namespace", "persistentvolumeclaim"]),
@@ -54,7 +55,7 @@ pub(super) struct ClaimStats {
 struct Measurement {
     at: Instant,
     /// `None` if the volume cannot be read.
-    usage: Option<(Disk, TreeUsage)>,
+    usage: Option<(Disk, DiskUsage)>,
 }
 
 impl ClaimStats {
@@ -119,18 +120,25 @@ fn mounted_claims(config: &Config, pods: &[Arc<ObservedPod>]) -> HashMap<ClaimKe
     claims
 }
 
-fn measure(dir: &Path, provisioned_root: &Path) -> Option<(Disk, TreeUsage)> {
+fn measure(dir: &Path, provisioned_root: &Path) -> Option<(Disk, DiskUsage)> {
     let dir = dir.canonicalize().ok()?;
-    let file_system = Some(disk(&dir)).filter(|found| found.capacity > 0)?;
+    let mut file_system = Some(disk(&dir)).filter(|found| found.capacity > 0)?;
+    let is_provisioned = provisioned_root.canonicalize().is_ok_and(|root| dir.starts_with(root));
+    let capacity = volumes::capacity(&dir);
     // Any other directory could be as large as `/`.
-    let used = if provisioned_root.canonicalize().is_ok_and(|root| dir.starts_with(root)) {
+    let used = if is_provisioned {
         volumes::tree_usage(&dir)
     } else {
-        TreeUsage {
+        DiskUsage {
             bytes: file_system.capacity.saturating_sub(file_system.available),
             files: file_system.inodes.saturating_sub(file_system.inodes_free),
+            is_partial: false,
         }
     };
+    if let Some(capacity) = capacity.filter(|_| is_provisioned) {
+        file_system.capacity = capacity;
+        file_system.available = file_system.available.min(capacity.saturating_sub(used.bytes));
+    }
     Some((file_system, used))
 }
 

@@ -3,6 +3,9 @@
 //! The built-in provisioner's directories belong to this node. Only [`initialize`] creates one, and a missing one
 //! is an error. Pods link to them with relative paths, so that the data directory can move. Any other host path
 //! is linked with an absolute path, and requires the administrator to allow `hostPath`.
+//!
+//! The capacity of a provisioned volume is in a file, from which the runtime reads it. So an expansion reaches running
+//! containers, and the limit holds while the node is offline.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -11,9 +14,9 @@ use std::{fs, io};
 
 use coracle_client::Api;
 use coracle_local_path as local_path;
-use coracle_objects::storage::claim::volume_claim_name;
+use coracle_objects::object::annotation;
+use coracle_objects::storage::claim::{capacity_bytes, volume_claim_name};
 use coracle_util::durable;
-use coracle_util::fs::remove_tree;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use kube::Client;
 use kube::api::{Patch, PatchParams};
@@ -25,6 +28,8 @@ use crate::config::Config;
 
 /// The path from a pod's directory to [`local_path_root`].
 const LINK_PREFIX: &str = "../../local-path";
+/// The directory of the capacity files, next to [`local_path_root`].
+const CAPACITY_DIR: &str = "local-path-capacity";
 /// Timeout for updating a PersistentVolume.
 const PATCH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -90,6 +95,7 @@ pub(super) fn prepare(
         let name = directory_name(claimed).map_err(io_error)?;
         let path = existing_directory(config, pod, volume, Path::new(name))?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).map_err(io_error)?;
+        record_capacity(config, claimed).map_err(io_error)?;
         return Ok(Path::new(LINK_PREFIX).join(name));
     }
     let (path, kind) = match (&spec.local, &spec.host_path) {
@@ -114,6 +120,45 @@ pub(super) fn prepare(
     let default_kind = if path.try_exists().map_err(io_error)? { "" } else { "DirectoryOrCreate" };
     check_host_path(config, kind.unwrap_or(default_kind), &path).map_err(io_error)?;
     Ok(path)
+}
+
+/// Writes the capacity file of one of this node's volumes, unless it is up to date. Blocking.
+pub(super) fn record_capacity(config: &Config, volume: &PersistentVolume) -> io::Result<()> {
+    /// Keeps an outdated object from overwriting a larger capacity.
+    static WRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
+    if annotation(&volume.metadata, local_path::OVERCOMMIT) == Some("true") {
+        return Ok(());
+    }
+    let directory = local_path_root(config).join(directory_name(volume)?);
+    let bytes = u64::try_from(capacity_bytes(volume)).unwrap_or(u64::MAX);
+    let _writing = WRITING.lock();
+    if capacity(&directory).is_some_and(|recorded| recorded >= bytes) {
+        return Ok(());
+    }
+    let path = capacity_file(&directory);
+    durable::create_dir_all(durable::parent(&path))?;
+    durable::write(&path, format!("{bytes}\n"))
+}
+
+/// The recorded capacity of the volume in a directory of [`local_path_root`], in bytes, if it can be read.
+pub(crate) fn capacity(directory: &Path) -> Option<u64> {
+    fs::read_to_string(capacity_file(directory)).ok()?.trim().parse().ok()
+}
+
+/// The file with the capacity of the volume in a directory of [`local_path_root`].
+pub(crate) fn capacity_file(directory: &Path) -> PathBuf {
+    durable::parent(directory).with_file_name(CAPACITY_DIR).join(directory.file_name().unwrap_or_default())
+}
+
+/// The directory of the provisioned volume that a pod's claim is linked to; `None` for any other volume.
+pub(super) fn provisioned_directory(
+    config: &Config,
+    uid: &str,
+    volume: &Volume,
+) -> io::Result<Option<PathBuf>> {
+    let target = fs::read_link(volume_dir(config, uid, volume))?;
+    Ok(target.strip_prefix(LINK_PREFIX).ok().map(|name| local_path_root(config).join(name)))
 }
 
 /// Returns the host path that a pod's claim is linked to. The path must exist.
@@ -182,8 +227,6 @@ pub(super) fn remove(config: &Config, name: &str) -> io::Result<()> {
     }
     let directory = local_path_root(config).join(name);
     super::archive::remove_partial(&directory)?;
-    match remove_tree(&directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    let capacity_file = capacity_file(&directory);
+    super::remove_dirs([directory, capacity_file])
 }

@@ -14,7 +14,9 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume, VolumeMount};
 use super::{MountError, SubPathError, claimed, node_root, pinned, volume_dir};
 use crate::config::Config;
 use crate::plan::env::{EnvError, expand_path};
+use crate::plan::limits::empty_dir_limit;
 use crate::plan::volume::{VolumeKind, is_local_path, kind};
+use crate::volumes::limits::VolumeLimits;
 
 /// What a container's mounts depend on, besides its specification.
 pub(crate) struct MountInput<'a> {
@@ -37,6 +39,8 @@ pub(crate) struct Mounts {
     /// [`RESOLVED_MOUNTS`] lists the mounts that were resolved within a directory that pods can write to, where a
     /// symlink may be planted. [`EXISTING_MOUNTS`] lists those of claims, whose directory may be deleted.
     pub(crate) annotations: HashMap<String, String>,
+    /// The storage limits of the mounts.
+    pub(crate) limits: VolumeLimits,
 }
 
 /// Resolves a container's volume mounts to paths on the host.
@@ -52,6 +56,7 @@ pub(crate) fn mounts(
     let mut out = Vec::new();
     let mut resolved = Vec::new();
     let mut existing = Vec::new();
+    let mut limits = VolumeLimits::default();
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = spec
             .volumes
@@ -90,6 +95,15 @@ pub(crate) fn mounts(
         }
         if matches!(kind(volume), VolumeKind::Claim) {
             existing.push(mount.mount_path.as_str());
+            let directory = claimed::provisioned_directory(config, input.uid, volume)
+                .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?;
+            if let Some(directory) = directory {
+                limits.add_claim(&mount.mount_path, &directory);
+            }
+        }
+        if matches!(kind(volume), VolumeKind::EmptyDir) {
+            let root = volume_dir(config, input.uid, volume);
+            limits.add_ephemeral(&mount.mount_path, &root, empty_dir_limit(volume));
         }
         // Volumes whose content the kubelet manages are always read-only.
         let managed = matches!(kind(volume), VolumeKind::Files)
@@ -108,7 +122,7 @@ pub(crate) fn mounts(
         .filter(|(_, paths)| !paths.is_empty())
         .map(|(name, paths)| (name.to_owned(), serde_json::json!(paths).to_string()))
         .collect();
-    Ok(Mounts { list: out, annotations })
+    Ok(Mounts { list: out, annotations, limits })
 }
 
 /// Whether a volume's own path was resolved by [`node_root`], where pods can write to its parent.

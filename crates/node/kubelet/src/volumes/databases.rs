@@ -17,10 +17,11 @@ use std::time::{Duration, Instant};
 
 use coracle_cri::DATABASE_DIRECTORY;
 use coracle_file_broker::DatabaseLock;
+use coracle_util::disk_reserve::Unreserved;
 use coracle_util::fs::remove_tree;
 use coracle_util::no_follow;
 use flate2::CrcReader;
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, openat, statat, statvfs};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, openat, statat};
 use rustix::io::Errno;
 
 /// The directory of the copies, in the kubelet's state directory.
@@ -148,8 +149,7 @@ impl Scratch {
 
     /// Fails rather than fill the disk, which would fail the writes of applications.
     fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let disk = statvfs(&self.0)?;
-        if bytes > disk.f_bavail.saturating_mul(disk.f_frsize) / 10 * FREE_TENTHS_MAX {
+        if bytes > Unreserved::at(&self.0)?.bytes / 10 * FREE_TENTHS_MAX {
             return Err(Errno::NOSPC.into());
         }
         Ok(())

@@ -11,6 +11,7 @@ mod claimed;
 mod container_mounts;
 pub(crate) mod databases;
 mod env_files;
+pub(crate) mod limits;
 mod memory;
 mod node_root;
 pub(crate) mod node_stores;
@@ -29,11 +30,13 @@ use coracle_util::fs::remove_tree;
 use coracle_util::{durable, no_follow};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
-pub(crate) use self::claimed::{InitializeError, initialize, local_path_root as local_path_dir};
+pub(crate) use self::claimed::{
+    InitializeError, capacity, capacity_file, initialize, local_path_root as local_path_dir,
+};
 pub(crate) use self::container_mounts::{MountInput, Mounts, mounts};
 pub(crate) use self::env_files::env_files;
 pub(crate) use self::reclaim::{run as reclaim, run_fake as reclaim_fake};
-pub(crate) use self::usage::{TreeUsage, empty_dir_usage, tree_usage};
+pub(crate) use self::usage::{empty_dir_usage, tree_usage};
 use crate::checkpoint;
 use crate::config::Config;
 use crate::metrics::KubeletMetrics;

@@ -1,5 +1,5 @@
 //! The steps of the built-in provisioner that only a volume's node can do: it creates the directories of new and
-//! reset volumes, and removes those of deleted volumes.
+//! reset volumes, records their capacities, and removes those of deleted volumes.
 
 use std::collections::HashSet;
 use std::io;
@@ -51,10 +51,14 @@ async fn reclaim_all(volumes: Informer<PersistentVolume>, config: Option<&Arc<Co
     let mut changes = volumes.subscribe();
     // Resource versions of volumes already initialized or finalized, which the cache may still show briefly.
     let mut left: HashSet<Option<String>> = HashSet::new();
+    // Those of volumes whose capacity is on disk.
+    let mut recorded: HashSet<Option<String>> = HashSet::new();
     loop {
         let mut all_done = true;
         let known = volumes.list();
-        left.retain(|version| known.iter().any(|volume| volume.metadata.resource_version == *version));
+        let versions: HashSet<_> = known.iter().map(|volume| &volume.metadata.resource_version).collect();
+        left.retain(|version| versions.contains(version));
+        recorded.retain(|version| versions.contains(version));
         for volume in known {
             let version = &volume.metadata.resource_version;
             if let Some(config) = config
@@ -66,6 +70,17 @@ async fn reclaim_all(volumes: Informer<PersistentVolume>, config: Option<&Arc<Co
                     all_done = false;
                 } else {
                     left.insert(version.clone());
+                }
+            }
+            if let Some(config) = config
+                && local_path::orphan_action(&volume).is_none()
+                && !recorded.contains(version)
+            {
+                if let Err(error) = record_capacity(config, &volume).await {
+                    tracing::warn!(%error, "failed to record the capacity of a volume");
+                    all_done = false;
+                } else {
+                    recorded.insert(version.clone());
                 }
             }
             let Some(action) = local_path::orphan_action(&volume).filter(|_| !left.contains(version)) else {
@@ -85,6 +100,12 @@ async fn reclaim_all(volumes: Informer<PersistentVolume>, config: Option<&Arc<Co
             return;
         }
     }
+}
+
+async fn record_capacity(config: &Arc<Config>, volume: &Arc<PersistentVolume>) -> io::Result<()> {
+    let config = Arc::clone(config);
+    let volume = Arc::clone(volume);
+    tokio::task::spawn_blocking(move || claimed::record_capacity(&config, &volume)).await?
 }
 
 /// Waits for a change or the retry delay. Returns `false` if the informer has stopped.

@@ -32,7 +32,7 @@ impl DatabaseService {
 #[tonic::async_trait]
 impl Databases for DatabaseService {
     async fn run(&self, request: Request<RunRequest>) -> Result<Response<RunResponse>, Status> {
-        let RunRequest { namespace, volume, operation } = request.into_inner();
+        let RunRequest { namespace, volume, capacity_file, operation } = request.into_inner();
         let _turn = self.turns.wait(&namespace).await;
         let operation = match operation.ok_or_else(|| Status::invalid_argument("the operation is missing"))? {
             run_request::Operation::Backup(backup) => {
@@ -45,7 +45,8 @@ impl Databases for DatabaseService {
                 Operation::Command { json: command.json, image_config: read.map_err(unreadable)?? }
             }
         };
-        let job = DatabaseJob { namespace, volume: volume.into(), operation };
+        let job =
+            DatabaseJob { namespace, volume: volume.into(), capacity_file: capacity_file.into(), operation };
         let parts = PodParts {
             config: Default::default(),
             account: Arc::new(job.account(self.node.backend.account())),

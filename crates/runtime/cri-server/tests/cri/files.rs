@@ -39,7 +39,7 @@ async fn root_filesystem_is_per_container() {
         sh(&node, &ids[1], "mkdir -p /etc; ls / /tmp").await,
         "0 /:\nbin\ndev\netc\nproc\nsys\ntmp\nusr\n\n/tmp:"
     );
-    assert_eq!(written(&node, &ids[0]).await, 8);
+    assert_eq!(written(&node, &ids[0]).await, 8 + 2 * 4096, "each file counts for a block");
     assert_eq!(written(&node, &ids[1]).await, 0);
     let directory = node.path("state/files").join(&ids[0]);
     assert_eq!(directory.read_dir().unwrap().count(), 2);

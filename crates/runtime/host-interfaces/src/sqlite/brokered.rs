@@ -14,6 +14,8 @@ use coracle_file_broker::{self as broker, Direction, Location, Open};
 use rusqlite::ffi;
 use rustix::io::{Errno, Result};
 
+use super::quota::fail;
+
 /// Adapts a copy of the `unix` VFS, and replaces the system calls of all copies. Returns whether it succeeded.
 ///
 /// # Safety
@@ -123,10 +125,4 @@ extern "C" fn fchmod(_: c_int, _: libc::mode_t) -> c_int {
 
 extern "C" fn fchown(_: c_int, _: libc::uid_t, _: libc::gid_t) -> c_int {
     0
-}
-
-fn fail(error: Errno) -> c_int {
-    // SAFETY: The pointer is to this thread's `errno`.
-    unsafe { libc::__errno_location().write(error.raw_os_error()) };
-    -1
 }

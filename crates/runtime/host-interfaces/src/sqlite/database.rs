@@ -1,18 +1,20 @@
 //! An open database. Everything here blocks.
 
 use std::fs::File;
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 
+use coracle_file_quota::VolumeQuota;
 use coracle_util::budget::Reservation;
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Batch, Connection, OpenFlags, TransactionState, params_from_iter};
 
 use super::control::Control;
-use super::descriptors::Descriptors;
+use super::descriptors::{self, Descriptors};
 use super::heap::{self, Heap};
-use super::{Error, policy, vfs};
+use super::{Error, policy, quota, vfs};
+use crate::files::PrivateFile;
 use crate::rows::{ResultMemory, Rows};
 
 /// Appended to a file's name, so that no database can be named like another's journal.
@@ -25,6 +27,7 @@ pub(super) struct Database {
     /// Applied with the first statement.
     pub(super) journal: policy::Journal,
     pub(super) heap: Heap,
+    pub(super) quota: VolumeQuota,
     /// Keeps the connection's path valid, so it must be dropped after the connection.
     _directory: File,
     pub(super) files: Descriptors,
@@ -38,8 +41,18 @@ pub(super) struct Counters {
 }
 
 impl Database {
-    /// Opens or creates a database. `path` is valid while `directory` is open.
-    pub(super) fn open(path: &Path, directory: File, files: Reservation) -> Result<Self, Error> {
+    /// Opens or creates a database.
+    pub(super) fn open(file: PrivateFile, files: Reservation) -> Result<Self, Error> {
+        let PrivateFile { path, directory, quota } = file;
+        if descriptors::metadata(&path, &directory)
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        {
+            // The database and its journal.
+            for _ in 0..2 {
+                quota.expect_file(&directory).map_err(io::Error::from)?;
+            }
+        }
+
         let heap = Heap::new(files.budget())?;
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
             | OpenFlags::SQLITE_OPEN_CREATE
@@ -47,16 +60,16 @@ impl Database {
         let vfs = vfs::name()?;
         let connection = heap.run(Arc::default(), || -> Result<Connection, Error> {
             // rusqlite's message includes the host path.
-            let mut connection = Connection::open_with_flags_and_vfs(path, flags, vfs).map_err(|error| {
+            let mut connection = Connection::open_with_flags_and_vfs(&path, flags, vfs).map_err(|error| {
                 let cause = error.sqlite_error().map(ToString::to_string).unwrap_or_default();
                 Error::Other(format!("failed to open the database: {cause}"))
             })?;
             policy::restrict_connection(&mut connection)?;
             Ok(connection)
         })?;
-        let files = Descriptors::new(path, &directory, files)?;
+        let files = Descriptors::new(&path, &directory, files)?;
         let journal = policy::Journal::Truncate;
-        Ok(Self { connection, is_restricted: false, journal, heap, _directory: directory, files })
+        Ok(Self { connection, is_restricted: false, journal, heap, quota, _directory: directory, files })
     }
 
     /// Runs one statement until it is complete or stopped.
@@ -67,7 +80,8 @@ impl Database {
         memory: ResultMemory,
         control: Arc<Control>,
     ) -> Result<Rows<String, Value>, Error> {
-        let Self { connection, is_restricted, journal, heap, files, .. } = self;
+        let Self { connection, is_restricted, journal, heap, files, quota, .. } = self;
+        let _counted = quota::Scope::enter(quota);
         heap.run(control, || {
             if !*is_restricted {
                 policy::restrict_file(connection, *journal)?;
@@ -101,6 +115,16 @@ impl Database {
 
     pub(super) fn is_in_transaction(&self) -> bool {
         !self.connection.is_autocommit()
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // Closing the connection would roll back too, but would not release the journal from the quota.
+        if self.is_in_transaction() {
+            let _counted = quota::Scope::enter(&self.quota);
+            let _ = self.connection.execute_batch("ROLLBACK");
+        }
     }
 }
 

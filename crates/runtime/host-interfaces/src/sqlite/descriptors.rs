@@ -39,13 +39,7 @@ pub(super) struct Descriptors {
 impl Descriptors {
     /// Registers a connection that has opened the database at `path`, which is in `directory`.
     pub(super) fn new(path: &Path, directory: &File, charge: Reservation) -> io::Result<Self> {
-        let metadata = match path.file_name() {
-            Some(name) if broker::is_connected() => {
-                broker::open(Location::entry(directory, name), Open::Inspect)?.metadata()?
-            }
-            // On macOS, inspecting the file through a descriptor would release its locks.
-            _ => path.metadata()?,
-        };
+        let metadata = metadata(path, directory)?;
         let mut files = FILES.lock();
         files.retain(|_, shared| shared.strong_count() > 0);
         let entry = files.entry((metadata.dev(), metadata.ino())).or_default();
@@ -80,6 +74,17 @@ impl Descriptors {
 
     pub(super) fn is_under_maintenance(&self) -> bool {
         Arc::strong_count(&self.shared.maintenance) > 1
+    }
+}
+
+/// Describes the database at `path`, which is in `directory`, without releasing its locks.
+pub(super) fn metadata(path: &Path, directory: &File) -> io::Result<std::fs::Metadata> {
+    match path.file_name() {
+        Some(name) if broker::is_connected() => {
+            broker::open(Location::entry(directory, name), Open::Inspect)?.metadata()
+        }
+        // On macOS, inspecting the file through a descriptor would release its locks.
+        _ => path.metadata(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! SQLite databases on volumes.
 //!
 //! SQLite runs a guest's SQL outside the sandbox, so it is confined here: `policy` restricts what SQL can do,
-//! `heap` bounds memory and time, and the file is one that no guest can access ([`Container::private_file`]).
+//! `heap` bounds memory and time, `quota` bounds disk space, and the file is one that no guest can access ([`Container::private_file`]).
 //!
 //! [`Container::private_file`]: crate::Container::private_file
 
@@ -14,15 +14,14 @@ mod functions;
 mod heap;
 pub mod maintenance;
 mod policy;
+mod quota;
 #[cfg(test)]
 mod tests;
 mod v2;
 mod v3;
 mod vfs;
 
-use std::fs::File;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +36,7 @@ use self::control::StopOnDrop;
 use self::database::{Counters, Database};
 use self::policy::Journal;
 use crate::config::{self, RuntimeConfig};
+use crate::files::PrivateFile;
 use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
 use crate::trace::TracedCall;
 use crate::{CapabilitiesView, Container, Context, Grants};
@@ -118,9 +118,9 @@ impl Connection {
     /// Opens a database for the host's use, at `path` in the container. Its journal never shrinks.
     pub(crate) async fn open_path(context: Arc<Context>, path: String) -> Result<Self, Error> {
         Self::open_file(context, Journal::Persist, move |container| {
-            let (mut file, directory) = container.private_file(&path)?;
-            file.as_mut_os_string().push(database::SUFFIX);
-            Ok((file, directory))
+            let mut file = container.private_file(&path)?;
+            file.path.as_mut_os_string().push(database::SUFFIX);
+            Ok(file)
         })
         .await
     }
@@ -128,14 +128,11 @@ impl Connection {
     async fn open_file(
         context: Arc<Context>,
         journal: Journal,
-        locate: impl FnOnce(&dyn Container) -> Result<(PathBuf, File), Error> + Send + 'static,
+        locate: impl FnOnce(&dyn Container) -> Result<PrivateFile, Error> + Send + 'static,
     ) -> Result<Self, Error> {
         let files = context.budget().reserve(Resource::Descriptors, CONNECTION_FILES)?;
         let container = Arc::clone(&context.container);
-        let open = move || {
-            let (file, directory) = locate(&*container)?;
-            Database::open(&file, directory, files)
-        };
+        let open = move || Database::open(locate(&*container)?, files);
         let mut database = context.container.blocking(open).await??;
         database.journal = journal;
         let database = Arc::new(tokio::sync::Mutex::new(Some(database)));
@@ -206,9 +203,9 @@ impl Drop for Shared {
     }
 }
 
-/// Returns the file of the database at `path` in the container, and its directory. Blocking.
-fn private_file(container: &dyn Container, name: &str, path: &str) -> Result<(PathBuf, File), Error> {
-    let (mut file, directory) = container.private_file(path).map_err(|error| {
+/// Returns the file of the database at `path` in the container. Blocking.
+fn private_file(container: &dyn Container, name: &str, path: &str) -> Result<PrivateFile, Error> {
+    let mut file = container.private_file(path).map_err(|error| {
         let hint = format!(
             "mount a PersistentVolumeClaim at the directory of that path, or \
              set `path` in [sqlite_database.{name}] in {}",
@@ -217,8 +214,8 @@ fn private_file(container: &dyn Container, name: &str, path: &str) -> Result<(Pa
         let message = Message::new(format!("failed to open database {name:?} at {path}: {error}"));
         Error::Other(message.hint(hint).to_string())
     })?;
-    file.as_mut_os_string().push(database::SUFFIX);
-    Ok((file, directory))
+    file.path.as_mut_os_string().push(database::SUFFIX);
+    Ok(file)
 }
 
 /// Returns the path of a database in the container.
@@ -254,7 +251,7 @@ impl From<rusqlite::Error> for Error {
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Self::Other(error.to_string())
+        if error.kind() == io::ErrorKind::StorageFull { Self::Full } else { Self::Other(error.to_string()) }
     }
 }
 

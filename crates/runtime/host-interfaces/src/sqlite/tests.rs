@@ -215,10 +215,41 @@ fn journal_stays_in_a_directory_that_is_replaced_by_a_link() {
     let directory = std::fs::File::open(&own).unwrap();
     let budget = coracle_util::budget::Budget::default();
     let path = format!("/proc/self/fd/{}/db.sqlite", directory.as_raw_fd());
-    let mut database = Database::open(path.as_ref(), directory, budget.empty(Resource::Descriptors)).unwrap();
+    let file = PrivateFile { path: path.into(), directory, quota: Default::default() };
+    let mut database = Database::open(file, budget.empty(Resource::Descriptors)).unwrap();
     std::fs::rename(&own, &moved).unwrap();
     std::os::unix::fs::symlink(&other, &own).unwrap();
     database.execute("CREATE TABLE t (a)", &[], ResultMemory::new(&budget), Arc::default()).unwrap();
     assert!(moved.join("db.sqlite-journal").exists());
     assert_eq!(std::fs::read_dir(&other).unwrap().count(), 0);
+}
+
+#[test]
+fn databases_and_journals_count_against_the_volumes_quota() {
+    use coracle_file_quota::{Quota, VolumeLimit, VolumeQuota};
+    use coracle_util::budget::Budget;
+    use coracle_util::disk_usage::DiskUsage;
+
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path().canonicalize().unwrap();
+    let parent = Quota::default();
+    let limit = VolumeLimit { root: root.clone(), bytes: Some(1 << 20), ..VolumeLimit::default() };
+    let quota = VolumeQuota::shared(limit, &parent);
+    let budget = Budget::default();
+    let directory = std::fs::File::open(&root).unwrap();
+    let file = PrivateFile { path: root.join("db"), directory, quota: quota.clone() };
+    let mut database = Database::open(file, budget.empty(Resource::Descriptors)).unwrap();
+    let mut execute =
+        |sql: &str| database.execute(sql, &[], ResultMemory::new(&budget), Arc::default()).map(drop);
+
+    execute("CREATE TABLE t AS SELECT zeroblob(600000) AS value").unwrap();
+    assert_eq!(execute("INSERT INTO t VALUES (zeroblob(600000))"), Err(Error::Full));
+    assert_eq!(execute("UPDATE t SET value = randomblob(600000)"), Err(Error::Full), "the journal counts");
+    execute("BEGIN").unwrap();
+    execute("INSERT INTO t VALUES (1)").unwrap();
+    drop(database);
+
+    // On some file systems, the directory itself grows by a few bytes with each file.
+    let measured = DiskUsage::at(&root, u64::MAX).unwrap().bytes;
+    assert!(parent.used().abs_diff(measured) < 100, "{} {measured}", parent.used());
 }

@@ -1,4 +1,4 @@
-//! SQLite's default file system layer, except that it uses paths as given, and the file broker in a worker.
+//! SQLite's default file system layer, except that it uses paths as given, quotas, and the file broker in a worker.
 //!
 //! A database's path leads through an open directory, such as `/proc/self/fd/7`. By default SQLite would resolve
 //! that link once and open each journal by the resulting path, in which a guest can replace a directory with a
@@ -35,6 +35,9 @@ fn register() -> bool {
         vfs.zName = NAME.as_ptr();
         vfs.pNext = ptr::null_mut();
         vfs.xFullPathname = Some(copy_path);
+        if !super::quota::install(&mut vfs) {
+            return false;
+        }
         #[cfg(target_os = "linux")]
         if coracle_file_broker::is_connected() && !super::brokered::install(&mut vfs) {
             return false;

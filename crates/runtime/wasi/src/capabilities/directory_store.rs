@@ -106,7 +106,9 @@ impl Store for DirectoryStore {
 fn to_error(code: ErrorCode) -> Error {
     match code {
         ErrorCode::ReadOnly | ErrorCode::Access | ErrorCode::NotPermitted => Error::AccessDenied,
-        ErrorCode::Quota => Error::other("failed to write to the key-value store: quota exceeded"),
+        ErrorCode::Quota | ErrorCode::InsufficientSpace => {
+            Error::other("failed to write to the key-value store: quota exceeded")
+        }
         other => Error::other(other),
     }
 }

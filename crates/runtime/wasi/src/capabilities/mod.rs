@@ -2,13 +2,11 @@
 
 mod directory_store;
 
-use std::fs::File;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use coracle_hint::Message;
-use coracle_host_interfaces::files::Files;
+use coracle_host_interfaces::files::{Files, PrivateFile};
 use coracle_host_interfaces::keyvalue::{self, cluster};
 use coracle_host_interfaces::{Container, HttpBody};
 use coracle_telemetry::Logger;
@@ -65,7 +63,7 @@ impl Container for ContainerAccess {
         Ok(Arc::new(self.files.clone().ok_or(io::ErrorKind::Unsupported)?))
     }
 
-    fn private_file(&self, path: &str) -> io::Result<(PathBuf, File)> {
+    fn private_file(&self, path: &str) -> io::Result<PrivateFile> {
         self.files.as_ref().ok_or(io::ErrorKind::Unsupported)?.private_file(path)
     }
 

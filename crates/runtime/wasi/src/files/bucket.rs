@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
+use super::host::error_code;
 use super::node::{Directory, FileNode, Result};
 use super::operations::DirStream;
 use super::path::{BaseDirectory, resolve};
 use super::permissions::{Credentials, SEARCH, WRITE};
-use super::store_quota::{BLOCK_BYTES, StoreQuota, charge};
 
 /// Longest value, in bytes.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
@@ -34,10 +34,9 @@ const NAME_BYTES_MAX: usize = 255;
 /// Locks that serialize the writes of a key within this process, striped by bucket and key.
 static WRITE_LOCKS: [Mutex<()>; 256] = [const { Mutex::new(()) }; 256];
 
-/// A handle to a bucket, with the caller's credentials; `None` skips permission checks. Only node-local stores
-/// have a quota.
+/// A handle to a bucket, with the caller's credentials; `None` skips permission checks.
 #[derive(Clone)]
-pub(crate) struct Bucket(pub(super) Directory, Option<Arc<Credentials>>, Option<Arc<StoreQuota>>);
+pub(crate) struct Bucket(pub(super) Directory, Option<Arc<Credentials>>);
 
 impl Bucket {
     fn find(&self, name: &str) -> Result<Option<FileNode>> {
@@ -83,18 +82,8 @@ impl Bucket {
         if value.len() as u64 > VALUE_BYTES_MAX {
             return Err(ErrorCode::FileTooLarge);
         }
-        self.within_quota(&name, charge((header.len() + value.len()) as u64), || {
-            self.write(&name, &header, value)
-        })?;
+        self.write(&name, &header, value)?;
         self.0.sync()
-    }
-
-    /// Runs `change`, after which the file `name` is charged `bytes`. The caller has locked its key.
-    fn within_quota(&self, name: &str, bytes: u64, change: impl FnOnce() -> Result<()>) -> Result<()> {
-        match &self.2 {
-            Some(quota) => quota.replace(charge_of(&self.0, name)?, bytes, change),
-            None => change(),
-        }
     }
 
     fn write(&self, name: &str, header: &str, value: &[u8]) -> Result<()> {
@@ -116,7 +105,7 @@ impl Bucket {
     pub(crate) fn delete(&self, key: &str) -> Result<()> {
         self.check_writable()?;
         let (name, _) = locate(key);
-        match self.within_quota(&name, 0, || self.0.remove_file(&name)) {
+        match self.0.remove_file(&name) {
             Err(ErrorCode::NoEntry) => Ok(()),
             removed => removed.and_then(|()| self.0.sync()),
         }
@@ -171,35 +160,29 @@ fn locate(key: &str) -> (String, String) {
     (format!("{HASHED_PREFIX}{}", Digest::of(key.as_bytes()).to_hex()), encoded + "\n")
 }
 
-fn charge_of(store: &Directory, name: &str) -> Result<u64> {
-    store.look_up(name)?.map_or(Ok(0), |file| file.stat().map(|stat| charge(stat.size)))
-}
-
-/// Returns the charge for all node-local stores, and removes the files of interrupted writes.
-fn measure(root: &Directory) -> Result<u64> {
-    sum_entries(root, |name| {
-        let Some(FileNode::Directory(store)) = root.look_up(name)? else { return Ok(0) };
-        let values = sum_entries(&store, |name| {
-            let is_temporary = name
-                .strip_prefix(TEMP_PREFIX)
-                .is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok());
-            if is_temporary && store.remove_file(name).is_ok() { Ok(0) } else { charge_of(&store, name) }
-        })?;
-        Ok(values.saturating_add(BLOCK_BYTES))
+/// Removes the files of interrupted writes from all node-local stores.
+fn remove_temporary_files(root: &Directory) -> Result<()> {
+    for_each_name(root, &|name| {
+        let Some(FileNode::Directory(store)) = root.look_up(name)? else { return Ok(()) };
+        for_each_name(&store, &|name| {
+            let id = name.strip_prefix(TEMP_PREFIX);
+            if id.is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok()) {
+                // A file that remains only takes space.
+                let _ = store.remove_file(name);
+            }
+            Ok(())
+        })
     })
 }
 
-fn sum_entries(directory: &Directory, size: impl Fn(&str) -> Result<u64>) -> Result<u64> {
+fn for_each_name(directory: &Directory, visit: &dyn Fn(&str) -> Result<()>) -> Result<()> {
     let mut entries = DirStream::new(directory.clone())?;
-    let mut sum = 0_u64;
     loop {
         let batch = entries.next_batch()?;
         if batch.is_empty() {
-            return Ok(sum);
+            return Ok(());
         }
-        for (name, _) in batch {
-            sum = sum.saturating_add(size(&name)?);
-        }
+        batch.iter().try_for_each(|(name, _)| visit(name))?;
     }
 }
 
@@ -210,33 +193,42 @@ impl super::ContainerFs {
 
     /// Opens a node-local store, which is created if missing. `name` has no slashes.
     pub(crate) fn node_bucket(&self, name: &str) -> Result<Bucket> {
-        let (mount, quota) = self.0.node_stores.as_ref().ok_or(ErrorCode::NoEntry)?;
+        let mount = self.0.node_stores.as_ref().ok_or(ErrorCode::NoEntry)?;
         let FileNode::Directory(root) = mount.open_root()? else { return Err(ErrorCode::NotDirectory) };
         if !root.is_writable() {
             return Err(ErrorCode::ReadOnly);
         }
-        // An earlier process may have created a store without syncing it.
-        quota.initialize(|| root.sync().and_then(|()| measure(&root)))?;
+        let stores = Bucket(root.clone(), None);
+        // Until the stores are measured, nothing in this process has written to them.
+        stores.locked("", || {
+            if !mount.quota().is_measured() {
+                // An earlier process may have created a store without syncing it.
+                root.sync()?;
+                remove_temporary_files(&root)?;
+                mount.quota().current().map_err(error_code)?;
+            }
+            Ok(())
+        })?;
         // The suffix makes `.` and `..` ordinary names.
         let name = format!("{name}.store");
         // The lock prevents writes to a store whose creation is not durable yet.
-        let store = Bucket(root.clone(), None, None).locked(&name, || {
+        let store = stores.locked(&name, || {
             if let Some(store) = root.look_up(&name)? {
                 return Ok(Some(store));
             }
-            quota.replace(0, BLOCK_BYTES, || root.create_directory(&name, None))?;
+            root.create_directory(&name, None)?;
             root.sync()?;
             root.look_up(&name)
         })?;
         let Some(FileNode::Directory(store)) = store else { return Err(ErrorCode::NotDirectory) };
-        Ok(Bucket(store, None, Some(Arc::clone(quota))))
+        Ok(Bucket(store, None))
     }
 
     /// Opens the bucket in the directory at an absolute path, which is created if missing.
     pub(crate) fn bucket(&self, path: &str) -> Result<Bucket> {
         let found = resolve(&self.root_directory(), path.trim_matches('/'), true)?;
         match (found.node, found.entry) {
-            (Some(FileNode::Directory(directory)), _) => Ok(Bucket(directory, found.credentials, None)),
+            (Some(FileNode::Directory(directory)), _) => Ok(Bucket(directory, found.credentials)),
             (None, Some((parent, name))) if parent.is_writable() => {
                 if let Some(credentials) = &found.credentials {
                     credentials.check(parent.permissions(credentials)?, WRITE | SEARCH)?;
@@ -249,7 +241,7 @@ impl super::ContainerFs {
                 }
                 parent.sync()?;
                 match parent.look_up(&name)? {
-                    Some(FileNode::Directory(directory)) => Ok(Bucket(directory, found.credentials, None)),
+                    Some(FileNode::Directory(directory)) => Ok(Bucket(directory, found.credentials)),
                     _ => Err(ErrorCode::NotDirectory),
                 }
             }

@@ -13,6 +13,7 @@ use std::sync::{Arc, LazyLock};
 
 use coracle_cri::DATABASE_DIRECTORY;
 use coracle_file_broker::{self as broker, Direction, Location, Open};
+use coracle_file_quota::{OpenInode, VolumeQuota};
 use parking_lot::{Mutex, RwLock};
 use rustix::fs::{Dir, FileType};
 use rustix::io::Errno;
@@ -34,6 +35,9 @@ pub(super) struct Mount {
     source: MountBacking,
     writable: bool,
     ownership: Ownership,
+    quota: VolumeQuota,
+    /// Keeps a mounted file counted if it is removed from its volume.
+    _pinned: Option<OpenInode>,
     /// Mounts nested in this one; usually none.
     submounts: RwLock<Vec<Submount>>,
 }
@@ -83,7 +87,26 @@ struct Submount {
 
 impl Mount {
     pub(super) fn new(source: MountBacking, writable: bool, ownership: Ownership) -> Arc<Self> {
-        Arc::new(Self { source, writable, ownership, submounts: RwLock::default() })
+        Self::with_quota(source, writable, ownership, VolumeQuota::default(), None)
+    }
+
+    pub(super) fn with_quota(
+        source: MountBacking,
+        writable: bool,
+        ownership: Ownership,
+        quota: VolumeQuota,
+        pinned: Option<OpenInode>,
+    ) -> Arc<Self> {
+        Arc::new(Self { source, writable, ownership, quota, _pinned: pinned, submounts: RwLock::default() })
+    }
+
+    /// A read-only mount of something in this one.
+    fn read_only(&self, source: MountBacking) -> Arc<Self> {
+        Self::with_quota(source, false, self.ownership.clone(), self.quota.clone(), None)
+    }
+
+    pub(super) fn quota(&self) -> &VolumeQuota {
+        &self.quota
     }
 
     pub(super) fn kind(&self) -> DescriptorType {
@@ -191,10 +214,13 @@ impl Directory {
         self.mount.writable
     }
 
+    pub(super) fn quota(&self) -> &VolumeQuota {
+        &self.mount.quota
+    }
+
     /// A read-only mount of this directory. Submounts are preserved.
     pub(super) fn read_only_mount(&self) -> Arc<Mount> {
-        let mount =
-            Mount::new(MountBacking::Opened(Arc::clone(&self.fd)), false, self.mount.ownership.clone());
+        let mount = self.mount.read_only(MountBacking::Opened(Arc::clone(&self.fd)));
         mount.submounts.write().clone_from(&self.mount.submounts.read());
         mount
     }
@@ -253,52 +279,58 @@ impl Directory {
 
     pub(super) fn create_file(&self, name: &str) -> Result<File> {
         let place = self.place(name)?;
-        let created = broker::open(place.location(), Open::Create(0o666)).map_err(error_code)?;
+        let created = self.quota().create_file(&self.fd, name, 0o666).map_err(error_code)?;
         Ok(File { mount: Arc::clone(&self.mount), place, metadata: created.metadata()? })
     }
 
     pub(super) fn create_directory(&self, name: &str) -> Result<()> {
         check_not_reserved(name)?;
-        broker::create_directory(self.entry(name), 0o777).map_err(error_code)
+        self.quota().create_directory(&self.fd, name, 0o777).map_err(error_code)
     }
 
     /// Opens the reserved directory in this one, creating it if it is missing.
     pub(super) fn open_private(&self) -> Result<fs::File> {
-        match broker::create_directory(self.entry(DATABASE_DIRECTORY), 0o700) {
+        let open = || broker::open(self.entry(DATABASE_DIRECTORY), Open::List);
+        // On a full volume, creating fails even if the directory exists.
+        match open() {
+            Err(Errno::NOENT) => {}
+            opened => return opened.map_err(error_code),
+        }
+        match self.quota().create_directory(&self.fd, DATABASE_DIRECTORY, 0o700) {
             Ok(()) => self.sync()?,
             Err(Errno::EXIST) => {}
             Err(error) => return Err(error_code(error)),
         }
-        broker::open(self.entry(DATABASE_DIRECTORY), Open::List).map_err(error_code)
+        open().map_err(error_code)
     }
 
     pub(super) fn create_link(&self, name: &str, target: &str) -> Result<()> {
         check_not_reserved(name)?;
-        broker::symlink(target, self.entry(name)).map_err(error_code)
+        self.quota().symlink(target, &self.fd, name).map_err(error_code)
     }
 
     pub(super) fn link(&self, name: &str, from: &Self, old_name: &str) -> Result<()> {
         check_not_reserved(name)?;
         self.check_same_mount(from)?;
         from.check_movable(old_name)?;
-        broker::hard_link(from.entry(old_name), self.entry(name)).map_err(error_code)
+        self.quota().hard_link(from.entry(old_name), &self.fd, name).map_err(error_code)
     }
 
     pub(super) fn remove_file(&self, name: &str) -> Result<()> {
         self.check_movable(name)?;
-        broker::remove_file(self.entry(name)).map_err(error_code)
+        self.quota().remove_file(&self.fd, name.as_ref()).map_err(error_code)
     }
 
     pub(super) fn remove_directory(&self, name: &str) -> Result<()> {
         self.check_movable(name)?;
-        broker::remove_directory(self.entry(name)).map_err(error_code)
+        self.quota().remove_directory(&self.fd, name).map_err(error_code)
     }
 
     pub(super) fn rename(&self, name: &str, to: &Self, new_name: &str) -> Result<()> {
         self.check_same_mount(to)?;
         self.check_movable(name)?;
         to.check_movable(new_name)?;
-        broker::rename(self.entry(name), to.entry(new_name)).map_err(error_code)
+        self.quota().rename(&self.fd, name, &to.fd, new_name).map_err(error_code)
     }
 
     pub(super) fn stat(&self) -> Result<DescriptorStat> {
@@ -312,7 +344,15 @@ impl Directory {
     pub(super) fn space(&self) -> Result<Space> {
         let disk = rustix::fs::fstatvfs(&*self.fd).map_err(error_code)?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Ok(Space { total: bytes(disk.f_blocks), free: bytes(disk.f_bfree), available: bytes(disk.f_bavail) })
+        let mut space =
+            Space { total: bytes(disk.f_blocks), free: bytes(disk.f_bfree), available: bytes(disk.f_bavail) };
+        if let Some(quota) = self.quota().current().map_err(error_code)? {
+            let allowed = quota.available().min(quota.disk_space(self.fd.as_fd()).map_err(error_code)?);
+            space.total = quota.limit().map_or(space.total, |limit| limit.min(space.total));
+            space.free = space.free.min(quota.available());
+            space.available = space.available.min(allowed);
+        }
+        Ok(space)
     }
 
     /// Reopens the directory for reading; `fd` is only good for lookups.
@@ -393,7 +433,7 @@ impl File {
 
     /// A read-only mount of this file.
     pub(super) fn read_only_mount(&self) -> Arc<Mount> {
-        Mount::new(MountBacking::File(self.place.clone()), false, self.mount.ownership.clone())
+        self.mount.read_only(MountBacking::File(self.place.clone()))
     }
 
     pub(super) fn stat(&self) -> DescriptorStat {
@@ -423,22 +463,23 @@ impl File {
     }
 
     /// Opens regular files only: opening a special file can have side effects.
-    pub(super) fn open(&self, write: bool, truncate: bool) -> Result<fs::File> {
+    pub(super) fn open(&self, write: bool, truncate: bool) -> Result<OpenInode> {
         if !self.metadata.is_file() {
             return Err(ErrorCode::NotPermitted);
         }
-        let open = |direction| broker::open(self.place.location(), Open::File(direction));
+        let quota = &self.mount.quota;
+        let open = |direction| quota.open(|| broker::open(self.place.location(), Open::File(direction)));
         let opened = match open(if write { Direction::ReadWrite } else { Direction::Read }) {
             // The file may be write-only.
             Err(Errno::ACCESS) if write => open(Direction::Write).map_err(error_code)?,
             opened => opened.map_err(error_code)?,
         };
         // A special file may have replaced it since the lookup.
-        if !opened.metadata()?.is_file() {
+        if !opened.file().metadata()?.is_file() {
             return Err(ErrorCode::NotPermitted);
         }
         if truncate {
-            opened.set_len(0)?;
+            set_size(&opened, 0)?;
         }
         Ok(opened)
     }
@@ -448,17 +489,35 @@ pub(super) fn set_times(file: &fs::File, times: NewTimes) -> Result<()> {
     broker::set_times(Location::Descriptor(file.as_fd()), times).map_err(error_code)
 }
 
-pub(super) fn append(file: &fs::File, mut bytes: &[u8]) -> Result<()> {
+pub(super) fn set_size(open: &OpenInode, bytes: u64) -> Result<()> {
+    open.quota().set_size(open.file().as_fd(), bytes).map_err(error_code)
+}
+
+/// Writes all of `bytes` at `offset`, or appends if that is `None`.
+pub(super) fn write(open: &OpenInode, bytes: &[u8], offset: Option<u64>) -> Result<()> {
+    let file = open.file();
+    let mut write_prefix = |count: usize| match offset {
+        Some(offset) => write_at(file, &bytes[..count], offset),
+        None => append(file, &bytes[..count]),
+    };
+    open.quota().write(file.as_fd(), offset, bytes.len(), &mut write_prefix).map_err(error_code)
+}
+
+fn write_at(file: &fs::File, bytes: &[u8], offset: u64) -> rustix::io::Result<()> {
+    file.write_all_at(bytes, offset).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
+}
+
+fn append(file: &fs::File, mut bytes: &[u8]) -> rustix::io::Result<()> {
     while !bytes.is_empty() {
         match system::append_once(file, bytes) {
-            Ok(0) => return Err(ErrorCode::Io),
+            Ok(0) => return Err(Errno::IO),
             Ok(count) => bytes = &bytes[count..],
             Err(Errno::INTR) => {}
             // No atomic append on this file system: concurrent appends may be lost.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                return Ok(file.write_all_at(bytes, file.metadata()?.len())?);
+                return write_at(file, bytes, rustix::fs::fstat(file)?.st_size.unsigned_abs());
             }
-            Err(error) => return Err(error_code(error)),
+            Err(error) => return Err(error),
         }
     }
     Ok(())

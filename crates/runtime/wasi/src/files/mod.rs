@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | the image's files | the image store, shared by all containers of the image | go to a per-container copy |
 //! | everything else | per-container storage, removed with it | up to a quota, unless the root is read-only |
-//! | a mount | a directory or file of the host, an image's files, or a volume in memory | as the pod specifies |
+//! | a mount | a directory or file of the host, an image's files, or a volume in memory | up to the volume's quota, unless it is read-only |
 //!
 //! wasmtime-wasi only offers independent preopened host directories. With those, a writable root would need a
 //! copy of the image per container, writes would be unbounded, single files could not be mounted, and
@@ -41,7 +41,6 @@ mod quota;
 mod restrictions;
 mod space;
 mod sqlite_locks;
-mod store_quota;
 mod stream;
 mod system;
 #[cfg(test)]
@@ -54,7 +53,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coracle_file_broker::Location;
+use coracle_file_broker::{Location, Open};
+use coracle_file_quota::{Quota, VolumeLimit, VolumeQuota};
 use coracle_pod_network::SocketTable;
 use coracle_util::budget::Budget;
 use parking_lot::Mutex;
@@ -88,7 +88,6 @@ use proc::MountTable;
 pub use proc::SYSCTLS;
 pub use restrictions::Restrictions;
 pub(crate) use sqlite_locks::{LockMode, SqliteLocks};
-use store_quota::StoreQuota;
 pub use system::path_of_open;
 use tree::{Backing, Tree};
 
@@ -118,8 +117,8 @@ struct Inner {
     masks: Vec<String>,
     has_node_ca_bundle: bool,
     open_permits: Arc<Semaphore>,
-    /// The node-local key-value stores. No path leads there, since file operations would bypass their quota.
-    node_stores: Option<(Arc<Mount>, Arc<StoreQuota>)>,
+    /// The node-local key-value stores. No path leads there.
+    node_stores: Option<Arc<Mount>>,
     credentials: Arc<Credentials>,
     /// The pod's in-memory volumes.
     volumes: Arc<Volumes>,
@@ -131,8 +130,10 @@ pub struct Layout<'a> {
     pub image: Option<PathBuf>,
     /// Host directory of the writable layer; created with its first file. Its parent must exist.
     pub upper_dir: &'a Path,
-    /// Quota of the writable layer in bytes; volumes do not count.
+    /// Limit of the writable layer in bytes; volumes do not count.
     pub bytes_max: u64,
+    /// The container's quota, which the writable layer also counts against.
+    pub quota: Quota,
     /// Whether the root file system accepts writes.
     pub writable: bool,
     /// The contents of a built-in image, which has no directory on the host: paths, with the text of each file.
@@ -167,6 +168,8 @@ pub struct MountPoint {
     pub writable: bool,
     /// Who owns the files, as the container sees them.
     pub ownership: Ownership,
+    /// The storage limit of a source on the host, if it has one.
+    pub limit: Option<VolumeLimit>,
 }
 
 /// What backs a mount.
@@ -206,7 +209,7 @@ impl ContainerFs {
     pub fn new(layout: Layout<'_>) -> Result<Self, MountFailed> {
         let Layout { image, upper_dir, bytes_max, writable, directories, mut mounts, volumes, .. } = layout;
         let budget = &volumes.budget;
-        let backing = Backing::Disk(upper_dir.to_path_buf());
+        let backing = Backing::Disk(upper_dir.to_path_buf(), layout.quota);
         let (user, group) = layout.image_owner;
         let permissions = Permissions { mode: 0o755, user, group };
         let top = Tree::create_root(backing, (bytes_max, budget), image.as_deref(), permissions);
@@ -245,12 +248,15 @@ impl ContainerFs {
         }
         let has_node_ca_bundle = ca_bundle::mount_node_bundle(&root, layout.ca_bundle, &mounts, budget);
         let mut node_stores = None;
-        for MountPoint { target, source, writable, ownership } in mounts {
+        for MountPoint { target, source, writable, ownership, limit } in mounts {
+            let is_in_volume = |path: &PathBuf| limit.as_ref().is_some_and(|limit| limit.root != *path);
+            let is_pinned = matches!(&source, MountSource::File(path) if is_in_volume(path));
+            let quota = limit.map(|limit| volumes.quota(limit, &source)).unwrap_or_default();
             if target == coracle_cri::NODE_STORES_PATH
-                && let MountSource::Directory(dir) = &source
+                && let MountSource::Directory(dir) = source
             {
-                let stores = Mount::new(MountBacking::Directory(dir.clone()), writable, ownership);
-                node_stores = Some((stores, StoreQuota::of(dir)));
+                node_stores =
+                    Some(Mount::with_quota(MountBacking::Directory(dir), writable, ownership, quota, None));
                 continue;
             }
             let file_system = proc::fs_type(&source);
@@ -258,8 +264,17 @@ impl ContainerFs {
                 MountSource::Memory(volume, _) => Some(volume.bytes_max),
                 _ => None,
             };
-            mount(&root, &target, source, writable, ownership, budget)
-                .map_err(|code| MountFailed { target: target.clone(), code })?;
+            let failed = |code| MountFailed { target: target.clone(), code };
+            let pinned = match &source {
+                MountSource::File(path) if is_pinned => {
+                    let open = || coracle_file_broker::open(Location::Canonical(path), Open::Inspect);
+                    Some(quota.open(open).map_err(host::error_code).map_err(failed)?)
+                }
+                _ => None,
+            };
+            let backing = backing_of(source, budget).map_err(failed)?;
+            attach(&root, &target, Mount::with_quota(backing, writable, ownership, quota, pinned))
+                .map_err(failed)?;
             table.add(target, file_system, writable, size);
         }
         for target in directories {
@@ -432,7 +447,11 @@ fn mount(
     ownership: Ownership,
     budget: &Budget,
 ) -> node::Result<()> {
-    let source = match what {
+    attach(root, target, Mount::new(backing_of(what, budget)?, writable, ownership))
+}
+
+fn backing_of(source: MountSource, budget: &Budget) -> node::Result<MountBacking> {
+    Ok(match source {
         MountSource::Directory(path) => MountBacking::Directory(path),
         MountSource::File(path) => MountBacking::File(Place::Path(path)),
         MountSource::Text(text) => {
@@ -451,14 +470,17 @@ fn mount(
             MountBacking::Tree(subdirectory(top, &path, false)?)
         }
         MountSource::Memory(volume, path) => MountBacking::Tree(volume.sub_path(&path)?),
-    };
+    })
+}
+
+fn attach(root: &Directory, target: &str, mount: Arc<Mount>) -> node::Result<()> {
     let (parent, name) = target.rsplit_once('/').ok_or(types::ErrorCode::Invalid)?;
     let parent = create_dir_all(root, parent)?;
     // If the mount point is a symlink, mount on its target.
     let base = BaseDirectory::root(root.clone());
     let found = resolve(&base, target.trim_start_matches('/'), true)?;
     let (parent, name) = found.entry.unwrap_or((parent, name.to_owned()));
-    parent.mount(&name, Mount::new(source, writable, ownership))
+    parent.mount(&name, mount)
 }
 
 /// Creates a world-writable `/tmp`.
@@ -547,18 +569,40 @@ impl Volume {
     }
 }
 
-/// A pod's in-memory volumes by name. They last until the pod or the runtime ends.
+/// A pod's in-memory volumes, and the quotas of its other volumes. They last until the pod or the runtime ends.
 #[derive(Default)]
 pub struct Volumes {
     by_name: Mutex<HashMap<String, Volume>>,
     /// The pod's budget, which all its file systems are charged to.
     budget: Budget,
+    namespace_quota: Quota,
+    ephemeral_quota: Quota,
+    /// Keeps the pod's directories counted while none of its containers runs.
+    quotas: Mutex<Vec<VolumeQuota>>,
 }
 
 impl Volumes {
     /// Creates an empty set of volumes, whose contents are charged to the pod's `budget`.
-    pub fn new(budget: Budget) -> Self {
-        Self { by_name: Mutex::default(), budget }
+    pub fn new(namespace: &str, budget: Budget) -> Self {
+        let namespace_quota = Quota::of_namespace(namespace);
+        let ephemeral_quota = namespace_quota.child(None);
+        Self { by_name: Mutex::default(), budget, namespace_quota, ephemeral_quota, quotas: Mutex::default() }
+    }
+
+    /// The quota of the pod's ephemeral storage.
+    pub fn ephemeral_quota(&self) -> &Quota {
+        &self.ephemeral_quota
+    }
+
+    fn quota(&self, limit: VolumeLimit, source: &MountSource) -> VolumeQuota {
+        let parent = if limit.ephemeral { &self.ephemeral_quota } else { &self.namespace_quota };
+        let quota = VolumeQuota::shared(limit, parent);
+        let mut retained = self.quotas.lock();
+        if matches!(source, MountSource::Directory(_)) && !retained.iter().any(|known| known.is_same(&quota))
+        {
+            retained.push(quota.clone());
+        }
+        quota
     }
 
     /// Returns the named volume, creating it on first use. `bytes_max` is its size limit (`None` for the

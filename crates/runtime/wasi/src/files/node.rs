@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use coracle_file_quota::OpenInode;
 use coracle_util::budget::Reservation;
 use parking_lot::Mutex;
 use wasmtime_wasi::p2::bindings::clocks::wall_clock::Datetime;
@@ -316,7 +317,7 @@ impl File {
 #[derive(Clone)]
 pub enum OpenFile {
     Tree(Arc<tree::OpenFile>),
-    Host(Arc<fs::File>),
+    Host(Arc<OpenInode>),
     Device(Device),
     /// Read and written only through the device's own async methods.
     HostDevice(OpenDevice),
@@ -344,7 +345,7 @@ impl OpenFile {
     pub(crate) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         match self {
             Self::Tree(file) => file.read(buffer, offset),
-            Self::Host(file) => Ok(file.read_at(buffer, offset)?),
+            Self::Host(file) => Ok(file.file().read_at(buffer, offset)?),
             Self::Device(device) => device.read(buffer),
             Self::HostDevice(_) => Err(ErrorCode::Unsupported),
         }
@@ -354,7 +355,7 @@ impl OpenFile {
     pub(crate) fn try_read(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
         match self {
             Self::Tree(file) => file.try_read(buffer, offset),
-            Self::Host(file) => super::system::read_nowait(file, buffer, offset),
+            Self::Host(file) => super::system::read_nowait(file.file(), buffer, offset),
             Self::Device(device) => device.read(buffer).ok(),
             Self::HostDevice(_) => None,
         }
@@ -373,8 +374,7 @@ impl OpenFile {
     pub(crate) fn write(&self, bytes: &[u8], offset: Option<u64>) -> Result<()> {
         match (self, offset) {
             (Self::Tree(file), offset) => file.write(bytes, offset),
-            (Self::Host(file), Some(offset)) => Ok(file.write_all_at(bytes, offset)?),
-            (Self::Host(file), None) => host::append(file, bytes),
+            (Self::Host(file), offset) => host::write(file, bytes, offset),
             (Self::Device(device), _) => device.write(),
             (Self::HostDevice(_), _) => Err(ErrorCode::Unsupported),
         }
@@ -384,7 +384,7 @@ impl OpenFile {
         match self {
             _ if i64::try_from(bytes).is_err() => Err(ErrorCode::Invalid),
             Self::Tree(file) => file.set_size(bytes),
-            Self::Host(file) => Ok(file.set_len(bytes)?),
+            Self::Host(file) => host::set_size(file, bytes),
             Self::Device(_) | Self::HostDevice(_) => Err(ErrorCode::Invalid),
         }
     }
@@ -392,7 +392,7 @@ impl OpenFile {
     pub(crate) fn set_times(&self, times: NewTimes) -> Result<()> {
         match self {
             Self::Tree(file) => file.set_times(times),
-            Self::Host(file) => host::set_times(file, times),
+            Self::Host(file) => host::set_times(file.file(), times),
             Self::Device(_) | Self::HostDevice(_) => Ok(()),
         }
     }
@@ -400,7 +400,7 @@ impl OpenFile {
     pub(crate) fn stat(&self) -> Result<DescriptorStat> {
         match self {
             Self::Tree(file) => file.stat(),
-            Self::Host(file) => Ok(stat_of(&file.metadata()?)),
+            Self::Host(file) => Ok(stat_of(&file.file().metadata()?)),
             Self::Device(device) => Ok(device.stat()),
             Self::HostDevice(_) => Ok(device_stat()),
         }
@@ -410,7 +410,7 @@ impl OpenFile {
         match self {
             Self::Tree(file) => Ok(file.identity()),
             Self::Host(file) => {
-                let data = file.metadata()?;
+                let data = file.file().metadata()?;
                 Ok((data.dev(), data.ino()))
             }
             Self::Device(device) => Ok(device.identity()),
@@ -421,7 +421,7 @@ impl OpenFile {
     pub(crate) fn sync(&self) -> Result<()> {
         match self {
             Self::Tree(_) | Self::Device(_) | Self::HostDevice(_) => Ok(()),
-            Self::Host(file) => Ok(coracle_util::durable::sync_file(file)?),
+            Self::Host(file) => Ok(coracle_util::durable::sync_file(file.file())?),
         }
     }
 }

@@ -5,11 +5,11 @@
 //! mount, because with `subPath` any directory can be the root of a mount.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use coracle_cri::DATABASE_DIRECTORY;
+use coracle_host_interfaces::files::PrivateFile;
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
 use super::node::{Directory, Result};
@@ -32,12 +32,12 @@ pub fn is_private(path: &Path) -> bool {
 }
 
 impl ContainerFs {
-    /// Returns the host path of the private file that stands for `path`, and its directory. The path is valid while
-    /// the directory is open, regardless of what guests rename. The file itself is not created. Blocking.
+    /// Returns the private file that stands for `path`. Its host path is valid while its directory is open,
+    /// regardless of what guests rename. The file itself is not created. Blocking.
     ///
     /// # Errors
     /// If the guest could not create `path`, or it is not on a volume on disk.
-    pub(crate) fn private_file(&self, path: &str) -> io::Result<(PathBuf, fs::File)> {
+    pub(crate) fn private_file(&self, path: &str) -> io::Result<PrivateFile> {
         let no_volume = || io::Error::other("its directory is not on a writable, disk-backed volume");
         let failed = |code: ErrorCode| match code {
             ErrorCode::NoEntry | ErrorCode::ReadOnly => no_volume(),
@@ -55,6 +55,7 @@ impl ContainerFs {
             return Err(no_volume());
         };
         let directory = parent.open_private().map_err(failed)?;
-        Ok((system::path_of_open(&directory)?.join(name), directory))
+        let path = system::path_of_open(&directory)?.join(name);
+        Ok(PrivateFile { path, directory, quota: parent.quota().clone() })
     }
 }

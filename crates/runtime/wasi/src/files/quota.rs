@@ -1,11 +1,15 @@
-//! Size and entry quotas of a file tree, and the memory that it is charged for.
+//! What a file tree counts against its storage limit and its memory limit.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::fs::File;
+use std::os::fd::AsFd as _;
+use std::sync::atomic::{AtomicI64, Ordering};
 
+use coracle_file_quota::Quota;
 use coracle_util::budget::{Budget, Reservation, Resource};
 use parking_lot::Mutex;
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
+use super::host::error_code;
 use super::node::Result;
 use super::space::Space;
 
@@ -16,9 +20,8 @@ const ENTRY_BYTES: u64 = 512;
 
 /// A tree's usage and limits.
 #[derive(Debug)]
-pub(super) struct Quota {
-    bytes_max: u64,
-    bytes: AtomicU64,
+pub(super) struct TreeQuota {
+    content: Quota,
     /// Entries created minus entries removed; negative if a guest deletes files of its image.
     entries: AtomicI64,
     /// The memory of entries and in-memory content.
@@ -27,11 +30,10 @@ pub(super) struct Quota {
     volume_memory: Option<Mutex<Reservation>>,
 }
 
-impl Quota {
-    pub(super) fn new(bytes_max: u64, budget: &Budget, is_in_memory: bool) -> Self {
+impl TreeQuota {
+    pub(super) fn new(content: Quota, budget: &Budget, is_in_memory: bool) -> Self {
         Self {
-            bytes_max,
-            bytes: AtomicU64::new(0),
+            content,
             entries: AtomicI64::new(0),
             memory: Mutex::new(budget.empty(Resource::Memory)),
             volume_memory: is_in_memory.then(|| Mutex::new(budget.empty(Resource::VolumeMemory))),
@@ -39,29 +41,38 @@ impl Quota {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+        self.content.used()
+    }
+
+    /// The content that still fits, in bytes.
+    pub(super) fn available(&self) -> u64 {
+        self.content.available()
     }
 
     pub(super) fn space(&self) -> Space {
-        let free = self.bytes_max.saturating_sub(self.bytes());
-        Space { total: self.bytes_max, free, available: free }
+        let free = self.available();
+        Space { total: self.content.limit().unwrap_or(u64::MAX), free, available: free }
     }
 
     /// Charges additional content. Holes in sparse files count in full.
     pub(super) fn charge(&self, bytes: u64) -> Result<()> {
-        let sum = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= self.bytes_max);
-        self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).map_err(no_space)?;
+        self.content.charge(bytes).map_err(no_space)?;
         if self.volume_memory.is_none() {
             return Ok(());
         }
-        self.charge_memory(bytes).inspect_err(|_| _ = self.bytes.fetch_sub(bytes, Ordering::Relaxed))
+        self.charge_memory(bytes).inspect_err(|_| self.content.release(bytes))
     }
 
     pub(super) fn release(&self, bytes: u64) {
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.content.release(bytes);
         if self.volume_memory.is_some() {
             self.release_memory(bytes);
         }
+    }
+
+    /// Checks that the disk has room to write `bytes` to `file`.
+    pub(super) fn check_disk(&self, file: &File, bytes: u64) -> Result<()> {
+        self.content.check_disk(file.as_fd(), bytes).map_err(error_code)
     }
 
     pub(super) fn add_entry(&self) -> Result<()> {
@@ -99,7 +110,7 @@ impl Quota {
 
 /// The charge for a directory that is being loaded, which is released on drop unless it is committed.
 pub(super) struct Load<'a> {
-    quota: &'a Quota,
+    quota: &'a TreeQuota,
     bytes: u64,
 }
 

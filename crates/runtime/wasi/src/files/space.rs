@@ -12,7 +12,7 @@ pub(crate) struct Space {
 }
 
 impl BaseDirectory {
-    /// Reports the host's file system for a volume on disk, and the quota for other directories.
+    /// Reports the quota, or the host's file system where that has less.
     pub(crate) fn space(&self, path: &str) -> Result<Space> {
         let mut resolved = resolve(self, path, true)?;
         let parent = resolved.entry.take().map(|(parent, _)| parent);

@@ -291,7 +291,7 @@ impl Database {
 
         let mut lock = Lock { host: None, _turn: turn, _permit: self.permit.clone(), file, mode };
         if let OpenFile::Host(file) = &self.file {
-            let host = lock.host.insert(DatabaseLock::new(Arc::clone(file), self.is_writable));
+            let host = lock.host.insert(DatabaseLock::new(Arc::clone(file.file()), self.is_writable));
             if !host.try_lock_gate()? {
                 return Err(ErrorCode::Busy);
             }
@@ -354,7 +354,7 @@ mod tests {
     /// An instance that has opened `file` as `db`.
     fn instance(file: &NamedTempFile) -> SqliteLocks {
         let permit = OpenPermit::acquire(&Arc::new(Semaphore::new(1)), &Budget::default()).unwrap();
-        let file = OpenFile::Host(Arc::new(file.reopen().unwrap()));
+        let file = OpenFile::Host(Arc::new(file.reopen().unwrap().into()));
         let mut locks = SqliteLocks::default();
         locks.register(1, "db".to_owned(), FileDescription::File { file, read: true, write: true }, permit);
         locks
@@ -406,7 +406,7 @@ mod tests {
         mode: LockMode,
     ) -> Result<()> {
         let permit = OpenPermit::acquire(&Arc::new(Semaphore::new(1)), &Budget::default()).unwrap();
-        let file = OpenFile::Host(Arc::new(file.reopen().unwrap()));
+        let file = OpenFile::Host(Arc::new(file.reopen().unwrap().into()));
         locks
             .lock_descriptor(
                 descriptor,

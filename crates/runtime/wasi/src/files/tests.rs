@@ -7,6 +7,8 @@ use super::types::{DescriptorType, ErrorCode};
 use tempfile::TempDir;
 
 use super::node::{File, OpenFile};
+use coracle_file_quota::ENTRY_BYTES;
+
 use super::*;
 
 /// A temporary host directory that holds containers' files.
@@ -31,6 +33,7 @@ impl Host {
             image: None,
             upper_dir: &upper,
             bytes_max,
+            quota: Quota::default(),
             writable,
             builtin: &[],
             ca_bundle: node_ca_bundle(),
@@ -48,7 +51,13 @@ impl Host {
 }
 
 fn mounted(at: &str, source: MountSource, writable: bool) -> MountPoint {
-    MountPoint { target: at.to_owned(), source, writable, ownership: Ownership::default() }
+    MountPoint { target: at.to_owned(), source, writable, ownership: Ownership::default(), limit: None }
+}
+
+/// A writable mount of `source`, which is in the volume at `root`.
+fn limited(at: &str, source: MountSource, root: &Path, bytes: u64) -> MountPoint {
+    let limit = VolumeLimit { root: root.to_owned(), bytes: Some(bytes), ..VolumeLimit::default() };
+    MountPoint { limit: Some(limit), ..mounted(at, source, true) }
 }
 
 /// Performs a guest's operations relative to a base directory.
@@ -143,17 +152,19 @@ fn private_files_are_out_of_every_guests_reach() {
     let volume = host.path("volume").canonicalize().unwrap();
     let source = |path: &str| MountSource::Directory(volume.join(path));
     let mounts = vec![mounted("/data", source("sub"), true), mounted("/read-only", source("sub"), false)];
-    let owner = host.container(1000, true, mounts);
+    let owner = host.container(1 << 20, true, mounts);
     let files = owner.1.as_ref().unwrap();
     owner.write("data/plain", "").unwrap();
     for path in ["/tmp/db", "/read-only/db", "/missing/db", "/data/plain", "/data/..", "data/db"] {
         assert!(files.private_file(path).is_err(), "{path}");
     }
-    let (path, _directory) = files.private_file("/data/db").unwrap();
+    let private = files.private_file("/data/db").unwrap();
+    let path = private.path.clone();
     fs::write(&path, "rows").unwrap();
 
     // Another pod mounts the whole volume.
-    let other = host.container(1000, true, vec![mounted("/v", MountSource::Directory(volume.clone()), true)]);
+    let other =
+        host.container(1 << 20, true, vec![mounted("/v", MountSource::Directory(volume.clone()), true)]);
     other.link("sub/.coracle-db/db", "v/link").unwrap();
     for result in [
         other.read("v/sub/.coracle-db/db").map(drop),
@@ -178,7 +189,7 @@ fn private_files_are_out_of_every_guests_reach() {
 #[test]
 fn directory_operations_follow_posix_semantics() {
     let host = Host::new();
-    let guest = host.container(1000, true, Vec::new());
+    let guest = host.container(1 << 20, true, Vec::new());
     guest.write("tmp/a", "one").unwrap();
     guest.hard_link("tmp/a", "srv/b").unwrap();
     guest.write("srv/b", "two").unwrap();
@@ -219,14 +230,14 @@ fn directory_operations_follow_posix_semantics() {
 fn tmp_is_writable_for_all_users_despite_a_mount_below_it() {
     let host = Host::new();
     let certificate = mounted("/tmp/certs/tls.crt", MountSource::Text("a".to_owned()), false);
-    let guest = host.container(1000, true, vec![certificate]);
+    let guest = host.container(1 << 20, true, vec![certificate]);
     assert_eq!(guest.at("tmp").0.directory.permissions(&Credentials::default()).unwrap().mode, 0o1777);
 }
 
 #[test]
 fn links_cannot_escape_the_container() {
     let host = Host::new();
-    let guest = host.container(1000, true, Vec::new());
+    let guest = host.container(1 << 20, true, Vec::new());
     guest.write("tmp/a", "a").unwrap();
     for (target, name) in [("/tmp/a", "abs"), ("../../../tmp/a", "up"), ("loop", "loop"), ("/tmp", "dir")] {
         guest.link(target, &format!("srv/{name}")).unwrap();
@@ -256,8 +267,8 @@ fn image_files_are_copy_on_write() {
     symlink("etc/conf", image.join("conf")).unwrap();
     let guests = ["one", "two"].map(|name| {
         let top = Tree::create_root(
-            Backing::Disk(host.path(name)),
-            (1000, &Default::default()),
+            Backing::Disk(host.path(name), Quota::default()),
+            (1 << 20, &Default::default()),
             Some(&image),
             Permissions::root_owned(0o755),
         );
@@ -280,17 +291,18 @@ fn image_files_are_copy_on_write() {
 #[test]
 fn writes_consume_quota_and_deletes_release_it() {
     let host = Host::new();
-    let guest = host.container(10, true, Vec::new());
+    let guest = host.container(2 * ENTRY_BYTES + 10, true, Vec::new());
     let bytes = || guest.1.as_ref().unwrap().used_bytes();
     guest.write("tmp/a", "12345678").unwrap();
     assert_eq!(guest.write("tmp/b", "123"), Err(ErrorCode::InsufficientSpace));
+    assert_eq!(guest.write("tmp/c", ""), Err(ErrorCode::InsufficientSpace), "empty files count");
     let open = guest.open("tmp/b", true).unwrap();
     assert_eq!(open.set_size(3), Err(ErrorCode::InsufficientSpace), "holes count");
     assert_eq!(open.write(b"x", Some(u64::MAX)), Err(ErrorCode::FileTooLarge));
     open.set_size(2).unwrap();
     guest.remove("tmp/a").unwrap();
     guest.remove("tmp/b").unwrap();
-    assert_eq!(bytes(), 2, "the file is still open");
+    assert_eq!(bytes(), ENTRY_BYTES + 2, "the file is still open");
     open.write(b"1234567890", Some(0)).unwrap();
     assert_eq!(read(&open), Ok("1234567890".to_owned()));
     drop(open);
@@ -372,7 +384,7 @@ fn mounts_are_separate_file_systems() {
         fs::create_dir(host.path(name)).unwrap();
     }
     let mount = |name: &str| mounted(&format!("/{name}"), MountSource::Directory(host.path(name)), true);
-    let guest = host.container(1000, true, vec![mount("one"), mount("two")]);
+    let guest = host.container(1 << 20, true, vec![mount("one"), mount("two")]);
     guest.write("one/a", "a").unwrap();
     for to in ["two/a", "tmp/a"] {
         assert_eq!(guest.rename("one/a", to), Err(ErrorCode::CrossDevice));
@@ -481,7 +493,7 @@ fn capabilities_share_the_guests_mounts_and_quota() {
     fs::create_dir(&volume).unwrap();
     symlink(host.path("secret"), volume.join("link")).unwrap();
     let mounts = vec![mounted("/data", MountSource::Directory(volume.clone()), true)];
-    let files = host.container(4, true, mounts).1.unwrap();
+    let files = host.container(ENTRY_BYTES + 4, true, mounts).1.unwrap();
     assert!(files.is_mount_point("/data") && !files.is_mount_point("/srv"));
 
     files.create_directory("/data/blobs").unwrap();
@@ -503,19 +515,44 @@ fn node_stores_are_hidden_and_share_a_quota() {
     fs::create_dir_all(&store).unwrap();
     let interrupted = store.join(".0123456789abcdef");
     fs::write(&interrupted, "x").unwrap();
-    // Leaves space for one more store with one value.
-    let bytes = store_quota::BYTES_MAX - 3 * store_quota::BLOCK_BYTES;
-    fs::File::create(store.join("large")).unwrap().set_len(bytes).unwrap();
+    let root = host.path("stores").canonicalize().unwrap();
     let [first, second] = [(); 2].map(|()| {
-        let source = MountSource::Directory(host.path("stores").canonicalize().unwrap());
-        let guest = host.container(0, true, vec![mounted(coracle_cri::NODE_STORES_PATH, source, true)]);
-        assert!(guest.open(".key-value/old.store/large", true).is_err());
+        let source = MountSource::Directory(root.clone());
+        let guest =
+            host.container(0, true, vec![limited(coracle_cri::NODE_STORES_PATH, source, &root, 100_000)]);
+        assert!(guest.open(".key-value/old.store", false).is_err());
         guest.1.unwrap().node_bucket("..").unwrap()
     });
     assert!(!interrupted.exists());
-    first.set("a", b"1").unwrap();
-    assert_eq!(second.set("b", b"1"), Err(ErrorCode::Quota));
-    second.set("a", b"2").unwrap();
+    first.set("a", &[0; 50_000]).unwrap();
+    assert_eq!(second.set("b", &[0; 50_000]), Err(ErrorCode::InsufficientSpace));
     first.delete("a").unwrap();
-    second.set("b", b"1").unwrap();
+    second.set("b", &[0; 50_000]).unwrap();
+}
+
+#[test]
+fn all_mounts_of_a_volume_share_its_limit() {
+    let host = Host::new();
+    let root = host.0.path().canonicalize().unwrap().join("volume");
+    fs::create_dir_all(root.join("sub")).unwrap();
+    fs::write(root.join("file"), "").unwrap();
+    // The node mounts a single file through a hard link outside of the volume.
+    let pinned = root.with_file_name("pinned");
+    fs::hard_link(root.join("file"), &pinned).unwrap();
+    let mounts = vec![
+        limited("/all", MountSource::Directory(root.clone()), &root, 100_000),
+        limited("/sub", MountSource::Directory(root.join("sub")), &root, 100_000),
+        limited("/file", MountSource::File(pinned), &root, 100_000),
+    ];
+    let guest = host.container(0, true, mounts);
+    let half = "x".repeat(50_000);
+    guest.write("sub/a", &half).unwrap();
+    assert_eq!(guest.write("all/b", &half), Err(ErrorCode::InsufficientSpace));
+    assert_eq!(guest.0.space("sub").map(|space| (space.total, space.available)), Ok((100_000, 0)));
+    guest.remove("all/b").unwrap();
+    guest.remove("sub/a").unwrap();
+
+    guest.write("file", &half).unwrap();
+    guest.remove("all/file").unwrap();
+    assert_eq!(guest.write("sub/a", &half), Err(ErrorCode::InsufficientSpace), "the file is still mounted");
 }

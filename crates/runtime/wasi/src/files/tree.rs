@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use coracle_file_broker::{self as broker, Direction, Location, Open};
+use coracle_file_quota::{ENTRY_BYTES, Quota};
 use coracle_util::budget::Budget;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::fs::{Dir, FileType, RawMode};
@@ -29,7 +30,7 @@ use super::chunks::Chunks;
 use super::host::{self, Mount, error_code};
 use super::node::{FileId, Link, NewTimes, Result, stat, stat_of};
 use super::permissions::{Credentials, Permissions};
-use super::quota::Quota;
+use super::quota::TreeQuota;
 use super::space::Space;
 use crate::thread_usage::blocked_count;
 
@@ -54,7 +55,7 @@ pub(super) struct Tree {
     next_inode: AtomicU64,
     rename_lock: RwLock<()>,
     backing: Backing,
-    quota: Quota,
+    quota: TreeQuota,
     /// Operations still to be sent to the blocking pool after a slow inline one.
     offloads_left: AtomicU32,
     /// The UID and GID that own the image's files.
@@ -63,8 +64,8 @@ pub(super) struct Tree {
 
 /// Where a tree stores file contents.
 pub(super) enum Backing {
-    /// In numbered files in this directory, which is created on first use.
-    Disk(PathBuf),
+    /// In numbered files in this directory, which is created on first use. They count against the quota too.
+    Disk(PathBuf, Quota),
     Memory,
 }
 
@@ -77,11 +78,15 @@ impl Tree {
         image: Option<&Path>,
         permissions: Permissions,
     ) -> Arc<Directory> {
+        let content = match &backing {
+            Backing::Disk(_, parent) => parent.child(Some(bytes_max)),
+            Backing::Memory => Quota::default().child(Some(bytes_max)),
+        };
         let tree = Arc::new(Self {
             device: NEXT_DEVICE.fetch_add(1, Ordering::Relaxed),
             next_inode: AtomicU64::new(1),
             rename_lock: RwLock::default(),
-            quota: Quota::new(bytes_max, budget, matches!(backing, Backing::Memory) && image.is_none()),
+            quota: TreeQuota::new(content, budget, matches!(backing, Backing::Memory) && image.is_none()),
             backing,
             offloads_left: AtomicU32::new(0),
             owner: (permissions.user, permissions.group),
@@ -116,9 +121,10 @@ impl Tree {
 
     /// Allocates storage for a new file.
     fn new_content(&self) -> Result<Content> {
-        let Backing::Disk(dir) = &self.backing else {
+        let Backing::Disk(dir, _) = &self.backing else {
             return Ok(Content::Memory { bytes: Chunks::default(), modified: SystemTime::now() });
         };
+        self.quota.charge(ENTRY_BYTES)?;
         let path = dir.join(self.allocate_inode().to_string());
         let create = || broker::open(Location::Trusted(&path), Open::Create(0o600));
         let created = match create() {
@@ -128,8 +134,19 @@ impl Tree {
             },
             created => created,
         };
-        let file = created.map_err(error_code)?;
+        let file = created.map_err(error_code).inspect_err(|_| self.quota.release(ENTRY_BYTES))?;
+        self.quota.check_disk(&file, ENTRY_BYTES).inspect_err(|_| self.remove_stored(&path))?;
         Ok(Content::Stored { path, is_owned: true, open: Some(Arc::new(file)), size: Some(0) })
+    }
+
+    /// Deletes a file that [`Self::new_content`] has created. The caller releases its content from the quota.
+    fn remove_stored(&self, path: &Path) {
+        if let Err(error) = broker::remove_file(Location::Trusted(path))
+            && error != Errno::NOENT
+        {
+            tracing::debug!(path = %path.display(), %error, "failed to delete file; deferring cleanup until the container is removed");
+        }
+        self.quota.release(ENTRY_BYTES);
     }
 }
 
@@ -583,15 +600,8 @@ impl Drop for File {
             return;
         }
         let bytes = inner.bytes().unwrap_or(0);
-        match &inner.content {
-            Content::Stored { path, .. } => {
-                if let Err(error) = broker::remove_file(Location::Trusted(path))
-                    && error != Errno::NOENT
-                {
-                    tracing::debug!(path = %path.display(), %error, "failed to delete file; deferring cleanup until the container is removed");
-                }
-            }
-            Content::Memory { .. } => {}
+        if let Content::Stored { path, .. } = &inner.content {
+            self.tree.remove_stored(path);
         }
         self.tree.quota.release(bytes);
     }
@@ -656,7 +666,8 @@ impl Inner {
         };
         if keep_content && let (Some(from), Some(to)) = (self.file()?, copy.file()?) {
             let bytes = self.bytes()?;
-            let copied = tree.quota.charge(bytes).and_then(|()| {
+            let admitted = tree.quota.check_disk(&to, bytes).and_then(|()| tree.quota.charge(bytes));
+            let copied = admitted.and_then(|()| {
                 let mut from = &*from;
                 io::Seek::rewind(&mut from)?;
                 let copied = io::copy(&mut from, &mut &*to);
@@ -666,7 +677,7 @@ impl Inner {
                 })
             });
             if let (Err(error), Content::Stored { path, .. }) = (copied, &copy.content) {
-                let _ = broker::remove_file(Location::Trusted(path));
+                tree.remove_stored(path);
                 return Err(error);
             }
             copy.remember_size(None);
@@ -747,11 +758,32 @@ impl OpenFile {
         let tree = &self.0.tree;
         let before = inner.bytes()?;
         let offset = offset.unwrap_or(before);
-        let end = offset.checked_add(data.len() as u64).ok_or(ErrorCode::FileTooLarge)?.max(before);
+        offset.checked_add(data.len() as u64).ok_or(ErrorCode::FileTooLarge)?;
+
+        // As on a full disk, the part that fits is written.
+        let room = before.saturating_add(tree.quota.available()).saturating_sub(offset);
+        if room < data.len() as u64 {
+            if room > 0 {
+                self.write_within_limit(inner, &data[..room as usize], offset, before)?;
+            }
+            return Err(ErrorCode::InsufficientSpace);
+        }
+        self.write_within_limit(inner, data, offset, before)
+    }
+
+    /// `before` is the size of the file.
+    fn write_within_limit(&self, inner: &mut Inner, data: &[u8], offset: u64, before: u64) -> Result<()> {
+        if data.is_empty() {
+            return Ok(());
+        }
+        let tree = &self.0.tree;
+        if let Some(file) = inner.file()? {
+            tree.quota.check_disk(&file, data.len() as u64)?;
+        }
+        let end = before.max(offset + data.len() as u64);
         tree.quota.charge(end - before)?;
         let written = inner.write(data, offset);
-        // An empty write does not extend a file.
-        inner.remember_size((written.is_ok() && !data.is_empty()).then_some(end));
+        inner.remember_size(written.is_ok().then_some(end));
         if written.is_err() {
             let kept = inner.bytes().unwrap_or(end).clamp(before, end);
             tree.quota.release(end - kept);

@@ -7,7 +7,7 @@ use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Batch, Connection, Statement, params_from_iter};
 use serde_json::{Value as Json, json};
 
-use super::{DatabaseFile, Maintenance, Result, check_text, confined, failed};
+use super::{Maintenance, PrivateFile, Result, check_text, confined, failed};
 use crate::sqlite::heap;
 
 /// Maximum size of a result as JSON. A command with a larger one fails and is rolled back.
@@ -19,7 +19,7 @@ impl Maintenance {
     ///
     /// # Errors
     /// If any statement fails. None then has an effect.
-    pub fn execute(&self, file: &DatabaseFile, sql: &str, parameters: Vec<Json>) -> Result<String> {
+    pub fn execute(&self, file: &PrivateFile, sql: &str, parameters: Vec<Json>) -> Result<String> {
         check_text(sql)?;
         let parameters = parameters.into_iter().map(from_json).collect::<Result<Vec<_>>>()?;
         let mut database = self.open_restricted(file)?;

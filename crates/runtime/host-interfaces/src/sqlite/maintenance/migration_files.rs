@@ -7,7 +7,7 @@ use std::time::Duration;
 use coracle_util::budget::{Reservation, Resource};
 
 use super::migrations::Migration;
-use super::{DatabaseFile, Maintenance, Result, failed};
+use super::{Maintenance, Result, failed};
 use crate::Context;
 use crate::files::Files;
 use crate::sqlite::control::StopOnDrop;
@@ -45,8 +45,7 @@ pub async fn migrate(context: &Context, name: &str, directory: &str) -> Result<(
             let sql = read(&*files, &path, &mut memory).map_err(|error| unreadable(&path, error))?;
             migrations.push(Migration::new(name, sql));
         }
-        let (path, directory) = file?;
-        for migration in maintenance.migrate(&DatabaseFile { path, directory }, &migrations)? {
+        for migration in maintenance.migrate(&file?, &migrations)? {
             container.log(format!("coracle: applied migration {}\n", migration.name));
         }
         Ok(())

@@ -18,7 +18,7 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{Batch, Connection};
 use sha2::{Digest as _, Sha256};
 
-use super::{DatabaseFile, Maintenance, Result, check_text, confined, failed};
+use super::{Maintenance, PrivateFile, Result, check_text, confined, failed};
 
 const NO_COPY: &str = "no copy from before the last migration exists";
 const TABLE: &str = "_coracle_migrations";
@@ -44,11 +44,7 @@ impl Migration {
 
 impl Maintenance {
     /// Applies the pending migrations, and returns them.
-    pub(super) fn migrate<'a>(
-        &self,
-        file: &DatabaseFile,
-        all: &'a [Migration],
-    ) -> Result<Vec<&'a Migration>> {
+    pub(super) fn migrate<'a>(&self, file: &PrivateFile, all: &'a [Migration]) -> Result<Vec<&'a Migration>> {
         let mut database = self.open_restricted(file)?;
         let pending = self.run(&mut database, |connection| {
             connection.execute_batch("BEGIN")?;
@@ -85,7 +81,7 @@ impl Maintenance {
     ///
     /// # Errors
     /// If it has none.
-    pub fn check_revert(&self, file: &DatabaseFile) -> Result<()> {
+    pub fn check_revert(&self, file: &PrivateFile) -> Result<()> {
         let batch = self.run(&mut self.open_restricted(file)?, |connection| last_batch(connection))?;
         if batch >= 1 && file.copy_before(batch)?.exists()? { Ok(()) } else { Err(failed(NO_COPY)) }
     }
@@ -95,7 +91,7 @@ impl Maintenance {
     ///
     /// # Errors
     /// If there is no such copy, which includes a repeated call.
-    pub fn revert(&self, file: &DatabaseFile) -> Result<()> {
+    pub fn revert(&self, file: &PrivateFile) -> Result<()> {
         let no_copy = || failed(NO_COPY);
         let mut database = self.open_restricted(file)?;
         self.wait_for_transactions(&database)?;
@@ -123,7 +119,7 @@ impl Maintenance {
         self.copy(&mut source, &mut database)
     }
 
-    fn save_copy(&self, file: &DatabaseFile, copy: &DatabaseFile) -> Result<()> {
+    fn save_copy(&self, file: &PrivateFile, copy: &PrivateFile) -> Result<()> {
         copy.remove()?;
         // The connection that has the write lock cannot be the source of a backup.
         self.copy(&mut self.open(file)?, &mut self.open_restricted(copy)?)?;
@@ -131,12 +127,16 @@ impl Maintenance {
     }
 }
 
-impl DatabaseFile {
-    /// The result's path is valid while `self` exists.
+impl PrivateFile {
     fn copy_before(&self, batch: i64) -> Result<Self> {
-        let mut path = self.path.clone().into_os_string();
-        path.push(format!("-before-{}", batch & 1));
-        Ok(Self { path: path.into(), directory: self.directory.try_clone().map_err(failed)? })
+        self.with_suffix(&format!("-before-{}", batch & 1))
+    }
+
+    /// A file in the same directory, whose path is valid while `self` exists.
+    pub(super) fn with_suffix(&self, suffix: &str) -> Result<Self> {
+        let mut path = self.path.clone();
+        path.as_mut_os_string().push(suffix);
+        Ok(Self { path, directory: self.directory.try_clone().map_err(failed)?, quota: self.quota.clone() })
     }
 
     fn exists(&self) -> Result<bool> {
@@ -144,7 +144,8 @@ impl DatabaseFile {
     }
 
     fn remove(&self) -> Result<()> {
-        if was_found(broker::remove_file(self.location()).map_err(Into::into))? {
+        let name = self.path.file_name().unwrap_or_default();
+        if was_found(self.quota.remove_file(&self.directory, name).map_err(Into::into))? {
             self.directory.sync_all().map_err(failed)?;
         }
         Ok(())

@@ -9,8 +9,6 @@ mod migrations;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +23,10 @@ pub use self::migration_files::migrate;
 use super::control::Control;
 use super::database::Database;
 pub use super::database::SUFFIX;
-use super::{CONNECTION_FILES, Error, heap, policy};
+use super::{CONNECTION_FILES, Error, heap, policy, quota};
 use crate::config::RuntimeConfig;
 pub use crate::config::{FILE_BYTES_MAX as CONFIG_BYTES_MAX, PATH as CONFIG_PATH};
+use crate::files::PrivateFile;
 
 /// The pause between attempts to get a lock. It is short, to find the gaps between the commits of a busy guest.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
@@ -48,14 +47,6 @@ pub enum MaintenanceError {
 }
 
 type Result<T> = std::result::Result<T, MaintenanceError>;
-
-/// The location of a database.
-pub struct DatabaseFile {
-    /// The path of the file, which leads through `directory`.
-    pub path: PathBuf,
-    /// The open directory of the file.
-    pub directory: File,
-}
 
 /// Runs operations, all of which block. Clones share the request to stop.
 #[derive(Clone)]
@@ -92,7 +83,7 @@ impl Maintenance {
     ///
     /// # Errors
     /// [`MaintenanceError::Corrupt`] if the header is invalid. Other pages are copied without being checked.
-    pub fn back_up(&self, from: &DatabaseFile, to: &DatabaseFile) -> Result<()> {
+    pub fn back_up(&self, from: &PrivateFile, to: &PrivateFile) -> Result<()> {
         let mut copy = self.open(to)?;
         copy.connection.execute_batch("PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF")?;
         self.copy(&mut self.open(from)?, &mut copy)
@@ -100,6 +91,7 @@ impl Maintenance {
 
     fn copy(&self, from: &mut Database, to: &mut Database) -> Result<()> {
         self.run(from, |source| {
+            let _counted = quota::Scope::enter(&to.quota);
             // Without a read lock throughout, every commit would restart the copy.
             source.execute_batch("BEGIN")?;
             source.query_row("PRAGMA schema_version", [], |_| Ok(()))?;
@@ -115,9 +107,9 @@ impl Maintenance {
     }
 
     /// Opens or creates a database. Dropping it rolls back an open transaction.
-    fn open(&self, file: &DatabaseFile) -> Result<Database> {
+    fn open(&self, file: &PrivateFile) -> Result<Database> {
         let files = self.budget.reserve(Resource::Descriptors, CONNECTION_FILES).map_err(failed)?;
-        let mut database = Database::open(&file.path, file.directory.try_clone().map_err(failed)?, files)?;
+        let mut database = Database::open(file.with_suffix("")?, files)?;
         database.files.begin_maintenance();
         let control = Arc::clone(&self.control);
         database.connection.busy_handler(Some(move |_: i32| {
@@ -128,7 +120,7 @@ impl Maintenance {
     }
 
     /// Opens a database with the limits and the durability that a guest gets.
-    fn open_restricted(&self, file: &DatabaseFile) -> Result<Database> {
+    fn open_restricted(&self, file: &PrivateFile) -> Result<Database> {
         let mut database = self.open(file)?;
         // Sorting and statement journals need memory too.
         let kib = CHANGED_BYTES_MAX.min(self.budget.limit(Resource::Memory).unwrap_or(u64::MAX) / 4) >> 10;
@@ -157,6 +149,7 @@ impl Maintenance {
         database: &mut Database,
         operation: impl FnOnce(&mut Connection) -> Result<T>,
     ) -> Result<T> {
+        let _counted = quota::Scope::enter(&database.quota);
         database.heap.run(Arc::clone(&self.control), || operation(&mut database.connection))
     }
 }

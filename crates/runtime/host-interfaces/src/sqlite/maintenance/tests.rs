@@ -13,7 +13,7 @@ const FIRST: (&str, &str) = ("1.sql", "CREATE TABLE t (id INTEGER PRIMARY KEY); 
 struct Fixture {
     container: Arc<FakeContainer>,
     maintenance: Maintenance,
-    file: DatabaseFile,
+    file: PrivateFile,
 }
 
 impl Fixture {
@@ -21,8 +21,11 @@ impl Fixture {
         let container = FakeContainer::new("");
         let data = container.root().join("data");
         fs::create_dir(&data).unwrap();
-        let file =
-            DatabaseFile { path: data.join("default.db.sqlite"), directory: File::open(data).unwrap() };
+        let file = PrivateFile {
+            path: data.join("default.db.sqlite"),
+            directory: std::fs::File::open(data).unwrap(),
+            quota: Default::default(),
+        };
         Self { container, maintenance: Maintenance::new(Budget::default()), file }
     }
 
