@@ -37,6 +37,10 @@ mod harness;
 #[cfg(target_os = "linux")]
 mod host_commands;
 #[cfg(target_os = "linux")]
+mod hostile_images;
+#[cfg(target_os = "linux")]
+mod hostile_tenant;
+#[cfg(target_os = "linux")]
 mod identity;
 mod image_rules;
 // These read the memory and CPU time of a process from /proc.

@@ -1,0 +1,89 @@
+//! Pods that try to fill the disk, and another program that does.
+
+use std::io::Write as _;
+
+use anyhow::{Result, ensure};
+use coracle_testkit::eventually;
+use serde_json::{Value, json};
+
+use super::objects::pod;
+use crate::harness::{SmallDisk, client_of, get_ok, send_json};
+use crate::hostile_images::inputs::Tenant;
+
+const TOOLBOX: &str = "coracle.local/samples/toolbox";
+
+#[tokio::test]
+async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> {
+    let Some(cluster) = SmallDisk::start(200)? else { return Ok(()) };
+    let staying = Tenant::create(client_of(&cluster.data).await, "staying").await?;
+    let leaving = Tenant::create(client_of(&cluster.data).await, "leaving").await?;
+    let application = staying.serve_hello(&cluster.node_ip).await?;
+    leaving.serve_hello(&cluster.node_ip).await?;
+
+    let filler = cluster.data.join("filler");
+    let mut file = std::fs::File::create(&filler)?;
+    while file.write_all(&[1; 4096]).is_ok() {}
+    drop(file);
+    let large = json!({"metadata": {"generateName": "large-"}, "data": {"a": "x".repeat(900_000)}});
+    eventually("the store to reject new objects", || async {
+        let (code, body) = send_json(&staying.client, "POST", &staying.path("configmaps"), &large).await?;
+        ensure!(code != 201 && body.contains("database space exceeded"), "{code}");
+        Ok(())
+    })
+    .await?;
+
+    staying.wait_for("pods/web", "running").await?;
+    leaving.delete_namespace().await?;
+    get_ok(&application).await?;
+
+    std::fs::remove_file(filler)?;
+    staying.post("configmaps", &large).await.map(drop)
+}
+
+/// Writes to every kind of file beyond its limit.
+pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
+    let targets = ["/tmp/file", "/etc/hosts", "/dev/termination-log", "/data/file", "/dev/stdout"];
+    for (index, target) in targets.iter().enumerate() {
+        let mut pod =
+            script(&format!("ephemeral-{index}"), &format!("head -c 5000000 /dev/zero >> {target}"));
+        pod["spec"]["containers"][0]["resources"]["limits"]["ephemeral-storage"] = "1Mi".into();
+        tenant.post("pods", &pod).await?;
+    }
+
+    // A claim is not a reason for eviction, and it grows while its pod runs.
+    let claim =
+        |size: &str| json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
+    tenant
+        .post("persistentvolumeclaims", &json!({"metadata": {"name": "small"}, "spec": claim("1Mi")}))
+        .await?;
+    let fill = "cat /dev/zero > /data/file; echo full at $(wc -c < /data/file); \
+        until head -c 2000000 /dev/zero > /data/file 2> /dev/null; do sleep 1; done; echo expanded";
+    let mut pod = script("claim", fill);
+    pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "small"}}]);
+    tenant.post("pods", &pod).await?;
+    let log = tenant.wait_for("pods/claim/log", "full at 104").await?;
+    ensure!(!log.contains("expanded"), "{log}");
+    let path = tenant.path("persistentvolumeclaims/small");
+    ensure!(send_json(&tenant.client, "PATCH", &path, &json!({"spec": claim("3Mi")})).await?.0 == 200);
+    tenant.wait_for("pods/claim/log", "expanded").await?;
+
+    for index in 0..targets.len() {
+        tenant
+            .wait_for(&format!("pods/ephemeral-{index}"), "exceeds the total limit of containers 1Mi")
+            .await?;
+    }
+    Ok(())
+}
+
+/// Takes what a namespace can get without any limit, with a pod and with uploads.
+pub(super) async fn take_all_space(tenant: &Tenant) -> Result<()> {
+    tenant.post("pods", &script("unlimited", "cat /dev/zero > /data/file; echo done")).await?;
+    let log = tenant.wait_for("pods/unlimited/log", "done").await?;
+    ensure!(log.to_lowercase().contains("no space left"), "{log}");
+    tenant.fill_registry().await.map(drop)
+}
+
+/// A pod that runs a shell script, and then keeps running.
+fn script(name: &str, script: &str) -> Value {
+    pod(name, TOOLBOX, &json!({"command": ["sh", "-c", format!("{script}; sleep 3600")]}))
+}
