@@ -346,7 +346,7 @@ impl Pki {
         uid: Option<&str>,
     ) -> Result<String, Error> {
         let failed = |source| certificate_error("signing request", source);
-        nodes::reject_multiple_common_names(request_pem)?;
+        nodes::reject_ambiguous_names(request_pem)?;
         let mut request = CertificateSigningRequestParams::from_der(&nodes::decode_request(request_pem)?)
             .map_err(failed)?;
         let params = &mut request.params;

@@ -10,6 +10,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use sha2::{Digest as _, Sha256};
+use x509_parser::asn1_rs::Oid;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificationRequest};
 
@@ -77,15 +79,38 @@ pub fn validate_renewal(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Resu
     Ok(subject)
 }
 
-/// Rejects a CSR with several common names: approval checks the first, but the certificate would get the
-/// last.
-pub(crate) fn reject_multiple_common_names(request_pem: &str) -> Result<(), Error> {
+/// Rejects a CSR whose certificate would not have the names that approval sees.
+///
+/// Approval checks the first common name, but the certificate would get the last. Approval also compares the types of
+/// attributes as bytes, but the signer decodes them. So a padded type would become a group only in the certificate.
+pub(crate) fn reject_ambiguous_names(request_pem: &str) -> Result<(), Error> {
     with_request(request_pem, |request| {
-        match request.certification_request_info.subject.iter_common_name().count() {
-            0 | 1 => Ok(()),
-            _ => Err(Error::Refused("the subject has multiple common names")),
+        let subject = &request.certification_request_info.subject;
+        if subject.iter_common_name().count() > 1 {
+            return Err(Error::Refused("the subject has multiple common names"));
         }
+
+        let mut types: Vec<_> = subject.iter_attributes().map(|attribute| attribute.attr_type()).collect();
+        for extension in request.requested_extensions().into_iter().flatten() {
+            let ParsedExtension::SubjectAlternativeName(names) = extension else { continue };
+            for name in &names.general_names {
+                if let GeneralName::OtherName(kind, _) = name {
+                    types.push(kind);
+                }
+            }
+        }
+        if !types.into_iter().all(is_canonical_oid) {
+            return Err(Error::Refused("a name has an invalid object identifier"));
+        }
+        Ok(())
     })
+}
+
+/// Whether the signer would encode `oid` as the same bytes. It panics for one that it cannot encode.
+fn is_canonical_oid(oid: &Oid<'_>) -> bool {
+    let arcs: Vec<u64> = oid.iter().into_iter().flatten().collect();
+    matches!(arcs[..], [0..=2, _, ..])
+        && Oid::from(&arcs).is_ok_and(|again| again.as_bytes() == oid.as_bytes())
 }
 
 fn with_request(
@@ -177,6 +202,36 @@ mod tests {
         let twice =
             request_of(&[own, (DnType::CustomDnType(vec![2, 5, 4, 3]), "system:kube-controller-manager")]);
         assert!(matches!(pki.sign(&twice, Usage::Client, 60), Err(Error::Refused(_))));
+    }
+
+    #[test]
+    fn csr_cannot_hide_a_group_in_a_padded_object_identifier() {
+        let pki = Pki::load_or_create(None).unwrap();
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+        params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 138]), "system:masters");
+        let template = params.serialize_request(&key).unwrap();
+        let (_, parsed) = X509CertificationRequest::from_der(template.der()).unwrap();
+
+        // The type as it is, that of the organization with padding, and one that cannot be encoded again.
+        let original = [0x55, 4, 0x81, 10];
+        for (kind, is_signed) in [(original, true), ([0x55, 4, 0x80, 10], false), ([0xae, 4, 1, 10], false)] {
+            let mut info = parsed.certification_request_info.raw.to_vec();
+            let at = info.windows(4).position(|window| window == original).unwrap();
+            info[at..at + 4].copy_from_slice(&kind);
+            let signature = rcgen::SigningKey::sign(&key, &info).unwrap();
+            let algorithm = parsed.signature_algorithm.algorithm.iter().unwrap().collect::<Vec<_>>().into();
+            let der = yasna::construct_der(|writer| {
+                writer.write_sequence(|fields| {
+                    fields.next().write_der(&info);
+                    fields.next().write_sequence(|fields| fields.next().write_oid(&algorithm));
+                    fields.next().write_bitvec_bytes(&signature, 8 * signature.len());
+                });
+            });
+            let request = pem::encode(&pem::Pem::new("CERTIFICATE REQUEST", der));
+            assert_eq!(pki.sign(&request, Usage::Client, 60).is_ok(), is_signed, "{kind:x?}");
+        }
     }
 
     #[test]
