@@ -15,7 +15,8 @@ export function DevicesCard({ devices }: { devices: readonly Device[] }) {
     return (
       <Card title="Devices">
         <EmptyState title="No devices">
-          Run <code>coracle join-token create --agent</code> on a server to add one.
+          Run <code>coracle join-token create --device</code> on a server to add one. For a trusted machine that may run
+          any pod, use <code>--agent</code> instead.
         </EmptyState>
       </Card>
     );

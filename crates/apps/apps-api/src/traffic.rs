@@ -11,7 +11,7 @@ use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_apps_types::App;
 use coracle_objects::gateway::nodes::PORTS;
-use coracle_objects::{autonomy, object};
+use coracle_objects::{autonomy, device, object};
 use coracle_traffic::{Counts, FAILURES_MAX, Failure, MINUTE_S, MINUTES, Report, minute_of, window_start};
 use futures::stream::{self, StreamExt as _};
 use http::Request;
@@ -128,7 +128,7 @@ pub enum TrafficGapReason {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Gateway {
     is_offline: bool,
-    is_autonomous: bool,
+    is_device: bool,
     node: String,
 }
 
@@ -169,7 +169,7 @@ impl Gateway {
         }
         Some(Self {
             is_offline: autonomy::is_offline(node),
-            is_autonomous: autonomy::is_autonomous(node),
+            is_device: device::is_device(node),
             node: object::name(&node.metadata).to_owned(),
         })
     }

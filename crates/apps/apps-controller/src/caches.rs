@@ -7,7 +7,7 @@ use coracle_apps_types::names::{APP_LABEL, restore};
 use coracle_apps_types::{App, ConditionStatus, Release};
 use coracle_client::{Informer, Informers, Object, ObjectKey};
 use coracle_host_ownership::index;
-use coracle_objects::autonomy::is_autonomous;
+use coracle_objects::device::is_device;
 use coracle_objects::gateway::INGRESS_PORTS;
 use coracle_objects::gateway::nodes::GatewayNode;
 use coracle_objects::object;
@@ -28,7 +28,7 @@ const BY_SUBJECT: &str = "app-subject";
 /// The index of nodes with a usable gateway, in the two buckets below.
 const BY_GATEWAY: &str = "app-gateway";
 const ORDINARY: &str = "ordinary";
-const AUTONOMOUS: &str = "autonomous";
+const DEVICE: &str = "device";
 /// The index of Apps by what they wait for or use outside their own objects. Its keys are built below.
 const BY_INTEREST: &str = "interest";
 const CONFLICTED: &str = "conflicted";
@@ -97,7 +97,7 @@ impl Caches {
             .add_index(BY_SUBJECT, |event| Vec::from_iter(event.involved_object.uid.clone()));
         caches.ingresses.add_index(index::BY_HOST, index::keys);
         caches.nodes.add_index(BY_GATEWAY, |node| {
-            let bucket = if is_autonomous(node) { AUTONOMOUS } else { ORDINARY };
+            let bucket = if is_device(node) { DEVICE } else { ORDINARY };
             Vec::from_iter(usable_gateway(node).map(|_| bucket.to_owned()))
         });
         caches.apps.add_index(BY_INTEREST, interests);
@@ -106,7 +106,7 @@ impl Caches {
 
     /// The first gateway by name. One on a device, which may be offline at any time, is the last resort.
     pub(crate) fn gateway(&self) -> Option<GatewayNode> {
-        let mut buckets = [ORDINARY, AUTONOMOUS].into_iter();
+        let mut buckets = [ORDINARY, DEVICE].into_iter();
         buckets.find_map(|bucket| usable_gateway(self.nodes.by_index(BY_GATEWAY, bucket).first()?))
     }
 
@@ -114,7 +114,7 @@ impl Caches {
     /// reads all nodes.
     pub(crate) fn dormant_gateway(&self) -> Option<IpAddr> {
         let mut nodes = self.nodes.list();
-        nodes.sort_by_key(|node| is_autonomous(node));
+        nodes.sort_by_key(|node| is_device(node));
         let mut gateways = nodes.iter().filter_map(|node| GatewayNode::of(node));
         gateways
             .find(|gateway| !gateway.ports.node.contains_key(&INGRESS_PORTS[0]))

@@ -26,6 +26,9 @@ pub const PLATFORM_LABELS: [&str; 4] =
 /// The label with a node's name.
 pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
+/// The Leases in which each component of a device may report its load. Writes to further ones get 403.
+const LOAD_REPORTS_MAX: usize = 10;
+
 /// Why a pod may not run on a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exclusion {
@@ -69,11 +72,11 @@ pub fn is_listed(list: &str, namespace: &str) -> bool {
     list.split(',').any(|listed| listed.trim() == namespace)
 }
 
-/// Whether a Lease is one in which a device's gateway or proxy reports its load. A device has at most ten of each.
+/// Whether a Lease is one in which a device's gateway or proxy reports its load.
 #[must_use]
 pub fn is_own_load_report(node: &str, lease: &str) -> bool {
     let Some((prefix, page)) = lease.rsplit_once('-') else { return false };
-    matches!(page.as_bytes(), [b'0'..=b'9'])
+    (0..LOAD_REPORTS_MAX).any(|index| index.to_string() == page)
         && ["gateway", "kube-proxy"]
             .into_iter()
             .any(|component| prefix == load_report_prefix(component, node))

@@ -13,8 +13,9 @@ use crate::object::Labels;
 const DEVICE: &str = "node-device";
 const LABELS: &str = "node-labels";
 const NAMESPACES: &str = "node-namespaces";
+const NODES_MAX: &str = "node-limit";
 /// The keys of a grant in a bootstrap token Secret.
-pub const FIELDS: [&str; 3] = [DEVICE, LABELS, NAMESPACES];
+pub const FIELDS: [&str; 4] = [DEVICE, LABELS, NAMESPACES, NODES_MAX];
 /// Node annotation: the ID of the token that it was created for, if that token had a grant.
 pub const JOIN_TOKEN: &str = "coracle.dev/join-token";
 
@@ -27,6 +28,8 @@ pub struct NodeGrant {
     pub labels: Labels,
     /// The namespaces that a device serves; empty for all.
     pub namespaces: Vec<String>,
+    /// How many Nodes that joined with the token may exist; `None` for any number.
+    pub nodes_max: Option<usize>,
 }
 
 /// The key of one of the [`FIELDS`] among a user's `extra` attributes.
@@ -42,7 +45,8 @@ impl NodeGrant {
         Self::from_fields(|field| extra.get(&extra_key(field))?.first().cloned())
     }
 
-    /// Reads a grant, given a lookup of its [`FIELDS`]. In doubt, the node is a device.
+    /// Reads a grant, given a lookup of its [`FIELDS`]. A list of namespaces implies a device, and an invalid limit
+    /// counts as zero.
     #[must_use]
     pub fn from_fields(field: impl Fn(&str) -> Option<String>) -> Self {
         let items = |name: &str| -> Vec<String> {
@@ -57,6 +61,7 @@ impl NodeGrant {
             is_device: field(DEVICE).is_some() || !namespaces.is_empty(),
             labels: items(LABELS).into_iter().filter_map(label).collect(),
             namespaces,
+            nodes_max: field(NODES_MAX).map(|limit| limit.parse().unwrap_or(0)),
         }
     }
 
@@ -69,6 +74,7 @@ impl NodeGrant {
             (DEVICE, device.to_owned()),
             (LABELS, labels.join(",")),
             (NAMESPACES, self.namespaces.join(",")),
+            (NODES_MAX, self.nodes_max.map(|limit| limit.to_string()).unwrap_or_default()),
         ];
         fields.retain(|(_, value)| !value.is_empty());
         fields
@@ -99,7 +105,12 @@ mod tests {
     #[test]
     fn round_trips_through_user_attributes() {
         let labels = Labels::from([("a".to_owned(), "b".to_owned()), ("c".to_owned(), String::new())]);
-        let device = NodeGrant { is_device: true, labels, namespaces: vec!["x".to_owned(), "y".to_owned()] };
+        let device = NodeGrant {
+            is_device: true,
+            labels,
+            namespaces: vec!["x".to_owned(), "y".to_owned()],
+            nodes_max: Some(3),
+        };
         for grant in [device, NodeGrant::default()] {
             let fields = grant.to_fields().into_iter();
             let extra = fields.map(|(field, value)| (extra_key(field), vec![value])).collect();

@@ -49,6 +49,7 @@ mod storage;
 mod testing;
 
 pub use server::{Config, Error, Extension, Handle, Service, config, servers};
+pub use storage::key::namespace_key_prefix;
 
 /// The metrics that this crate defines.
 pub const METRICS: &[&[coracle_metrics::Definition]] = {

@@ -344,7 +344,16 @@ async fn endpointslices() {
         (Put("endpointslices", slice("somebody")), &[]),
         (Put("endpoints", labelled("old", "endpoints.kubernetes.io/managed-by", "x")), &["default/old"]),
     ];
-    assert_enqueues(endpointslice::driver, &[("services", service)], steps).await;
+    assert_enqueues(endpointslice::driver, &[("services", service.clone())], steps).await;
+
+    let mut on_host = ready("192.0.2.1");
+    on_host["spec"] = json!({ "nodeName": "edge", "hostNetwork": true, "containers": [] });
+    let steps: [(Step, &[&str]); 3] = [
+        (Put("nodes", named("other")), &[]),
+        (Put("nodes", named("edge")), &["default/web"]),
+        (Delete("nodes", named("edge")), &["default/web"]),
+    ];
+    assert_enqueues(endpointslice::driver, &[("services", service), ("pods", on_host)], steps).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,6 +9,7 @@
 //! - `replication` copies blobs between servers: to a majority before a push succeeds, and to the rest in the
 //!   background.
 //! - `garbage` decides what can be deleted, and `prune` deletes one image at once.
+//! - `namespaces` deletes the repositories of deleted namespaces.
 //!
 //! # Authorization
 //!
@@ -26,7 +27,7 @@
 //! <dir>/uploads/<id>         one on its way; for a namespace, followed by a dot and the hash of its name
 //! ```
 //!
-//! Garbage collection has no timer: it runs after writes, and when the quota is reached.
+//! Garbage collection has no timer: it runs after writes, after a namespace is deleted, and when the quota is reached.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -34,6 +35,7 @@ mod blobs;
 mod garbage;
 mod manifests;
 mod metadata;
+mod namespaces;
 mod prune;
 mod pulls;
 mod quota;

@@ -229,6 +229,20 @@ impl MetadataStore {
         Ok(any)
     }
 
+    /// Deletes all repositories of a namespace, unless the Namespace at the store key `owner` exists again: a new one
+    /// may already have pushed images.
+    pub(crate) async fn delete_namespace(&self, namespace: &str, owner: &str) -> Result<(), RegistryError> {
+        let delete = |kind: &str| {
+            let range = KeyRange::prefix(format!("{PREFIX}{kind}/{namespace}/"));
+            Op::Delete(DeleteRequest { range, prev_kv: false })
+        };
+        let failure = ["tags", "manifests", "blobs"].map(delete).into();
+        self.0
+            .txn(TxnRequest { compare: vec![exists(owner.to_owned())], success: Vec::new(), failure })
+            .await?;
+        Ok(())
+    }
+
     /// A repository's tags, sorted, with their digests.
     pub(crate) async fn tags(&self, repository: &Repository) -> Result<Vec<(String, Digest)>, RegistryError> {
         let prefix = tag_key(repository.as_str(), "");

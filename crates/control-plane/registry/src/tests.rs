@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
 use coracle_images::{ClusterRegistry, Digest, Reference, delta};
-use coracle_store::{Embedded, EmbeddedConfig, Op, PutRequest, TxnRequest};
+use coracle_store::{
+    DeleteRequest, Embedded, EmbeddedConfig, KeyRange, Op, PutRequest, TxnRequest, WatchRequest,
+};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -225,6 +227,48 @@ async fn one_namespace_cannot_fill_the_registry() {
     assert_eq!(registry.send("DELETE", &blob, "").await.0, 202);
     assert_eq!(push("a", vec![3; 100]).await, 201);
     assert_eq!(registry.blobs(), 2, "the deleted blob no longer takes space");
+}
+
+#[tokio::test]
+async fn deleting_a_namespace_deletes_only_its_repositories() {
+    let registry = Registry::new(1 << 20).await;
+    let others = ["team", "team-b/app", "team2/app"];
+    for repository in others {
+        assert_eq!(registry.push(repository, "v1", b"other").await, 201);
+    }
+    assert_eq!(registry.push("team/app", "v1", b"own").await, 201);
+    let status =
+        async |repository: &str| registry.send("GET", &format!("/v2/{repository}/manifests/v1"), "").await.0;
+    let metadata = &registry.service.0.metadata;
+    let write =
+        async |op| metadata.0.txn(TxnRequest { success: vec![op], ..TxnRequest::default() }).await.unwrap();
+    let create = || Op::Put(PutRequest::new("/namespaces/team", "{}"));
+
+    write(create()).await;
+    metadata.delete_namespace("team", "/namespaces/team").await.unwrap();
+    assert_eq!(status("team/app").await, 200, "a recreated namespace keeps its images");
+
+    let mut links = metadata.0.watch(WatchRequest::new(crate::metadata::link_keys())).await.unwrap();
+    let stop = tokio_util::sync::CancellationToken::new();
+    let _stop = stop.clone().drop_guard();
+    tokio::spawn(registry.service.clone().follow_namespaces("/namespaces/".to_owned(), stop));
+    // Repeat the deletion, because the task may not have started its watch yet.
+    loop {
+        write(create()).await;
+        write(Op::Delete(DeleteRequest { range: KeyRange::Key("/namespaces/team".into()), prev_kv: false }))
+            .await;
+        if tokio::time::timeout(Duration::from_millis(50), links.recv()).await.is_ok() {
+            break;
+        }
+    }
+
+    assert_eq!(status("team/app").await, 404);
+    for repository in others {
+        assert_eq!(status(repository).await, 200, "{repository}");
+    }
+    registry.age();
+    registry.service.remove_unreferenced(UNTAGGED_S).await.unwrap();
+    assert_eq!(registry.blobs(), 2);
 }
 
 #[tokio::test]

@@ -165,6 +165,8 @@ impl Server {
         }
         tasks.spawn("certificate renewal", renewals.run(stop.clone()));
         tasks.spawn("image replication", registry.clone().run(stop.clone()));
+        let namespaces = coracle_apiserver::namespace_key_prefix();
+        tasks.spawn("image cleanup", registry.clone().follow_namespaces(namespaces, stop.clone()));
         let client_metrics = ServerClientMetrics::register(&config.metrics);
         let options = ClientOptions::instrumented("informers", &client_metrics.controller_manager);
         let watcher =

@@ -548,10 +548,15 @@ impl Fabric {
 
     /// Who opened a connection from `source`.
     pub(crate) fn identify(&self, source: SocketAddr) -> Peer {
-        let is_own =
-            || self.inner.pods.read().allocator.as_ref().is_some_and(|own| own.node_ip() == source.ip());
-        if is_own() || self.routes().is_node_address(source.ip()) {
-            Peer::at_node(source)
+        let peer = Peer::at_node(source);
+        let own_address = self.inner.pods.read().allocator.as_ref().map(IpAllocator::node_ip);
+        if own_address == Some(source.ip()) {
+            return peer;
+        }
+
+        // Another node chooses its source ports, and its kubelet never probes this node's pods.
+        if peer == Peer::Gateway && self.routes().is_node_address(source.ip()) {
+            Peer::Gateway
         } else {
             Peer::Other
         }

@@ -13,7 +13,7 @@ use crate::ports::EPHEMERAL;
 pub enum Peer {
     /// A gateway that proxies HTTP, and so has set the forwarding headers.
     Gateway,
-    /// A kubelet, for probes, hooks and the `proxy` subresource.
+    /// The kubelet of the pod's node, for probes, hooks and the `proxy` subresource.
     Kubelet,
     /// A pod or an external client, possibly through a node.
     Other,

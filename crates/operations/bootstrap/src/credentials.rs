@@ -478,7 +478,7 @@ fn not_approved(request: &str) -> anyhow::Error {
 fn join_error(error: anyhow::Error) -> anyhow::Error {
     let error = error.context("failed to join the cluster");
     if coracle_hint::hints(error.as_ref()).is_empty() {
-        error.hint("run `coracle join-token create --agent` on a server to create an agent token")
+        error.hint(crate::token::NODE_TOKEN_HINT)
     } else {
         error
     }
@@ -498,7 +498,7 @@ mod tests {
         let hints = |error| coracle_hint::hints(join_error(error).as_ref()).join("\n");
         let duplicate = hints(not_approved("node-csr-a"));
         assert!(duplicate.contains("--node-name") && !duplicate.contains("token"), "{duplicate}");
-        assert!(hints(anyhow!("Unauthorized")).contains("coracle join-token create --agent"));
+        assert!(hints(anyhow!("Unauthorized")).contains("coracle join-token create --device"));
     }
 
     #[tokio::test]

@@ -21,6 +21,9 @@ pub const SERVERS_GROUP: &str = "system:bootstrappers:coracle:servers";
 pub const AGENTS_GROUP: &str = "system:bootstrappers:coracle:agents";
 /// The type of the Secret that backs a token.
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
+/// The hint for an agent that has no valid token.
+pub const NODE_TOKEN_HINT: &str = "run `coracle join-token create --device` on a server, or \
+    `coracle join-token create --agent` for a trusted machine that may run any pod";
 
 const VERSION: &str = "c1";
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";

@@ -64,4 +64,9 @@ pub struct NodeTokenArgs {
     )]
     #[arg(value_parser = parse_namespace)]
     pub namespaces: Vec<String>,
+    /// Maximum number of devices that can join with the token [default: 50].
+    ///
+    /// Deleted Nodes do not count.
+    #[arg(long, value_name = "N", requires = "device", conflicts_with = "agent")]
+    pub max_nodes: Option<std::num::NonZeroUsize>,
 }

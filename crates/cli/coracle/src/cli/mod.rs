@@ -307,7 +307,7 @@ pub enum Command {
     Token(TokenArgs),
     /// Create, list and revoke join tokens for servers and agents.
     ///
-    /// Without a subcommand, creates a server token. For agents, use `coracle join-token create --agent`.
+    /// Without a subcommand, creates a server token. For worker nodes, use `create --device` or `create --agent`.
     JoinToken(JoinTokenArgs),
     /// Check certificate expiry, or rotate node certificates or the CAs.
     Certs(CertsArgs),

@@ -1,7 +1,9 @@
 //! `coracle join-token`: join tokens for servers and agents, stored as Kubernetes bootstrap token Secrets.
 
+use std::num::NonZeroUsize;
+
 use anyhow::{Context as _, Result, anyhow};
-use coracle_bootstrap::token::{AGENTS_GROUP, JoinToken, SECRET_TYPE, SERVERS_GROUP};
+use coracle_bootstrap::token::{AGENTS_GROUP, JoinToken, NODE_TOKEN_HINT, SECRET_TYPE, SERVERS_GROUP};
 use coracle_client::Api;
 use coracle_hint::WithHint as _;
 use coracle_objects::node_grant::NodeGrant;
@@ -16,6 +18,8 @@ use crate::terminal;
 
 const NAMESPACE: &str = "kube-system";
 const TTL_HOURS_DEFAULT: u32 = 24;
+/// Even with the largest pod CIDRs, this many devices use less than half of the default cluster CIDR.
+const DEVICES_MAX_DEFAULT: usize = 50;
 
 /// The role in which a token allows a machine to join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +32,7 @@ impl TokenKind {
     /// Parses a `--token` value. The error explains how to create a token of this kind.
     pub(super) fn parse(self, text: &str) -> Result<JoinToken> {
         let hint = match self {
-            Self::Agent => "run `coracle join-token create --agent` on a server to create an agent token",
+            Self::Agent => NODE_TOKEN_HINT,
             Self::Server => "run `coracle join-token create` on an existing server to create a server token",
         };
         text.parse().map_err(|error| anyhow!("{error}").hint(hint))
@@ -60,7 +64,8 @@ pub(super) async fn run(arguments: JoinTokenArgs) -> Result<()> {
 async fn create(secrets: &Api<Secret>, target: &Target, ttl_hours: u32, node: NodeTokenArgs) -> Result<()> {
     let kind = if node.agent || node.device { TokenKind::Agent } else { TokenKind::Server };
     let labels = node.node_label.into_iter().collect();
-    let grant = NodeGrant { is_device: node.device, labels, namespaces: node.namespaces };
+    let nodes_max = node.device.then(|| node.max_nodes.map_or(DEVICES_MAX_DEFAULT, NonZeroUsize::get));
+    let grant = NodeGrant { is_device: node.device, labels, namespaces: node.namespaces, nodes_max };
     let (name, group, description) = match kind {
         TokenKind::Agent if grant.is_device => {
             ("device", AGENTS_GROUP, "allows machines to join the cluster as devices")
@@ -81,7 +86,9 @@ async fn create(secrets: &Api<Secret>, target: &Target, ttl_hours: u32, node: No
     secrets.create(&PostParams::default(), &secret).await.context("failed to create the token")?;
     terminal::note(format!("created {name} token {} (expires {expires_at:.0}): it {description}", token.id));
     if kind == TokenKind::Server {
-        terminal::hint("to join an agent, use `coracle join-token create --agent` instead");
+        terminal::hint(
+            "to join a worker node, use `coracle join-token create` with `--device` or `--agent` instead",
+        );
     }
     println!("{token}");
     Ok(())
@@ -103,7 +110,7 @@ async fn list(secrets: &Api<Secret>) -> Result<()> {
     Ok(())
 }
 
-/// Summarizes a grant, such as `device labels:fleet=a namespaces:shop`.
+/// Summarizes a grant, such as `device labels:fleet=a namespaces:shop max-nodes:50`.
 fn describe(grant: &NodeGrant) -> String {
     let mut parts = Vec::new();
     if grant.is_device {
@@ -115,6 +122,9 @@ fn describe(grant: &NodeGrant) -> String {
     }
     if !grant.namespaces.is_empty() {
         parts.push(format!("namespaces:{}", grant.namespaces.join(",")));
+    }
+    if let Some(limit) = grant.nodes_max {
+        parts.push(format!("max-nodes:{limit}"));
     }
     parts.join(" ")
 }

@@ -40,7 +40,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
             let Some(credentials) = saved.await? else {
                 bail!(anyhow!("this node has not joined a cluster").hint([
                     "pass --server and --token, or --kubeconfig",
-                    "run `coracle join-token create --agent` on a server to create an agent token"
+                    coracle_bootstrap::token::NODE_TOKEN_HINT
                 ]))
             };
             credentials

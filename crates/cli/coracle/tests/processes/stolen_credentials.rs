@@ -71,7 +71,7 @@ async fn until_code(client: &kube::Client, path: &str, wanted: u16) -> Result<()
 fn mirror_pod(node_uid: &Value) -> Value {
     let owner =
         json!({"apiVersion": "v1", "kind": "Node", "name": "edge", "uid": node_uid, "controller": true});
-    json!({"metadata": {"name": "mirror", "labels": {"app": "bank"}, "ownerReferences": [owner],
+    json!({"metadata": {"name": "mirror-edge", "labels": {"app": "bank"}, "ownerReferences": [owner],
             "annotations": {"kubernetes.io/config.mirror": "x"}},
         "spec": {"nodeName": "edge", "containers": [{"name": "c", "image": "coracle.local/default/other:v1"}]}})
 }
@@ -96,7 +96,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
     // A mirror pod gains the node neither a Service's traffic nor an image.
     let (created, mirror) = send_json(&node, "POST", PODS, &mirror_pod(&uid)).await?;
     ensure!(created == 201 && !mirror.contains("bank"), "{mirror}");
-    until_code(&node, &format!("{PODS}/mirror"), 200).await?;
+    until_code(&node, &format!("{PODS}/mirror-edge"), 200).await?;
     let labels = |labels: Value| json!({"metadata": {"labels": labels}});
     let grant = labels(json!({"node-restriction.kubernetes.io/gateway-certificates": "true"}));
     let attempts = [

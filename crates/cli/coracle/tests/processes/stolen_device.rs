@@ -145,20 +145,27 @@ impl StolenDevice {
         let everyone =
             json!({"labelSelector": {}, "namespaceSelector": {}, "topologyKey": "kubernetes.io/os"});
         let mirror = json!({
-            "metadata": {"generateName": "mirror-", "ownerReferences": [owner], "labels": {"app": "forged"},
+            "metadata": {"name": format!("mirror-{NAME}"), "ownerReferences": [owner], "labels": {"app": "forged"},
                 "finalizers": ["example.com/forged"], "annotations": {"kubernetes.io/config.mirror": "x"}},
             "spec": {"nodeName": NAME, "containers": [{"name": "c", "image": "bait"}],
                 "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [everyone]}}},
         });
         expect(403, &self.node, "POST", &path(VICTIM, "pods"), mirror.clone()).await?;
+        let named = |name: String| {
+            let mut pod = mirror.clone();
+            pod["metadata"]["name"] = name.into();
+            pod
+        };
+        expect(403, &self.node, "POST", &path(OWN, "pods"), named("db-0".to_owned())).await?;
         let stored = expect(201, &self.node, "POST", &path(OWN, "pods"), mirror.clone()).await?;
         let metadata = &stored["metadata"];
         ensure!(metadata["labels"].is_null() && metadata["finalizers"].is_null(), "{stored}");
         ensure!(stored["spec"]["affinity"].is_null(), "{stored}");
 
         let create_until_denied = async |limit: &str| {
-            for _ in 0..200 {
-                let (_, body) = send_json(&self.node, "POST", &path(OWN, "pods"), &mirror).await?;
+            for number in 0..200 {
+                let pod = named(format!("mirror-{number}-{NAME}"));
+                let (_, body) = send_json(&self.node, "POST", &path(OWN, "pods"), &pod).await?;
                 if body.contains(limit) {
                     return Ok(());
                 }
@@ -302,8 +309,11 @@ async fn the_token_determines_what_a_node_becomes() -> Result<()> {
     let admin = testbed.admin().await;
     let server_data = testbed.data("server");
     let agent_token = output(&server_data, &["join-token", "create", "--agent", "--node-label=tier=cloud"]);
-    let device_token = testbed.device_token(&["--node-label=site=a", "--namespaces=a,b"]);
-    ensure!(output(&server_data, &["join-token", "ls"]).contains("device labels:site=a namespaces:a,b"));
+    let device_token = testbed.device_token(&["--node-label=site=a", "--namespaces=a,b", "--max-nodes=1"]);
+    ensure!(
+        output(&server_data, &["join-token", "ls"])
+            .contains("device labels:site=a namespaces:a,b max-nodes:1")
+    );
     let fails = |token: &str, flag: &str| {
         let mut agent = testbed.agent_command("n", 1);
         expect_exit(1, agent.args(["--server", &testbed.url(), "--token", token, flag])).1
@@ -331,5 +341,9 @@ async fn the_token_determines_what_a_node_becomes() -> Result<()> {
     let is_autonomous = |node: &Value| node["metadata"]["labels"]["coracle.dev/autonomous"] == "true";
     let node = testbed.until("/api/v1/nodes/edge", is_autonomous).await?;
     ensure!(node["metadata"]["labels"]["site"] == "a", "{node}");
+
+    let mut second = testbed.agent_command("second", 3);
+    let (_, stderr) = expect_exit(1, second.args(["--server", &testbed.url(), "--token", &device_token]));
+    ensure!(stderr.contains("reached its limit of 1 nodes"), "{stderr}");
     Ok(())
 }

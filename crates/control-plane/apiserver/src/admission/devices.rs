@@ -40,7 +40,10 @@ impl Plugin for Devices {
             } else {
                 placement_denial(attributes, object, handles).await?
             };
-            denial.map_or(Ok(()), |reason| Err(attributes.forbidden(reason)))
+            match denial {
+                Some(reason) => Err(attributes.forbidden(reason)),
+                None => Ok(()),
+            }
         })
     }
 }
@@ -51,9 +54,10 @@ pub(super) fn has_label(node: &Value, key: &str) -> bool {
 }
 
 fn autonomy_denial(node: &Value) -> Option<String> {
-    (has_label(node, autonomy::LABEL) && !has_label(node, device::LABEL)).then(|| {
-        format!("only a device can be autonomous: {} requires the label {}", autonomy::LABEL, device::LABEL)
-    })
+    if !has_label(node, autonomy::LABEL) || has_label(node, device::LABEL) {
+        return None;
+    }
+    Some(format!("only a device can be autonomous: {} requires the label {}", autonomy::LABEL, device::LABEL))
 }
 
 /// Returns why a new pod or a Binding may not name its node.

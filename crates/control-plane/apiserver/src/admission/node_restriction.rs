@@ -133,7 +133,7 @@ async fn admit_mirror_pod(
     match own {
         Some(own) if denial.is_none() && has_label(&own, DEVICE_LABEL) => {
             device::strip_mirror_pod(pod);
-            device::mirror_denial(&own, attributes.namespace, handles).await
+            device::mirror_denial(&own, attributes.namespace, meta::name(pod), handles).await
         }
         _ => Ok(denial),
     }

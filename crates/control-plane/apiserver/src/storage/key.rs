@@ -9,6 +9,12 @@ use bytes::Bytes;
 /// Everything the API server stores lies below this prefix.
 pub(crate) const ROOT: &str = "/coracle/registry/";
 
+/// The store key of a Namespace, without its name.
+#[must_use]
+pub fn namespace_key_prefix() -> String {
+    format!("{ROOT}core/namespaces/")
+}
+
 /// The storage key of one object.
 ///
 /// `tail` is `<namespace>/<name>`, or `<name>` for cluster-scoped kinds: the part of the key

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use coracle_objects::node_grant::{JOIN_TOKEN, NodeGrant};
 use coracle_objects::{device, object};
+use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// Prefix of the user names of join tokens.
@@ -40,10 +41,10 @@ pub(super) fn conflict(
     if grant(request).is_device && !device::is_device(node) {
         return Some(format!("Node {name} is not a device: delete it, or choose another node name"));
     }
-    let is_same_token = object::annotation(&node.metadata, JOIN_TOKEN) == granting_token(request);
-    (!is_entitled && !is_same_token).then(|| {
-        format!("Node {name} was created with another token: delete it, or choose another node name")
-    })
+    if is_entitled || object::annotation(&node.metadata, JOIN_TOKEN) == granting_token(request) {
+        return None;
+    }
+    Some(format!("Node {name} was created with another token: delete it, or choose another node name"))
 }
 
 /// Why a device may not take its name yet: `pods` that are already bound to that name have not passed admission for it.
@@ -56,20 +57,42 @@ pub(super) fn inherited_pods(node: &Node, pods: &[Arc<Pod>]) -> Option<String> {
                 && coracle_objects::node_selector::matches_required(spec, node)
         })
     };
-    (device::is_device(node) && !pods.iter().all(is_meant_for_it)).then(|| {
-        format!(
-            "pods of an earlier Node named {} still exist: try again in a minute",
-            object::name(&node.metadata)
-        )
-    })
+    if !device::is_device(node) || pods.iter().all(is_meant_for_it) {
+        return None;
+    }
+    let name = object::name(&node.metadata);
+    Some(format!("pods of an earlier Node named {name} still exist: try again in a minute"))
+}
+
+/// Why a request's token may not add another Node, given how many of its Nodes exist.
+pub(super) fn exceeded_limit(request: &CertificateSigningRequest, token_nodes: usize) -> Option<String> {
+    let limit = grant(request).nodes_max?;
+    if token_nodes < limit {
+        return None;
+    }
+    Some(format!(
+        "the join token has reached its limit of {limit} nodes: create another token, or raise --max-nodes"
+    ))
+}
+
+/// Whether the token that a Secret backs would still authenticate. A request can outlive its token.
+pub(super) fn is_token_valid(secret: &Secret, now: Timestamp) -> bool {
+    if object::is_deleting(&secret.metadata) {
+        return false;
+    }
+    let Some(expiration) = secret.data.as_ref().and_then(|data| data.get("expiration")) else { return true };
+    coracle_api::time::parse(&String::from_utf8_lossy(&expiration.0)).is_some_and(|until| now < until)
 }
 
 fn grant(request: &CertificateSigningRequest) -> NodeGrant {
-    let extra = token_id(request).and(request.spec.extra.as_ref());
-    extra.map(NodeGrant::from_extra).unwrap_or_default()
+    match &request.spec.extra {
+        Some(extra) if token_id(request).is_some() => NodeGrant::from_extra(extra),
+        _ => NodeGrant::default(),
+    }
 }
 
-fn token_id(request: &CertificateSigningRequest) -> Option<&str> {
+/// The ID of the join token that authenticated a request.
+pub(super) fn token_id(request: &CertificateSigningRequest) -> Option<&str> {
     request.spec.username.as_deref()?.strip_prefix(BOOTSTRAP_USER_PREFIX)
 }
 
@@ -112,6 +135,15 @@ mod tests {
             let node = new_node(creator, "n".to_owned());
             assert_eq!(conflict(joining, &node, is_entitled).is_none(), is_signed, "row {row}");
         }
+    }
+
+    #[test]
+    fn an_expired_token_is_not_valid() {
+        let expiration = k8s_openapi::ByteString(b"1970-01-01T00:00:10Z".to_vec());
+        let secret =
+            Secret { data: Some([("expiration".to_owned(), expiration)].into()), ..Secret::default() };
+        assert!(is_token_valid(&secret, crate::testing::at(9)));
+        assert!(!is_token_valid(&secret, crate::testing::at(10)));
     }
 
     #[test]

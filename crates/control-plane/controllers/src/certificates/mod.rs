@@ -9,16 +9,20 @@ use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Api, Delta, Informer, Informers, ObjectKey};
 use coracle_objects::action::Plan;
 use coracle_objects::device::is_device;
+use coracle_objects::node_grant::JOIN_TOKEN;
+use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use jiff::Timestamp;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, Secret};
 use kube::api::PostParams;
 
 use self::plan::{SigningParams, Snapshot};
 
 pub(crate) const NAME: &str = "certificate-controller";
+/// The index of Nodes by the ID of their join token.
+const BY_TOKEN: &str = "join-token";
 
 /// Signs a PEM request with the cluster CA. Returns the PEM certificate.
 pub type Signer = Arc<dyn Fn(&[u8], &SigningParams) -> Result<String, coracle_pki::Error> + Send + Sync>;
@@ -48,6 +52,9 @@ pub(crate) fn driver(
     let requests = informers.get::<CertificateSigningRequest>();
     let nodes = informers.get::<Node>();
     let pods = informers.get::<Pod>();
+    nodes.add_index(BY_TOKEN, |node| {
+        Vec::from_iter(object::annotation(&node.metadata, JOIN_TOKEN).map(str::to_owned))
+    });
     let controller = Certificates {
         client: client.clone(),
         requests: requests.clone(),
@@ -81,6 +88,14 @@ impl Certificates {
         let response =
             response.map_err(|source| SnapshotError::read("the CSR requester's permissions", source))?;
         Ok(response.status.is_some_and(|status| status.allowed))
+    }
+
+    /// Whether a join token was deleted or has expired. As in authentication, the system clock decides.
+    async fn is_token_revoked(&self, id: &str) -> Result<bool, SnapshotError> {
+        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), "kube-system");
+        let secret = secrets.get_opt(&format!("bootstrap-token-{id}")).await;
+        let secret = secret.map_err(|source| SnapshotError::read("the CSR's join token", source))?;
+        Ok(secret.is_none_or(|secret| !join::is_token_valid(&secret, Timestamp::now())))
     }
 }
 
@@ -119,7 +134,16 @@ impl Controller for Certificates {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(request) = self.requests.get_key(key) else { return Ok(None) };
-        let is_allowed = match plan::auto_approval_subresource(&request) {
+        let approval = plan::auto_approval_subresource(&request);
+        let token = join::token_id(&request);
+        let is_token_revoked = match token {
+            Some(id) if approval.is_some() || plan::needs_signing(&request) => {
+                self.is_token_revoked(id).await?
+            }
+            _ => false,
+        };
+        let token_nodes = token.map_or(0, |id| self.nodes.bucket_len(BY_TOKEN, id));
+        let is_allowed = match approval {
             Some(subresource) => self.is_authorized(&request, subresource).await?,
             None => false,
         };
@@ -138,7 +162,7 @@ impl Controller for Certificates {
             pods = self.pods.list();
             pods.retain(|pod| node_name(pod) == device.metadata.name.as_deref());
         }
-        Ok(Some(Snapshot { request, is_allowed, node, pods, certificate }))
+        Ok(Some(Snapshot { request, is_allowed, is_token_revoked, token_nodes, node, pods, certificate }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

@@ -43,6 +43,8 @@ const RESERVED: [&str; 2] = ["localhost", "kubernetes"];
 const AUTO_APPROVED: &str = "AutoApproved";
 /// The reason of a `Failed` condition.
 const REJECTED: &str = "SignerValidationFailure";
+/// The reason for rejecting a request that has outlived its join token.
+const TOKEN_REVOKED: &str = "JoinTokenRevoked";
 /// How long a request is retained after approval or denial.
 const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// How long a request waits for a decision.
@@ -68,6 +70,10 @@ pub struct Snapshot {
     pub request: Arc<CertificateSigningRequest>,
     /// Whether the requester may create the subresource that [`auto_approval_subresource`] returns.
     pub is_allowed: bool,
+    /// Whether the request still needs its join token, and that was deleted or has expired.
+    pub is_token_revoked: bool,
+    /// How many existing Nodes were created for its join token.
+    pub token_nodes: usize,
     /// The Node that [`node_of`] names.
     pub node: Option<Arc<Node>>,
     /// The pods that are bound to the name of the [`missing_node`].
@@ -287,6 +293,17 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         return plan;
     }
     plan.requeue(end);
+    if snapshot.is_token_revoked {
+        let message = "the join token was revoked or has expired".to_owned();
+        plan.write(if is_decided(request) {
+            Write::update_status(&with_condition(request, "Failed", TOKEN_REVOKED, message, now))
+        } else {
+            let denied = with_condition(request, "Denied", TOKEN_REVOKED, message, now);
+            Write::update_part(&denied, WrittenPart::Approval)
+        });
+        return plan;
+    }
+
     match (&snapshot.certificate, auto_approval_subresource(request)) {
         (Some(Ok(certificate)), _) => {
             let mut signed = CertificateSigningRequest::clone(request);
@@ -316,7 +333,9 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         }
         (None, _) => {
             if let Some(node) = missing_node(request).filter(|_| snapshot.node.is_none()) {
-                plan.write(match join::inherited_pods(&node, &snapshot.pods) {
+                let rejection = join::exceeded_limit(request, snapshot.token_nodes)
+                    .or_else(|| join::inherited_pods(&node, &snapshot.pods));
+                plan.write(match rejection {
                     Some(message) => {
                         Write::update_status(&with_condition(request, "Failed", REJECTED, message, now))
                     }
@@ -354,7 +373,15 @@ mod tests {
         request: Arc<CertificateSigningRequest>,
         certificate: Option<Result<String, String>>,
     ) -> Snapshot {
-        Snapshot { request, is_allowed: true, node: None, pods: Vec::new(), certificate }
+        Snapshot {
+            request,
+            is_allowed: true,
+            is_token_revoked: false,
+            token_nodes: 0,
+            node: None,
+            pods: Vec::new(),
+            certificate,
+        }
     }
 
     #[test]
@@ -407,6 +434,39 @@ mod tests {
             let snapshot =
                 Snapshot { node: Some(Arc::new(node.unwrap())), ..snapshot(joining.clone(), None) };
             assert_eq!(plan(&snapshot, at(5)).writes().count(), approvals);
+        }
+    }
+
+    /// The type of the condition that a plan adds to the request; `None` if it does something else.
+    fn added_condition(snapshot: &Snapshot) -> Option<String> {
+        let plan = plan(snapshot, at(5));
+        let Write::Update { object, .. } = plan.writes().next()? else { return None };
+        Some(object["status"]["conditions"].as_array()?.last()?["type"].as_str()?.to_owned())
+    }
+
+    #[test]
+    fn a_request_does_not_outlive_its_token() {
+        let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
+        for (status, certificate, expected) in [
+            (json!({}), None, "Denied"),
+            (approved.clone(), None, "Failed"),
+            (approved, Some(Ok("PEM".to_owned())), "Failed"),
+        ] {
+            let joining = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, status);
+            let revoked = Snapshot { is_token_revoked: true, ..snapshot(joining, certificate) };
+            assert_eq!(added_condition(&revoked).as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_token_joins_a_limited_number_of_nodes() {
+        let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
+        let mut joining = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, approved);
+        Arc::make_mut(&mut joining).spec.extra =
+            Some([("coracle.dev/node-limit".to_owned(), vec!["2".to_owned()])].into());
+        for (token_nodes, expected) in [(1, None), (2, Some("Failed"))] {
+            let snapshot = Snapshot { token_nodes, ..snapshot(joining.clone(), None) };
+            assert_eq!(added_condition(&snapshot).as_deref(), expected);
         }
     }
 

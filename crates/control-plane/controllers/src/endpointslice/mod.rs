@@ -22,6 +22,8 @@ pub(crate) const NAME: &str = "endpointslice-controller";
 
 /// The index of slices by Service, as `namespace/name`.
 const BY_SERVICE: &str = "service";
+/// The index of `hostNetwork` pods by node name.
+const BY_HOST: &str = "host-network-node";
 /// The label of a node's zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
@@ -41,6 +43,10 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
     let nodes = informers.get::<Node>();
     selectors::index_by_selector(&services);
     selectors::index_by_label(&pods);
+    pods.add_index(BY_HOST, |pod| match node_name(pod) {
+        Some(node) if uses_host_network(pod) => vec![node.to_owned()],
+        _ => Vec::new(),
+    });
     slices.add_index(BY_SERVICE, |slice| {
         service_of(slice, MANAGER).map(|key| key.to_string()).into_iter().collect()
     });
@@ -52,14 +58,19 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
         nodes: nodes.clone(),
     };
     let known = services.clone();
-    let all = services.clone();
-    let [for_pods, for_slices, for_endpoints] = [0; 3].map(|_| slices.clone());
+    let all_services = services.clone();
+    let all_pods = pods.clone();
+    let [for_nodes, for_pods, for_slices, for_endpoints] = [0; 4].map(|_| slices.clone());
     Driver::new(client.clone(), controller)
         .watch(&nodes, move |change, queue| {
             if let Delta::Updated { old, new } = change
-                && device::public_address(old) != device::public_address(new)
+                && device::is_device(old) == device::is_device(new)
+                && device::public_address(old) == device::public_address(new)
             {
-                all.list().iter().for_each(|service| queue.add(ObjectKey::of(&**service)));
+                return;
+            }
+            for pod in all_pods.by_index(BY_HOST, object::name(&change.object().metadata)) {
+                enqueue_services(&all_services, &for_nodes, &Delta::Added(pod), queue);
             }
         })
         .watch(&services, |change, queue| queue.add(ObjectKey::of(&**change.object())))
@@ -127,14 +138,21 @@ fn has_address(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
 }
 
+fn uses_host_network(pod: &Pod) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true))
+}
+
 /// Whether traffic may be sent to a pod's address. Admission confines a device's other pods to its pod CIDR, but the
 /// address of a `hostNetwork` pod is whatever the device reports.
 fn has_trusted_address(nodes: &Informer<Node>, pod: &Pod) -> bool {
-    if pod.spec.as_ref().is_none_or(|spec| spec.host_network != Some(true)) {
+    if !uses_host_network(pod) {
         return true;
     }
-    let node = node_name(pod).and_then(|name| nodes.get(None, name));
-    let Some(node) = node.filter(|node| device::is_device(node)) else { return true };
+    // A missing Node may have been a device that was just revoked.
+    let Some(node) = node_name(pod).and_then(|name| nodes.get(None, name)) else { return false };
+    if !device::is_device(&node) {
+        return true;
+    }
 
     let published = device::public_address(&node);
     let mut addresses = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
@@ -220,9 +238,12 @@ mod tests {
         let fixture = Fixture::new(&[edge, agent].map(|metadata| ("nodes", json!({ "metadata": metadata }))));
         let nodes = fixture.informers.get::<Node>();
         nodes.synced().await;
-        for (node, address, expected) in
-            [("edge", "192.0.2.1", true), ("edge", "192.0.2.66", false), ("agent", "192.0.2.66", true)]
-        {
+        for (node, address, expected) in [
+            ("edge", "192.0.2.1", true),
+            ("edge", "192.0.2.66", false),
+            ("agent", "192.0.2.66", true),
+            ("deleted", "192.0.2.66", false),
+        ] {
             let spec = json!({ "nodeName": node, "hostNetwork": true, "containers": [] });
             let pod = json!({ "metadata": {}, "spec": spec, "status": { "podIPs": [{ "ip": address }] } });
             let pod = serde_json::from_value(pod).unwrap();

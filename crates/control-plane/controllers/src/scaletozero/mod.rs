@@ -16,9 +16,9 @@ use coracle_client::{Delta, Informer, Informers, Object, ObjectKey};
 use coracle_load_reports::lease::{REPORT_NAMESPACE, decode_load};
 use coracle_objects::action::{Plan, ResourceType, TargetObject};
 use coracle_objects::autonomy::is_autonomous;
-use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use coracle_objects::well_known::ACTIVATION;
+use coracle_objects::{device, object};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -171,9 +171,17 @@ fn on_pod(workloads: &Workloads, nodes: &Informer<Node>, change: &Delta<Pod>, qu
     }
 }
 
-/// Labels and taints determine which workloads depend on autonomous nodes.
+/// Labels, taints and served namespaces determine which workloads depend on autonomous nodes.
 fn on_node(workloads: &Workloads, nodes: &Informer<Node>, change: &Delta<Node>, queue: &Queue<Key>) {
-    let is_unchanged = matches!(change, Delta::Updated { old, new } if old.metadata.labels == new.metadata.labels && old.spec == new.spec);
+    let is_unchanged = match change {
+        Delta::Updated { old, new } => {
+            old.metadata.labels == new.metadata.labels
+                && old.spec == new.spec
+                && object::annotation(&old.metadata, device::NAMESPACES)
+                    == object::annotation(&new.metadata, device::NAMESPACES)
+        }
+        _ => false,
+    };
     let was_autonomous = change.old().is_some_and(|old| is_autonomous(old));
     if !is_unchanged && (was_autonomous || nodes.bucket_len(AUTONOMOUS, AUTONOMOUS) > 0) {
         for service in workloads.services().by_index(ACTIVATED, ACTIVATED) {
@@ -263,6 +271,7 @@ impl ScaleToZero {
             .iter()
             .any(|pod| object::is_active(pod) && has_autonomous_node(&self.nodes, pod))
             || plan::fits_only_autonomous_nodes(
+                workload.target.namespace.as_deref().unwrap_or_default(),
                 workload.constraints.as_deref(),
                 &self.volumes_of(workload),
                 &self.nodes.list(),

@@ -108,13 +108,13 @@ fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<
     // A guest would trust a localhost source as coming from its own pod.
     let is_localhost =
         [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].contains(&source.ip());
-    let is_forged = is_localhost || is_spoofed(source.ip()) || client.is_some_and(is_spoofed);
-    let (false, Some(header)) = (is_forged, masquerade(&routes, peer, *header)) else {
-        return Err(Error::AccessDenied {
-            to,
-            reason: "the source address does not belong to the peer".into(),
-        });
-    };
+    let forged =
+        || Error::AccessDenied { to, reason: "the source address does not belong to the peer".into() };
+    if is_localhost || is_spoofed(source.ip()) || client.is_some_and(is_spoofed) {
+        return Err(forged());
+    }
+
+    let header = masquerade(&routes, peer, *header).ok_or_else(forged)?;
     let pod = fabric.local_pod(to.ip());
     let pod = pod.ok_or_else(|| Error::Unreachable { to, reason: "no pod has this address".to_owned() })?;
     Ok((pod, header))
@@ -140,10 +140,11 @@ mod tests {
     use coracle_cri::network::v1::{Node, SyncRequest};
 
     use super::*;
+    use crate::Peer;
     use crate::fixtures::node_and_pod;
 
     #[tokio::test]
-    async fn device_speaks_only_for_its_pod_range() {
+    async fn device_traffic_has_a_source_in_its_pod_range() {
         let (fabric, pod) = node_and_pod();
         let device = Node {
             name: "edge".to_owned(),
@@ -169,6 +170,22 @@ mod tests {
             let (_, header) = destination_pod(&fabric, &peer, &header).unwrap();
             assert_eq!(header.originator().to_string(), seen, "{source} {client:?}");
             assert_eq!(header.source.ip().to_string(), seen);
+        }
+    }
+
+    #[tokio::test]
+    async fn another_node_cannot_pose_as_the_kubelet() {
+        let (fabric, _pod) = node_and_pod();
+        let node =
+            Node { name: "edge".to_owned(), pod_cidrs: vec!["10.128.64.0/24".to_owned()], ..Node::default() };
+        fabric.sync(&SyncRequest { generation: 1, nodes: vec![node], ..SyncRequest::default() }).unwrap();
+        for (source, peer) in [
+            ("10.128.0.1:61000", Peer::Kubelet),
+            ("10.128.64.1:61000", Peer::Other),
+            ("10.128.64.1:16384", Peer::Gateway),
+            ("10.128.64.2:16384", Peer::Other),
+        ] {
+            assert_eq!(fabric.identify(source.parse().unwrap()), peer, "{source}");
         }
     }
 

@@ -32,10 +32,8 @@ pub(in crate::commands) fn run(arguments: &AgentInstallArgs, matches: &ArgMatche
     let data_dir = installation.rooted(&installation.data_dir);
     ensure!(
         can_join || fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some()),
-        anyhow!("this node has not joined a cluster").hint([
-            "pass --server and --token, or --kubeconfig",
-            "run `coracle join-token create --agent` on a server to create an agent token"
-        ])
+        anyhow!("this node has not joined a cluster")
+            .hint(["pass --server and --token, or --kubeconfig", coracle_bootstrap::token::NODE_TOKEN_HINT])
     );
     if let Some(token) = &agent.token {
         TokenKind::Agent.parse(token)?;

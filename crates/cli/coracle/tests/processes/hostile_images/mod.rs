@@ -51,7 +51,14 @@ async fn untrusted_input_is_processed_within_limits_and_only_while_it_is_needed(
     wait_for_unpacking(1).await?;
     send_json(&attacker.client, "DELETE", "/api/v1/namespaces/attacker", &Value::Null).await?;
     // The process would run for longer than this waits.
-    wait_for_unpacking(0).await
+    wait_for_unpacking(0).await?;
+
+    eventually("the namespace's repositories to be deleted", || async {
+        let (code, catalog) = send_json(&attacker.client, "GET", "/v2/_catalog", &Value::Null).await?;
+        ensure!(code == 200 && !catalog.contains("attacker/"), "{code}: {catalog}");
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test]

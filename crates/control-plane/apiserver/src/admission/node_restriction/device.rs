@@ -78,10 +78,11 @@ pub(super) fn status_denial(node: &Value, old: &Value, new: &Value) -> Option<St
 /// Returns why a device may not create a mirror pod in `namespace`, where the pod would be a peer for NetworkPolicies.
 ///
 /// # Errors
-/// If quotas cannot be read.
+/// If quotas or StatefulSets cannot be read.
 pub(super) async fn mirror_denial(
     node: &Value,
     namespace: &str,
+    pod_name: &str,
     handles: &Handles,
 ) -> Result<Option<String>, Status> {
     let name = meta::name(node);
@@ -90,6 +91,17 @@ pub(super) async fn mirror_denial(
         return Ok(Some(format!(
             "device {name:?} can only create mirror pods in the namespaces listed in {key}"
         )));
+    }
+
+    if let Some(denial) = mirror_name_denial(name, pod_name) {
+        return Ok(Some(denial));
+    }
+    // Names such as `edge-1` are common, and also make every mirror pod look like a StatefulSet's pod.
+    if let Some((set, ordinal)) = pod_name.rsplit_once('-')
+        && is_ordinal(ordinal)
+        && handles.lister.get_cached_or_latest("apps", "statefulsets", namespace, set).await?.is_some()
+    {
+        return Ok(Some(format!("device {name:?} cannot use a pod name of StatefulSet {set:?}")));
     }
 
     // The device could use up the quota, and so block pods on other nodes.
@@ -103,6 +115,21 @@ pub(super) async fn mirror_denial(
     let count = handles.authorizer.relations().map_or(0, |relations| relations.count_mirror_pods(name));
     Ok((count >= MIRROR_PODS_MAX)
         .then(|| format!("device {name:?} cannot have more than {MIRROR_PODS_MAX} mirror pods")))
+}
+
+/// Returns why a mirror pod may not have its name, which could be one that a controller needs.
+fn mirror_name_denial(node: &str, pod: &str) -> Option<String> {
+    if is_ordinal(node) {
+        return Some(format!("device {node:?} cannot create mirror pods, because its name is a number"));
+    }
+    if !pod.ends_with(&format!("-{node}")) {
+        return Some(format!("device {node:?} can only create mirror pods whose names end in \"-{node}\""));
+    }
+    None
+}
+
+fn is_ordinal(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Removes the fields with which a mirror pod could join a Service, repel other pods, or block the deletion of its
@@ -128,4 +155,22 @@ fn changed_keys(old: &Value, new: &Value, is_allowed: &dyn Fn(&str) -> bool) -> 
 fn pod_addresses(pod: &Value) -> Vec<&str> {
     let listed = items(&pod["status"], "podIPs").iter().map(|entry| text(entry, "ip"));
     listed.chain([text(&pod["status"], "podIP")]).filter(|address| !address.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mirror_pod_names_end_in_the_node_name() {
+        for (node, pod, is_allowed) in [
+            ("edge-1", "web-edge-1", true),
+            ("edge-1", "db-0", false),
+            ("edge-1", "hedge-1", false),
+            ("edge-1", "", false),
+            ("0", "db-0", false),
+        ] {
+            assert_eq!(mirror_name_denial(node, pod).is_none(), is_allowed, "{node} {pod}");
+        }
+    }
 }

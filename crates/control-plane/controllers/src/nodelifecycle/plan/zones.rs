@@ -6,11 +6,14 @@
 //! removed, so that no kubelet finds its pods deleted when it reconnects. Rules and values follow
 //! kube-controller-manager's `--node-eviction-rate`, `--secondary-node-eviction-rate`,
 //! `--large-cluster-size-threshold` and `--unhealthy-zone-threshold`.
+//!
+//! Devices form separate zones, so that their failures neither stop nor delay evictions from ordinary nodes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use coracle_objects::autonomy::is_autonomous;
+use coracle_objects::device::is_device;
 use coracle_objects::object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
@@ -133,6 +136,7 @@ pub enum DisruptionChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZoneStatistics<'a> {
     /// The region and zone in kube-controller-manager's format; empty for nodes without these labels.
+    /// The zones of devices have the prefix `devices/`.
     pub key: &'a str,
     /// The number of nodes.
     pub size: usize,
@@ -275,7 +279,9 @@ fn zone_of(node: &Node) -> String {
     };
     let zone = label("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone");
     let region = label("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region");
-    if zone.is_empty() && region.is_empty() { String::new() } else { format!("{region}:\0:{zone}") }
+    let key =
+        if zone.is_empty() && region.is_empty() { String::new() } else { format!("{region}:\0:{zone}") };
+    if is_device(node) { format!("devices/{key}") } else { key }
 }
 
 #[cfg(test)]
@@ -388,6 +394,21 @@ mod tests {
         );
         zones.update_eviction_rates(&zone("a", 2, 1), at(5));
         assert_eq!(zones.request_permit(&silent, at(5)), EvictionPermit::Granted);
+    }
+
+    #[test]
+    fn failed_devices_do_not_delay_evictions_from_ordinary_nodes() {
+        let mut nodes: Vec<_> = (0..8).map(|number| node(&format!("device{number}"), "a", false)).collect();
+        for device in &mut nodes {
+            let labels = Arc::make_mut(device).metadata.labels.get_or_insert_default();
+            labels.insert(coracle_objects::device::LABEL.to_owned(), "true".to_owned());
+        }
+        nodes.extend(zone("a", 3, 1));
+
+        let mut zones = Zones::default();
+        zones.update_eviction_rates(&nodes, at(0));
+        assert_eq!(zones.request_permit(&nodes[0], at(0)), EvictionPermit::Granted);
+        assert_eq!(zones.request_permit(&node("a0", "a", false), at(0)), EvictionPermit::Granted);
     }
 
     #[test]

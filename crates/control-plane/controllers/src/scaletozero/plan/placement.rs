@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::node_selector::matches_required;
-use coracle_objects::object;
 use coracle_objects::storage::matching::is_reachable;
 use coracle_objects::taint::tolerates;
+use coracle_objects::{device, object};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PodSpec};
 
@@ -45,6 +45,7 @@ pub(super) fn first_claims(set: &StatefulSet) -> Vec<String> {
 /// Whether a pod with these constraints and volumes fits at least one node, and only autonomous ones.
 #[must_use]
 pub fn fits_only_autonomous_nodes(
+    namespace: &str,
     constraints: Option<&PodSpec>,
     volumes: &[Arc<PersistentVolume>],
     nodes: &[Arc<Node>],
@@ -53,12 +54,15 @@ pub fn fits_only_autonomous_nodes(
     let spec = constraints.unwrap_or(&unconstrained);
     let mut candidates = nodes
         .iter()
-        .filter(|node| fits(spec, node) && volumes.iter().all(|volume| is_reachable(volume, node)))
+        .filter(|node| fits(namespace, spec, node) && volumes.iter().all(|volume| is_reachable(volume, node)))
         .peekable();
     candidates.peek().is_some() && candidates.all(|node| is_autonomous(node))
 }
 
-fn fits(spec: &PodSpec, node: &Node) -> bool {
+fn fits(namespace: &str, spec: &PodSpec, node: &Node) -> bool {
+    if device::exclusion(node, namespace, device::opts_in(spec.tolerations.as_deref())).is_some() {
+        return false;
+    }
     if let Some(name) = spec.node_name.as_deref().filter(|name| !name.is_empty()) {
         return name == object::name(&node.metadata);
     }

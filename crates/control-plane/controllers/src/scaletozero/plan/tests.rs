@@ -131,16 +131,25 @@ fn detects_workloads_that_fit_only_autonomous_nodes() {
         (json!({"nodeName": "absent"}), false),
     ] {
         let spec: PodSpec = serde_json::from_value(spec).unwrap();
-        assert_eq!(fits_only_autonomous_nodes(Some(&spec), &[], &nodes), expected, "{spec:?}");
+        assert_eq!(fits_only_autonomous_nodes("a", Some(&spec), &[], &nodes), expected, "{spec:?}");
     }
-    assert!(fits_only_autonomous_nodes(None, &[], &nodes[..1]));
+    assert!(fits_only_autonomous_nodes("a", None, &[], &nodes[..1]));
 
     for (node, expected) in [("device", true), ("cloud", false)] {
         let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
         let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}});
         let volumes = [Arc::new(serde_json::from_value(volume).unwrap())];
-        assert_eq!(fits_only_autonomous_nodes(None, &volumes, &nodes), expected, "{node}");
+        assert_eq!(fits_only_autonomous_nodes("a", None, &volumes, &nodes), expected, "{node}");
     }
+}
+
+#[test]
+fn a_device_that_excludes_the_workload_is_no_candidate() {
+    let labels = json!({"coracle.dev/autonomous": "true", "coracle.dev/device": "true"});
+    let node = json!({"metadata": {"labels": labels, "annotations": {"coracle.dev/namespaces": "a"}}});
+    let nodes = [Arc::new(serde_json::from_value::<Node>(node).unwrap())];
+    assert!(fits_only_autonomous_nodes("a", None, &[], &nodes));
+    assert!(!fits_only_autonomous_nodes("b", None, &[], &nodes));
 }
 
 #[test]
