@@ -1,7 +1,7 @@
-//! Runs fuzz targets as ordinary tests, on every file of a checked-in corpus and on mutated copies.
+//! Runs fuzz targets as ordinary tests, on their seeds and on mutated copies. Failures print the input.
 //!
-//! `FUZZ_SECONDS=60 cargo test fuzz` runs each target for a minute with fresh seeds. Failures print the
-//! input.
+//! With `FUZZ_SECONDS=60`, each target runs for a minute on new mutations. That is for the targets that
+//! `cargo xtask fuzz` does not have.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -10,6 +10,8 @@ use std::{env, fs};
 
 /// Mutated copies per file in an ordinary run.
 const MUTATIONS: u64 = 60;
+/// Bytes that are significant to some parser.
+const SPECIAL_BYTES: &[u8] = b"0129eE+-./,:!=()\"{}[]$ \0\x01\x7f\x80\xc0\xff";
 
 /// A deterministic splitmix64 generator.
 pub struct Random(u64);
@@ -30,23 +32,47 @@ impl Random {
     }
 }
 
-/// Runs `fuzz` on each file of a repository directory, which must hold at least `files_min`, and on copies
-/// altered by `mutate`, which may splice in other files.
+/// Returns the files of `fuzz/corpus/TARGET`.
+///
+/// # Panics
+/// If there are none.
+pub fn seeds(target: &str) -> Vec<Vec<u8>> {
+    let path = Path::new(env!("CORACLE_ROOT")).join("fuzz/corpus").join(target);
+    let mut files: Vec<_> = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(!files.is_empty(), "fuzz target {target} has no seeds");
+    files.sort();
+    files.iter().map(|file| fs::read(file).unwrap()).collect()
+}
+
+/// Changes `data` at a random offset.
+pub fn corrupt(data: &mut Vec<u8>, random: &mut Random) {
+    let at = random.next(data.len());
+    let special = SPECIAL_BYTES[random.next(SPECIAL_BYTES.len())];
+    match random.next(6) {
+        0 => data.truncate(at),
+        1 => data.insert(at, special),
+        2 if !data.is_empty() => data[at] = special,
+        3 if !data.is_empty() => data[at] ^= 1 << random.next(8),
+        4 if !data.is_empty() => drop(data.remove(at)),
+        _ => data.extend_from_within(at..),
+    }
+}
+
+/// Runs a target that returns whether it accepted its input, on its seeds and on corrupted copies.
+///
+/// # Panics
+/// If `fuzz` panics, or accepts no seed. Then the seeds are outdated, and fuzzing would cover only the first check.
+pub fn replay(target: &str, fuzz: fn(&[u8]) -> bool) {
+    assert!(seeds(target).iter().any(|seed| fuzz(seed)), "fuzz target {target} accepts none of its seeds");
+    run(target, |data, _, random| corrupt(data, random), |data| _ = fuzz(data));
+}
+
+/// Runs `fuzz` on the [`seeds`] of `target`, and on copies altered by `mutate`, which may splice in other seeds.
 ///
 /// # Panics
 /// If `fuzz` panics; the message includes the input.
-pub fn run(
-    directory: &str,
-    files_min: usize,
-    mutate: impl Fn(&mut Vec<u8>, &[Vec<u8>], &mut Random),
-    fuzz: impl Fn(&[u8]),
-) {
-    let path = Path::new(env!("CORACLE_ROOT")).join(directory);
-    let mut files: Vec<_> = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect();
-    files.sort();
-    let corpus: Vec<Vec<u8>> = files.iter().map(|file| fs::read(file).unwrap()).collect();
-    assert!(corpus.len() >= files_min, "expected at least {files_min} corpus files in {directory}");
-    run_over(directory, &corpus, mutate, fuzz);
+pub fn run(target: &str, mutate: impl Fn(&mut Vec<u8>, &[Vec<u8>], &mut Random), fuzz: impl Fn(&[u8])) {
+    run_over(target, &seeds(target), mutate, fuzz);
 }
 
 /// Like [`run`], with an in-memory corpus. `name` labels failures.

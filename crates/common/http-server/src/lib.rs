@@ -4,7 +4,7 @@
 //! the handler, and the response body are boxed, so that hyper's and h2's connection loops are compiled only once.
 //! Each listener's settings are a constant of [`Limits`].
 //!
-//! A listener that serves HTTP/2 to untrusted clients also has a [`MemoryPool`], which bounds what they can hold.
+//! A listener that serves untrusted clients also has a [`MemoryPool`], which bounds what they can hold.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -14,6 +14,7 @@ mod grpc;
 mod limits;
 mod memory;
 mod meter;
+pub mod proxy_protocol;
 mod service;
 #[cfg(test)]
 mod tests;

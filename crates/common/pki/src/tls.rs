@@ -287,14 +287,19 @@ pub fn third_party_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Res
 /// # Errors
 /// If `ca_pem` has no valid certificate.
 pub fn webhook_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
+    verifying_client(identity, webhook_verifier(ca_pem)?)
+}
+
+/// The verifier of a [`webhook_client`].
+///
+/// # Errors
+/// If `ca_pem` has no valid certificate.
+pub fn webhook_verifier(ca_pem: &str) -> Result<Arc<dyn ServerCertVerifier>, Error> {
     let roots = parse_bundle(ca_pem);
     if roots.is_empty() {
         return Err(Error::Pem { what: "CA certificate" });
     }
-    verifying_client(
-        identity,
-        Arc::new(PolicyVerifier { policy: TrustPolicy::LikeGo(roots), provider: provider() }),
-    )
+    Ok(Arc::new(PolicyVerifier { policy: TrustPolicy::LikeGo(roots), provider: provider() }))
 }
 
 /// Returns the message that Go has for a failed handshake, if a [`webhook_client`] rejected the certificate.

@@ -9,6 +9,7 @@ mod differential;
 mod dist;
 mod failures;
 mod features;
+mod fuzz;
 mod kubernetes;
 mod layers;
 mod modules;
@@ -68,6 +69,8 @@ enum Task {
         #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
         arguments: Vec<String>,
     },
+    /// Run the fuzz targets with cargo-fuzz and the nightly toolchain
+    Fuzz(fuzz::Fuzz),
     /// Build the portable binary that `release` packages
     Dist {
         /// Linux target to build with cargo-zigbuild [default: the host]
@@ -114,6 +117,7 @@ fn run_task() -> Result<()> {
         Task::Qualify(qualify) => qualify.run(&root),
         Task::Bench { arguments } => bench::run(&root, &arguments),
         Task::Differential { arguments } => differential::run(&root, &arguments),
+        Task::Fuzz(fuzz) => fuzz.run(&root),
         Task::Dist { target } => dist::build(&root, target),
         Task::Release(release) => release.run(&root),
         Task::Arm64 => arm64::check(&root),

@@ -9,6 +9,8 @@ mod connect;
 mod datagram_ports;
 mod datagram_socket;
 mod first_use;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod incoming;
 mod lookup;
 mod name_server;

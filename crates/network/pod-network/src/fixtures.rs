@@ -1,4 +1,4 @@
-//! Fixtures shared by this crate's unit tests.
+//! Fixtures shared by this crate's unit tests and fuzz targets.
 
 use std::net::IpAddr;
 

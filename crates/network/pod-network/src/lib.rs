@@ -48,7 +48,7 @@ mod egress;
 mod error;
 mod fabric;
 mod filter;
-#[cfg(test)]
+#[cfg(any(test, feature = "fuzz"))]
 mod fixtures;
 mod grpc;
 mod load;
@@ -77,6 +77,8 @@ pub use coracle_util::io::BoxIo;
 pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};
 pub use egress::Egress;
 pub use error::Error;
+#[cfg(any(test, feature = "fuzz"))]
+pub use fabric::fuzz;
 pub use fabric::{Config, Fabric, NodePortStates};
 pub use filter::DestinationFilter;
 pub use grpc::{SYNC_BYTES_MAX, node_network_routes};

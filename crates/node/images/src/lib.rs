@@ -17,7 +17,8 @@
 //! - [`builtin`] lists the images and samples embedded in the binary.
 //!
 //! All nodes of a process share one [`Store`] and one [`CodeCache`]. Nothing here runs or
-//! compiles a module.
+//! compiles a module. Uploads are packed, and layers unpacked, by the confined [`JOBS`]. What a pull writes counts
+//! against its namespace's share of the disk: see [`Usage::check_share`].
 //!
 //! # On disk
 //!
@@ -30,6 +31,7 @@
 //! <dir>/roots/<hex>/        an image's files; modules among them are links to blobs, and unchanged files are
 //!                           links to those of the repository's previous image
 //! <dir>/ingest/             what is being fetched; removed after one day to two weeks
+//! <dir>/ingest/namespaces/  the same for each namespace, by the hash of its name
 //! <dir>/code/key            32 random bytes, mode 0600
 //! <dir>/code/<hex>-<hex>    compiled code: see [`CodeCache`] for its byte table
 //! ```
@@ -49,8 +51,8 @@ mod digest;
 mod disk;
 pub mod embedded;
 mod form;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod index;
 mod inspect;
 pub mod local;
@@ -64,6 +66,7 @@ mod reference;
 mod registry;
 mod store;
 mod unpack;
+mod weak_map;
 
 pub use archive::{ArchiveError, save};
 pub use built::BuiltImages;
@@ -76,7 +79,7 @@ pub use inspect::{InspectError, ModuleInfo, ModuleReport};
 pub use module_size::{describe_module_limit, module_bytes_max, set_module_bytes_max};
 pub use oci::{Document, ManifestError, media, spin_application};
 pub use oci_spec::image::{Config as RunConfig, Platform};
-pub use pack::{AppImage, AppKind, Bundle, ImageSettings, PackError, Selector};
+pub use pack::{AppImage, AppKind, Bundle, ImageSettings, PackError, Selector, SpinSummary, UploadError};
 pub use program::{
     NoProgram, PATH_DEFAULT, PROGRAMS_LABEL, PROJECT_DIRECTORY, PROJECT_MARKER, ROOT_OWNED_LABEL,
     find_module, resolve_command,
@@ -94,9 +97,15 @@ pub use registry::auth::Credentials;
 pub use registry::hosts::HostsError;
 pub use store::{
     Builtin, BuiltinEntry, Image, ImageInfo, LoadError, Module, PrivateImage, ReadError, RemoveError, Root,
-    Store, Usage,
+    SHARE_BYTES_MIN, SpaceError, Store, Usage,
 };
 pub use unpack::UnpackError;
+
+/// The confined jobs of this crate.
+pub const JOBS: [coracle_confined_job::Entry; 2] = [
+    coracle_confined_job::Entry::of::<pack::Pack>(),
+    coracle_confined_job::Entry::of::<pull::assemble::Unpack>(),
+];
 
 /// Default disk quota of the cluster registry on each server: 10 GiB.
 pub const REGISTRY_QUOTA_BYTES: u64 = 10 << 30;

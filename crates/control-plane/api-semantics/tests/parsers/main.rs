@@ -1,4 +1,3 @@
 //! Tests of the parsers on generated inputs.
 
 mod differential;
-mod fuzz;

@@ -1,35 +1,19 @@
-//! Runs the fuzz functions on the checked-in corpus and on small mutations of it. `FUZZ_SECONDS=60 cargo test
-//! -p coracle-store --lib fuzz` runs each for a minute.
+//! Runs the fuzz targets on their seeds and on small mutations of them.
 
-use coracle_test_support::corpus::Random;
+use coracle_test_support::corpus::{self, Random};
 
-fn mutate(data: &mut Vec<u8>, random: &mut Random) {
+fn mutate(data: &mut Vec<u8>, _: &[Vec<u8>], random: &mut Random) {
     for _ in 0..=random.next(3) {
-        let at = random.next(data.len());
-        match random.next(5) {
-            0 => data.truncate(at),
-            1 => data.insert(at, random.next(256) as u8),
-            2 if !data.is_empty() => data[at] = [0, 0x7f, 0x80, 0xff][random.next(4)],
-            3 if !data.is_empty() => data[at] ^= 1 << random.next(8),
-            _ => {
-                let copy = data[at..].to_vec();
-                data.extend(copy);
-            }
-        }
+        corpus::corrupt(data, random);
     }
-}
-
-fn run(corpus: &str, fuzz: fn(&[u8])) {
-    let directory = format!("crates/control-plane/store/fuzz/corpus/{corpus}");
-    coracle_test_support::corpus::run(&directory, 10, |data, _, random| mutate(data, random), fuzz);
 }
 
 #[test]
 fn fuzz_requests() {
-    run("request", super::request);
+    corpus::run("etcd_request", mutate, super::request);
 }
 
 #[test]
 fn fuzz_records() {
-    run("record", super::record);
+    corpus::run("store_record", mutate, super::record);
 }

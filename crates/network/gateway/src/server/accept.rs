@@ -12,9 +12,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 use tracing::{debug, warn};
 
+use super::http;
 use super::tls::{Handshake, Terminator};
 use super::workers::Worker;
-use super::{http, proxy_protocol};
 use crate::api_host::LocalApiServer;
 use crate::io::{BoxIo, rewind, splice};
 use crate::proxy::{Connection, GatewayState, Port, TUNNEL_IDLE_TIMEOUT, connect_stream};
@@ -100,7 +100,7 @@ impl Acceptor {
         let ticket = socket.ticket().clone();
         let mut io: BoxIo = Box::new(socket);
         if self.gateway.settings.expects_proxy_protocol && self.gateway.settings.trusts(client) {
-            let (source, unread) = proxy_protocol::read(&mut io).await?;
+            let (source, unread) = coracle_http_server::proxy_protocol::read(&mut io).await?;
             client = source.unwrap_or(client);
             io = rewind(io, unread);
             ticket.assign(self.client(client));

@@ -4,7 +4,6 @@
 mod accept;
 mod http;
 mod localhost;
-mod proxy_protocol;
 #[cfg(test)]
 mod tests;
 #[cfg(target_os = "linux")]

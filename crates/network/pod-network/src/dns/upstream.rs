@@ -7,6 +7,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use hickory_proto::op::{Header, MessageType, Query, ResponseCode};
+use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
@@ -24,8 +26,6 @@ const ATTEMPTS_MAX: usize = 2;
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for all attempts together: resolvers retry after five seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(4500);
-/// Size of the header, which precedes the question section.
-const HEADER_BYTES: usize = 12;
 
 /// The upstream name servers.
 #[derive(Debug, Clone, Default)]
@@ -130,27 +130,24 @@ pub(crate) fn with_length_prefix(message: &[u8]) -> Vec<u8> {
 
 /// Whether `response` matches `query` in id and question. An error response may omit the question.
 fn is_response_to(response: &[u8], query: &[u8]) -> bool {
-    let Some(([id @ .., flags, code], rest)) = response.split_first_chunk::<4>() else { return false };
-    let question_matches = match rest {
-        [0, 0, ..] => code & 0xf != 0,
-        _ => question_section(response)
-            .zip(question_section(query))
-            .is_some_and(|(one, other)| one.eq_ignore_ascii_case(other)),
+    let Some((Header { metadata, counts }, echoed)) = read_head(response) else { return false };
+    let Some((sent, question)) = read_head(query) else { return false };
+    let question_matches = match counts.queries {
+        0 => metadata.response_code != ResponseCode::NoError,
+        _ => echoed.is_some() && echoed == question,
     };
-    query.starts_with(id) && flags & 0x80 != 0 && question_matches
+    metadata.id == sent.metadata.id && metadata.message_type == MessageType::Response && question_matches
 }
 
 fn is_truncated(response: &[u8]) -> bool {
-    response.get(2).is_some_and(|flags| flags & 0b10 != 0)
+    read_head(response).is_some_and(|(header, _)| header.metadata.truncation)
 }
 
-/// The raw question of a message: name, type and class.
-fn question_section(message: &[u8]) -> Option<&[u8]> {
-    let mut offset = HEADER_BYTES;
-    while *message.get(offset)? != 0 {
-        offset += 1 + usize::from(*message.get(offset)?);
-    }
-    message.get(HEADER_BYTES..offset + 5)
+/// Reads the header and the first question. The rest of a truncated message may be invalid.
+fn read_head(message: &[u8]) -> Option<(Header, Option<Query>)> {
+    let mut decoder = BinDecoder::new(message);
+    let header = Header::read(&mut decoder).ok()?;
+    Some((header, Query::read(&mut decoder).ok()))
 }
 
 #[cfg(test)]

@@ -156,7 +156,7 @@ impl Bundle {
     }
 
     /// Reads an archive of up to `bytes_max` bytes after decompression.
-    pub(super) fn from_archive(body: &[u8], bytes_max: u64) -> Result<Self, PackError> {
+    pub(crate) fn from_archive(body: &[u8], bytes_max: u64) -> Result<Self, PackError> {
         let tar: Box<dyn Read + '_> =
             if body.starts_with(GZIP_MAGIC) { Box::new(GzDecoder::new(body)) } else { Box::new(body) };
         let mut tar = tar.take(bytes_max.saturating_add(1));

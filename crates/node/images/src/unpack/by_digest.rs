@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 use std::io::Read;
-use std::path::{Path, PathBuf};
 
+use coracle_confined_job::Parent;
 use tar::EntryType;
 
 use super::tree::TreeEntry;
@@ -16,18 +16,17 @@ use crate::digest::Hasher;
 const FILE_MODE: u32 = 0o644;
 
 /// Collects file contents by digest, and then creates files from them at the requested paths.
-pub(crate) struct DigestUnpacker {
-    unpacker: Unpacker,
+pub(crate) struct DigestUnpacker<'a> {
+    unpacker: Unpacker<'a>,
     /// The index and size in bytes of each content.
     contents: HashMap<Digest, (usize, u64)>,
     /// The total size of the placed files. One content can be placed many times.
     placed_bytes: u64,
 }
 
-impl DigestUnpacker {
-    /// `scratch` must not exist.
-    pub(crate) fn new(scratch: PathBuf, limits: Limits) -> Result<Self, UnpackError> {
-        Ok(Self { unpacker: Unpacker::new(scratch, limits)?, contents: HashMap::new(), placed_bytes: 0 })
+impl<'a> DigestUnpacker<'a> {
+    pub(crate) fn new(parent: &'a Parent, limits: Limits) -> Self {
+        Self { unpacker: Unpacker::new(parent, limits), contents: HashMap::new(), placed_bytes: 0 }
     }
 
     /// Whether this content was added.
@@ -76,11 +75,9 @@ impl DigestUnpacker {
         placed.map_err(|problem| invalid(problem.to_string()))
     }
 
-    /// Writes the tree to `root`, which must not exist.
-    pub(crate) fn write(self, root: &Path) -> Result<Unpacker, UnpackError> {
-        // Modules among the files are only data.
-        self.unpacker.write(root)?;
-        Ok(self.unpacker)
+    /// Sends the tree. Modules among the files are only data.
+    pub(crate) fn send_tree(&self) -> Result<(), UnpackError> {
+        self.unpacker.send_tree()
     }
 
     fn meter<R>(&self, source: R) -> Meter<R> {
@@ -95,7 +92,7 @@ impl DigestUnpacker {
     /// Stages a content whose size the caller limits.
     fn stage(&mut self, source: &mut dyn Read) -> Result<Digest, UnpackError> {
         let mut meter = Meter::new(source, u64::MAX);
-        let index = self.unpacker.stage_content(&mut meter, FILE_MODE)?;
+        let index = self.unpacker.stage_content(&mut meter, b"", FILE_MODE)?;
         let (digest, bytes) = meter.finish();
         self.contents.insert(digest, (index, bytes));
         Ok(digest)
@@ -104,16 +101,31 @@ impl DigestUnpacker {
 
 #[cfg(test)]
 mod tests {
+    use coracle_confined_job::{Failure, Job};
+
     use super::*;
+    use crate::unpack::Step;
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct ExceedLimits;
+
+    impl Job for ExceedLimits {
+        const NAME: &'static str = "test";
+
+        fn run(self, parent: &Parent) -> Result<(), Failure> {
+            let mut files = DigestUnpacker::new(parent, Limits { bytes: 10, members: 10 });
+            let digest = files.add(&b"123456"[..])?;
+            files.place("a", &digest)?;
+            assert!(matches!(files.place("b", &digest), Err(UnpackError::TooLarge { .. })));
+            assert!(matches!(files.add(&b"abcdef"[..]), Err(UnpackError::TooLarge { .. })));
+            parent.end_content()?;
+            Ok(parent.send(&Step::Done(Vec::new()))?)
+        }
+    }
 
     #[test]
     fn limits_added_and_placed_bytes() {
         let dir = tempfile::tempdir().unwrap();
-        let limits = Limits { bytes: 10, members: 10 };
-        let mut files = DigestUnpacker::new(dir.path().join("contents"), limits).unwrap();
-        let digest = files.add(&b"123456"[..]).unwrap();
-        files.place("a", &digest).unwrap();
-        assert!(matches!(files.place("b", &digest), Err(UnpackError::TooLarge { .. })));
-        assert!(matches!(files.add(&b"abcdef"[..]), Err(UnpackError::TooLarge { .. })));
+        crate::unpack::testing::run(&ExceedLimits, &[], &dir.path().join("root")).unwrap();
     }
 }

@@ -1,33 +1,37 @@
 //! Unpacks tar layers into one directory that containers share.
 //!
-//! Layers are untrusted: they may contain path traversal, escaping links or decompression bombs. So they are
-//! first merged in memory ([`tree`]), with contents in numbered scratch files, and only the result is
-//! hard-linked into an empty directory. Owners, times, devices and sockets are dropped; the runtime assigns
-//! one owner to all of an image's files.
+//! Layers are untrusted: they may contain path traversal, escaping links or decompression bombs. So a confined job
+//! merges them in memory ([`tree`]), and sends [`Step`]s: first the numbered contents, and then the resulting tree. The
+//! node checks those again, and [writes](writer) the files. Owners, times, devices and sockets are dropped; the runtime
+//! assigns one owner to all of an image's files.
 
 mod by_digest;
 mod compression;
 mod entries;
-mod reuse;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod testing;
 mod tree;
+mod writer;
 
-use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
+use coracle_confined_job::Parent;
+use coracle_util::durable;
+use serde::{Deserialize, Serialize};
 use tar::EntryType;
 
 use crate::digest::Hasher;
-use crate::{Digest, DiskError};
+use crate::{Digest, DiskError, Module, disk};
 
 pub(crate) use by_digest::DigestUnpacker;
 pub(crate) use compression::decompress;
 pub(crate) use entries::for_each_member;
 pub(crate) use tree::PathError;
-use tree::{Tree, TreeEntry};
+use tree::{PATH_BYTES_MAX, Tree, TreeEntry};
+pub(crate) use writer::{Unpacked, receive};
 
 /// The name prefix of a whiteout, which deletes a file of a lower layer.
 const WHITEOUT: &[u8] = b".wh.";
@@ -37,15 +41,11 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 const WASM_MAGIC: &[u8] = b"\0asm";
 /// Maximum characters of untrusted text quoted in an error.
 const QUOTE_CHARS_MAX: usize = 200;
-/// Owner bits always set on files and directories, so that this process can use them whatever their mode.
-/// Other users cannot enter the store's directory at all.
-const OWNER_FILE_BITS: u32 = 0o400;
-const OWNER_DIRECTORY_BITS: u32 = 0o700;
 /// Bytes that are copied at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// How much an image may unpack to; more is an error.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Limits {
     /// Bytes of all layers' tar files together.
     pub(crate) bytes: u64,
@@ -81,6 +81,9 @@ pub enum UnpackError {
     /// A layer is not a valid archive.
     #[error("corrupt layer: {0}")]
     Archive(String),
+    /// The node has stopped waiting for the job.
+    #[error("failed to send unpacked files")]
+    Send(#[source] io::Error),
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -103,49 +106,51 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if is_readable(&c) { c } else { '?' }).take(QUOTE_CHARS_MAX).collect()
 }
 
+/// A message from a job that unpacks an image.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// A content follows, which gets the next index. An earlier image may have it under `name`.
+    Content { name: Vec<u8>, mode: u32 },
+    /// Discards all contents.
+    Restart,
+    /// Creates the root directory.
+    Root,
+    /// Creates an entry in a directory that exists.
+    Entry { path: Vec<u8>, entry: TreeEntry },
+    /// The last step, with the image's modules.
+    Done(Vec<Module>),
+}
+
 /// A module among an image's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FoundModule {
     /// Its absolute path in the image. A link to a module counts too.
     pub(crate) path: String,
     pub(crate) digest: Digest,
-    /// Where its bytes are until the unpacker is dropped.
-    pub(crate) content: PathBuf,
+    /// The index of its content.
+    pub(crate) content: usize,
 }
 
-/// Merges layers into one file tree.
-pub(crate) struct Unpacker {
-    /// A private directory that holds file contents until the unpacker is dropped.
-    scratch: PathBuf,
+/// Merges layers into one file tree, in a job.
+pub(crate) struct Unpacker<'a> {
+    parent: &'a Parent,
     tree: Tree,
-    contents: Vec<Content>,
-    /// The root of an earlier image; see [`reuse`].
-    previous: Option<PathBuf>,
+    /// For each content that was sent, its digest if it is a module.
+    contents: Vec<Option<Digest>>,
     limits: Limits,
     bytes: u64,
     members: usize,
 }
 
-/// The content of one or more files.
-struct Content {
-    path: PathBuf,
-    /// Its digest, if it is a module.
-    module: Option<Digest>,
-}
+impl<'a> Unpacker<'a> {
+    pub(crate) fn new(parent: &'a Parent, limits: Limits) -> Self {
+        Self { parent, tree: Tree::default(), contents: Vec::new(), limits, bytes: 0, members: 0 }
+    }
 
-impl Unpacker {
-    /// `scratch` must not exist.
-    pub(crate) fn new(scratch: PathBuf, limits: Limits) -> Result<Self, UnpackError> {
-        make_dir(&scratch)?;
-        Ok(Self {
-            scratch,
-            tree: Tree::default(),
-            contents: Vec::new(),
-            previous: None,
-            limits,
-            bytes: 0,
-            members: 0,
-        })
+    /// Discards the layers that were applied.
+    pub(crate) fn restart(&mut self) -> Result<(), UnpackError> {
+        *self = Self::new(self.parent, self.limits);
+        self.send(&Step::Restart)
     }
 
     /// Applies a layer on top of the previous ones. Returns the digest of its uncompressed tar.
@@ -189,7 +194,7 @@ impl Unpacker {
                 EntryType::Symlink => self.tree.put(name, TreeEntry::Link(member.link.clone())),
                 EntryType::Link => self.tree.hard_link(name, &member.link),
                 EntryType::Regular | EntryType::Continuous => {
-                    let content = self.reuse_or_stage(member, content)?;
+                    let content = self.stage_content(content, name, member.mode)?;
                     self.tree.put(name, TreeEntry::File(content))
                 }
                 // Devices and pipes: a guest has no use for them.
@@ -214,60 +219,42 @@ impl Unpacker {
         Ok(())
     }
 
-    /// Writes a file's content to the scratch directory and returns its index.
-    fn stage_content(&mut self, content: &mut dyn Read, mode: u32) -> Result<usize, UnpackError> {
-        let index = self.contents.len();
-        let path = self.scratch.join(index.to_string());
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)
-            .map_err(DiskError::new("write", &path))?;
+    /// Sends a file's content and returns its index. `name` may be empty.
+    pub(crate) fn stage_content(
+        &mut self,
+        content: &mut dyn Read,
+        name: &[u8],
+        mode: u32,
+    ) -> Result<usize, UnpackError> {
+        // The tree rejects a longer name.
+        self.send(&Step::Content { name: name[..name.len().min(PATH_BYTES_MAX)].to_vec(), mode })?;
+        let mut module = ModuleDetector::default();
         let mut chunk = vec![0; CHUNK_BYTES];
-        let mut hasher = None;
-        let mut size = 0;
-        loop {
-            let length = read_full(content, &mut chunk).map_err(UnpackError::from_read_error)?;
-            if size == 0 && chunk[..length].starts_with(WASM_MAGIC) {
-                hasher = Some(Hasher::default());
-            }
-            if length == 0 {
-                break;
-            }
-            if let Some(hasher) = &mut hasher {
-                hasher.update(&chunk[..length]);
-            }
-            file.write_all(&chunk[..length]).map_err(DiskError::new("write", &path))?;
-            size += length;
+        while let length @ 1.. = read_full(content, &mut chunk).map_err(UnpackError::from_read_error)? {
+            module.update(&chunk[..length]);
+            self.parent.send_data(&chunk[..length]).map_err(UnpackError::Send)?;
         }
-        file.set_permissions(Permissions::from_mode(mode | OWNER_FILE_BITS))
-            .map_err(DiskError::new("write", &path))?;
-        // A module too large to run is treated as an ordinary file.
-        let module = hasher.filter(|_| size <= crate::module_size::module_bytes_max()).map(Hasher::finish);
-        self.contents.push(Content { path, module });
-        Ok(index)
+        self.parent.end_content().map_err(UnpackError::Send)?;
+
+        self.contents.push(module.finish());
+        Ok(self.contents.len() - 1)
     }
 
-    /// Writes the tree to `root`, which must not exist, and returns the modules in it. `root` outlives the
-    /// unpacker's scratch files.
-    pub(crate) fn write(&self, root: &Path) -> Result<Vec<FoundModule>, UnpackError> {
-        make_dir(root)?;
-        for (path, node) in self.tree.iter() {
-            let target = root.join(OsStr::from_bytes(path));
-            let written = match node {
-                // Set the mode separately: `mkdir` would apply the umask.
-                TreeEntry::Directory(mode) => fs::create_dir(&target).and_then(|()| {
-                    fs::set_permissions(&target, Permissions::from_mode(mode | OWNER_DIRECTORY_BITS))
-                }),
-                TreeEntry::File(index) => link_or_copy(&self.contents[*index].path, &target),
-                TreeEntry::Link(to) => {
-                    symlink(OsStr::from_bytes(&self.tree.symlink_target_on_disk(path, to)), &target)
-                }
+    /// Sends the tree.
+    pub(crate) fn send_tree(&self) -> Result<(), UnpackError> {
+        self.send(&Step::Root)?;
+        for (path, entry) in self.tree.iter() {
+            let entry = match entry {
+                TreeEntry::Link(target) => TreeEntry::Link(self.tree.symlink_target_on_disk(path, target)),
+                other => other.clone(),
             };
-            written.map_err(DiskError::new("write", &target))?;
+            self.send(&Step::Entry { path: path.to_vec(), entry })?;
         }
-        Ok(self.modules())
+        Ok(())
+    }
+
+    fn send(&self, step: &Step) -> Result<(), UnpackError> {
+        self.parent.send(step).map_err(UnpackError::Send)
     }
 
     /// The modules in the tree.
@@ -280,37 +267,40 @@ impl Unpacker {
                 Some(node)
             };
             if let Some(TreeEntry::File(index)) = resolved
-                && let (Some(digest), Ok(path)) = (self.contents[*index].module, std::str::from_utf8(path))
+                && let (Some(digest), Ok(path)) = (self.contents[*index], std::str::from_utf8(path))
             {
-                let content = self.contents[*index].path.clone();
-                found.push(FoundModule { path: format!("/{path}"), digest, content });
+                found.push(FoundModule { path: format!("/{path}"), digest, content: *index });
             }
         }
         found
     }
 }
 
-impl Drop for Unpacker {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.scratch) {
-            tracing::debug!(path = %self.scratch.display(), %error, "failed to remove scratch directory");
-        }
-    }
+/// Computes the digest of a content if it is a module.
+#[derive(Default)]
+struct ModuleDetector {
+    hasher: Option<Hasher>,
+    bytes: usize,
 }
 
-/// Hard-links a file, falling back to a copy.
-fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::hard_link(from, to) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {
-            Err(error)
+impl ModuleDetector {
+    fn update(&mut self, chunk: &[u8]) {
+        if self.bytes == 0 && chunk.starts_with(WASM_MAGIC) {
+            self.hasher = Some(Hasher::default());
         }
-        Err(_) => fs::copy(from, to).map(drop),
-        Ok(()) => Ok(()),
+        self.bytes += chunk.len();
+        // A module too large to run is treated as an ordinary file.
+        if self.bytes > crate::module_bytes_max() {
+            self.hasher = None;
+        }
+        if let Some(hasher) = &mut self.hasher {
+            hasher.update(chunk);
+        }
     }
-}
 
-fn make_dir(path: &Path) -> Result<(), DiskError> {
-    DirBuilder::new().mode(0o700).create(path).map_err(DiskError::new("create directory", path))
+    fn finish(self) -> Option<Digest> {
+        self.hasher.map(Hasher::finish)
+    }
 }
 
 /// Reads until `buffer` is full or nothing is left.
@@ -370,6 +360,7 @@ pub(crate) fn write_hashed(content: &mut dyn Read, path: &Path) -> Result<Digest
             0 => return Ok(hasher.finish()),
             length => {
                 hasher.update(&chunk[..length]);
+                disk::check_reserve(durable::parent(path), length as u64)?;
                 file.write_all(&chunk[..length]).map_err(DiskError::new("write", path))?;
             }
         }

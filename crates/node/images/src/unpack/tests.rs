@@ -1,8 +1,13 @@
 //! Tests unpacking of ordinary and malicious layers.
 
+use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use coracle_confined_job::{Failure, Job};
+
+use super::testing::{ApplyLayers, run};
 use super::*;
+use crate::PullError;
 
 const MODULE: &[u8] = b"\0asm\x01\0\0\0";
 
@@ -37,13 +42,52 @@ impl Tar {
 
 use tar::Header;
 
-fn unpack(layers: &[Vec<u8>], root: &Path) -> Result<Vec<(String, Digest)>, UnpackError> {
-    let limits = Limits { bytes: 1 << 20, members: 20 };
-    let mut unpacker = Unpacker::new(root.with_extension("scratch"), limits)?;
-    for layer in layers {
-        assert_eq!(unpacker.apply_layer(layer.as_slice())?, Digest::of(layer));
+fn unpack(layers: &[Vec<u8>], root: &Path) -> Result<Vec<(String, Digest)>, PullError> {
+    let job = ApplyLayers(layers.len(), Limits { bytes: 1 << 20, members: 20 });
+    Ok(run(&job, layers, root)?.into_iter().map(|module| (module.path, module.digest)).collect())
+}
+
+/// A compromised job, which sends these entries.
+#[derive(Serialize, Deserialize)]
+struct SendEntries(Vec<(String, TreeEntry)>);
+
+impl Job for SendEntries {
+    const NAME: &'static str = "test";
+
+    fn run(self, parent: &Parent) -> Result<(), Failure> {
+        parent.send(&Step::Content { name: Vec::new(), mode: 0o644 })?;
+        parent.send_content(b"x")?;
+        parent.send(&Step::Root)?;
+        for (path, entry) in self.0 {
+            parent.send(&Step::Entry { path: path.into(), entry })?;
+        }
+        Ok(parent.send(&Step::Done(Vec::new()))?)
     }
-    Ok(unpacker.write(root)?.into_iter().map(|found| (found.path, found.digest)).collect())
+}
+
+#[test]
+fn a_compromised_job_cannot_write_or_link_outside_the_root() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("root");
+    let file = |path: &str| (path.to_owned(), TreeEntry::File(0));
+    let link = |path: &str, to: &str| (path.to_owned(), TreeEntry::Link(to.into()));
+    let directory = |path: &str| (path.to_owned(), TreeEntry::Directory(0o755));
+    for entries in [
+        vec![file("../../x")],
+        vec![file("/x")],
+        vec![directory("a"), directory("a/..")],
+        vec![directory("a"), link("a/top", ".."), link("a/top/up", "../..")],
+        vec![link("a", "b"), file("a")],
+    ] {
+        assert!(run(&SendEntries(entries.clone()), &[], &root).is_err(), "{entries:?}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+
+    run(&SendEntries(vec![link("up", "../.."), link("host", "/etc")]), &[], &root).unwrap();
+    assert_eq!(
+        ["up", "host"].map(|name| fs::read_link(root.join(name)).unwrap()),
+        [".", "etc"].map(Path::new)
+    );
 }
 
 #[test]
@@ -69,7 +113,6 @@ fn applies_layers_in_order() {
     assert_eq!(fs::read(root.join("etc/kept")).unwrap(), b"2");
     assert_eq!(fs::read(root.join("bin/app")).unwrap(), MODULE);
     assert_eq!(fs::read(root.join(long)).unwrap(), b"long");
-    assert!(!root.with_extension("scratch").exists(), "the scratch directory is removed");
 }
 
 #[test]

@@ -4,13 +4,10 @@
 //! It listens on loopback only, starting with the first such call. Each URL contains a short-lived,
 //! single-use token, so that other users of the machine cannot hijack a session.
 
-mod channel;
 mod handshake;
 mod port_forward;
 mod remote_command;
-mod spdy;
 mod terminal;
-mod websocket;
 
 use std::collections::HashMap;
 use std::io;

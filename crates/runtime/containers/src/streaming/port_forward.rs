@@ -5,14 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
 use coracle_pod_network::{BoxIo, PodNet};
+use coracle_streams::channel::{Output, queue};
+use coracle_streams::{spdy, websocket};
 use coracle_wasi::stdio::{PIPE_BYTES, Pipe};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
-use super::channel::{Output, queue};
 use super::handshake::Framing;
 use super::remote_command::drive_session;
-use super::{spdy, websocket};
 
 /// Maximum streams waiting for the other stream of their pair; more close the connection.
 const UNPAIRED_MAX: usize = 256;

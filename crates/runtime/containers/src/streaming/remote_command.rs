@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coracle_pod_network::BoxIo;
+use coracle_streams::channel::{Output, queue};
+use coracle_streams::{spdy, websocket};
 use coracle_wasi::exec::PendingExec;
 use coracle_wasi::exit::Exit;
 use coracle_wasi::process::Signals;
@@ -18,10 +20,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::channel::{Output, queue};
 use super::handshake::Framing;
 use super::terminal::{Terminal, process_output};
-use super::{spdy, websocket};
 
 /// How long a client may take to open its streams.
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -354,6 +354,8 @@ fn status(code: i32) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -364,9 +366,12 @@ mod tests {
             (2, true, &["error", "stdout"], true),
             (4, false, &["error", "stdout"], true),
         ] {
-            let (mut client, mut streams, _work) = spdy::tests::connect();
+            let (mut client, server) = tokio::io::duplex(4096);
+            let (mut streams, driver) = spdy::serve(server);
+            tokio::spawn(driver);
+            let mut opener = spdy::testing::Opener::default();
             for (id, name) in (1..).step_by(2).zip(opened) {
-                client.open(id, &[("streamtype", name)]).await;
+                client.write_all(&opener.open(id, &[("streamtype", name)])).await.unwrap();
             }
             let requested = RequestedStreams { stdout: true, tty, ..Default::default() };
             let gathered = timeout(STREAMS_TIMEOUT, accept_streams(&mut streams, version, requested)).await;

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::PIPE_BYTES;
 use super::Pipe;
-use super::pipe::PIPE_BYTES;
 use crate::log::{ContainerLog, LogStream};
 
 /// How long a client's pipe may stay full before the client is detached.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::Console;
-use super::pipe::PIPE_BYTES;
+use super::PIPE_BYTES;
 use crate::log::LogStream;
 
 /// One output stream of one instance. Dropping it terminates an incomplete line.

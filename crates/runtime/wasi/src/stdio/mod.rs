@@ -3,7 +3,6 @@
 
 mod console;
 mod lines;
-mod pipe;
 
 use std::future::poll_fn;
 use std::io;
@@ -21,9 +20,9 @@ use wasmtime_wasi::p2::{
 use wasmtime_wasi::{WasiCtxBuilder, async_trait};
 
 pub use console::{Attachment, Console};
+pub use coracle_streams::pipe::{Closed, PIPE_BYTES, Pipe};
+pub(crate) use coracle_streams::pipe::{PipeReader, PipeWriter, pipe_pair};
 pub(crate) use lines::LineBuffer;
-pub use pipe::{Closed, PIPE_BYTES, Pipe};
-pub(crate) use pipe::{PipeReader, PipeWriter, pipe_pair};
 
 use crate::blocking::charged;
 use crate::files::{OpenFile, OpenPermit};
@@ -332,12 +331,12 @@ mod tests {
         let _context = runtime.enter();
         let (release, released) = std::sync::mpsc::channel::<()>();
         runtime.spawn_blocking(move || released.recv());
-        let file = Arc::new(tempfile::tempfile().unwrap());
+        let file = Arc::new(coracle_file_quota::OpenInode::from(tempfile::tempfile().unwrap()));
         let permit =
             OpenPermit::acquire(&Arc::new(tokio::sync::Semaphore::new(1)), &Default::default()).unwrap();
         Sink::File(OpenFile::Host(Arc::clone(&file)), permit).write("trap".into());
         drop(release);
-        let metadata = runtime.block_on(runtime.spawn_blocking(move || file.metadata()));
+        let metadata = runtime.block_on(runtime.spawn_blocking(move || file.file().metadata()));
         assert_eq!(metadata.unwrap().unwrap().len(), 4);
     }
 }

@@ -1,8 +1,0 @@
-//! The libFuzzer target for `selector`.
-#![no_main]
-
-#[allow(dead_code, reason = "shared with the other fuzz targets")]
-#[path = "../functions.rs"]
-mod functions;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| functions::selector(data));

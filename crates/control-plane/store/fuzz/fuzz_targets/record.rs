@@ -1,4 +1,0 @@
-//! Fuzz target for `coracle_store::fuzz::record`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| coracle_store::fuzz::record(data));

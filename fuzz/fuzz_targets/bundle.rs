@@ -1,0 +1,6 @@
+//! Runs [`coracle_images::fuzz::bundle`].
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    coracle_fuzz::run(coracle_images::fuzz::bundle, data);
+});

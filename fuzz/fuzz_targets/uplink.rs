@@ -1,0 +1,6 @@
+//! Runs [`coracle_fuzz_targets::listeners::uplink`].
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    coracle_fuzz::run(coracle_fuzz_targets::listeners::uplink, data);
+});
