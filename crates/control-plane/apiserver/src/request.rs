@@ -23,7 +23,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 
 pub(crate) use caller::{MANAGER, Peer, loopback_user};
-pub(crate) use connection::{ClientConnection, tenant_of};
+pub(crate) use connection::{ClientConnection, IMPERSONATING_NODE, PROXY, acting_node, tenant_of};
 pub(crate) use outbox::{Outbox, SEND_TIMEOUT};
 
 /// Longest name of a field manager, in bytes (kube-apiserver's limit); beyond it: 422.

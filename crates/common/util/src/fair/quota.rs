@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 #[derive(Debug, Clone)]
 pub struct Quota {
     capacity: usize,
+    owner_max: usize,
     usage: Arc<Mutex<Usage>>,
 }
 
@@ -31,7 +32,13 @@ impl Quota {
     /// Creates a quota of which nothing is used.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
-        Self { capacity, usage: Arc::default() }
+        Self { capacity, owner_max: capacity, usage: Arc::default() }
+    }
+
+    /// Creates a quota that limits each owner, but not the total.
+    #[must_use]
+    pub fn per_owner(owner_max: usize) -> Self {
+        Self { owner_max, ..Self::new(usize::MAX) }
     }
 
     /// Takes `amount` for `owner`; `None` if that would exceed its share.
@@ -39,7 +46,7 @@ impl Quota {
     pub fn try_take(&self, owner: &str, amount: usize) -> Option<Share> {
         let mut usage = self.usage.lock();
         let held = usage.by_owner.get(owner).copied().unwrap_or(0).checked_add(amount)?;
-        if held > self.capacity - usage.total {
+        if held > self.owner_max.min(self.capacity - usage.total) {
             return None;
         }
         let owner = Arc::<str>::from(owner);
@@ -66,6 +73,13 @@ impl Drop for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn owners_can_have_a_fixed_limit() {
+        let quota = Quota::per_owner(2);
+        let shares = ["a", "a", "b"].map(|owner| quota.try_take(owner, 2));
+        assert_eq!(shares.each_ref().map(Option::is_some), [true, false, true]);
+    }
 
     #[test]
     fn each_owner_leaves_as_much_as_it_takes() {

@@ -2,9 +2,11 @@
 //!
 //! There are two limits. The objects of a namespace have a total size, which the watch caches know. And because the
 //! store retains every revision for some minutes, each tenant has a rate of written bytes, which each server counts
-//! separately. Events count only toward the rate, because any node can create them in any namespace, and they expire.
+//! separately. Events and a node's certificate requests belong to no tenant's namespace, but they expire. Their size is
+//! therefore limited by rates too.
 //!
-//! Administrators and the cluster's own components are exempt. Deleting is always possible.
+//! Members of `system:masters` are exempt. Controllers only cannot create objects in a full namespace. Delete requests
+//! are never rejected.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -14,12 +16,18 @@ use coracle_api::user::UserInfo;
 use parking_lot::Mutex;
 
 use crate::registry::Registry;
-use crate::request::tenant_of;
+use crate::request::{acting_node, tenant_of};
 use crate::resources::ResourceRow;
 use crate::storage::ObjectKey;
 
 /// The longest that the store retains a replaced revision.
 const HISTORY_PERIOD: Duration = Duration::from_secs(600);
+
+/// How long Events are kept.
+const EVENT_PERIOD: Duration = Duration::from_secs(60 * 60);
+
+/// How long a certificate request that nobody approves is kept.
+const CERTIFICATE_REQUEST_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Both limits are at most this fraction of the disk. The store needs up to twice the size of its rows.
 const DISK_DIVISOR: u64 = 32;
@@ -38,7 +46,7 @@ const RETRY_AFTER_S: u32 = 10;
 pub struct StoreShares {
     /// The total size of a namespace's objects. Writes that add to it then get 403.
     pub namespace_bytes: u64,
-    /// What a user, or the ServiceAccounts of a namespace, may write in ten minutes. Further writes get 429.
+    /// What a user, a node, or the ServiceAccounts of a namespace may write in ten minutes. Further writes get 429.
     pub written_bytes: u64,
 }
 
@@ -47,6 +55,13 @@ pub(super) struct StoreUsage {
     shares: StoreShares,
     /// When each tenant's recent writes will have drained, at the permitted rate.
     drained_at: Mutex<HashMap<String, Instant>>,
+}
+
+/// An amount that may be written at once, and the time in which it drains.
+#[derive(Clone, Copy)]
+struct Rate {
+    bytes: u64,
+    period: Duration,
 }
 
 /// A write to check.
@@ -83,14 +98,21 @@ impl Registry {
     pub(super) async fn admit_to_store(&self, write: TenantWrite<'_>) -> Result<(), Status> {
         let TenantWrite { user, row, key, bytes, old_bytes } = write;
         let is_event = self.settings(row).has_ttl;
-        let is_node = user.in_group("system:nodes") || user.name == "system:kube-proxy";
-        if is_component(user) || (is_node && !is_event) {
+        let namespace = key.suffix().split_once('/').map(|(namespace, _)| namespace);
+        let is_controller = is_controller(user);
+        let is_node = acting_node(user).is_some();
+        if user.in_group(UserInfo::MASTERS) && !is_controller {
             return Ok(());
         }
 
+        // Controllers and nodes must be able to report the status of existing objects.
+        let is_limited = if is_controller || is_node {
+            old_bytes == 0 && !matches!(namespace, Some("kube-system" | "kube-node-lease"))
+        } else {
+            bytes > old_bytes
+        };
         let usage = &self.0.store_usage;
-        if let Some((namespace, _)) = key.suffix().split_once('/').filter(|_| !is_event && bytes > old_bytes)
-        {
+        if let Some(namespace) = namespace.filter(|_| is_limited && !is_event) {
             let caches = &self.0.storage.caches;
             caches.get_or_load(&row.stored).await?;
             let limit = usage.shares.namespace_bytes;
@@ -101,7 +123,23 @@ impl Registry {
             }
         }
 
-        if usage.try_write(tenant_of(user), bytes, Instant::now()) {
+        if is_controller {
+            return Ok(());
+        }
+
+        let StoreShares { namespace_bytes, written_bytes } = usage.shares;
+        let history = Rate { bytes: written_bytes, period: HISTORY_PERIOD };
+        let (purpose, rate) = if is_event {
+            ("/events", Rate { bytes: namespace_bytes, period: EVENT_PERIOD })
+        } else if is_node && row.stored.plural == "certificatesigningrequests" {
+            ("/certificates", Rate { bytes: namespace_bytes, period: CERTIFICATE_REQUEST_PERIOD })
+        } else if is_node {
+            // The pods of one namespace must not keep a node from reporting its own status, or that of other pods.
+            (namespace.unwrap_or_default(), history)
+        } else {
+            ("", history)
+        };
+        if usage.try_write(format!("{} {purpose}", tenant_of(user)), rate, bytes, Instant::now()) {
             return Ok(());
         }
         Err(Status::too_many_requests(
@@ -117,15 +155,15 @@ impl StoreUsage {
     }
 
     /// Counts a write in a leaky bucket, unless that is full.
-    fn try_write(&self, tenant: String, bytes: usize, now: Instant) -> bool {
-        let cost = HISTORY_PERIOD.mul_f64(bytes as f64 / self.shares.written_bytes as f64);
+    fn try_write(&self, bucket: String, rate: Rate, bytes: usize, now: Instant) -> bool {
+        let cost = rate.period.mul_f64(bytes as f64 / rate.bytes as f64);
         let mut tenants = self.drained_at.lock();
         if tenants.len() == tenants.capacity() {
             tenants.retain(|_, at| *at > now);
         }
-        let drained_at = tenants.entry(tenant).or_insert(now);
+        let drained_at = tenants.entry(bucket).or_insert(now);
         let next = now.max(*drained_at) + cost;
-        let fits = next <= now + HISTORY_PERIOD;
+        let fits = next <= now + rate.period;
         if fits {
             *drained_at = next;
         }
@@ -133,11 +171,12 @@ impl StoreUsage {
     }
 }
 
-/// Whether a user is an administrator, or a part of the control plane.
-fn is_component(user: &UserInfo) -> bool {
-    user.in_group(UserInfo::MASTERS)
-        || matches!(user.name.as_str(), "system:kube-controller-manager" | "system:kube-scheduler")
-        || user.service_account().is_some_and(|(namespace, _)| namespace == "kube-system")
+/// Whether a user is a part of the control plane.
+fn is_controller(user: &UserInfo) -> bool {
+    matches!(
+        user.name.as_str(),
+        "system:kube-controller-manager" | "system:kube-scheduler" | "system:apps-api"
+    ) || user.service_account().is_some_and(|(namespace, _)| namespace == "kube-system")
 }
 
 #[cfg(test)]
@@ -146,7 +185,8 @@ mod tests {
 
     #[test]
     fn each_tenant_has_a_rate_of_written_bytes() {
-        let usage = StoreUsage::new(StoreShares { written_bytes: 1000, ..StoreShares::default() });
+        let usage = StoreUsage::new(StoreShares::default());
+        let rate = Rate { bytes: 1000, period: HISTORY_PERIOD };
         let start = Instant::now();
         for (tenant, bytes, seconds, expected) in [
             ("a", 900, 0, true),
@@ -157,7 +197,7 @@ mod tests {
         ] {
             let now = start + Duration::from_secs(seconds);
             assert_eq!(
-                usage.try_write(tenant.to_owned(), bytes, now),
+                usage.try_write(tenant.to_owned(), rate, bytes, now),
                 expected,
                 "{tenant} {bytes} {seconds}"
             );

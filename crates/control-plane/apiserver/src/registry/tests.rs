@@ -224,6 +224,7 @@ async fn namespace_cannot_exceed_its_share_of_the_store() {
             .unwrap();
     }
 
+    let map = |name: &str, value: &str| json!({"metadata": {"name": name}, "data": {"k": value}});
     let large = "x".repeat(100_000);
     let maps = "/api/v1/namespaces/ns/configmaps";
     let first = format!("{maps}/a");
@@ -242,7 +243,28 @@ async fn namespace_cannot_exceed_its_share_of_the_store() {
         // A list waits for the cache.
         get(&registry, maps).await.unwrap();
     }
+    let user = UserInfo::new("system:kube-controller-manager", ["controllers"]);
+    let by_controller = Call { user, ..call(Method::POST, maps, &map("by-controller", &large)) };
+    assert_eq!(rendered(&registry, &by_controller).await.err().as_ref().map(Status::http_code), Some(403));
     send(&registry, Method::POST, maps, map("by-administrator", &large)).await.unwrap();
+}
+
+#[tokio::test]
+async fn node_has_its_own_rate_of_written_bytes() {
+    let store_shares = StoreShares { written_bytes: 250_000, ..StoreShares::default() };
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let registry = Registry::new(kv, Config { store_shares, ..Config::default() });
+    registry.start(CancellationToken::new()).await.unwrap();
+    for (name, fill, expected) in
+        [("a", "1", None), ("a", "2", None), ("a", "3", Some(429)), ("b", "1", None)]
+    {
+        let _ = send(&registry, Method::POST, "/api/v1/nodes", json!({"metadata": {"name": name}})).await;
+        let patch = json!({"metadata": {"annotations": {"large": fill.repeat(100_000)}}});
+        let user = UserInfo::new(format!("system:node:{name}"), ["system:nodes"]);
+        let call = Call { user, ..call(Method::PATCH, &format!("/api/v1/nodes/{name}"), &patch) };
+        let denial = rendered(&registry, &call).await.err();
+        assert_eq!(denial.as_ref().map(Status::http_code), expected, "{name} {fill}: {denial:?}");
+    }
 }
 
 #[tokio::test]

@@ -78,11 +78,28 @@ impl ClientConnection {
     }
 }
 
+/// The user that nodes impersonate for cluster-wide reads.
+pub(crate) const PROXY: &str = "system:kube-proxy";
+
+/// The `extra` attribute of that user with the name of the node.
+pub(crate) const IMPERSONATING_NODE: &str = "coracle.dev/impersonating-node";
+
 /// The name under which a user gets a fair share. A namespace's ServiceAccounts have one between them, since a
 /// tenant can create any number.
 pub(crate) fn tenant_of(user: &UserInfo) -> String {
+    if let Some(node) = acting_node(user) {
+        return format!("node {node}");
+    }
     let account = user.service_account();
     account.map_or_else(|| format!("user {}", user.name), |(namespace, _)| namespace_tenant(namespace))
+}
+
+/// The node that a user is, or that impersonates it as [`PROXY`].
+pub(crate) fn acting_node(user: &UserInfo) -> Option<&str> {
+    if user.name == PROXY {
+        return user.extra.get(IMPERSONATING_NODE)?.first().map(String::as_str);
+    }
+    node_of(&user.name, &user.groups)
 }
 
 fn namespace_tenant(namespace: &str) -> String {

@@ -104,6 +104,7 @@ pub(crate) struct HandlerChain {
     /// The memory for responses that clients have yet to read.
     responses: Quota,
     long_running: Quota,
+    node_streams: Quota,
     mount_requests: Quota,
     /// Held while the object metrics are computed.
     object_scrapes: Arc<tokio::sync::Mutex<()>>,
@@ -144,6 +145,7 @@ impl Router {
             bodies: Quota::new(clients::BUFFERED_BYTES_MAX),
             responses: Quota::new(responses::UNREAD_BYTES_MAX),
             long_running: Quota::new(clients::WATCHES_MAX),
+            node_streams: Quota::per_owner(clients::NODE_WATCHES_MAX),
             mount_requests: Quota::new(clients::MOUNT_REQUESTS_MAX),
             object_scrapes: Arc::default(),
             stopping: readiness.shutdown_token(),

@@ -14,7 +14,9 @@ use http::request::Parts;
 use super::HandlerChain;
 use super::call::read_body;
 use super::responses::Recipient;
-use crate::request::{BODY_BYTES_MAX, Peer, RequestInfo, Verb, tenant_of};
+use crate::request::{
+    BODY_BYTES_MAX, IMPERSONATING_NODE, PROXY, Peer, RequestInfo, Verb, acting_node, tenant_of,
+};
 use crate::server::flow_control::Seat;
 
 /// Maximum size of an anonymous request's body, in bytes; larger ones get 413. Enough for a certificate request.
@@ -24,6 +26,8 @@ pub(super) const SMALL_BODY_BYTES_MAX: usize = 32 << 10;
 pub(super) const BUFFERED_BYTES_MAX: usize = 128 << 20;
 /// Maximum open watches. A tenant gets up to half, and 429 beyond that.
 pub(super) const WATCHES_MAX: usize = 32_768;
+/// Maximum open watches of one node. They have no total, which would limit the size of the cluster.
+pub(super) const NODE_WATCHES_MAX: usize = 2048;
 /// How many watches a log or a proxied request counts as, since it has a second connection with its buffers.
 const WATCHES_PER_STREAM: usize = 16;
 /// How long a request keeps its seat while its body arrives. After that, it queues again once it is complete.
@@ -40,9 +44,15 @@ impl HandlerChain {
     /// # Errors
     /// 401 for invalid credentials, 403 for a denied impersonation.
     pub(super) async fn identify(&self, parts: &Parts) -> Result<UserInfo, Status> {
-        let user = self.authenticator.identify(parts, &self.authorizer).await?;
+        let mut user = self.authenticator.identify(parts, &self.authorizer).await?;
         if let Some(peer) = parts.extensions.get::<Peer>() {
             self.metrics.observe_certificate(peer);
+            if user.name == PROXY
+                && let Some(node) =
+                    peer.certificate.as_deref().and_then(|own| node_of(&own.name, &own.groups))
+            {
+                user.extra.insert(IMPERSONATING_NODE.to_owned(), vec![node.to_owned()]);
+            }
             if let Some(connection) = &peer.connection {
                 connection.identify(&user);
             }
@@ -51,7 +61,7 @@ impl HandlerChain {
         Ok(user)
     }
 
-    /// Counts a watch or stream. Administrators, nodes and components in this process are exempt.
+    /// Counts a watch or stream. Administrators and components in this process are exempt.
     ///
     /// # Errors
     /// 429 if the tenant's open watches and streams exceed its share.
@@ -61,16 +71,19 @@ impl HandlerChain {
         info: &RequestInfo,
         user: &UserInfo,
     ) -> Result<Option<Share>, Status> {
-        if is_exempt_or_node(parts, user) {
+        if is_exempt(parts, user) {
             return Ok(None);
         }
         let weight = if info.verb == Verb::Watch { 1 } else { WATCHES_PER_STREAM };
         let message = "too many open watches and streams, please try again later";
-        let share = self.long_running.try_take(&tenant_of(user), weight);
+        let share = match acting_node(user) {
+            Some(node) => self.node_streams.try_take(node, weight),
+            None => self.long_running.try_take(&tenant_of(user), weight),
+        };
         share.map(Some).ok_or_else(|| Status::too_many_requests(message, RETRY_AFTER_S))
     }
 
-    /// Counts a request to a mount. Administrators, nodes and components in this process are exempt.
+    /// Counts a request to a mount. Administrators and components in this process are exempt.
     ///
     /// # Errors
     /// 429 if the tenant's requests in flight exceed its share.
@@ -79,13 +92,16 @@ impl HandlerChain {
         parts: &Parts,
         user: &UserInfo,
     ) -> Result<Option<Share>, Status> {
-        if is_exempt_or_node(parts, user) {
+        if is_exempt(parts, user) {
             return Ok(None);
         }
         let message = "too many requests in flight, please try again later";
         // A tenant whose token holds all of its share can still revoke that token.
         let suffix = if parts.method == Method::DELETE { " deletions" } else { "" };
-        let share = self.mount_requests.try_take(&format!("{}{suffix}", tenant_of(user)), 1);
+        let share = match acting_node(user) {
+            Some(node) => self.node_streams.try_take(node, WATCHES_PER_STREAM),
+            None => self.mount_requests.try_take(&format!("{}{suffix}", tenant_of(user)), 1),
+        };
         share.map(Some).ok_or_else(|| Status::too_many_requests(message, RETRY_AFTER_S))
     }
 

@@ -27,11 +27,8 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::HandlerChain;
 use crate::authentication::{BOUND_NODE_UID, BoundNode};
 use crate::endpoints::respond::json_line;
-use crate::request::{Peer, RequestInfo, Verb};
+use crate::request::{PROXY, Peer, RequestInfo, Verb};
 use crate::storage::Object;
-
-/// The user that nodes impersonate for cluster-wide reads.
-const PROXY: &str = "system:kube-proxy";
 
 impl HandlerChain {
     /// [`HandlerChain::dispatch`], with the restrictions applied if the client is a node.
