@@ -68,7 +68,10 @@ impl Embedded {
         let is_over_quota = self.alarms().contains(&self.own_space_alarm());
         let meta = self.store.meta();
         let is_full = is_over_quota || self.disk_health.is_nearly_full();
-        if is_full && may_compact && meta.compact_revision < meta.revision {
+        // Compaction is replicated. The full disk of a follower, which stops no writes, must not cost the others
+        // their history.
+        let stops_writes = is_over_quota || (is_full && self.leader() == Some(self.member_id()));
+        if stops_writes && may_compact && meta.compact_revision < meta.revision {
             // Accepting writes again matters more than the remaining minutes of history.
             self.compact_physically(meta.revision).await?;
         }
