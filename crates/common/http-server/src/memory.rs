@@ -166,7 +166,7 @@ impl Account {
     pub(crate) fn admit(&self, bytes: usize) -> Option<Hold> {
         let Pool { limits, ledger, .. } = &*self.0.pool;
         let mut usage = self.0.usage.lock();
-        if usage.bytes() + bytes > limits.free_bytes
+        if usage.request_bytes() + bytes > limits.free_bytes
             && let Some(client) = &usage.client
             && (self.0.evicted.is_cancelled() || ledger.lock().bytes_of(client) >= limits.client_bytes / 2)
         {
@@ -245,10 +245,15 @@ impl Account {
 
 impl Usage {
     fn bytes(&self) -> usize {
+        self.request_bytes() + 2 * self.unparsed_peak + self.head_peak
+    }
+
+    /// What the current requests hold. Refusing further ones would not release the connection's buffers.
+    fn request_bytes(&self) -> usize {
         // A request body can outlive the response.
         let trailers = (self.requests + self.unread_bodies) * self.trailer_bytes;
         let unread = if self.unread_bodies > 0 { self.received } else { 0 };
-        self.held + trailers + unread + 2 * self.unparsed_peak + self.head_peak
+        self.held + trailers + unread
     }
 }
 
