@@ -5,10 +5,11 @@
 //! allocated blocks, and it limits the number of files too.
 
 use std::collections::HashSet;
-use std::os::fd::BorrowedFd;
+use std::ffi::CStr;
+use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, open, openat, statat};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, chmod, fstat, open, openat, statat};
 use rustix::io::{Errno, Result};
 
 use crate::no_follow;
@@ -65,10 +66,10 @@ impl DiskUsage {
     fn scan(root: Dir, files_max: u64) -> Self {
         let mut usage = Self { bytes: root.stat().map_or(0, |stat| size_of(&stat)), ..Self::default() };
         let mut linked = HashSet::new();
-        let mut dirs = vec![root];
+        let mut dirs = vec![(root, None)];
         while !dirs.is_empty() && usage.files < files_max {
             let depth = dirs.len();
-            let dir = &mut dirs[depth - 1];
+            let (dir, _) = &mut dirs[depth - 1];
             let next = dir.read();
             let (Some(Ok(entry)), Ok(parent)) = (&next, dir.fd()) else {
                 usage.is_partial |= next.is_some();
@@ -103,8 +104,9 @@ impl DiskUsage {
             usage.bytes = usage.bytes.saturating_add(size_of(&stat));
 
             if is_directory {
+                let access = Access::grant(parent, name, &stat);
                 match openat(parent, name, no_follow::DIRECTORY, Mode::empty()).and_then(Dir::new) {
-                    Ok(below) if depth < DEPTH_MAX => dirs.push(below),
+                    Ok(below) if depth < DEPTH_MAX => dirs.push((below, access)),
                     Err(Errno::NOENT) => {}
                     _ => usage.is_partial = true,
                 }
@@ -112,6 +114,35 @@ impl DiskUsage {
         }
         usage.is_partial |= !dirs.is_empty();
         usage
+    }
+}
+
+/// Lets the owner list a directory whose mode forbids that, until it is dropped. Otherwise a guest could hide files
+/// from a node that is not root.
+struct Access {
+    /// Refers to `_directory`, even if a guest has replaced its name with a symlink.
+    path: String,
+    _directory: OwnedFd,
+    mode: Mode,
+}
+
+impl Access {
+    fn grant(parent: BorrowedFd<'_>, name: &CStr, stat: &Stat) -> Option<Self> {
+        let needed = Mode::RUSR | Mode::XUSR;
+        let mode = Mode::from_raw_mode(stat.st_mode);
+        if mode.contains(needed) {
+            return None;
+        }
+        let directory = openat(parent, name, no_follow::LOOKUP, Mode::empty()).ok()?;
+        let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
+        chmod(&path, mode | needed).ok()?;
+        Some(Self { path, _directory: directory, mode })
+    }
+}
+
+impl Drop for Access {
+    fn drop(&mut self) {
+        let _ = chmod(&self.path, self.mode);
     }
 }
 
@@ -142,6 +173,22 @@ mod tests {
         assert_eq!(DiskUsage::at(&path("again"), 100).unwrap().bytes, 100_000);
         assert!(DiskUsage::at(temp.path(), 2).unwrap().is_partial);
         assert_eq!(DiskUsage::at(&path("missing"), 100), Err(Errno::NOENT));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn scans_unreadable_directories_and_keeps_their_modes() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let temp = tempfile::tempdir().unwrap();
+        let hidden = temp.path().join("hidden");
+        fs::create_dir(&hidden).unwrap();
+        fs::write(hidden.join("file"), "content").unwrap();
+        let readable = DiskUsage::at(temp.path(), 100);
+        chmod(&hidden, Mode::WUSR).unwrap();
+        assert_eq!(DiskUsage::at(temp.path(), 100), readable);
+        assert_eq!(hidden.metadata().unwrap().permissions().mode() & 0o777, 0o200);
+        chmod(&hidden, Mode::RWXU).unwrap();
     }
 
     #[test]

@@ -14,11 +14,11 @@ use rustix::io::Errno;
 
 /// Opens a directory for reading, unless it is a symlink.
 pub const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-/// Opens an ancestor. On Linux, this needs no read permission.
+/// Opens a directory for lookups. On Linux, this needs no read permission.
 #[cfg(target_os = "linux")]
-const ANCESTOR: OFlags = DIRECTORY.union(OFlags::PATH);
+pub(crate) const LOOKUP: OFlags = DIRECTORY.union(OFlags::PATH);
 #[cfg(not(target_os = "linux"))]
-const ANCESTOR: OFlags = DIRECTORY;
+pub(crate) const LOOKUP: OFlags = DIRECTORY;
 
 /// Creates a directory with exactly these permissions.
 ///
@@ -55,11 +55,11 @@ fn open_parent(path: &Path) -> io::Result<(OwnedFd, &OsStr)> {
 }
 
 fn open_dir(path: &Path, create: bool) -> io::Result<OwnedFd> {
-    let mut dir = open("/", ANCESTOR, Mode::empty())?;
+    let mut dir = open("/", LOOKUP, Mode::empty())?;
     for name in path.strip_prefix("/").map_err(io::Error::other)? {
-        dir = match openat(&dir, name, ANCESTOR, Mode::empty()) {
+        dir = match openat(&dir, name, LOOKUP, Mode::empty()) {
             Err(Errno::NOENT) if create => match mkdirat(&dir, name, Mode::from_raw_mode(0o777)) {
-                Ok(()) | Err(Errno::EXIST) => openat(&dir, name, ANCESTOR, Mode::empty())?,
+                Ok(()) | Err(Errno::EXIST) => openat(&dir, name, LOOKUP, Mode::empty())?,
                 Err(error) => return Err(error.into()),
             },
             opened => opened?,

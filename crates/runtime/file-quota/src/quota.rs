@@ -22,14 +22,14 @@ const HEADROOM_MIN_BYTES: u64 = 256 << 20;
 /// The most inodes that a namespace leaves to others.
 const HEADROOM_MAX_INODES: u64 = 20_000;
 
-/// What a new quota may write before the disk is first checked, in bytes. It lets a container start, and log why it
-/// fails, on a disk that has only its reserve left.
+/// What a namespace may write after it has created a quota, before that checks the disk, in bytes. It lets a container
+/// start on a disk that has only its reserve left.
 const INITIAL_ALLOWANCE_BYTES: u64 = 64 << 10;
 
-/// The most that a quota may write between two checks of the disk, in bytes.
+/// The most that a namespace may write between two checks of a quota's disk, in bytes.
 const ALLOWANCE_MAX_BYTES: u64 = 1 << 20;
 
-/// An allowance is at most this fraction of the namespace's remaining space, since many quotas can hold one.
+/// An allowance is at most this fraction of the namespace's remaining space, since many namespaces can hold one.
 const ALLOWANCE_DIVISOR: u64 = 1024;
 
 /// The quotas of the namespaces that have pods in this process.
@@ -46,8 +46,11 @@ struct Node {
     is_namespace: bool,
     limit: AtomicU64,
     used: AtomicU64,
-    /// What may be written until the next check of the disk.
-    allowance: AtomicU64,
+    /// For a namespace, the bytes that it has ever been allowed to allocate.
+    allocated: AtomicU64,
+    /// The value of the namespace's `allocated` up to which this quota's disk need not be checked again. All quotas of
+    /// a namespace thus use up each other's allowances.
+    checked_until: AtomicU64,
 }
 
 impl Quota {
@@ -130,12 +133,14 @@ impl Quota {
     /// # Errors
     /// `ENOSPC` if that would take the disk's reserve, or the space that the namespace must leave to others.
     pub fn check_disk(&self, file: BorrowedFd<'_>, bytes: u64) -> Result<()> {
-        let allowance = &self.0.allowance;
-        if allowance.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes)).is_ok() {
-            return Ok(());
+        let Some(namespace) = self.namespace() else { return Ok(()) };
+        let allocated = namespace.allocated.load(Relaxed).saturating_add(bytes);
+        if bytes > 0 && allocated > self.0.checked_until.load(Relaxed) {
+            let left = self.disk_space(file)?.checked_sub(bytes).ok_or(Errno::NOSPC)?;
+            let allowance = (left / ALLOWANCE_DIVISOR).min(ALLOWANCE_MAX_BYTES);
+            self.0.checked_until.store(allocated.saturating_add(allowance), Relaxed);
         }
-        let left = self.disk_space(file)?.checked_sub(bytes).ok_or(Errno::NOSPC)?;
-        allowance.store((left / ALLOWANCE_DIVISOR).min(ALLOWANCE_MAX_BYTES), Relaxed);
+        namespace.allocated.fetch_add(bytes, Relaxed);
         Ok(())
     }
 
@@ -144,7 +149,7 @@ impl Quota {
     /// # Errors
     /// If the file system cannot be measured.
     pub fn disk_space(&self, file: BorrowedFd<'_>) -> Result<u64> {
-        let Some(namespace) = self.lineage().find(|node| node.is_namespace) else { return Ok(UNLIMITED) };
+        let Some(namespace) = self.namespace() else { return Ok(UNLIMITED) };
         let disk = Unreserved::from(&rustix::fs::fstatvfs(file)?);
         Ok(namespace_space(disk, namespace.used.load(Relaxed)))
     }
@@ -161,6 +166,10 @@ impl Quota {
             let add = |used: u64| Some(used.saturating_add(after.saturating_sub(before)));
             let _ = node.used.fetch_update(Relaxed, Relaxed, add);
         }
+    }
+
+    fn namespace(&self) -> Option<&Node> {
+        self.lineage().find(|node| node.is_namespace)
     }
 
     /// This quota, and then its ancestors.
@@ -186,12 +195,15 @@ pub(crate) fn namespace_space(disk: Unreserved, used: u64) -> u64 {
 
 impl Node {
     fn new(parent: Option<Quota>, is_namespace: bool) -> Self {
+        let allocated =
+            parent.as_ref().and_then(Quota::namespace).map_or(0, |node| node.allocated.load(Relaxed));
         Self {
             parent,
             is_namespace,
             limit: AtomicU64::new(UNLIMITED),
             used: AtomicU64::new(0),
-            allowance: AtomicU64::new(INITIAL_ALLOWANCE_BYTES),
+            allocated: AtomicU64::new(0),
+            checked_until: AtomicU64::new(allocated.saturating_add(INITIAL_ALLOWANCE_BYTES)),
         }
     }
 

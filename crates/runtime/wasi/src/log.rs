@@ -21,6 +21,9 @@ pub(crate) const LINE_BYTES_MAX: usize = 16 << 10;
 /// container's logs take no more than twice this.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
+/// How much a log can hold even if its namespace has no disk space left, so that a container can report that.
+const UNCHECKED_BYTES: u64 = 64 << 10;
+
 /// Which of a container's two streams a line came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogStream {
@@ -211,7 +214,9 @@ impl LogFile {
     fn write(&mut self, records: &[u8], quota: &Quota) -> io::Result<()> {
         // After a rotation, the quota still counts the previous file.
         quota.release(quota.used().saturating_sub(self.bytes));
-        quota.check_disk(self.file.as_fd(), records.len() as u64)?;
+        if self.bytes + records.len() as u64 > UNCHECKED_BYTES {
+            quota.check_disk(self.file.as_fd(), records.len() as u64)?;
+        }
         let charged = quota.charge_up_to(records.len() as u64) as usize;
         let fitting = records[..charged].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         self.file.write_all(&records[..fitting])?;
