@@ -23,6 +23,9 @@ const BUSY_CORES_MIN: f64 = 0.3;
 /// The time between two updates in that case.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
+/// The longest that a worker is stopped at a time.
+const PAUSE_LENGTH_MAX: Duration = Duration::from_millis(200);
+
 /// The weight of a worker without running containers: that of a `BestEffort` container.
 const WEIGHT_MIN: u64 = 2;
 
@@ -99,6 +102,7 @@ impl CpuSharing {
         let mut system = System::default();
         let mut measured_at = Instant::now();
         let mut is_busy = false;
+        let mut is_paused = false;
         loop {
             let elapsed = std::mem::replace(&mut measured_at, Instant::now()).elapsed();
             let mut consumers: Vec<_> =
@@ -109,6 +113,9 @@ impl CpuSharing {
 
             let restricted = fair_share.update(cores as f64, &consumers);
             let restriction = Restriction::new(cores, fair_share.withheld());
+            if std::mem::take(&mut is_paused) {
+                self.signal_restricted(Signal::CONT);
+            }
             let is_idle = self.apply(&restricted, (restriction.cpus < cores).then_some(restriction.cpus));
 
             is_busy |= !is_idle;
@@ -118,6 +125,7 @@ impl CpuSharing {
                 sleep(IDLE_PERIOD).await;
             } else if restriction.pause > 0.0 {
                 self.pause_for_period(restriction.pause).await;
+                is_paused = true;
             } else {
                 sleep(PERIOD).await;
             }
@@ -140,12 +148,16 @@ impl CpuSharing {
         is_idle
     }
 
+    /// Stops the restricted workers for a `fraction` of the period, and leaves them stopped.
     async fn pause_for_period(&self, fraction: f64) {
-        for _ in 0..PERIOD.as_millis() / PAUSE_WINDOW.as_millis() {
-            self.signal_restricted(Signal::STOP);
-            sleep(PAUSE_WINDOW.mul_f64(fraction)).await;
+        let end = Instant::now() + PERIOD;
+        while Instant::now() < end {
+            let resumed_at = Instant::now();
             self.signal_restricted(Signal::CONT);
             sleep(PAUSE_WINDOW.mul_f64(1.0 - fraction)).await;
+            self.signal_restricted(Signal::STOP);
+            // This thread competes with the workers, so they can run for much longer than intended.
+            sleep(resumed_at.elapsed().mul_f64(fraction / (1.0 - fraction)).min(PAUSE_LENGTH_MAX)).await;
         }
     }
 

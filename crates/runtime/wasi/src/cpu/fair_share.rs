@@ -20,6 +20,9 @@ pub const PAUSE_MAX: f64 = 0.95;
 /// A consumer is starved if it gets less than this fraction of what it needs and is entitled to.
 const SATISFIED: f64 = 0.97;
 
+/// The weight of a request for one core.
+const WEIGHT_PER_CORE: f64 = 1024.0;
+
 /// Smaller amounts are noise.
 const NEGLIGIBLE: f64 = 0.005;
 
@@ -87,7 +90,8 @@ impl FairShare {
         let mut protected = 0.0;
         let mut is_any_starved = false;
         for Consumer { weight, limit, load } in consumers {
-            let share = cores * *weight as f64 / total_weight;
+            let request = (*weight as f64 / WEIGHT_PER_CORE).min(cores);
+            let share = (cores * *weight as f64 / total_weight).max(request);
             let exceeds_share = load.used > share.max(free);
             restricted.push(exceeds_share);
 
@@ -157,6 +161,13 @@ mod tests {
     fn nothing_is_withheld_without_contention() {
         let usage = simulate(&[(1024, 1.0), (2, 1.0)]);
         assert!(usage.iter().all(|used| *used > 0.999), "{usage:?}");
+    }
+
+    #[test]
+    fn consumer_within_its_request_is_never_restricted() {
+        let consumer = |weight, used| Consumer { weight, limit: None, load: Load { used, waited: 0.5 } };
+        let consumers = [consumer(1024, 0.9), consumer(256, 0.01), consumer(2, 0.09)];
+        assert_eq!(FairShare::default().update(1.0, &consumers), [false, false, true]);
     }
 
     #[test]
