@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::identity::Identity;
 use super::link::{Link, Mode};
@@ -114,7 +114,7 @@ impl Tunnels {
         });
         let (identity, socket) = match accepted.await {
             Ok(accepted) => accepted,
-            Err(error) => return warn!(?path, %error, "tunnel handshake failed"),
+            Err(error) => return debug!(?path, %error, "tunnel handshake failed"),
         };
         let name = identity.name.clone();
         identified(&name);
