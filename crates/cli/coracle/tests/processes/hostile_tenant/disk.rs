@@ -77,7 +77,7 @@ pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
 
 /// Takes what a namespace can get without any limit, with a pod and with uploads.
 pub(super) async fn take_all_space(tenant: &Tenant) -> Result<()> {
-    tenant.post("pods", &script("unlimited", "cat /dev/zero > /data/file; echo done")).await?;
+    tenant.post("pods", &script("unlimited", "dd if=/dev/zero of=/data/file bs=4M; echo done")).await?;
     let log = tenant.wait_for("pods/unlimited/log", "done").await?;
     ensure!(log.to_lowercase().contains("no space left"), "{log}");
     tenant.fill_registry().await.map(drop)

@@ -36,6 +36,9 @@ async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
         }
     };
     let attacks = async {
+        // Packing has a low priority, so a client could time out if this had to compete with the statements.
+        let (code, body) = attacker.upload("x?dryRun=All", memory_hungry_upload()).await?;
+        ensure!(code == 422, "{code}: {body}");
         cpu::start_endless_statements(&attacker).await?;
         let registry = SlowRegistry::start().await?;
         attacker.create_pod("download", &registry.image).await?;
@@ -69,8 +72,6 @@ async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
 }
 
 async fn push_hostile_images(attacker: &Tenant) -> Result<()> {
-    let (code, body) = attacker.upload("x?dryRun=All", memory_hungry_upload()).await?;
-    ensure!(code == 422, "{code}: {body}");
     for (name, media_type, layer, expected) in [
         ("sparse", media::WASM, sparse_component(0), "running"),
         ("large", media::FILES, expanding_layer(DISK_MIB as usize, 0), "free disk space"),
