@@ -31,7 +31,7 @@ pub(crate) use account::{DiskAccount, NAMESPACES_DIR};
 pub use builtin::{Builtin, BuiltinEntry};
 pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};
-pub(crate) use integrity::tree_checksum;
+pub(crate) use integrity::{Repair, tree_checksum};
 pub(crate) use usage::measure;
 pub use usage::{SHARE_BYTES_MIN, SpaceError, Usage};
 

@@ -149,6 +149,13 @@ impl ImageGc {
         for image in self.pods.all().iter().flat_map(|pod| pod.observed().reserved_images.clone()) {
             in_use.extend(runtime.image_status(&image).await?.map(|found| found.id));
         }
+        // The runtime lists containers without their image volumes.
+        for image in self.volume_images() {
+            // An invalid reference must not stop the collection. The runtime also refuses to remove a mounted image.
+            if let Ok(Some(found)) = runtime.image_status(&image).await {
+                in_use.insert(found.id);
+            }
+        }
         // Containers may refer to an image by tag or digest instead of its ID.
         for image in &images {
             if image.repo_tags.iter().chain(&image.repo_digests).any(|name| in_use.contains(name)) {
@@ -156,6 +163,16 @@ impl ImageGc {
             }
         }
         Ok((images, in_use))
+    }
+
+    /// The references of the running pods' image volumes.
+    fn volume_images(&self) -> BTreeSet<String> {
+        let mut references = BTreeSet::new();
+        for observed in self.pods.all().iter().map(|pod| pod.observed()).filter(|pod| pod.is_running()) {
+            let volumes = observed.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+            references.extend(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()));
+        }
+        references
     }
 
     /// Removes images by ID, and returns how many were removed.

@@ -30,9 +30,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-pub use process::process_ids;
 pub use child::{Entry, Parent, child_main};
 pub use process::command;
+pub use process::process_ids;
 pub use running::Running;
 
 /// The `argv[0]` that makes this executable run a job.

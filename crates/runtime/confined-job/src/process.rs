@@ -101,6 +101,14 @@ impl Process {
         Ok(())
     }
 
+    /// The CPU time that the child has used, in clock ticks; `None` without `/proc`.
+    pub(crate) fn cpu_ticks(&self) -> Option<u64> {
+        let text = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).ok()?;
+        // The name can contain anything. User and system time are the 12th and 13th fields after it.
+        let (_, fields) = text.rsplit_once(')')?;
+        fields.split_whitespace().skip(11).take(2).map(|field| field.parse::<u64>().ok()).sum()
+    }
+
     fn anonymous_bytes(&self) -> Option<u64> {
         let text = fs::read_to_string(format!("/proc/{}/statm", self.child.id())).ok()?;
         let mut pages = text.split(' ').skip(1).map(str::parse::<u64>);

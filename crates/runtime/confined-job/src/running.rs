@@ -17,6 +17,9 @@ use crate::{Input, JobError, Request};
 
 /// How often the child's memory is measured, and how soon a cancellation takes effect.
 const CHECK_PERIOD: Duration = Duration::from_millis(20);
+/// A silent child's CPU time is compared after this many timeouts, which is three minutes. Counting them leaves out the
+/// time during which the machine is suspended.
+const STALL_TIMEOUTS: u32 = 9000;
 
 /// A job that has started. Dropping it kills the child.
 pub struct Running {
@@ -33,6 +36,26 @@ struct Link {
     process: Option<Process>,
     cancel: CancellationToken,
     checked_at: Instant,
+}
+
+/// Detects a child that neither communicates nor computes. It would never reach its CPU time limit.
+#[derive(Default)]
+struct StallDetector {
+    timeouts: u32,
+    cpu_ticks: Option<u64>,
+}
+
+impl StallDetector {
+    /// Records a timeout, and returns whether the child has used no CPU time for [`STALL_TIMEOUTS`] of them.
+    fn record_timeout(&mut self, cpu_ticks: impl FnOnce() -> Option<u64>) -> bool {
+        self.timeouts += 1;
+        if self.timeouts < STALL_TIMEOUTS {
+            return false;
+        }
+        self.timeouts = 0;
+        let earlier = std::mem::replace(&mut self.cpu_ticks, cpu_ticks());
+        earlier.is_some() && earlier == self.cpu_ticks
+    }
 }
 
 impl Running {
@@ -158,11 +181,16 @@ impl Link {
         &mut self,
         operation: &mut dyn FnMut(&mut UnixStream) -> io::Result<usize>,
     ) -> io::Result<usize> {
+        let mut stall = StallDetector::default();
         loop {
             self.check().map_err(io::Error::other)?;
             match operation(&mut self.socket) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return result,
+            }
+            if stall.record_timeout(|| self.process.as_ref().and_then(Process::cpu_ticks)) {
+                let stalled = JobError::Interrupted("the job made no progress for three minutes".to_owned());
+                return Err(io::Error::other(stalled));
             }
         }
     }
@@ -220,4 +248,19 @@ fn read_at(path: &Path, offset: u64) -> io::Result<(u64, Bytes)> {
     file.seek(SeekFrom::Start(offset))?;
     file.read_exact(&mut chunk)?;
     Ok((size, chunk.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_job_is_stalled_only_if_it_uses_no_cpu_time() {
+        let mut stall = StallDetector::default();
+        let periods = [(None, false), (None, false), (Some(1), false), (Some(2), false), (Some(2), true)];
+        for (ticks, expected) in periods {
+            assert!((1..STALL_TIMEOUTS).all(|_| !stall.record_timeout(|| ticks)));
+            assert_eq!(stall.record_timeout(|| ticks), expected, "{ticks:?}");
+        }
+    }
 }

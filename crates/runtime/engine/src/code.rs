@@ -31,6 +31,9 @@ use crate::{compiler, config, settings};
 /// Files of cached code that are read at a time, in total and for one namespace. This bounds their memory.
 const READING_MAX: usize = 3;
 const NAMESPACE_READING_MAX: usize = 2;
+/// Modules whose code is fetched from a server at a time, in total and for one namespace. Others wait.
+const FETCHING_MAX: usize = 3;
+const NAMESPACE_FETCHING_MAX: usize = 2;
 /// Modules that are inspected at a time, each for a different namespace. Others wait.
 const INSPECTIONS_MAX: usize = 2;
 /// Estimates of instance sizes that are remembered. The least recently used is evicted.
@@ -73,6 +76,7 @@ pub struct Compilations {
     cranelift: Backend,
     winch: Option<Backend>,
     reading: Turns,
+    fetching: Turns,
     inspections: Turns,
     queue: CompileQueue,
     demands: Demands,
@@ -103,6 +107,7 @@ impl Compilations {
             cranelift: Backend::new(&engine, Compiler::Cranelift),
             winch: config::new_winch()?.map(|engine| Backend::new(&engine, Compiler::Winch)),
             reading: Turns::new(READING_MAX, NAMESPACE_READING_MAX),
+            fetching: Turns::new(FETCHING_MAX, NAMESPACE_FETCHING_MAX),
             inspections: Turns::new(INSPECTIONS_MAX, 1),
             queue: CompileQueue::default(),
             demands: Demands::default(),
@@ -186,6 +191,7 @@ impl CodeLoader {
         }
 
         if let Some(compiler) = remote::compiler() {
+            let _turn = demand.wait(&self.shared.fetching).await;
             match self.compile_remotely(compiler, module).await {
                 Ok(code) => {
                     count("server");

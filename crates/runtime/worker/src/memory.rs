@@ -27,6 +27,8 @@ pub(crate) struct Sample {
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Candidate {
     pub(crate) bytes: u64,
+    /// The shared code that it holds, in bytes. The node pays for it, so it counts only when a victim is chosen.
+    pub(crate) code_bytes: u64,
     /// The highest score of its running pods.
     pub(crate) container_score: Option<i64>,
     /// The lowest score of all its pods. `None` if it has none, or uses more than they allow.
@@ -38,6 +40,12 @@ pub(crate) struct Candidate {
 pub(crate) enum Relief {
     KillContainers { index: usize, bytes: u64 },
     KillWorker(usize),
+}
+
+impl Candidate {
+    fn footprint(&self) -> u64 {
+        self.bytes.saturating_add(self.code_bytes)
+    }
 }
 
 impl Sample {
@@ -70,6 +78,11 @@ pub(crate) fn next_limit(previous: u64, allowance: u64, used: u64) -> u64 {
     previous.min(used.saturating_add(allowance)).max(allowance)
 }
 
+/// What the workers leave of `capacity` bytes.
+pub(crate) fn free(workers: &[Candidate], capacity: u64) -> u64 {
+    capacity.saturating_sub(workers.iter().map(|worker| worker.bytes).sum())
+}
+
 /// Decides what to kill if workers exceed `capacity` bytes. Single containers are tried first.
 pub(crate) fn relieve(workers: &[Candidate], capacity: u64) -> Option<Relief> {
     let bytes = workers
@@ -82,7 +95,7 @@ pub(crate) fn relieve(workers: &[Candidate], capacity: u64) -> Option<Relief> {
         return Some(Relief::KillWorker(index));
     }
     let (index, first) =
-        workers.iter().enumerate().max_by_key(|(_, worker)| (worker.container_score, worker.bytes))?;
+        workers.iter().enumerate().max_by_key(|(_, worker)| (worker.container_score, worker.footprint()))?;
     if first.container_score.is_some() && bytes <= capacity / HARD_MARGIN_DIVISOR {
         return Some(Relief::KillContainers { index, bytes });
     }
@@ -90,7 +103,7 @@ pub(crate) fn relieve(workers: &[Candidate], capacity: u64) -> Option<Relief> {
     let victim = workers
         .iter()
         .enumerate()
-        .max_by_key(|(_, worker)| (worker.bytes >= bytes, worker.worker_score, worker.bytes))?;
+        .max_by_key(|(_, worker)| (worker.footprint() >= bytes, worker.worker_score, worker.footprint()))?;
     Some(Relief::KillWorker(victim.0))
 }
 
@@ -126,9 +139,28 @@ mod tests {
     }
 
     #[test]
+    fn code_counts_when_a_victim_is_chosen() {
+        let worker = |bytes, code_bytes, score| Candidate {
+            bytes,
+            code_bytes,
+            container_score: Some(score),
+            worker_score: Some(score),
+        };
+        let guaranteed = worker(900, 10, -997);
+        assert_eq!(relieve(&[guaranteed, worker(10, 500, 999)], 700), Some(Relief::KillWorker(1)));
+        let workers = [guaranteed, worker(10, 1000, -997)];
+        assert_eq!(relieve(&workers, 905), Some(Relief::KillContainers { index: 1, bytes: 5 }));
+        assert_eq!(free(&workers, 1000), 90);
+    }
+
+    #[test]
     fn pressure_hits_the_lowest_class_and_then_the_largest() {
-        let worker =
-            |bytes, high, low| Candidate { bytes, container_score: Some(high), worker_score: Some(low) };
+        let worker = |bytes, high, low| Candidate {
+            bytes,
+            code_bytes: 0,
+            container_score: Some(high),
+            worker_score: Some(low),
+        };
         let workers =
             [worker(900, -997, -997), worker(400, 1000, -997), worker(290, 500, 500), worker(10, 1000, 1000)];
         assert_eq!(relieve(&workers, 1600), None);

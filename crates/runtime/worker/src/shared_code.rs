@@ -66,13 +66,17 @@ impl SharedCode {
     }
 }
 
+/// The size of the code that a worker holds, in bytes.
+pub(crate) fn held_bytes(process: &WorkerProcess) -> u64 {
+    process.code.lock().values().map(|code| code.bytes()).sum()
+}
+
 /// Whether a worker that uses `used_bytes` has more code than its pods' limits leave room for. Killing another
 /// namespace's pod would then make that pod pay for the code.
 pub(crate) fn exceeds_pod_limits(process: &WorkerProcess, used_bytes: u64) -> bool {
-    let code_bytes = process.code.lock().values().map(|code| code.bytes()).sum();
     let pods = process.pods();
     let limits = pods.iter().filter_map(|pod| pod.parts.account.budget().limit(Resource::Memory));
-    is_overdrawn(code_bytes, used_bytes, limits.fold(0, u64::saturating_add))
+    is_overdrawn(held_bytes(process), used_bytes, limits.fold(0, u64::saturating_add))
 }
 
 fn is_overdrawn(code_bytes: u64, used_bytes: u64, limit_bytes: u64) -> bool {

@@ -33,7 +33,7 @@ use crate::cpu::CpuSharing;
 use crate::memory::{self, Candidate, Relief, Sample};
 use crate::process::{PodEntry, STATS_TIMEOUT, WorkerProcess};
 use crate::protocol::WorkerCall;
-use crate::shared_code::SharedCode;
+use crate::shared_code::{self, SharedCode};
 
 /// The size of a worker's instance pool. Each slot adds to its memory and its startup time.
 const WORKER_SLOTS: u32 = 1000;
@@ -249,8 +249,8 @@ impl Supervisor {
                 process.fail(KILLED, "WorkerCrashed", &format!("started more than {THREADS_MAX} threads"));
             }
 
-            let mut candidate = candidate(&process.pods(), bytes, allowance);
-            if crate::shared_code::exceeds_pod_limits(process, bytes) {
+            let mut candidate = candidate(process, bytes, allowance);
+            if shared_code::exceeds_pod_limits(process, bytes) {
                 candidate.worker_score = None;
             }
             // The kernel must prefer any worker to the node, and a compiler to any worker.
@@ -268,7 +268,7 @@ impl Supervisor {
     }
 
     fn allowance(&self, process: &WorkerProcess) -> u64 {
-        let code: u64 = process.code.lock().values().map(|code| code.bytes()).sum();
+        let code = shared_code::held_bytes(process);
         // A worker decodes the metadata of shared code. Without Landlock, it must also copy components.
         let private = if self.confinement == Level::Partial { code * 2 } else { code / 4 };
         let pods = process.pods();
@@ -318,14 +318,16 @@ impl Supervisor {
             }
             _ => {}
         }
-        capacity().saturating_sub(sizes.iter().map(|candidate| candidate.bytes).sum())
+        memory::free(&sizes, capacity())
     }
 }
 
-fn candidate(pods: &[Arc<PodEntry>], bytes: u64, allowance: u64) -> Candidate {
+fn candidate(process: &WorkerProcess, bytes: u64, allowance: u64) -> Candidate {
+    let pods = process.pods();
     let score = |pod: &Arc<PodEntry>| pod.oom_score_adj.load(Ordering::Relaxed).clamp(-1000, 1000);
     Candidate {
         bytes,
+        code_bytes: shared_code::held_bytes(process),
         container_score: pods.iter().filter(|pod| !pod.containers().is_empty()).map(score).max(),
         worker_score: if bytes <= allowance { pods.iter().map(score).min() } else { None },
     }

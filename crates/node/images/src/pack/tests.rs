@@ -116,6 +116,37 @@ async fn packed_application_survives_restart_and_is_removed_completely() {
 }
 
 #[tokio::test]
+async fn corrupt_image_is_kept_until_it_can_be_rebuilt() {
+    let artifact = pack(&project("source = 'web.wasm'\nfiles = ['one.txt']", &["one.txt"])).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(Some(dir.path())).unwrap();
+    let info = import(&store, artifact.manifest.clone(), &artifact.blobs).await.unwrap();
+    drop(store);
+    fs::remove_dir_all(dir.path().join("roots").join(info.id.to_hex())).unwrap();
+
+    let store = Store::open(Some(dir.path())).unwrap();
+    store.verify(&info, || crate::store::Repair::Postponed);
+    assert!(store.resolve("app").is_some() && !store.is_verified(&info));
+    crate::verify(&store, &info);
+    assert_eq!(read(&store.image(&info).unwrap(), "one.txt"), "one.txt");
+}
+
+#[tokio::test]
+async fn rejects_a_configuration_that_would_inflate_the_record() {
+    let labels = json!({"large": "x".repeat(256 << 10)});
+    let rootfs = json!({"type": "layers", "diff_ids": []});
+    let config =
+        json!({"architecture": "wasm", "os": "wasip1", "rootfs": rootfs, "config": {"Labels": labels}});
+    let layers = vec![
+        (media::SPIN_MODULE, Bytes::from_static(COMPONENT)),
+        (media::SPIN_APPLICATION, locked("http", &json!([]))),
+    ];
+    let (manifest, blobs) = describe((media::CONFIG, Bytes::from(config.to_string())), layers);
+    let error = import(&Store::open(None).unwrap(), manifest, &blobs).await.unwrap_err();
+    assert!(matches!(error, PullError::TooLarge { what: "run configuration", .. }), "{error}");
+}
+
+#[tokio::test]
 async fn accepts_both_of_spins_layouts_with_a_layer_per_file() {
     let contents: Vec<String> = (0..200).map(|n| format!("file {n}")).collect();
     let mut files = vec![json!({"path": "inline", "inline": "aGk", "digest": Digest::of(b"hi")})];

@@ -20,13 +20,15 @@ use super::PullError;
 use super::blobs::{self, Fetcher};
 use crate::form::{FormatError, ImageFormat, Purpose};
 use crate::oci::{self, DOCUMENT_BYTES_MAX, Document, digest_of, media};
-use crate::store::{CommitError, DiskAccount, NewImage, Record, measure, tree_checksum};
+use crate::store::{CommitError, DiskAccount, NewImage, Record, Repair, measure, tree_checksum};
 use crate::unpack::{self, Unpacked};
 use crate::{Digest, DiskError, ImageInfo, Reference, Store, Usage, disk};
 pub(crate) use job::Unpack;
 
 /// Maximum total size of an image's blobs, in bytes. Larger images are rejected.
 pub(crate) const IMAGE_BYTES_MAX: u64 = 2 << 30;
+/// Maximum size of what an image's record copies from its configuration, in bytes. Larger images are rejected.
+const RUN_CONFIG_BYTES_MAX: u64 = 256 << 10;
 /// Blobs of one image that are fetched at a time.
 const FETCHES_MAX: usize = 3;
 
@@ -99,14 +101,19 @@ pub(crate) fn load(
     Ok(store.commit(NewImage { is_local: true, ..image })?)
 }
 
-/// Checks an image's record and unpacked files, and rebuilds them from its layers if they are corrupt. If that fails,
-/// removes the image. Blocks while it reads the files.
+/// Checks an image's record and unpacked files, and rebuilds them from its layers if they are corrupt. Removes the
+/// image if its layers are unusable too. Blocks while it reads the files.
 pub fn verify(store: &Store, image: &ImageInfo) {
     store.verify(image, || {
-        [Purpose::Run, Purpose::Files].into_iter().any(|purpose| {
-            let rebuilt = rebuild(store, image, purpose);
-            rebuilt.inspect_err(|error| tracing::debug!(%error, "failed to rebuild image")).is_ok()
-        })
+        for purpose in [Purpose::Run, Purpose::Files] {
+            let Err(error) = rebuild(store, image, purpose) else { return Repair::Done };
+            if matches!(error, PullError::Space(_) | PullError::Aborted(_)) {
+                tracing::warn!(%error, "failed to rebuild corrupt image; retrying at its next use");
+                return Repair::Postponed;
+            }
+            tracing::debug!(%error, "failed to rebuild image");
+        }
+        Repair::Impossible
     });
 }
 
@@ -119,6 +126,11 @@ fn rebuild(store: &Store, image: &ImageInfo, purpose: Purpose) -> Result<(), Pul
     };
     let manifest = parse_manifest(&body)?;
     let blobs = oci::blobs(&manifest).map(locate).collect::<Result<_, PullError>>()?;
+
+    // A nearly full disk has no space for a second root.
+    if let Some(record) = store.record(&image.id) {
+        store.remove_root_if_corrupt(&image.id, record.root_checksum)?;
+    }
 
     // The new files replace the old ones, so they need no more of the owner's share.
     let account = store.account("")?;
@@ -246,9 +258,23 @@ impl Assembly<'_> {
             run: config.config().clone().unwrap_or_default(),
             spin,
         };
+        charge_record(account, &record)?;
         let size = oci::blobs(&manifest).map(Descriptor::size).sum::<u64>() + body.len() as u64;
         Ok((NewImage { id, record, size, names, is_local: false, staged, root }, scratch))
     }
+}
+
+/// Limits and charges a record. Many images can share one configuration, but each record has a copy of it.
+fn charge_record(account: &DiskAccount, record: &Record) -> Result<(), PullError> {
+    let bytes = json_bytes(&(&record.run, &record.platform));
+    if bytes > RUN_CONFIG_BYTES_MAX {
+        return Err(PullError::TooLarge { what: "run configuration", bytes, max: RUN_CONFIG_BYTES_MAX });
+    }
+    Ok(account.charge(Usage::of_file(json_bytes(record)))?)
+}
+
+fn json_bytes(value: &impl serde::Serialize) -> u64 {
+    serde_json::to_vec(value).map_or(u64::MAX, |json| json.len() as u64)
 }
 
 /// Explains why an image has nothing to run.

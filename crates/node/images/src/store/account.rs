@@ -1,10 +1,10 @@
 //! Charges what a namespace writes to its share of the disk.
 //!
-//! A namespace pays for its unfinished downloads, and for the blobs, files and compiled code of each image that it
-//! was the first to pull. The files are the only lasting state: an account measures them at its first charge, adds
-//! each later one, and measures again before it rejects a write.
+//! A namespace pays for its unfinished downloads, and for the record, blobs, files and compiled code of each image
+//! that it was the first to pull. The files are the only lasting state: an account measures them at its first charge,
+//! adds each later one, and measures again before it rejects a write.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use coracle_util::disk_reserve::Unreserved;
 use parking_lot::Mutex;
 
+use super::content::record_path;
 use super::{ImageInfo, Record, SpaceError, Store, Usage, measure};
 use crate::{CODE_BYTES_MAX, CompilationTarget, Digest, DiskError, disk};
 
@@ -41,7 +42,7 @@ impl Store {
         self.record(&image.id)?.owner
     }
 
-    /// Caches compiled code, at the expense of the namespace that owns the module's image. Blocking.
+    /// Caches compiled code, if any namespace that owns an image with the module has space for it. Blocking.
     ///
     /// # Errors
     /// If there is no space, or the file cannot be written.
@@ -51,12 +52,14 @@ impl Store {
         target: &CompilationTarget,
         code: &[u8],
     ) -> Result<(), SpaceError> {
-        if let Some(namespace) = self.module_owner(module) {
-            let bytes = code.len() as u64;
-            let modules = modules_of(&self.records_of(&namespace));
-            self.code_cache().evict_among(&modules, NAMESPACE_CODE_BYTES_MAX.saturating_sub(bytes));
-            self.account(&namespace)?.charge(Usage::of_file(bytes))?;
+        let mut charged = Ok(());
+        for namespace in self.module_owners(module) {
+            charged = self.charge_code(&namespace, code.len() as u64);
+            if charged.is_ok() {
+                break;
+            }
         }
+        charged?;
         Ok(self.code_cache().put(module, target, code)?)
     }
 
@@ -92,13 +95,28 @@ impl Store {
         }))
     }
 
-    /// The owner of an image that contains `module`.
-    pub(crate) fn module_owner(&self, module: &Digest) -> Option<String> {
-        let mut records = self.records().map(|(_, record)| record);
-        records.find_map(|record| {
-            let has_module = record.modules.iter().any(|listed| listed.digest == *module);
-            if has_module { record.owner } else { None }
-        })
+    /// The owners of the images that contain `module`. Empty if the administrator has provided it too.
+    pub(crate) fn module_owners(&self, module: &Digest) -> BTreeSet<String> {
+        if self.resolve(&module.to_string()).is_some() {
+            return BTreeSet::new();
+        }
+        let owners: Option<BTreeSet<String>> = self
+            .records()
+            .filter(|(_, record)| record.modules.iter().any(|listed| listed.digest == *module))
+            .map(|(_, record)| record.owner)
+            .collect();
+        owners.unwrap_or_default()
+    }
+
+    fn charge_code(&self, namespace: &str, bytes: u64) -> Result<(), SpaceError> {
+        let modules = modules_of(&self.records_of(namespace));
+        self.code_cache().evict_among(&modules, NAMESPACE_CODE_BYTES_MAX.saturating_sub(bytes));
+        self.account(namespace)?.charge(Usage::of_file(bytes))
+    }
+
+    fn record_usage(&self, id: &Digest) -> Option<Usage> {
+        let file = record_path(&self.inner.existing_dir()?, id).metadata().ok()?;
+        Some(Usage::of_file(file.len()))
     }
 
     fn records_of(&self, namespace: &str) -> Vec<(Digest, Record)> {
@@ -206,7 +224,8 @@ impl DiskAccount {
             for file in blobs.iter().filter_map(|blob| self.store.existing_blob_path(blob)?.metadata().ok()) {
                 usage += Usage::of_file(file.len());
             }
-            for (_, record) in &records {
+            for (id, record) in &records {
+                usage += self.store.record_usage(id).unwrap_or_default();
                 usage += record.root_usage.unwrap_or_default();
             }
             usage += self.store.code_cache().usage_of(&modules_of(&records));

@@ -18,21 +18,33 @@ use crate::{Digest, DiskError, disk};
 /// Bytes that are read at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// The result of rebuilding a corrupt image.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Repair {
+    Done,
+    /// Space or memory was short. The layers are kept, because an offline device cannot pull them again.
+    Postponed,
+    /// The layers are missing, unreadable, or rejected.
+    Impossible,
+}
+
 impl Store {
     /// Whether [`verify`](crate::verify) would return without reading anything.
     pub fn is_verified(&self, image: &ImageInfo) -> bool {
         !image.has_manifest || self.inner.verified.lock().contains(&image.id)
     }
 
-    /// Checks an image's record and files. If they are corrupt, calls `rebuild`, and removes the image unless that
-    /// returns `true`. An image that cannot be read for another reason is kept.
-    pub(crate) fn verify(&self, image: &ImageInfo, rebuild: impl FnOnce() -> bool) {
+    /// Checks an image's record and files. If they are corrupt, calls `rebuild`, and removes the image if that
+    /// is impossible. An image that cannot be read for another reason is kept.
+    pub(crate) fn verify(&self, image: &ImageInfo, rebuild: impl FnOnce() -> Repair) {
         let lock = self.inner.verifying.get_or_create(image.id, Default::default);
         let _verifying = lock.lock();
         let Some(dir) = self.inner.existing_dir().filter(|_| !self.is_verified(image)) else { return };
         if let Some(path) = find_corruption(&dir, &image.id) {
-            if !rebuild() {
-                return self.discard(&image.id, &path);
+            match rebuild() {
+                Repair::Done => {}
+                Repair::Postponed => return,
+                Repair::Impossible => return self.discard(&image.id, &path),
             }
             tracing::warn!(path = %path.display(), "rebuilt corrupt image files from the image's layers");
         }

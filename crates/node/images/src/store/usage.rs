@@ -110,7 +110,7 @@ impl Store {
 /// Measures what is below `directories`.
 pub(crate) fn measure(directories: &[PathBuf]) -> Usage {
     let mut usage = Usage::default();
-    // Count hard links once: a module is both a blob and a file of its image.
+    // Hard links share their content. Each still counts as an entry, as it does when it is written.
     let mut seen = HashSet::new();
     let mut rest = directories.to_vec();
     while let Some(dir) = rest.pop() {
@@ -119,10 +119,10 @@ pub(crate) fn measure(directories: &[PathBuf]) -> Usage {
             let Ok(meta) = entry.metadata() else { continue };
             if meta.is_dir() {
                 rest.push(entry.path());
-            } else if meta.nlink() > 1 && !seen.insert(meta.ino()) {
-                continue;
             }
-            usage.bytes += meta.blocks() * 512;
+            if meta.is_dir() || meta.nlink() <= 1 || seen.insert(meta.ino()) {
+                usage.bytes += meta.blocks() * 512;
+            }
             usage.inodes += 1;
         }
     }
@@ -132,6 +132,17 @@ pub(crate) fn measure(directories: &[PathBuf]) -> Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hard_link_counts_as_an_entry_without_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        fs::write(&file, [1_u8; 5000]).unwrap();
+        fs::hard_link(&file, dir.path().join("link")).unwrap();
+        let usage = measure(&[dir.path().to_owned()]);
+        assert_eq!(usage.inodes, 2);
+        assert!(usage.bytes <= file.metadata().unwrap().blocks() * 512);
+    }
 
     #[test]
     fn a_namespace_leaves_as_much_as_it_holds() {

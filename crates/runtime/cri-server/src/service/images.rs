@@ -126,7 +126,13 @@ impl ImageService for Cri {
         let name = image_name(request.into_inner().image)?;
         if let Some(image) = self.node.images.resolve(&name) {
             let id = image.id.to_string();
-            let user = self.node.containers().into_iter().find(|c| c.image_id == id && !c.has_ended());
+            let is_image =
+                |name: &str| self.node.images.resolve(name).is_some_and(|found| found.id == image.id);
+            // The files of a mounted image would stay on disk, without counting against any namespace.
+            let user = self.node.containers().into_iter().find(|container| {
+                !container.has_ended()
+                    && (container.image_id == id || mounted_images(&container.config).any(is_image))
+            });
             if let Some(user) = user {
                 let message = format!("image {name} is in use by container {}", user.id);
                 return Err(Status::failed_precondition(message));
@@ -311,6 +317,11 @@ fn compile_status(error: &ProgramError) -> Status {
     }
 }
 
+/// The images that a container has as volumes.
+fn mounted_images(config: &cri::ContainerConfig) -> impl Iterator<Item = &str> {
+    config.mounts.iter().filter_map(|mount| mount.image.as_ref()).map(|spec| spec.image.as_str())
+}
+
 fn image_name(image: Option<cri::ImageSpec>) -> Result<String, Status> {
     let name = image.unwrap_or_default().image;
     if name.is_empty() {
@@ -343,6 +354,14 @@ mod tests {
         {
             assert_eq!(pull_status(&error).code() == tonic::Code::FailedPrecondition, expected, "{error}");
         }
+    }
+
+    #[test]
+    fn image_volumes_are_among_the_images_of_a_container() {
+        let image = Some(cri::ImageSpec { image: "files".to_owned(), ..Default::default() });
+        let mounts = vec![cri::Mount::default(), cri::Mount { image, ..Default::default() }];
+        let config = cri::ContainerConfig { mounts, ..Default::default() };
+        assert_eq!(mounted_images(&config).collect::<Vec<_>>(), ["files"]);
     }
 
     #[test]
