@@ -1,12 +1,14 @@
 //! The access log: one JSON line per request, written by a dedicated thread. Query strings are omitted, since
 //! they can carry tokens.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 
+use coracle_util::disk_reserve::Unreserved;
 use serde_json::json;
 
 use super::{RequestOutcome, RequestSummary, text};
@@ -15,6 +17,8 @@ use super::{RequestOutcome, RequestSummary, text};
 const LINES_MAX: usize = 8192;
 /// Maximum queued lines added to one write.
 const BATCH_LINES_MAX: usize = 256;
+/// Maximum length of a field that the client chooses; the rest is cut off.
+const FIELD_BYTES_MAX: usize = 1024;
 
 /// A handle to the writer thread.
 #[derive(Debug)]
@@ -26,7 +30,8 @@ impl AccessLog {
         let output: Box<dyn Write + Send> = if path == Path::new("-") {
             Box::new(io::stdout())
         } else {
-            Box::new(OpenOptions::new().create(true).append(true).mode(0o600).open(path)?)
+            let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+            if file.metadata()?.is_file() { Box::new(LogFile(file)) } else { Box::new(file) }
         };
         let (sender, lines) = mpsc::sync_channel(LINES_MAX);
         std::thread::Builder::new()
@@ -39,9 +44,9 @@ impl AccessLog {
         let line = json!({
             "time": jiff::Timestamp::try_from(request.time).unwrap_or_default().to_string(),
             "client": request.client,
-            "method": request.method.as_str(),
-            "host": text(request.host.as_ref()),
-            "path": request.uri.path(),
+            "method": truncate(request.method.as_str()),
+            "host": text(request.host.as_ref()).map(truncate),
+            "path": truncate(request.uri.path()),
             "protocol": format!("{:?}", request.version),
             "status": outcome.status,
             "duration_ms": outcome.duration.as_micros() as f64 / 1000.0,
@@ -51,12 +56,30 @@ impl AccessLog {
             "service": Some(outcome.service).filter(|name| !name.is_empty()),
             "endpoint": outcome.endpoint.map(|(host, port)| format!("{host}:{port}")),
             "error": outcome.error,
-            "user_agent": text(request.user_agent.as_ref()),
+            "user_agent": text(request.user_agent.as_ref()).map(truncate),
             "trace_id": request.span.as_ref().and_then(|span| Some(span.sampled_trace_id()?.to_string())),
         });
         // See LINES_MAX.
         let _ = self.0.try_send(format!("{line}\n"));
     }
+}
+
+/// A file that leaves its disk's reserve free.
+struct LogFile(File);
+
+impl Write for LogFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Unreserved::of(self.0.as_fd())?.check(bytes.len() as u64)?;
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+fn truncate(field: &str) -> &str {
+    &field[..field.floor_char_boundary(FIELD_BYTES_MAX)]
 }
 
 fn write_lines(lines: &Receiver<String>, mut output: Box<dyn Write + Send>) {
@@ -68,5 +91,16 @@ fn write_lines(lines: &Receiver<String>, mut output: Box<dyn Write + Send>) {
             tracing::warn!(%error, "failed to write access log; dropping entries until writes succeed");
         }
         is_failing = written.is_err();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_fields_are_cut_between_characters() {
+        assert_eq!(truncate("/short"), "/short");
+        assert_eq!(truncate(&"€".repeat(FIELD_BYTES_MAX)).len(), FIELD_BYTES_MAX - 1);
     }
 }
