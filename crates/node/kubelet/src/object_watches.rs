@@ -1,9 +1,11 @@
 //! Watches the ConfigMaps and Secrets that pods mount, so that a change reaches their volumes at once.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use coracle_client::{Informer, Informers, Object, ObjectKey, Selection};
+use coracle_util::fair::{Quota, Share};
 use kube::Client;
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -11,7 +13,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::identity::PodId;
 use crate::pods::PodManager;
 
-/// Maximum watches of one kind. Further objects are only polled.
+/// Maximum watches of one kind, of which a namespace gets a share. Further objects are only polled.
 const WATCHES_MAX: usize = 256;
 
 /// The resource version that each pod has mounted, by the pod's UID. `None` stands for a missing object.
@@ -22,27 +24,32 @@ pub(crate) struct ObjectWatches<K: Object> {
     client: Client,
     pods: Arc<PodManager>,
     watches: Mutex<HashMap<ObjectKey, Watch<K>>>,
+    quota: Quota,
 }
 
 struct Watch<K: Object> {
     informer: Informer<K>,
     mounted: Mounted,
     _stop: DropGuard,
+    _share: Share,
 }
 
 impl<K: Object<DynamicType = ()>> ObjectWatches<K> {
     pub(crate) fn new(client: Client, pods: Arc<PodManager>) -> Self {
-        Self { client, pods, watches: Mutex::default() }
+        Self { client, pods, watches: Mutex::default(), quota: Quota::new(WATCHES_MAX) }
     }
 
     /// Refreshes the pod's volumes whenever the object changes to another version than `found`.
     pub(crate) fn watch(&self, pod: &PodId, name: &str, found: Option<&Arc<K>>) {
         let key = ObjectKey::new(pod.namespace.as_str(), name);
         let mut watches = self.watches.lock();
-        if watches.len() >= WATCHES_MAX && !watches.contains_key(&key) {
-            return;
-        }
-        let watch = watches.entry(key.clone()).or_insert_with(|| self.start(key.clone()));
+        let watch = match watches.entry(key.clone()) {
+            Entry::Occupied(existing) => existing.into_mut(),
+            Entry::Vacant(slot) => {
+                let Some(share) = self.quota.try_take(&pod.namespace, 1) else { return };
+                slot.insert(self.start(key.clone(), share))
+            }
+        };
         let is_new = watch.mounted.lock().insert(pod.uid.clone(), version(found)).is_none();
 
         // The watch may have reported a change between the pod's first request and now.
@@ -71,7 +78,7 @@ impl<K: Object<DynamicType = ()>> ObjectWatches<K> {
         });
     }
 
-    fn start(&self, key: ObjectKey) -> Watch<K> {
+    fn start(&self, key: ObjectKey, share: Share) -> Watch<K> {
         let stop = CancellationToken::new();
         let informer: Informer<K> = Informers::quiet(self.client.clone(), stop.clone()).select(Selection {
             namespace: Some(key.namespace.to_string()),
@@ -81,7 +88,7 @@ impl<K: Object<DynamicType = ()>> ObjectWatches<K> {
         let mounted = Mounted::default();
         let notify = notify(informer.clone(), key, Arc::clone(&mounted), Arc::clone(&self.pods));
         tokio::spawn(stop.clone().run_until_cancelled_owned(notify));
-        Watch { informer, mounted, _stop: stop.drop_guard() }
+        Watch { informer, mounted, _stop: stop.drop_guard(), _share: share }
     }
 }
 

@@ -18,11 +18,11 @@ use coracle_metrics::{MetricSet as _, metrics};
 use coracle_objects::object;
 use coracle_objects::well_known::ACCEPT_CLIENT_ERRORS;
 use coracle_util::clock::Clock;
+use coracle_util::fair::Turns;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 pub(crate) use self::dial::dial_untrusted;
 pub(crate) use self::http::get as http_get;
@@ -36,7 +36,9 @@ use crate::timers::Timers;
 
 /// Maximum concurrent probes; further ones queue.
 const RUNNING_MAX: usize = 64;
-/// How long a probe counts toward that limit. A pod chooses its probes' timeouts, so hanging ones must not block
+/// Maximum concurrent probes of one namespace.
+const NAMESPACE_RUNNING_MAX: usize = 48;
+/// How long a probe counts toward these limits. A pod chooses its probes' timeouts, so hanging ones must not block
 /// those of other pods.
 const COUNTED_FOR: Duration = Duration::from_millis(250);
 
@@ -83,7 +85,7 @@ pub(crate) struct Prober {
     refusals: Mutex<HashMap<ProbeKey, u32>>,
     /// Run counts by probe and result, for metrics.
     counts: Mutex<BTreeMap<(ProbeKey, &'static str), u64>>,
-    permits: Arc<Semaphore>,
+    turns: Turns,
 }
 
 impl Prober {
@@ -98,7 +100,7 @@ impl Prober {
             active: Mutex::new(HashMap::new()),
             refusals: Mutex::new(HashMap::new()),
             counts: Mutex::new(BTreeMap::new()),
-            permits: Arc::new(Semaphore::new(RUNNING_MAX)),
+            turns: Turns::new(RUNNING_MAX, NAMESPACE_RUNNING_MAX),
         }
     }
 
@@ -121,12 +123,18 @@ impl Prober {
                     continue;
                 }
             };
-            let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else { return };
+            let Some(entry) = self.pods.get(&key.uid) else {
+                self.stop(&key);
+                continue;
+            };
+            let namespace = entry.id.namespace.clone();
             let prober = Arc::clone(&self);
+            // A probe's timer is set again only after it has run, so each probe has at most one task.
             tokio::spawn(async move {
-                let mut probe = std::pin::pin!(run_one(&prober, key));
+                let turn = prober.turns.wait(&namespace).await;
+                let mut probe = Box::pin(run_one(&prober, key));
                 let is_slow = tokio::time::timeout(COUNTED_FOR, &mut probe).await.is_err();
-                drop(permit);
+                drop(turn);
                 if is_slow {
                     probe.await;
                 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use coracle_http_server::{Body, Limits as HttpLimits, RequestBody};
 use coracle_pod_network::{BoxIo, PodNet};
-use coracle_util::fair::{Gate, Limits, Socket};
+use coracle_util::fair::{Gate, Limits, Quota, Share, Socket};
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -33,8 +33,8 @@ pub(crate) use remote_command::{SessionTarget, serve as serve_command};
 
 /// How long a streaming URL is valid.
 const TICKET_TTL: Duration = Duration::from_secs(60);
-/// Maximum URLs issued and not yet used.
-const TICKETS_MAX: usize = 1000;
+/// Maximum sessions, including those whose URL has not been used yet. A namespace gets a share of them.
+const SESSIONS_MAX: usize = 1000;
 /// Maximum concurrent connections. Beyond it, those that have not presented a token are closed first.
 const CONNECTIONS_MAX: usize = 1024;
 
@@ -62,8 +62,8 @@ pub enum StreamingError {
     /// The server's port cannot be opened.
     #[error("streaming server failed to listen on loopback")]
     Listen(#[from] io::Error),
-    /// Too many URLs were issued and not yet used.
-    #[error("too many pending streaming requests: the limit is {TICKETS_MAX}")]
+    /// The namespace has used up its share of the sessions.
+    #[error("the namespace has too many exec, attach, and port forwarding sessions on this node")]
     TooMany,
 }
 
@@ -75,39 +75,57 @@ pub struct StreamingServer {
 
 struct Inner {
     address: OnceCell<SocketAddr>,
-    tickets: Mutex<HashMap<String, (Instant, Session)>>,
+    tickets: Mutex<HashMap<String, Ticket>>,
+    sessions: Quota,
     shutdown: CancellationToken,
+}
+
+/// A session whose URL has been issued.
+struct Ticket {
+    issued_at: Instant,
+    session: Session,
+    share: Share,
 }
 
 impl StreamingServer {
     /// Creates a server that starts listening on first use and runs until `shutdown`.
     pub fn new(shutdown: CancellationToken) -> Self {
-        Self { inner: Arc::new(Inner { address: OnceCell::new(), tickets: Mutex::default(), shutdown }) }
+        let sessions = Quota::new(SESSIONS_MAX);
+        Self {
+            inner: Arc::new(Inner {
+                address: OnceCell::new(),
+                tickets: Mutex::default(),
+                sessions,
+                shutdown,
+            }),
+        }
     }
 
-    /// Registers a session and returns its single-use URL.
+    /// Registers a session with a pod of `namespace`, and returns its single-use URL.
     ///
     /// # Errors
     /// [`StreamingError`].
-    pub fn issue_url(&self, session: Session) -> BoxFuture<'_, Result<String, StreamingError>> {
-        Box::pin(self.issue_url_inner(session))
+    pub fn issue_url<'a>(
+        &'a self,
+        namespace: &'a str,
+        session: Session,
+    ) -> BoxFuture<'a, Result<String, StreamingError>> {
+        Box::pin(self.issue_url_inner(namespace, session))
     }
 
-    async fn issue_url_inner(&self, session: Session) -> Result<String, StreamingError> {
+    async fn issue_url_inner(&self, namespace: &str, session: Session) -> Result<String, StreamingError> {
         let address = self.inner.address.get_or_try_init(|| self.listen()).await?;
         let secret = hex::encode(rand::random::<[u8; 32]>());
         let mut tickets = self.inner.tickets.lock();
-        tickets.retain(|_, (issued_at, _)| issued_at.elapsed() < TICKET_TTL);
-        if tickets.len() >= TICKETS_MAX {
-            return Err(StreamingError::TooMany);
-        }
+        tickets.retain(|_, ticket| ticket.issued_at.elapsed() < TICKET_TTL);
+        let share = self.inner.sessions.try_take(namespace, 1).ok_or(StreamingError::TooMany)?;
         let kind = match session {
             Session::Exec(_) => "exec",
             Session::Attach(_) => "attach",
             Session::PortForward { .. } => "portforward",
         };
         let path = format!("/{kind}/{secret}");
-        tickets.insert(path.clone(), (Instant::now(), session));
+        tickets.insert(path.clone(), Ticket { issued_at: Instant::now(), session, share });
         Ok(format!("http://{address}{path}"))
     }
 
@@ -160,7 +178,8 @@ impl StreamingServer {
             &self.inner.shutdown,
         )
         .await;
-        let Some((upgrade, (session, protocol))) = upgraded.lock().take() else { return };
+        let Some((upgrade, (ticket, protocol))) = upgraded.lock().take() else { return };
+        let Ticket { session, share: _share, .. } = ticket;
         match upgrade.await {
             Ok(stream) => serve(Box::new(TokioIo::new(stream)), session, &protocol).await,
             Err(error) => tracing::debug!(%error, "failed to upgrade streaming connection"),
@@ -170,20 +189,20 @@ impl StreamingServer {
     fn handle_upgrade(
         &self,
         request: &Request<RequestBody>,
-    ) -> (Response<String>, Option<(Session, NegotiatedProtocol)>) {
+    ) -> (Response<String>, Option<(Ticket, NegotiatedProtocol)>) {
         let refuse = |code, reason: String| {
             let mut response = Response::new(reason);
             *response.status_mut() = code;
             (response, None)
         };
         let ticket = self.inner.tickets.lock().remove(request.uri().path());
-        let Some((_, session)) = ticket.filter(|(issued_at, _)| issued_at.elapsed() < TICKET_TTL) else {
+        let Some(ticket) = ticket.filter(|ticket| ticket.issued_at.elapsed() < TICKET_TTL) else {
             return refuse(
                 StatusCode::NOT_FOUND,
                 "the streaming URL is unknown, expired or already used\n".into(),
             );
         };
-        let purpose = match session {
+        let purpose = match ticket.session {
             Session::PortForward { .. } => Purpose::PortForward,
             _ => Purpose::Command,
         };
@@ -192,7 +211,7 @@ impl StreamingServer {
                 let mut response = Response::new(String::new());
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
                 *response.headers_mut() = protocol.headers.clone();
-                (response, Some((session, protocol)))
+                (response, Some((ticket, protocol)))
             }
             Err(reason) => refuse(StatusCode::BAD_REQUEST, format!("{reason}\n")),
         }
@@ -203,5 +222,22 @@ async fn serve(io: BoxIo, session: Session, protocol: &NegotiatedProtocol) {
     match session {
         Session::Exec(serve) | Session::Attach(serve) => serve(io, protocol.framing, protocol.version).await,
         Session::PortForward { net, ports } => port_forward::serve(io, protocol.framing, net, &ports).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn one_namespace_cannot_use_all_sessions() {
+        let server = StreamingServer::new(CancellationToken::new());
+        let issue =
+            |namespace| server.issue_url(namespace, Session::Exec(Box::new(|_, _, _| Box::pin(async {}))));
+        for _ in 0..SESSIONS_MAX / 2 {
+            issue("busy").await.unwrap();
+        }
+        assert!(matches!(issue("busy").await, Err(StreamingError::TooMany)));
+        issue("other").await.unwrap();
     }
 }

@@ -39,7 +39,7 @@ impl Cri {
     }
 
     pub(super) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String, NodeError> {
-        let (_, running) = self.running_container(&request.container_id)?;
+        let (container, running) = self.running_container(&request.container_id)?;
         let requested = RequestedStreams {
             stdin: request.stdin,
             stdout: request.stdout,
@@ -47,7 +47,7 @@ impl Cri {
             tty: request.tty,
         };
         let session = Session::Exec(running.open_session(SessionKind::Exec(request.cmd), requested).await?);
-        Ok(self.streaming.issue_url(session).await?)
+        self.issue_url(&container.sandbox_id, session).await
     }
 
     pub(super) async fn attach_url(&self, request: cri::AttachRequest) -> Result<String, NodeError> {
@@ -62,7 +62,7 @@ impl Cri {
         let stdin_once = container.config.stdin_once;
         let session =
             Session::Attach(running.open_session(SessionKind::Attach { stdin_once }, requested).await?);
-        Ok(self.streaming.issue_url(session).await?)
+        self.issue_url(&container.sandbox_id, session).await
     }
 
     pub(super) async fn port_forward_url(
@@ -76,6 +76,12 @@ impl Cri {
         let ports = ports.ok_or_else(|| {
             NodeError::WrongState("invalid port: expected a number between 1 and 65535".into())
         })?;
-        Ok(self.streaming.issue_url(Session::PortForward { net, ports }).await?)
+        self.issue_url(&sandbox.id, Session::PortForward { net, ports }).await
+    }
+
+    async fn issue_url(&self, sandbox_id: &str, session: Session) -> Result<String, NodeError> {
+        let sandbox = self.node.sandbox(sandbox_id)?;
+        let namespace = sandbox.config.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
+        Ok(self.streaming.issue_url(namespace, session).await?)
     }
 }
