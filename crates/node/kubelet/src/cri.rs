@@ -345,6 +345,13 @@ impl Runtime {
         Ok(self.call("ListContainerStats", QUERY_TIMEOUT, response).await?.stats)
     }
 
+    /// Resource usage of a container, which may have exited.
+    pub(crate) async fn stats_of_container(&self, id: &str) -> Result<Option<cri::ContainerStats>> {
+        let request = cri::ContainerStatsRequest { container_id: id.to_owned() };
+        let response = self.owner(id).container_stats(Request::new(request));
+        Ok(self.call("ContainerStats", QUERY_TIMEOUT, response).await?.stats)
+    }
+
     /// The runtime's own metrics, by container ID.
     pub(crate) async fn container_metrics(&self) -> Result<HashMap<String, Vec<cri::Metric>>> {
         let request = cri::ListPodSandboxMetricsRequest::default();

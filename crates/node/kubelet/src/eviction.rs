@@ -23,7 +23,7 @@ use crate::plan::eviction::{
     Candidate, Level, Pressures, Shortage, Signal, ThresholdTracker, message, select_victim,
 };
 use crate::plan::limits::{CONTAINER_SIGNAL, EMPTY_DIR_SIGNAL, POD_SIGNAL, Usage, disk_bytes};
-use crate::plan::{ContainerPhase, Eviction, limits};
+use crate::plan::{ContainerPhase, ContainerRecord, Eviction, limits};
 use crate::pods::{PodEntry, PodManager};
 use crate::stats::{Stats, disk, memory, pid_availability};
 use crate::{hosts_file, logs, termination_message, volumes};
@@ -95,7 +95,13 @@ impl EvictionManager {
         }
 
         // Without statistics, the other files still count.
-        let stats = self.runtime.container_stats().await.unwrap_or_default();
+        let mut stats = self.runtime.container_stats().await.unwrap_or_default();
+        for entry in &limited {
+            let observed = entry.observed();
+            for failed in observed.containers.iter().filter(|container| has_failed(container)) {
+                stats.extend(self.runtime.stats_of_container(&failed.id).await.unwrap_or_default());
+            }
+        }
         let layer = |stats: cri::ContainerStats| {
             Some((stats.attributes?.id, stats.writable_layer?.used_bytes?.value))
         };
@@ -239,17 +245,23 @@ fn local_storage_usage(config: &Config, entry: &PodEntry, layers: &HashMap<Strin
     for container in &observed.containers {
         let message = termination_message::host_path(config, uid, &container.name, container.attempt);
         usage.managed_files = usage.managed_files.saturating_add(size(&message));
-        if container.state == ContainerPhase::Running {
-            let log = logs::files::attempt_bytes(
-                &entry.id.log_dir(&config.log_dir),
-                &container.name,
-                container.attempt,
-            );
-            let layer = layers.get(&container.id).copied().unwrap_or(0);
-            usage.containers.insert(container.name.clone(), layer.saturating_add(log));
-        }
+
+        let sizes = match container.state {
+            ContainerPhase::Running => &mut usage.containers,
+            _ if has_failed(container) => &mut usage.failed_containers,
+            _ => continue,
+        };
+        let log_dir = entry.id.log_dir(&config.log_dir);
+        let log = logs::files::attempt_bytes(&log_dir, &container.name, container.attempt);
+        let layer = layers.get(&container.id).copied().unwrap_or(0);
+        let size = sizes.entry(container.name.clone()).or_default();
+        *size = layer.saturating_add(log).max(*size);
     }
     usage
+}
+
+fn has_failed(container: &ContainerRecord) -> bool {
+    container.state == ContainerPhase::Exited && container.exit_code != 0
 }
 
 fn candidate(entry: &PodEntry, pod: &Pod, signal: Signal, usage: u64) -> Candidate {

@@ -96,8 +96,9 @@ impl Usage {
         self
     }
 
-    /// Keeps only the counters, since an exited container holds nothing.
+    /// Keeps only the counters, since an exited container holds nothing. The last size of its writable layer remains,
+    /// because it can be a reason for eviction.
     pub fn after_exit(self) -> Self {
-        Self { memory_bytes: 0, written_bytes: 0, instances: 0, program: None, ..self }
+        Self { memory_bytes: 0, instances: 0, program: None, ..self }
     }
 }

@@ -29,6 +29,9 @@ pub struct Usage {
     pub empty_dirs: BTreeMap<String, u64>,
     /// The writable layer and the log of each running container, by its name.
     pub containers: BTreeMap<String, u64>,
+    /// The same for containers that have exited with an error. In Kubernetes, their writes beyond the limit would have
+    /// succeeded, and their pod would have been evicted.
+    pub failed_containers: BTreeMap<String, u64>,
     /// `/etc/hosts` and the termination messages.
     pub managed_files: u64,
 }
@@ -106,7 +109,8 @@ pub fn exceeded(pod: &Pod, usage: &Usage) -> Option<(&'static str, String)> {
         let name = &container.name;
         let message =
             || format!("Container {name} exceeded its local ephemeral storage limit \"{}\". ", text(limit));
-        (*usage.containers.get(name)? > limit).then(|| (CONTAINER_SIGNAL, message()))
+        let used = usage.containers.get(name).max(usage.failed_containers.get(name))?;
+        (*used > limit).then(|| (CONTAINER_SIGNAL, message()))
     })
 }
 
@@ -174,8 +178,15 @@ mod tests {
                 empty_dirs: [("disk".to_owned(), disk), ("memory".to_owned(), 1 << 20)].into(),
                 containers: [("a".to_owned(), container)].into(),
                 managed_files,
+                ..Usage::default()
             };
             assert_eq!(exceeded(&pod, &usage).map(|(_, message)| message).as_deref(), expected);
+        }
+
+        // The files of a failed container are deleted, so they count only against its own limit.
+        for (name, expected) in [("a", Some(CONTAINER_SIGNAL)), ("unlimited", None)] {
+            let usage = Usage { failed_containers: [(name.to_owned(), 1 << 20)].into(), ..Usage::default() };
+            assert_eq!(exceeded(&pod, &usage).map(|(signal, _)| signal), expected);
         }
     }
 }

@@ -98,7 +98,7 @@ fn network(traffic: &Traffic) -> cri::NetworkUsage {
     cri::NetworkUsage { timestamp: now_ns(), default_interface: Some(interface), interfaces: Vec::new() }
 }
 
-/// Usage of the writable layer, which is deleted when the container exits.
+/// Usage of the writable layer. The layer is deleted when the container exits, and this is then its last size.
 fn writable_layer(bytes: u64) -> cri::FilesystemUsage {
     cri::FilesystemUsage {
         timestamp: now_ns(),
@@ -202,6 +202,7 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
     let account = &container.account;
     let (quota, period) = account.cpu().quota();
     let usage = container.usage();
+    let written_bytes = if container.is_running() { usage.written_bytes } else { 0 };
     let mut metrics = vec![
         row(CPU, cri::MetricType::Counter, Duration::from_nanos(usage.cpu_ns).as_secs()),
         row(CPU_PERIOD, cri::MetricType::Gauge, micros(period)),
@@ -210,7 +211,7 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
         row(MEMORY_PEAK, cri::MetricType::Gauge, usage.memory_peak_bytes),
         row(MEMORY_LIMIT, cri::MetricType::Gauge, account.memory_limit().unwrap_or(0)),
         row(OOM_EVENTS, cri::MetricType::Counter, usage.oom_kills),
-        row(FS_USAGE, cri::MetricType::Gauge, usage.written_bytes),
+        row(FS_USAGE, cri::MetricType::Gauge, written_bytes),
         row(INSTANCES, cri::MetricType::Gauge, usage.instances),
     ];
     // As in cAdvisor, a container without a quota has no periods.
