@@ -22,6 +22,12 @@ const RESERVE_MAX_BYTES: u64 = 1 << 30;
 /// Largest reserve, in inodes. A node needs about ten files of its own for each pod.
 const RESERVE_MAX_INODES: u64 = 50_000;
 
+/// A namespace leaves as much space to others as it uses itself, up to this fraction of the disk.
+const HEADROOM_DIVISOR: u64 = 10;
+
+/// The same in bytes, if that is more.
+const HEADROOM_MIN_BYTES: u64 = 256 << 20;
+
 /// The free space of a file system, less the reserve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unreserved {
@@ -50,6 +56,12 @@ impl Unreserved {
     /// Those of `fstatvfs`.
     pub fn of(file: BorrowedFd<'_>) -> io::Result<Self> {
         Ok(Self::from(&rustix::fs::fstatvfs(file)?))
+    }
+
+    /// The most space that the pods of a namespace must leave to others, in bytes.
+    #[must_use]
+    pub fn headroom_max(self) -> u64 {
+        (self.capacity / HEADROOM_DIVISOR).max(HEADROOM_MIN_BYTES)
     }
 
     /// Checks that a file of `bytes` fits.

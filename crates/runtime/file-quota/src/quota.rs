@@ -13,12 +13,6 @@ use rustix::io::{Errno, Result};
 
 const UNLIMITED: u64 = u64::MAX;
 
-/// A namespace leaves as much space to others as it uses itself, up to this fraction of the disk.
-const HEADROOM_DIVISOR: u64 = 10;
-
-/// The same in bytes, if that is more.
-const HEADROOM_MIN_BYTES: u64 = 256 << 20;
-
 /// The most inodes that a namespace leaves to others.
 const HEADROOM_MAX_INODES: u64 = 20_000;
 
@@ -46,6 +40,8 @@ struct Node {
     is_namespace: bool,
     limit: AtomicU64,
     used: AtomicU64,
+    /// For a namespace, the bytes in its claims, including those that no pod uses. This overlaps with `used`.
+    stored: AtomicU64,
     /// For a namespace, the bytes that it has ever been allowed to allocate.
     allocated: AtomicU64,
     /// The value of the namespace's `allocated` up to which this quota's disk need not be checked again. All quotas of
@@ -149,9 +145,30 @@ impl Quota {
     /// # Errors
     /// If the file system cannot be measured.
     pub fn disk_space(&self, file: BorrowedFd<'_>) -> Result<u64> {
-        let Some(namespace) = self.namespace() else { return Ok(UNLIMITED) };
+        let Some(used) = self.namespace_usage() else { return Ok(UNLIMITED) };
         let disk = Unreserved::from(&rustix::fs::fstatvfs(file)?);
-        Ok(namespace_space(disk, namespace.used.load(Relaxed)))
+        Ok(namespace_space(disk, used))
+    }
+
+    /// The bytes that count toward the namespace's share of the disk. They are at least half of what it really has.
+    pub(crate) fn namespace_usage(&self) -> Option<u64> {
+        let namespace = self.namespace()?;
+        Some(namespace.used.load(Relaxed).max(namespace.stored.load(Relaxed)))
+    }
+
+    /// Records the measured size of all of the namespace's claims.
+    pub(crate) fn set_stored(&self, bytes: u64) {
+        if let Some(namespace) = self.namespace() {
+            namespace.stored.store(bytes, Relaxed);
+        }
+    }
+
+    /// Keeps this quota's bytes in the namespace's share of the disk, until the next [`Self::set_stored`].
+    pub(crate) fn keep_stored(&self) {
+        if let Some(namespace) = self.namespace() {
+            let add = |stored: u64| Some(stored.saturating_add(self.used()));
+            let _ = namespace.stored.fetch_update(Relaxed, Relaxed, add);
+        }
     }
 
     /// Whether more is in use than a limit allows.
@@ -188,9 +205,8 @@ pub(crate) fn namespace_space(disk: Unreserved, used: u64) -> u64 {
     if disk.inodes <= (used / ENTRY_BYTES).min(HEADROOM_MAX_INODES) {
         return 0;
     }
-    let headroom_max = (disk.capacity / HEADROOM_DIVISOR).max(HEADROOM_MIN_BYTES);
     // Each written byte takes one from the free space, and adds one to the headroom until that has its maximum.
-    (disk.bytes.saturating_sub(used) / 2).max(disk.bytes.saturating_sub(headroom_max))
+    (disk.bytes.saturating_sub(used) / 2).max(disk.bytes.saturating_sub(disk.headroom_max()))
 }
 
 impl Node {
@@ -202,6 +218,7 @@ impl Node {
             is_namespace,
             limit: AtomicU64::new(UNLIMITED),
             used: AtomicU64::new(0),
+            stored: AtomicU64::new(0),
             allocated: AtomicU64::new(0),
             checked_until: AtomicU64::new(allocated.saturating_add(INITIAL_ALLOWANCE_BYTES)),
         }

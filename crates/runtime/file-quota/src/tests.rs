@@ -140,6 +140,30 @@ fn usage_counts_against_all_ancestors_until_the_quota_is_dropped() {
 }
 
 #[test]
+fn claims_count_toward_the_namespace_after_their_pods_have_ended() {
+    let temp = tempfile::tempdir().unwrap();
+    let namespace = Quota::of_namespace("series-of-claims");
+    let mount = |name: &str, namespace_bytes: u64| {
+        let root = temp.path().canonicalize().unwrap().join(name);
+        fs::create_dir(&root).unwrap();
+        fs::write(root.join("file"), vec![1; LIMIT as usize]).unwrap();
+        let limit = VolumeLimit { root, namespace_bytes: Some(namespace_bytes), ..Default::default() };
+        let quota = VolumeQuota::shared(limit, &namespace);
+        quota.current().unwrap();
+        quota
+    };
+    let usage = || namespace.namespace_usage().unwrap() / LIMIT;
+
+    drop([mount("first", 0), mount("second", 0)]);
+    assert_eq!((namespace.used(), usage()), (0, 2));
+    let _third = mount("third", 5 * LIMIT);
+    assert_eq!(usage(), 5);
+    // The other claims were deleted.
+    let _fourth = mount("fourth", 2 * LIMIT);
+    assert_eq!(usage(), 2);
+}
+
+#[test]
 fn namespace_leaves_space_for_others() {
     for (capacity_mib, free_mib, inodes, used_mib, expected_mib) in [
         (300, 200, 1_000_000, 0, 100),

@@ -45,13 +45,17 @@ pub struct VolumeLimit {
     /// A fixed limit, in bytes.
     #[serde(default)]
     pub bytes: Option<u64>,
-    /// The canonical host path of a file with the limit in bytes, which can be raised at any time. There is no limit
-    /// while the file is missing.
+    /// The canonical host path of a file whose first line is the limit in bytes, which can be raised at any time. There
+    /// is no limit while the file is missing.
     #[serde(default)]
     pub capacity_file: Option<PathBuf>,
     /// Whether the files count against their pod's ephemeral storage limit.
     #[serde(default)]
     pub ephemeral: bool,
+    /// For a claim, the bytes in all of its namespace's claims on the node. It can be zero while the disk has so much
+    /// free space that they do not affect the namespace's share.
+    #[serde(default)]
+    pub namespace_bytes: Option<u64>,
 }
 
 /// Changes files within a [`VolumeLimit`]. Every method blocks, and fails with `ENOSPC` if the change does not fit.
@@ -89,6 +93,9 @@ impl VolumeQuota {
     /// Returns the quota that all users of `limit.root` in this process share. A new one counts against `parent`.
     #[must_use]
     pub fn shared(limit: VolumeLimit, parent: &Quota) -> Self {
+        if let Some(bytes) = limit.namespace_bytes {
+            parent.set_stored(bytes);
+        }
         let mut volumes = VOLUMES.lock();
         if let Some(volume) = volumes.get(&limit.root).and_then(Weak::upgrade) {
             return Self(Some(volume));
@@ -311,7 +318,8 @@ impl Volume {
         };
         let mut text = String::new();
         file.take(CAPACITY_FILE_BYTES_MAX).read_to_string(&mut text).map_err(|_| Errno::IO)?;
-        self.quota.set_limit(Some(text.trim().parse().map_err(|_| Errno::IO)?));
+        let first_line = text.lines().next().unwrap_or_default();
+        self.quota.set_limit(Some(first_line.parse().map_err(|_| Errno::IO)?));
         Ok(())
     }
 
@@ -340,6 +348,10 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
+        // A claim's files outlive its pods.
+        if self.limit.namespace_bytes.is_some() {
+            self.quota.keep_stored();
+        }
         let mut volumes = VOLUMES.lock();
         // A new quota may have replaced this one already.
         if volumes.get(&self.limit.root).is_some_and(|volume| volume.strong_count() == 0) {

@@ -1,5 +1,7 @@
 //! Creates and starts containers. Images are pulled in `image`.
 
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
@@ -15,6 +17,7 @@ use super::simulation::{self, Check};
 use super::stop::stop_containers;
 use super::worker::PodState;
 use super::{PodWorkers, image, image_rules, sandbox};
+use crate::config::Config;
 use crate::convert::{self, ContainerInput};
 use crate::cri::{CallError, Runtime};
 use crate::objects::FetchError;
@@ -146,6 +149,11 @@ pub(super) async fn create(
         }
     } else if workers.config.is_real_node() {
         mounts = volumes::mounts(&workers.config, spec, container, &input).map_err(mount_error)?;
+        if mounts.limits.has_claims() {
+            let bytes = measure_claims(&workers.config, &entry.id.namespace).await;
+            let failed = |error| config_error(format!("failed to measure the namespace's claims: {error}"));
+            mounts.limits.set_namespace_bytes(bytes.map_err(failed)?);
+        }
         let stores = volumes::node_stores::mount(&workers.config.state_dir, &state.pod.metadata);
         if let Some(stores) = stores.map_err(config_error)? {
             mounts.limits.add_node_stores(&stores.container_path, &stores.host_path);
@@ -382,6 +390,12 @@ async fn make_environment(
         checkpoint::save_environment(config, uid, name, &resolved, &service_variables);
     }
     Ok(resolved)
+}
+
+async fn measure_claims(config: &Arc<Config>, namespace: &str) -> io::Result<u64> {
+    let config = Arc::clone(config);
+    let namespace = namespace.to_owned();
+    tokio::task::spawn_blocking(move || volumes::namespace_bytes(&config, &namespace)).await?
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! is linked with an absolute path, and requires the administrator to allow `hostPath`.
 //!
 //! The capacity of a provisioned volume is in a file, from which the runtime reads it. So an expansion reaches running
-//! containers, and the limit holds while the node is offline.
+//! containers, and the limit holds while the node is offline. The file's second line is the claim's namespace.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,14 @@ use coracle_client::Api;
 use coracle_local_path as local_path;
 use coracle_objects::object::annotation;
 use coracle_objects::storage::claim::{capacity_bytes, volume_claim_name};
+use coracle_util::disk_reserve::Unreserved;
 use coracle_util::durable;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use kube::Client;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use super::{MountError, check_host_path, node_root, volume_dir};
+use super::{MountError, check_host_path, node_root, tree_usage, volume_dir};
 use crate::api_call::{ApiError, with_timeout};
 use crate::config::Config;
 
@@ -132,18 +133,72 @@ pub(super) fn record_capacity(config: &Config, volume: &PersistentVolume) -> io:
     }
     let directory = local_path_root(config).join(directory_name(volume)?);
     let bytes = u64::try_from(capacity_bytes(volume)).unwrap_or(u64::MAX);
+    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    let namespace = claim.and_then(|claim| claim.namespace.clone()).unwrap_or_default();
+    let path = capacity_file(&directory);
+
     let _writing = WRITING.lock();
-    if capacity(&directory).is_some_and(|recorded| recorded >= bytes) {
+    let recorded = CapacityRecord::read(&path);
+    let bytes = recorded.as_ref().map_or(bytes, |recorded| recorded.bytes.max(bytes));
+    let record = CapacityRecord { bytes, namespace };
+    if recorded.as_ref() == Some(&record) {
         return Ok(());
     }
-    let path = capacity_file(&directory);
     durable::create_dir_all(durable::parent(&path))?;
-    durable::write(&path, format!("{bytes}\n"))
+    durable::write(&path, format!("{}\n{}\n", record.bytes, record.namespace))
 }
 
 /// The recorded capacity of the volume in a directory of [`local_path_root`], in bytes, if it can be read.
 pub(crate) fn capacity(directory: &Path) -> Option<u64> {
-    fs::read_to_string(capacity_file(directory)).ok()?.trim().parse().ok()
+    CapacityRecord::read(&capacity_file(directory)).map(|record| record.bytes)
+}
+
+/// The bytes in a namespace's provisioned volumes, as far as they affect its share of the disk. Blocking.
+///
+/// The runtime counts only what running pods have written to. Without this figure, a namespace could get a new share
+/// with each claim.
+pub(crate) fn namespace_bytes(config: &Config, namespace: &str) -> io::Result<u64> {
+    let disk = Unreserved::at(&config.state_dir)?;
+    // The runtime counts what is written from now on, so the headroom remains free without a measurement.
+    if disk.bytes > 2 * disk.headroom_max() {
+        return Ok(0);
+    }
+    measure_namespace(config, namespace, disk.headroom_max())
+}
+
+/// Adds up the sizes of a namespace's volumes, until they reach `bytes_max`.
+fn measure_namespace(config: &Config, namespace: &str, bytes_max: u64) -> io::Result<u64> {
+    let entries = match fs::read_dir(config.state_dir.join(CAPACITY_DIR)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        entries => entries?,
+    };
+    let mut bytes: u64 = 0;
+    for entry in entries {
+        let entry = entry?;
+        if CapacityRecord::read(&entry.path()).is_some_and(|record| record.namespace == namespace) {
+            bytes = bytes.saturating_add(tree_usage(&local_path_root(config).join(entry.file_name())).bytes);
+        }
+        if bytes >= bytes_max {
+            break;
+        }
+    }
+    Ok(bytes)
+}
+
+/// The contents of a capacity file.
+#[derive(PartialEq)]
+struct CapacityRecord {
+    bytes: u64,
+    /// Empty if the volume has no claim.
+    namespace: String,
+}
+
+impl CapacityRecord {
+    fn read(path: &Path) -> Option<Self> {
+        let text = fs::read_to_string(path).ok()?;
+        let (bytes, namespace) = text.split_once('\n')?;
+        Some(Self { bytes: bytes.parse().ok()?, namespace: namespace.trim_end().to_owned() })
+    }
 }
 
 /// The file with the capacity of the volume in a directory of [`local_path_root`].
@@ -229,4 +284,29 @@ pub(super) fn remove(config: &Config, name: &str) -> io::Result<()> {
     super::archive::remove_partial(&directory)?;
     let capacity_file = capacity_file(&directory);
     super::remove_dirs([directory, capacity_file])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn measures_all_volumes_of_a_namespace() {
+        const MIB: u64 = 1 << 20;
+        let temp = tempfile::tempdir().unwrap();
+        let config = Config { state_dir: temp.path().to_owned(), ..Config::default() };
+        let measure = |namespace, bytes_max| measure_namespace(&config, namespace, bytes_max).unwrap() / MIB;
+        assert_eq!(measure("a", u64::MAX), 0);
+
+        for (name, namespace) in [("first", "a"), ("second", "a"), ("third", "b")] {
+            let spec = json!({"capacity": {"storage": "1Gi"}, "claimRef": {"namespace": namespace}});
+            let volume = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
+            record_capacity(&config, &volume).unwrap();
+            let directory = local_path_root(&config).join(name);
+            fs::create_dir_all(&directory).unwrap();
+            fs::write(directory.join("file"), vec![1; MIB as usize]).unwrap();
+            assert_eq!(capacity(&directory), Some(1 << 30));
+        }
+        assert_eq!([measure("a", u64::MAX), measure("b", u64::MAX), measure("a", 1)], [2, 1, 1]);
+    }
 }

@@ -24,6 +24,18 @@ impl VolumeLimits {
         self.0.insert(mount_path.to_owned(), limit);
     }
 
+    /// Whether [`Self::add_claim`] has been called.
+    pub(crate) fn has_claims(&self) -> bool {
+        self.0.values().any(is_claim)
+    }
+
+    /// Reports the size of all of the namespace's claims with each of them.
+    pub(crate) fn set_namespace_bytes(&mut self, bytes: u64) {
+        for limit in self.0.values_mut().filter(|limit| is_claim(limit)) {
+            limit["namespaceBytes"] = bytes.into();
+        }
+    }
+
     /// Adds a mount that counts as ephemeral storage. `bytes` is the limit beyond which its pod is evicted.
     pub(crate) fn add_ephemeral(&mut self, mount_path: &str, root: &Path, bytes: Option<u64>) {
         let limit =
@@ -40,4 +52,8 @@ impl VolumeLimits {
     pub(crate) fn into_annotation(self) -> Option<(String, String)> {
         (!self.0.is_empty()).then(|| (VOLUME_LIMITS.to_owned(), Value::Object(self.0).to_string()))
     }
+}
+
+fn is_claim(limit: &Value) -> bool {
+    limit.get("capacityFile").is_some()
 }

@@ -31,7 +31,7 @@ use coracle_util::{durable, no_follow};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
 pub(crate) use self::claimed::{
-    InitializeError, capacity, capacity_file, initialize, local_path_root as local_path_dir,
+    InitializeError, capacity, capacity_file, initialize, local_path_root as local_path_dir, namespace_bytes,
 };
 pub(crate) use self::container_mounts::{MountInput, Mounts, mounts};
 pub(crate) use self::env_files::env_files;

@@ -40,6 +40,32 @@ async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> 
     staying.post("configmaps", &large).await.map(drop)
 }
 
+#[tokio::test]
+async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
+    let Some(cluster) = SmallDisk::start(300)? else { return Ok(()) };
+    let write_to_new_claim = async |tenant: &Tenant, name: &str, command: &str| {
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        tenant.post("persistentvolumeclaims", &json!({"metadata": {"name": name}, "spec": spec})).await?;
+        let mut pod =
+            pod(name, TOOLBOX, &json!({"command": ["sh", "-c", format!("{command}; echo status=$?")]}));
+        pod["spec"]["restartPolicy"] = "Never".into();
+        pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
+        tenant.post("pods", &pod).await?;
+        tenant.wait_for(&format!("pods/{name}"), "Succeeded").await?;
+        tenant.wait_for(&format!("pods/{name}/log"), "status=").await
+    };
+
+    let attacker = Tenant::create(client_of(&cluster.data).await, "attacker").await?;
+    for round in 0..5 {
+        write_to_new_claim(&attacker, &format!("round-{round}"), "dd if=/dev/zero of=/data/file bs=1M")
+            .await?;
+    }
+    let victim = Tenant::create(client_of(&cluster.data).await, "victim").await?;
+    let log = write_to_new_claim(&victim, "data", "dd if=/dev/zero of=/data/file bs=1M count=10").await?;
+    ensure!(log.contains("status=0"), "{log}");
+    Ok(())
+}
+
 /// Writes to every kind of file beyond its limit.
 pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
     let targets = ["/tmp/file", "/etc/hosts", "/dev/termination-log", "/data/file", "/dev/stdout"];
@@ -49,6 +75,10 @@ pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
         pod["spec"]["containers"][0]["resources"]["limits"]["ephemeral-storage"] = "1Mi".into();
         tenant.post("pods", &pod).await?;
     }
+
+    let mut pod = script("failing", "head -c 5000000 /dev/zero > /tmp/file || exit 1");
+    pod["spec"]["containers"][0]["resources"]["limits"]["ephemeral-storage"] = "1Mi".into();
+    tenant.post("pods", &pod).await?;
 
     // A claim is not a reason for eviction, and it grows while its pod runs.
     let claim =
@@ -72,7 +102,7 @@ pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
             .wait_for(&format!("pods/ephemeral-{index}"), "exceeds the total limit of containers 1Mi")
             .await?;
     }
-    Ok(())
+    tenant.wait_for("pods/failing", "exceeded its local ephemeral storage limit").await.map(drop)
 }
 
 /// Takes what a namespace can get without any limit, with a pod and with uploads.
