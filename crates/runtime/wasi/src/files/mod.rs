@@ -46,6 +46,7 @@ mod system;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod tree_file;
 
 use std::collections::HashMap;
 use std::fmt;

@@ -17,6 +17,7 @@ use super::host::{self, Mount};
 use super::host_device::{HostDevice, OpenDevice, device_stat};
 use super::permissions::{Credentials, Permissions};
 use super::tree::{self, TreeInode};
+use super::tree_file;
 
 pub(crate) type Result<T> = std::result::Result<T, ErrorCode>;
 
@@ -68,7 +69,7 @@ pub(super) enum Directory {
 #[derive(Clone)]
 pub(super) enum File {
     /// The flag indicates whether guests may write the file.
-    Tree(Arc<tree::File>, bool),
+    Tree(Arc<tree_file::File>, bool),
     Host(Box<host::File>),
     Device(Device),
     HostDevice(Arc<HostDevice>),
@@ -316,7 +317,7 @@ impl File {
 /// A shared handle to an open file.
 #[derive(Clone)]
 pub enum OpenFile {
-    Tree(Arc<tree::OpenFile>),
+    Tree(Arc<tree_file::OpenFile>),
     Host(Arc<OpenInode>),
     Device(Device),
     /// Read and written only through the device's own async methods.
