@@ -29,7 +29,7 @@ pub const RETAIN_LOGS_AS: &str = "logs.coracle.dev/retain-as";
 /// The label, with the value `true`, that marks a fake node.
 pub const FAKE_NODE: &str = "coracle.dev/fake";
 
-/// Annotation that marks a mirror pod and holds the same hash.
+/// Annotation that marks a mirror pod. It holds the hash of the static pod.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Pod annotation: a partial pod spec in JSON, whose images the kubelet pulls and compiles.

@@ -7,11 +7,11 @@ use coracle_api::status::Status;
 use coracle_json::FromJson as _;
 use coracle_objects::autonomy;
 use coracle_objects::device::{self, Exclusion};
+use coracle_objects::well_known::MIRROR;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
 
-use super::node_restriction::MIRROR_ANNOTATION;
 use crate::admission::{Attributes, Handles, Operation, Plugin};
 
 /// The plugin.
@@ -85,7 +85,7 @@ async fn placement_denial(
     };
     let spec = pod.map_err(Status::internal)?.spec.unwrap_or_default();
     // A mirror pod describes what the node already runs, and cannot refer to Secrets.
-    let is_mirror = !is_binding && meta::annotation(object, MIRROR_ANNOTATION).is_some();
+    let is_mirror = !is_binding && meta::annotation(object, MIRROR).is_some();
     let is_opted_in = is_mirror || device::opts_in(spec.tolerations.as_deref());
 
     Ok(device::exclusion(&node, attributes.namespace, is_opted_in).map(|exclusion| match exclusion {

@@ -13,6 +13,7 @@ use coracle_objects::autonomy;
 use coracle_objects::device::LABEL as DEVICE_LABEL;
 use coracle_objects::node_registration::may_set_label;
 use coracle_objects::storage::local_volume;
+use coracle_objects::well_known::MIRROR;
 use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -20,9 +21,6 @@ use serde_json::{Map, Value};
 use crate::admission::devices::has_label;
 use crate::admission::{Attributes, Handles, Operation, Plugin, items};
 use crate::authentication::BOUND_NODE_UID;
-
-/// The annotation that marks a mirror pod.
-pub(super) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Core resources on which nodes are restricted beyond their role.
 const RESTRICTED_RESOURCES: [&str; 4] = ["pods", "nodes", "persistentvolumes", "serviceaccounts"];
@@ -157,9 +155,9 @@ async fn status_denial(
 
 /// Returns why the node with this `uid` may not create the pod; `None` if it may.
 fn pod_create_denial(node: &str, uid: &str, pod: &Value) -> Option<String> {
-    if meta::annotation(pod, MIRROR_ANNOTATION).is_none() {
+    if meta::annotation(pod, MIRROR).is_none() {
         return Some(format!(
-            "pod does not have {MIRROR_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
+            "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
     if pod.pointer("/spec/nodeName").and_then(Value::as_str) != Some(node) {
@@ -454,7 +452,7 @@ mod tests {
             (json!([owner]), json!({"nodeName": "a", "serviceAccountName": "s"}), Some("a service account")),
         ];
         for (owners, spec, want) in rows {
-            let metadata = json!({"annotations": { MIRROR_ANNOTATION: "x" }, "ownerReferences": owners});
+            let metadata = json!({"annotations": { MIRROR: "x" }, "ownerReferences": owners});
             let denial = pod_create_denial("a", "u", &json!({"metadata": metadata, "spec": spec}));
             assert_eq!(denial.is_some(), want.is_some(), "{denial:?}");
             assert!(denial.unwrap_or_default().contains(want.unwrap_or_default()));

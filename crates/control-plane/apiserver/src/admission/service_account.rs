@@ -8,12 +8,12 @@ use std::time::Duration;
 use coracle_api::meta;
 use coracle_api::meta::text;
 use coracle_api::status::Status;
+use coracle_objects::well_known::MIRROR;
 use futures::future::BoxFuture;
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::admission::node_restriction::MIRROR_ANNOTATION;
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
 
 /// The account of pods that name none.
@@ -77,7 +77,7 @@ impl Plugin for ServiceAccount {
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             // A mirror pod reflects a pod that is already running; it gets no account.
-            if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
+            if meta::annotation(object, MIRROR).is_some() {
                 return self.validate(attributes, object, handles).await;
             }
             let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
@@ -110,7 +110,7 @@ impl Plugin for ServiceAccount {
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let spec = object.get("spec").unwrap_or(&Value::Null);
-            let reason = if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
+            let reason = if meta::annotation(object, MIRROR).is_some() {
                 let found = REFERENCES.iter().find(|(names, _)| contains_field(spec, names));
                 found.map(|(_, what)| format!("a mirror pod may not {what}"))
             } else {

@@ -2,14 +2,14 @@
 
 use coracle_api::meta::annotation;
 use coracle_objects::node_grant::JOIN_TOKEN;
-use coracle_objects::well_known::PREFETCH;
+use coracle_objects::well_known::{MIRROR, PREFETCH};
 use serde_json::Value;
 
 /// By forging a rollback in the order that `coracle upgrade` writes, a node could stop every rollout. The token
 /// determines which joins may claim the Node.
 pub(super) const NODE: &[&str] = &["upgrade.coracle.dev/order", JOIN_TOKEN];
 /// These determine which images the pod's node can pull.
-pub(super) const POD: &[&str] = &[PREFETCH, super::MIRROR_ANNOTATION];
+pub(super) const POD: &[&str] = &[PREFETCH, MIRROR];
 
 /// Returns why a write is denied, if it modifies one of `keys`.
 pub(super) fn denial(node: &str, keys: &[&str], old: Option<&Value>, new: &Value) -> Option<String> {

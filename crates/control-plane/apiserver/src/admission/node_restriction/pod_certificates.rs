@@ -3,9 +3,9 @@
 
 use coracle_api::meta::{self, text};
 use coracle_api::status::Status;
+use coracle_objects::well_known::MIRROR;
 use serde_json::Value;
 
-use super::MIRROR_ANNOTATION;
 use crate::admission::{Attributes, Handles, Operation};
 
 /// Returns why a node may not write a PodCertificateRequest.
@@ -52,7 +52,7 @@ fn pod_denial(request: &Value, pod: &Value) -> Option<String> {
     let account = text(request, "serviceAccountName");
     if text(&pod["spec"], "nodeName") != node {
         Some(format!("is not running on node {node:?} named in the PodCertificateRequest"))
-    } else if meta::annotation(pod, MIRROR_ANNOTATION).is_some() {
+    } else if meta::annotation(pod, MIRROR).is_some() {
         Some("is a mirror pod".to_owned())
     } else {
         let differs = text(&pod["spec"], "serviceAccountName") != account;
