@@ -38,6 +38,9 @@ const MEMORY_DIVISOR: u64 = 8;
 /// The lowest value of both limits, in bytes.
 const BYTES_MIN: u64 = 8 << 20;
 
+/// A node may write this many times a tenant's rate for the pods of all namespaces together.
+const NODE_RATE_FACTOR: u64 = 4;
+
 /// The delay that a client is told to wait when it exceeds the rate, in seconds.
 const RETRY_AFTER_S: u32 = 10;
 
@@ -139,7 +142,12 @@ impl Registry {
         } else {
             ("", history)
         };
-        if usage.try_write(format!("{} {purpose}", tenant_of(user)), rate, bytes, Instant::now()) {
+        let fits = |purpose, rate| {
+            usage.try_write(format!("{} {purpose}", tenant_of(user)), rate, bytes, Instant::now())
+        };
+        let all_pods = Rate { bytes: written_bytes.saturating_mul(NODE_RATE_FACTOR), ..history };
+        let is_pod_of_node = is_node && row.stored.plural == "pods";
+        if fits(purpose, rate) && (!is_pod_of_node || fits("/pods", all_pods)) {
             return Ok(());
         }
         Err(Status::too_many_requests(

@@ -268,6 +268,30 @@ async fn node_has_its_own_rate_of_written_bytes() {
 }
 
 #[tokio::test]
+async fn node_has_a_total_rate_for_its_pods() {
+    let store_shares = StoreShares { written_bytes: 110_000, ..StoreShares::default() };
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let registry = Registry::new(kv, Config { store_shares, ..Config::default() });
+    registry.start(CancellationToken::new()).await.unwrap();
+    for (namespace, expected) in [("a", None), ("b", None), ("c", None), ("d", None), ("e", Some(429))] {
+        let object = json!({"metadata": {"name": namespace}});
+        send(&registry, Method::POST, "/api/v1/namespaces", object).await.unwrap();
+        let account = json!({"metadata": {"name": "default"}});
+        let prefix = format!("/api/v1/namespaces/{namespace}");
+        send(&registry, Method::POST, &format!("{prefix}/serviceaccounts"), account).await.unwrap();
+        let spec = json!({"nodeName": "node", "containers": [{"name": "c", "image": "image"}]});
+        let pod = json!({"metadata": {"name": "pod"}, "spec": spec});
+        send(&registry, Method::POST, &format!("{prefix}/pods"), pod).await.unwrap();
+
+        let patch = json!({"status": {"message": "x".repeat(100_000)}});
+        let user = UserInfo::new("system:node:node", ["system:nodes"]);
+        let call = Call { user, ..call(Method::PATCH, &format!("{prefix}/pods/pod/status"), &patch) };
+        let denial = rendered(&registry, &call).await.err();
+        assert_eq!(denial.as_ref().map(Status::http_code), expected, "{namespace}: {denial:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_dry_run_stores_nothing() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, &format!("{MAPS}?dryRun=All"), map("a", "1")).await.unwrap();

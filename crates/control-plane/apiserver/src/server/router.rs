@@ -106,6 +106,7 @@ pub(crate) struct HandlerChain {
     long_running: Quota,
     node_streams: Quota,
     mount_requests: Quota,
+    node_mount_requests: Quota,
     /// Held while the object metrics are computed.
     object_scrapes: Arc<tokio::sync::Mutex<()>>,
     metrics: metrics::FilterSeries,
@@ -146,6 +147,7 @@ impl Router {
             responses: Quota::new(responses::UNREAD_BYTES_MAX),
             long_running: Quota::new(clients::WATCHES_MAX),
             node_streams: Quota::per_owner(clients::NODE_WATCHES_MAX),
+            node_mount_requests: Quota::per_owner(clients::NODE_MOUNT_REQUESTS_MAX),
             mount_requests: Quota::new(clients::MOUNT_REQUESTS_MAX),
             object_scrapes: Arc::default(),
             stopping: readiness.shutdown_token(),

@@ -35,6 +35,8 @@ const SEATED_READ_MAX: Duration = Duration::from_millis(50);
 /// Maximum requests in flight to mounts such as the registry, which take no seat but may each hold a file and a
 /// manifest. A tenant gets up to half, and 429 beyond that.
 pub(super) const MOUNT_REQUESTS_MAX: usize = 128;
+/// Maximum requests in flight to mounts from one node. Up to half are the key-value calls of its pods.
+pub(super) const NODE_MOUNT_REQUESTS_MAX: usize = 256;
 /// When a client that exceeded its share should retry, in seconds.
 pub(super) const RETRY_AFTER_S: u32 = 1;
 
@@ -99,7 +101,7 @@ impl HandlerChain {
         // A tenant whose token holds all of its share can still revoke that token.
         let suffix = if parts.method == Method::DELETE { " deletions" } else { "" };
         let share = match acting_node(user) {
-            Some(node) => self.node_streams.try_take(node, WATCHES_PER_STREAM),
+            Some(node) => self.node_mount_requests.try_take(node, 1),
             None => self.mount_requests.try_take(&format!("{}{suffix}", tenant_of(user)), 1),
         };
         share.map(Some).ok_or_else(|| Status::too_many_requests(message, RETRY_AFTER_S))
