@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_engine::remote::{
-    PATH_PREFIX, REPOSITORY_HEADER, RemoteCompileError, RemoteCompiler, SIGNATURE_HEADER, target_name,
+    PATH_PREFIX, REPOSITORY_HEADER, RemoteCompileError, RemoteCompiler, SIGNATURE_HEADER, WaitForTurn,
+    target_name,
 };
 use coracle_images::{
     Blob, CompilationTarget, Digest, RegistryError, Source, SourceResponse, Store, download_code,
 };
 use coracle_pki::TrustBundle;
 use coracle_pki::code::CompiledCode;
+use coracle_util::fair::Turn;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -41,9 +43,10 @@ impl RemoteCompiler for ServerCompiler {
         images: &'a Store,
         module: Digest,
         target: &'a CompilationTarget,
-    ) -> BoxFuture<'a, Result<Vec<u8>, RemoteCompileError>> {
+        wait_for_turn: WaitForTurn<'a>,
+    ) -> BoxFuture<'a, Result<(Vec<u8>, Turn), RemoteCompileError>> {
         async move {
-            self.fetch(images, module, target)
+            self.fetch(images, module, target, wait_for_turn)
                 .await
                 .map_err(|error| RemoteCompileError { reason: format!("{error:#}") })
         }
@@ -52,15 +55,22 @@ impl RemoteCompiler for ServerCompiler {
 }
 
 impl ServerCompiler {
-    async fn fetch(&self, images: &Store, module: Digest, target: &CompilationTarget) -> Result<Vec<u8>> {
+    async fn fetch(
+        &self,
+        images: &Store,
+        module: Digest,
+        target: &CompilationTarget,
+        wait_for_turn: WaitForTurn<'_>,
+    ) -> Result<(Vec<u8>, Turn)> {
         let name = target_name(target);
         let source = CodeUrl { client: &self.client, path: format!("{PATH_PREFIX}{module}/{name}") };
-        let response =
-            tokio::time::timeout(WAIT_MAX, self.wait_for_code(images, module, &source.path)).await??;
+        let description = self.wait_for_code(images, module, &source.path, wait_for_turn);
+        let response = tokio::time::timeout(WAIT_MAX, description).await??;
         let signature =
             hex::decode(response.headers().get(SIGNATURE_HEADER).context("compiled code is not signed")?)?;
         let blob: Blob = serde_json::from_slice(response.body())?;
         ensure!(blob.size <= CODE_BYTES_MAX, "compiled code exceeds the limit of {CODE_BYTES_MAX} bytes");
+        let turn = wait_for_turn().await;
         let code = download_code(images, module, target, &source, blob).await?;
         let compiled = CompiledCode { module: module.as_bytes(), target: &name, code: &code };
         ensure!(
@@ -68,16 +78,22 @@ impl ServerCompiler {
             "compiled code is not signed by this cluster"
         );
         tracing::info!(%module, "downloaded compiled module from server");
-        Ok(code)
+        Ok((code, turn))
     }
 
     /// Has the server compile a module if necessary, and returns the description of its code.
-    async fn wait_for_code(&self, images: &Store, module: Digest, path: &str) -> Result<Response<Vec<u8>>> {
+    async fn wait_for_code(
+        &self,
+        images: &Store,
+        module: Digest,
+        path: &str,
+        wait_for_turn: WaitForTurn<'_>,
+    ) -> Result<Response<Vec<u8>>> {
         let mut is_sent = false;
         loop {
             let mut response = self.send(Request::get(path).body(Vec::new())?).await?;
             if response.status() == StatusCode::NOT_FOUND && !is_sent {
-                response = self.submit(images, module, path).await?;
+                response = self.submit(images, module, path, wait_for_turn).await?;
                 is_sent = response.status() == StatusCode::ACCEPTED;
             }
             match response.status() {
@@ -92,7 +108,13 @@ impl ServerCompiler {
     }
 
     /// Starts a compilation. Uploads the module only if the cluster registry lacks it.
-    async fn submit(&self, images: &Store, module: Digest, path: &str) -> Result<Response<Vec<u8>>> {
+    async fn submit(
+        &self,
+        images: &Store,
+        module: Digest,
+        path: &str,
+        wait_for_turn: WaitForTurn<'_>,
+    ) -> Result<Response<Vec<u8>>> {
         if let Some(repository) = images.cluster_repository_of(&module) {
             let response =
                 self.send(Request::put(path).header(REPOSITORY_HEADER, repository).body(Vec::new())?).await?;
@@ -100,6 +122,7 @@ impl ServerCompiler {
                 return Ok(response);
             }
         }
+        let _turn = wait_for_turn().await;
         let images = images.clone();
         let wasm = tokio::task::spawn_blocking(move || images.module(&module)).await??;
         self.send(Request::put(path).body(wasm.to_vec())?).await
@@ -147,6 +170,7 @@ impl Source for CodeUrl<'_> {
 #[cfg(test)]
 mod tests {
     use coracle_pki::Pki;
+    use coracle_util::fair::Turns;
 
     use super::*;
 
@@ -171,7 +195,38 @@ mod tests {
                 client: kube::Client::new(server, "default"),
                 trust: TrustBundle::new(own.ca_pem()).unwrap(),
             };
-            assert_eq!(server.compile(&images, module, &target).await.is_ok(), is_accepted);
+            let turns = Turns::new(1, 1);
+            let wait_for_turn = || turns.wait("a").boxed();
+            assert_eq!(server.compile(&images, module, &target, &wait_for_turn).await.is_ok(), is_accepted);
+        }
+    }
+
+    #[tokio::test]
+    async fn takes_no_turn_while_the_server_compiles() {
+        let (polls, mut polled) = tokio::sync::mpsc::channel(1);
+        let server = tower::service_fn(move |_: Request<kube::client::Body>| {
+            let polls = polls.clone();
+            async move {
+                polls.send(()).await.unwrap();
+                Response::builder().status(StatusCode::ACCEPTED).body(kube::client::Body::empty())
+            }
+        });
+        let server = ServerCompiler {
+            client: kube::Client::new(server, "default"),
+            trust: TrustBundle::new(Pki::load_or_create(None).unwrap().ca_pem()).unwrap(),
+        };
+        let images = Store::open(None).unwrap();
+        let module = Digest::of(b"module");
+        let target = CompilationTarget { processor: "t".to_owned(), engine: module };
+        let turns = Turns::new(1, 1);
+        let wait_for_turn = || turns.wait("a").boxed();
+        let other_module = async {
+            polled.recv().await;
+            assert!(turns.wait("a").now_or_never().is_some());
+        };
+        tokio::select! {
+            _ = server.compile(&images, module, &target, &wait_for_turn) => panic!("the compilation has ended"),
+            () = other_module => {}
         }
     }
 }

@@ -11,6 +11,7 @@ use coracle_confined_job::{JobError, Request};
 use coracle_images::{CompilationTarget, Digest, Store};
 use coracle_util::fair::{Turn, Turns};
 use coracle_util::lru::{self, LruCache};
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -191,8 +192,7 @@ impl CodeLoader {
         }
 
         if let Some(compiler) = remote::compiler() {
-            let _turn = demand.wait(&self.shared.fetching).await;
-            match self.compile_remotely(compiler, module).await {
+            match self.compile_remotely(compiler, module, &demand).await {
                 Ok(code) => {
                     count("server");
                     return Ok((code, false));
@@ -239,9 +239,11 @@ impl CodeLoader {
         &self,
         compiler: &dyn RemoteCompiler,
         module: Digest,
+        demand: &Demand,
     ) -> Result<Vec<u8>, ProgramError> {
-        let code = compiler
-            .compile(&self.images, module, &self.shared.cranelift.target)
+        let wait_for_turn = || demand.wait(&self.shared.fetching).boxed();
+        let (code, _turn) = compiler
+            .compile(&self.images, module, &self.shared.cranelift.target, &wait_for_turn)
             .await
             .map_err(|error| ProgramError::Compile(error.reason))?;
         let code = Bytes::from(code);

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use coracle_confined_job::JobError;
 use coracle_images::{CompilationTarget, Digest, Store};
+use coracle_util::fair::Turn;
 use futures::future::BoxFuture;
 use wasmtime::Engine;
 
@@ -27,13 +28,20 @@ pub trait RemoteCompiler: Send + Sync {
     ///
     /// The returned native code is trusted completely. An implementation must verify that it is the output of
     /// [`ForeignTarget::compile`] for exactly this module.
+    ///
+    /// The implementation holds a turn from `wait_for_turn` while the module or its code is in memory, but not while
+    /// it waits for the compilation. It returns the code with that turn.
     fn compile<'a>(
         &'a self,
         images: &'a Store,
         module: Digest,
         target: &'a CompilationTarget,
-    ) -> BoxFuture<'a, Result<Vec<u8>, RemoteCompileError>>;
+        wait_for_turn: WaitForTurn<'a>,
+    ) -> BoxFuture<'a, Result<(Vec<u8>, Turn), RemoteCompileError>>;
 }
+
+/// Waits for a turn to transfer a module or its code.
+pub type WaitForTurn<'a> = &'a (dyn Fn() -> BoxFuture<'a, Turn> + Sync);
 
 /// A [`RemoteCompiler`] failed. The runtime logs the error and compiles locally.
 #[derive(Debug, thiserror::Error)]
