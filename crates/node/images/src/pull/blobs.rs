@@ -140,7 +140,7 @@ pub fn download_code<'a>(
     code: Blob,
 ) -> BoxFuture<'a, Result<Vec<u8>, PullError>> {
     Box::pin(async move {
-        let account = store.account(&store.module_owners(&module).pop_first().unwrap_or_default())?;
+        let account = store.code_account(&module, code.size)?;
         let _needed = account.protect(vec![code.digest]);
         let path = account.dir().join(format!("code-{}", code.digest.to_hex()));
         let bases = store.code_bases(&module, target);

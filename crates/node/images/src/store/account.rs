@@ -63,6 +63,19 @@ impl Store {
         Ok(self.code_cache().put(module, target, code)?)
     }
 
+    /// The account for a download of `bytes` of a module's code. A full namespace must not block the other owners.
+    pub(crate) fn code_account(&self, module: &Digest, bytes: u64) -> Result<Arc<DiskAccount>, DiskError> {
+        let mut owners = self.module_owners(module);
+        let last = owners.pop_last().unwrap_or_default();
+        for namespace in owners {
+            let account = self.account(&namespace)?;
+            if account.make_room(Usage::of_file(bytes)).is_ok() {
+                return Ok(account);
+            }
+        }
+        self.account(&last)
+    }
+
     /// Whether `namespace` has unfinished downloads.
     pub fn has_downloads(&self, namespace: &str) -> bool {
         let dir = self.inner.existing_dir().map(|dir| namespace_dir(&dir.join("ingest"), namespace));
