@@ -10,6 +10,8 @@ use std::path::Path;
 
 use rustix::fs::StatVfs;
 
+use crate::disk_usage::ENTRY_BYTES;
+
 /// The reserve is this fraction of a file system, within the bounds below.
 const RESERVE_DIVISOR: u64 = 20;
 
@@ -27,6 +29,9 @@ const HEADROOM_DIVISOR: u64 = 10;
 
 /// The same in bytes, if that is more.
 const HEADROOM_MIN_BYTES: u64 = 256 << 20;
+
+/// The most inodes that a namespace leaves to others.
+const HEADROOM_MAX_INODES: u64 = 20_000;
 
 /// The free space of a file system, less the reserve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +67,21 @@ impl Unreserved {
     #[must_use]
     pub fn headroom_max(self) -> u64 {
         (self.capacity / HEADROOM_DIVISOR).max(HEADROOM_MIN_BYTES)
+    }
+
+    /// The bytes that a namespace may still allocate, if it has `used` bytes already.
+    #[must_use]
+    pub fn namespace_share(self, used: u64) -> u64 {
+        // Some virtual file systems report no size.
+        if self.capacity == 0 {
+            return u64::MAX;
+        }
+        // Each file counts for at least `ENTRY_BYTES`, so this leaves as many inodes as the namespace can have files.
+        if self.inodes <= (used / ENTRY_BYTES).min(HEADROOM_MAX_INODES) {
+            return 0;
+        }
+        // Each written byte takes one from the free space, and adds one to the headroom until that has its maximum.
+        (self.bytes.saturating_sub(used) / 2).max(self.bytes.saturating_sub(self.headroom_max()))
     }
 
     /// Checks that a file of `bytes` fits.
@@ -104,6 +124,22 @@ mod tests {
     fn reserve_grows_with_the_disk_within_bounds() {
         for (capacity_mib, reserve_mib) in [(0, 0), (100, 25), (300, 64), (4_000, 200), (1_000_000, 1_024)] {
             assert_eq!(reserve_bytes(capacity_mib << 20), reserve_mib << 20, "{capacity_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn namespace_leaves_space_for_others() {
+        for (capacity_mib, free_mib, inodes, used_mib, expected_mib) in [
+            (300, 200, 1_000_000, 0, 100),
+            (300, 100, 1_000_000, 100, 0),
+            (300, 100, 1_000_000, 0, 50),
+            (300, 200, 256, 1, 0),
+            (100_000, 90_000, 1_000_000, 0, 80_000),
+            (100_000, 10_000, 1_000_000, 80_000, 0),
+            (100_000, 10_000, 1_000_000, 2_000, 4_000),
+        ] {
+            let disk = Unreserved { capacity: capacity_mib << 20, bytes: free_mib << 20, inodes };
+            assert_eq!(disk.namespace_share(used_mib << 20), expected_mib << 20, "{disk:?} {used_mib}");
         }
     }
 }

@@ -7,14 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use coracle_util::disk_reserve::Unreserved;
-use coracle_util::disk_usage::ENTRY_BYTES;
 use parking_lot::Mutex;
 use rustix::io::{Errno, Result};
 
 const UNLIMITED: u64 = u64::MAX;
-
-/// The most inodes that a namespace leaves to others.
-const HEADROOM_MAX_INODES: u64 = 20_000;
 
 /// What a namespace may write after it has created a quota, before that checks the disk, in bytes. It lets a container
 /// start on a disk that has only its reserve left.
@@ -147,7 +143,7 @@ impl Quota {
     pub fn disk_space(&self, file: BorrowedFd<'_>) -> Result<u64> {
         let Some(used) = self.namespace_usage() else { return Ok(UNLIMITED) };
         let disk = Unreserved::from(&rustix::fs::fstatvfs(file)?);
-        Ok(namespace_space(disk, used))
+        Ok(disk.namespace_share(used))
     }
 
     /// The bytes that count toward the namespace's share of the disk. They are at least half of what it really has.
@@ -163,10 +159,10 @@ impl Quota {
         }
     }
 
-    /// Keeps this quota's bytes in the namespace's share of the disk, until the next [`Self::set_stored`].
-    pub(crate) fn keep_stored(&self) {
+    /// Keeps `bytes` in the namespace's share of the disk, until the next [`Self::set_stored`].
+    pub(crate) fn keep_stored(&self, bytes: u64) {
         if let Some(namespace) = self.namespace() {
-            let add = |stored: u64| Some(stored.saturating_add(self.used()));
+            let add = |stored: u64| Some(stored.saturating_add(bytes));
             let _ = namespace.stored.fetch_update(Relaxed, Relaxed, add);
         }
     }
@@ -193,20 +189,6 @@ impl Quota {
     fn lineage(&self) -> impl Iterator<Item = &Node> {
         std::iter::successors(Some(&*self.0), |node| node.parent.as_ref().map(|parent| &*parent.0))
     }
-}
-
-/// What a namespace that has `used` bytes may still allocate on a disk.
-pub(crate) fn namespace_space(disk: Unreserved, used: u64) -> u64 {
-    // Some virtual file systems report no size.
-    if disk.capacity == 0 {
-        return UNLIMITED;
-    }
-    // Each file counts for at least `ENTRY_BYTES`, so this leaves as many inodes as the namespace can have files.
-    if disk.inodes <= (used / ENTRY_BYTES).min(HEADROOM_MAX_INODES) {
-        return 0;
-    }
-    // Each written byte takes one from the free space, and adds one to the headroom until that has its maximum.
-    (disk.bytes.saturating_sub(used) / 2).max(disk.bytes.saturating_sub(disk.headroom_max()))
 }
 
 impl Node {

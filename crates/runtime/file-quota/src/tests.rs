@@ -5,7 +5,6 @@ use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 
 use coracle_file_broker::Location;
-use coracle_util::disk_reserve::Unreserved;
 use coracle_util::disk_usage::DiskUsage;
 use rustix::io::{Errno, Result};
 use tempfile::TempDir;
@@ -159,22 +158,8 @@ fn claims_count_toward_the_namespace_after_their_pods_have_ended() {
     let _third = mount("third", 5 * LIMIT);
     assert_eq!(usage(), 5);
     // The other claims were deleted.
-    let _fourth = mount("fourth", 2 * LIMIT);
+    let fourth = mount("fourth", 2 * LIMIT);
     assert_eq!(usage(), 2);
-}
-
-#[test]
-fn namespace_leaves_space_for_others() {
-    for (capacity_mib, free_mib, inodes, used_mib, expected_mib) in [
-        (300, 200, 1_000_000, 0, 100),
-        (300, 100, 1_000_000, 100, 0),
-        (300, 100, 1_000_000, 0, 50),
-        (300, 200, 256, 1, 0),
-        (100_000, 90_000, 1_000_000, 0, 80_000),
-        (100_000, 10_000, 1_000_000, 80_000, 0),
-        (100_000, 10_000, 1_000_000, 2_000, 4_000),
-    ] {
-        let disk = Unreserved { capacity: capacity_mib << 20, bytes: free_mib << 20, inodes };
-        assert_eq!(quota::namespace_space(disk, used_mib << 20), expected_mib << 20, "{disk:?} {used_mib}");
-    }
+    drop(fourth);
+    assert_eq!(usage(), 2);
 }

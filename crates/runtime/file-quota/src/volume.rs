@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use coracle_file_broker::{self as broker, Direction, Location, Open};
@@ -68,6 +68,8 @@ struct Volume {
     limit: VolumeLimit,
     quota: Quota,
     measured_at: RwLock<Option<Instant>>,
+    /// The result of the first measurement.
+    initial_bytes: OnceLock<u64>,
     open: Mutex<HashMap<Inode, Handles>>,
 }
 
@@ -104,6 +106,7 @@ impl VolumeQuota {
             quota: parent.child(limit.bytes),
             limit,
             measured_at: RwLock::default(),
+            initial_bytes: OnceLock::new(),
             open: Mutex::default(),
         });
         volumes.insert(volume.limit.root.clone(), Arc::downgrade(&volume));
@@ -305,6 +308,7 @@ impl Volume {
         if measured_at.is_none_or(|at| at.elapsed() >= MEASUREMENT_PERIOD && !has_unlinked) {
             let bytes = broker::measure(&self.limit.root)?;
             self.quota.adjust(self.quota.used(), bytes);
+            self.initial_bytes.get_or_init(|| bytes);
             *measured_at = Some(Instant::now());
         }
         Ok(measured_at)
@@ -348,9 +352,10 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // A claim's files outlive its pods.
-        if self.limit.namespace_bytes.is_some() {
-            self.quota.keep_stored();
+        // A claim's files outlive its pods. The namespace's size includes those from before the mount.
+        if let Some(namespace_bytes) = self.limit.namespace_bytes {
+            let included = self.initial_bytes.get().map_or(0, |bytes| namespace_bytes.min(*bytes));
+            self.quota.keep_stored(self.quota.used().saturating_sub(included));
         }
         let mut volumes = VOLUMES.lock();
         // A new quota may have replaced this one already.

@@ -237,7 +237,7 @@ fn databases_and_journals_count_against_the_volumes_quota() {
     let quota = VolumeQuota::shared(limit, &parent);
     let budget = Budget::default();
     let directory = std::fs::File::open(&root).unwrap();
-    let file = PrivateFile { path: root.join("db"), directory, quota: quota.clone() };
+    let file = PrivateFile { path: root.join("db"), directory, quota };
     let mut database = Database::open(file, budget.empty(Resource::Descriptors)).unwrap();
     let mut execute =
         |sql: &str| database.execute(sql, &[], ResultMemory::new(&budget), Arc::default()).map(drop);

@@ -159,7 +159,7 @@ fn private_files_are_out_of_every_guests_reach() {
         assert!(files.private_file(path).is_err(), "{path}");
     }
     let private = files.private_file("/data/db").unwrap();
-    let path = private.path.clone();
+    let path = private.path;
     fs::write(&path, "rows").unwrap();
 
     // Another pod mounts the whole volume.
