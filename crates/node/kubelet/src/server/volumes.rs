@@ -24,7 +24,7 @@ use super::Host;
 use super::databases::{self, DatabaseError};
 use crate::cri::CallError;
 use crate::volumes::databases::Databases;
-use crate::volumes::{archive, local_path_dir};
+use crate::volumes::{archive, local_path_dir, namespace_bytes};
 
 /// The size of a chunk, and how many chunks are buffered for a slow link.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -71,6 +71,7 @@ pub(super) async fn save(
 
 /// Restores a volume. A non-empty one requires `overwrite`; `dryRun` checks only that, before the upload.
 /// `maxBytes` limits the decompressed size. Such restores run concurrently, so each must have a separate volume.
+/// With `namespace`, the volume must fit into that namespace's share of the disk.
 pub(super) async fn restore(
     State(host): State<Arc<Host>>,
     Path(name): Path<String>,
@@ -93,7 +94,10 @@ pub(super) async fn restore(
         let bytes_max =
             Unreserved::at(&host.config.state_dir).map_or(0, |disk| disk.bytes) / 10 * FREE_TENTHS_MAX;
         let mut from = BodyReader { body: body.into_data_stream(), rest: Bytes::new() };
-        let result = archive::restore(&directory, &mut from, bytes_max.min(limit.unwrap_or(u64::MAX)));
+        let bytes_max = bytes_max.min(limit.unwrap_or(u64::MAX));
+        let used = query.get("namespace").map(|namespace| namespace_bytes(&host.config, namespace));
+        let result =
+            used.transpose().and_then(|used| archive::restore(&directory, &mut from, bytes_max, used));
         drop(guard);
         if result.is_err() {
             let _ = io::copy(&mut from.take(DISCARDED_BYTES_MAX), &mut io::sink());

@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use coracle_util::disk_reserve::Unreserved;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
 use flate2::Compression;
@@ -128,13 +129,20 @@ pub(crate) fn is_empty(directory: &Path) -> bool {
 }
 
 /// Replaces the directory with the archive's content, but only once all of it is unpacked and on disk.
-/// `bytes_max` limits the decompressed size, plus a charge for each inode.
-pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
+/// `bytes_max` limits the decompressed size, plus a charge for each inode. With `namespace_bytes`, the content must
+/// also fit into the share of a namespace that has that much on the disk already.
+pub(crate) fn restore(
+    directory: &Path,
+    from: impl Read,
+    bytes_max: u64,
+    namespace_bytes: Option<u64>,
+) -> io::Result<()> {
     let new = sibling_path(directory, "new");
     let old = sibling_path(directory, "old");
     remove_partial(directory)?;
     fs::create_dir_all(&new)?;
-    if let Err(error) = fill(&new, from, bytes_max) {
+    let mut tar = WithinShare { from: &mut GzDecoder::new(from), directory: &new, namespace_bytes };
+    if let Err(error) = fill(&new, &mut tar, bytes_max) {
         return remove(&new).and(Err(error));
     }
     match fs::rename(directory, &old) {
@@ -149,10 +157,33 @@ pub(super) fn remove_partial(directory: &Path) -> io::Result<()> {
     ["new", "old"].into_iter().try_for_each(|role| remove(&sibling_path(directory, role)))
 }
 
-fn fill(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
-    unpack::unpack(into, &mut GzDecoder::new(from), bytes_max)?;
+fn fill(into: &Path, tar: &mut dyn Read, bytes_max: u64) -> io::Result<()> {
+    unpack::unpack(into, tar, bytes_max)?;
     fs::set_permissions(into, fs::Permissions::from_mode(0o777))?;
     durable::sync_file_system(into)
+}
+
+/// Fails when the disk has no more space for what is read. Concurrent restores and pods take from the same space.
+struct WithinShare<'a> {
+    from: &'a mut dyn Read,
+    directory: &'a Path,
+    namespace_bytes: Option<u64>,
+}
+
+impl Read for WithinShare<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.from.read(buffer)?;
+        let disk = Unreserved::at(self.directory)?;
+        disk.check(length as u64)?;
+        if let Some(used) = &mut self.namespace_bytes {
+            if disk.namespace_share(*used) < length as u64 {
+                let message = "the archive exceeds the namespace's share of the disk";
+                return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+            }
+            *used = used.saturating_add(length as u64);
+        }
+        Ok(length)
+    }
 }
 
 /// A hidden sibling path; it cannot collide, as no volume name starts with a dot.
@@ -188,11 +219,11 @@ mod tests {
 
         fs::create_dir(&to).unwrap();
         fs::write(to.join("before"), "").unwrap();
-        assert!(restore(&to, &archive[..archive.len() - 1], u64::MAX).is_err());
-        assert_eq!(restore(&to, &archive[..], 4096).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert!(restore(&to, &archive[..archive.len() - 1], u64::MAX, None).is_err());
+        assert_eq!(restore(&to, &archive[..], 4096, None).unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert!(to.join("before").exists());
 
-        restore(&to, &archive[..], u64::MAX).unwrap();
+        restore(&to, &archive[..], u64::MAX, None).unwrap();
         let file = to.join(&long).join("file");
         assert_eq!(fs::read(&file).unwrap(), [7; 5000]);
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o7777, 0o640);
@@ -235,7 +266,7 @@ mod tests {
         let copy = |path: &Path, to: &Path| fs::write(to, "copy").map(|()| path.ends_with("a.sqlite"));
         let mut archive = Vec::new();
         save(&from, &Databases { state_dir: dir.path(), back_up: &copy }, &mut archive).unwrap();
-        restore(&to, &archive[..], u64::MAX).unwrap();
+        restore(&to, &archive[..], u64::MAX, None).unwrap();
         for (name, _, expected) in files {
             assert_eq!(fs::read_to_string(to.join(name)).ok().as_deref(), expected, "{name}");
         }
@@ -258,7 +289,7 @@ mod tests {
         header.set_entry_type(EntryType::Regular);
         archive.append_data(&mut header, "out/planted", io::empty()).unwrap();
         let archive = archive.into_inner().unwrap().finish().unwrap();
-        assert!(restore(&dir.path().join("volume"), &archive[..], u64::MAX).is_err());
+        assert!(restore(&dir.path().join("volume"), &archive[..], u64::MAX, None).is_err());
         assert!(is_empty(dir.path()));
     }
 }

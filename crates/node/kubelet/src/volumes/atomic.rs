@@ -16,6 +16,8 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use coracle_util::disk_reserve::Unreserved;
+use coracle_util::disk_usage::ENTRY_BYTES;
 use coracle_util::durable;
 
 use super::make_dir;
@@ -25,6 +27,8 @@ const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
 /// Precedes the checksum in the name of a version's directory.
 const CHECKSUM_SEPARATOR: &str = "_crc";
+/// Smaller volumes can use the disk's reserve, so that pods still get their ServiceAccount tokens.
+const UNCHECKED_BYTES_MAX: u64 = 64 << 10;
 
 /// Makes `dir` contain exactly `payload`. Returns whether the content changed. Nothing is synced unless
 /// `is_durable`.
@@ -144,6 +148,11 @@ fn remove_stale_entries(dir: &Path, names: &BTreeSet<&str>, version: &Path) -> i
 
 /// Writes the files into a new directory and returns its name: a timestamp and the checksum.
 fn write_payload(dir: &Path, payload: &Payload<'_>) -> io::Result<PathBuf> {
+    let bytes: u64 = payload.values().map(|file| ENTRY_BYTES + file.data.len() as u64).sum();
+    if bytes > UNCHECKED_BYTES_MAX {
+        Unreserved::at(dir)?.check(bytes)?;
+    }
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let checksums = payload.iter().map(|(path, file)| checksum(Path::new(path), file.mode, &file.data));
     let sum = checksums.fold(0, u32::wrapping_add);

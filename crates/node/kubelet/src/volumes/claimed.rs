@@ -309,4 +309,14 @@ mod tests {
         }
         assert_eq!([measure("a", u64::MAX), measure("b", u64::MAX), measure("a", 1)], [2, 1, 1]);
     }
+
+    #[test]
+    fn overcommitted_volume_has_no_limit() {
+        let temp = tempfile::tempdir().unwrap();
+        let config = Config { state_dir: temp.path().to_owned(), ..Config::default() };
+        let metadata = json!({"name": "kind", "annotations": { local_path::OVERCOMMIT: "true" }});
+        let volume = json!({"metadata": metadata, "spec": {"capacity": {"storage": "1Mi"}}});
+        record_capacity(&config, &serde_json::from_value(volume).unwrap()).unwrap();
+        assert_eq!(capacity(&local_path_root(&config).join("kind")), None);
+    }
 }

@@ -178,7 +178,7 @@ impl Restore<'_> {
         let node = local_path::node_of(&volume).unwrap_or_default();
 
         let (backup, archive) = self.open(source, claim).await?;
-        // Capacity is not enforced, so a stored backup can be larger than its claim. It must still be restorable.
+        // A stored backup can be larger than its claim, for example one from a kind cluster. It must still be restorable.
         let bytes_max = if backup.is_some() { u64::MAX } else { plan::upload_bytes_max(claim) };
         // Without a limit, a slow upload would delay the node's other restores.
         let bytes_max = source.upload.is_some().then_some(bytes_max);

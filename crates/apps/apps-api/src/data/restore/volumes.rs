@@ -146,7 +146,8 @@ pub(super) async fn fill(
     object["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
     let request = Request::post(collection_path::<PersistentVolume>(None));
     admin.send(request.header(CONTENT_TYPE, "application/json"), object.to_string().into()).await?;
-    let query = bytes_max.map(|bytes| format!("?maxBytes={bytes}")).unwrap_or_default();
+    let limit = bytes_max.map(|bytes| format!("&maxBytes={bytes}")).unwrap_or_default();
+    let query = format!("?namespace={}{limit}", plan::owner(volume).0);
     let sent = timeout(
         Duration::from_secs(FILL_TIMEOUT_S.unsigned_abs()),
         admin.send(upload(volume, &query), archive),
