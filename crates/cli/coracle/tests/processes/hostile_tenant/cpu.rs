@@ -46,11 +46,8 @@ async fn requests_and_limits_hold_across_workers_and_include_sql() -> Result<()>
     let best_effort = Tenant::create(client_of(dir.path()).await, "best-effort").await?;
 
     // The idle pod has no CPU limit, so a limit on the whole worker would not hold the statement back.
-    let image = limited.push_image(media::WASM, statement_without_loops()?).await?;
-    let resources = json!({"resources": {"limits": {"cpu": "50m", "memory": "128Mi"}}});
-    limited.post("pods", &pod("sql", &image, &resources)).await?;
+    start_limited_statement(&limited).await?;
     limited.post("pods", &pod("idle", "coracle.local/samples/hello", &Value::Null)).await?;
-    limited.wait_for("pods/sql", "running").await?;
     limited.wait_for("pods/idle", "running").await?;
     let worker = worker_of(&up, limited.namespace)?;
     for _ in 0..2 {
@@ -80,6 +77,14 @@ async fn requests_and_limits_hold_across_workers_and_include_sql() -> Result<()>
         Ok(())
     })
     .await
+}
+
+/// Starts the pod `sql`, whose statement is hard to hold to its limit of 50m.
+pub(super) async fn start_limited_statement(tenant: &Tenant) -> Result<()> {
+    let image = tenant.push_image(media::WASM, statement_without_loops()?).await?;
+    let resources = json!({"resources": {"limits": {"cpu": "50m", "memory": "128Mi"}}});
+    tenant.post("pods", &pod("sql", &image, &resources)).await?;
+    tenant.wait_for("pods/sql", "running").await.map(drop)
 }
 
 /// Starts `BestEffort` pods whose statements never complete.

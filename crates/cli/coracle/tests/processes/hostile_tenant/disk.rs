@@ -4,11 +4,13 @@ use std::io::Write as _;
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;
+use coracle_util::disk_reserve::Unreserved;
+use http::Request;
 use serde_json::{Value, json};
 
 use super::objects::pod;
-use crate::harness::{SmallDisk, client_of, get_ok, send_json};
-use crate::hostile_images::inputs::Tenant;
+use crate::harness::{SmallDisk, client_of, get_ok, send, send_json};
+use crate::hostile_images::inputs::{Tenant, expanding_layer};
 
 const TOOLBOX: &str = "coracle.local/samples/toolbox";
 
@@ -66,12 +68,36 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn restores_and_projected_volumes_leave_space() -> Result<()> {
+    let Some(cluster) = SmallDisk::start(300)? else { return Ok(()) };
+    let tenant = Tenant::create(client_of(&cluster.data).await, "tenant").await?;
+    tenant
+        .post("configmaps", &json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(900_000)}}))
+        .await?;
+    tenant.serve_hello(&cluster.node_ip).await?;
+
+    let unreserved = || Unreserved::at(&cluster.data).map(|disk| disk.bytes);
+    let archive = expanding_layer(usize::try_from(unreserved()? >> 20)? * 2 / 3, 0);
+    let request = Request::put("/api/v1/nodes/node-1/proxy/volumes/pvc-restored?namespace=tenant");
+    let (code, body) = send(&tenant.client, request.body(archive)?).await?;
+    ensure!(code == 422 && body.contains("share of the disk"), "{code}: {body}");
+
+    std::fs::write(cluster.data.join("filler"), vec![1; usize::try_from(unreserved()?)? - (40 << 20)])?;
+    let items: Vec<_> = (0..60).map(|number| json!({"key": "a", "path": format!("copy-{number}")})).collect();
+    let mut pod = script("projected", "true");
+    pod["spec"]["volumes"] = json!([{"name": "data", "configMap": {"name": "large", "items": items}}]);
+    tenant.post("pods", &pod).await?;
+    tenant.wait_for("events", "reserved for the cluster's state").await.map(drop)
+}
+
 /// Writes to every kind of file beyond its limit.
 pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
     let targets = ["/tmp/file", "/etc/hosts", "/dev/termination-log", "/data/file", "/dev/stdout"];
-    for (index, target) in targets.iter().enumerate() {
-        let mut pod =
-            script(&format!("ephemeral-{index}"), &format!("head -c 5000000 /dev/zero >> {target}"));
+    let mut commands = targets.map(|target| format!("head -c 5000000 /dev/zero >> {target}")).to_vec();
+    commands.push("i=0; while touch /data/$i; do i=$((i + 1)); done".to_owned());
+    for (index, command) in commands.iter().enumerate() {
+        let mut pod = script(&format!("ephemeral-{index}"), command);
         pod["spec"]["containers"][0]["resources"]["limits"]["ephemeral-storage"] = "1Mi".into();
         tenant.post("pods", &pod).await?;
     }
@@ -97,7 +123,7 @@ pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
     ensure!(send_json(&tenant.client, "PATCH", &path, &json!({"spec": claim("3Mi")})).await?.0 == 200);
     tenant.wait_for("pods/claim/log", "expanded").await?;
 
-    for index in 0..targets.len() {
+    for index in 0..commands.len() {
         tenant
             .wait_for(&format!("pods/ephemeral-{index}"), "exceeds the total limit of containers 1Mi")
             .await?;
