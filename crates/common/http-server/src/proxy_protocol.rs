@@ -34,7 +34,8 @@ fn parse(bytes: &[u8]) -> io::Result<Option<(Option<IpAddr>, usize)>> {
         return Ok(None);
     }
     Ok(Some(match HeaderResult::parse(bytes) {
-        HeaderResult::V1(Ok(header)) => match header.addresses {
+        // The parser accepts stray line breaks and a missing line feed after `UNKNOWN`.
+        HeaderResult::V1(Ok(header)) if is_one_line(&header.header) => match header.addresses {
             v1::Addresses::Tcp4(addresses) => (Some(addresses.source_address.into()), header.header.len()),
             v1::Addresses::Tcp6(addresses) => (Some(addresses.source_address.into()), header.header.len()),
             v1::Addresses::Unknown => (None, header.header.len()),
@@ -53,6 +54,10 @@ fn parse(bytes: &[u8]) -> io::Result<Option<(Option<IpAddr>, usize)>> {
     }))
 }
 
+fn is_one_line(text: &str) -> bool {
+    text.strip_suffix("\r\n").is_some_and(|line| !line.contains(['\r', '\n']))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -69,5 +74,13 @@ mod tests {
             assert_eq!(parse(&followed).unwrap(), Some((Some([192, 0, 2, 7].into()), header.len())));
         }
         assert!(parse(b"GET / HTTP/1.1\r\n").is_err());
+    }
+
+    #[test]
+    fn v1_header_must_be_one_line() {
+        assert_eq!(parse(b"PROXY UNKNOWN a\r\nb").unwrap(), Some((None, 17)));
+        for header in ["PROXY UNKNOWN \na\r", "PROXY UNKNOWN \na\r\n", "PROXY UNKNOWN a\rb\r\n"] {
+            assert!(parse(header.as_bytes()).is_err(), "{header:?}");
+        }
     }
 }
