@@ -237,7 +237,7 @@ fn databases_and_journals_count_against_the_volumes_quota() {
     let quota = VolumeQuota::shared(limit, &parent);
     let budget = Budget::default();
     let directory = std::fs::File::open(&root).unwrap();
-    let file = PrivateFile { path: root.join("db"), directory, quota };
+    let file = PrivateFile { path: root.join("db"), directory, quota: quota.clone() };
     let mut database = Database::open(file, budget.empty(Resource::Descriptors)).unwrap();
     let mut execute =
         |sql: &str| database.execute(sql, &[], ResultMemory::new(&budget), Arc::default()).map(drop);
@@ -251,5 +251,6 @@ fn databases_and_journals_count_against_the_volumes_quota() {
 
     // On some file systems, the directory itself grows by a few bytes with each file.
     let measured = DiskUsage::at(&root, u64::MAX).unwrap().bytes;
-    assert!(parent.used().abs_diff(measured) < 100, "{} {measured}", parent.used());
+    let counted = quota.current().unwrap().unwrap().used();
+    assert!(counted.abs_diff(measured) < 100, "{counted} {measured}");
 }

@@ -45,8 +45,8 @@ async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> 
 #[tokio::test]
 async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
     let Some(cluster) = SmallDisk::start(300)? else { return Ok(()) };
-    let write_to_new_claim = async |tenant: &Tenant, name: &str, command: &str| {
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let write_to_new_claim = async |tenant: &Tenant, name: &str, size: &str, command: &str| {
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
         tenant.post("persistentvolumeclaims", &json!({"metadata": {"name": name}, "spec": spec})).await?;
         let mut pod =
             pod(name, TOOLBOX, &json!({"command": ["sh", "-c", format!("{command}; echo status=$?")]}));
@@ -59,11 +59,17 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
 
     let attacker = Tenant::create(client_of(&cluster.data).await, "attacker").await?;
     for round in 0..5 {
-        write_to_new_claim(&attacker, &format!("round-{round}"), "dd if=/dev/zero of=/data/file bs=1M")
-            .await?;
+        write_to_new_claim(
+            &attacker,
+            &format!("round-{round}"),
+            "50Mi",
+            "dd if=/dev/zero of=/data/file bs=1M",
+        )
+        .await?;
     }
     let victim = Tenant::create(client_of(&cluster.data).await, "victim").await?;
-    let log = write_to_new_claim(&victim, "data", "dd if=/dev/zero of=/data/file bs=1M count=10").await?;
+    let log =
+        write_to_new_claim(&victim, "data", "11Mi", "dd if=/dev/zero of=/data/file bs=1M count=10").await?;
     ensure!(log.contains("status=0"), "{log}");
     Ok(())
 }
@@ -89,6 +95,12 @@ async fn restores_and_projected_volumes_leave_space() -> Result<()> {
     pod["spec"]["volumes"] = json!([{"name": "data", "configMap": {"name": "large", "items": items}}]);
     tenant.post("pods", &pod).await?;
     tenant.wait_for("events", "reserved for the cluster's state").await.map(drop)
+}
+
+/// Gets the image of the other attacks onto the node. Hostile images can take all of their namespace's turns later.
+pub(super) async fn pull_toolbox(tenant: &Tenant) -> Result<()> {
+    tenant.post("pods", &script("idle", "true")).await?;
+    tenant.wait_for("pods/idle", "running").await.map(drop)
 }
 
 /// Writes to every kind of file beyond its limit.
@@ -141,5 +153,6 @@ pub(super) async fn take_all_space(tenant: &Tenant) -> Result<()> {
 
 /// A pod that runs a shell script, and then keeps running.
 fn script(name: &str, script: &str) -> Value {
-    pod(name, TOOLBOX, &json!({"command": ["sh", "-c", format!("{script}; sleep 3600")]}))
+    let command = json!(["sh", "-c", format!("{script}; sleep 3600")]);
+    pod(name, TOOLBOX, &json!({"command": command, "imagePullPolicy": "IfNotPresent"}))
 }

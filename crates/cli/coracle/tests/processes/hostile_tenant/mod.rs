@@ -39,6 +39,7 @@ async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
         // Packing has a low priority, so a client could time out if this had to compete with the statements.
         let (code, body) = attacker.upload("x?dryRun=All", memory_hungry_upload()).await?;
         ensure!(code == 422, "{code}: {body}");
+        disk::pull_toolbox(&attacker).await?;
         cpu::start_limited_statement(&attacker).await?;
         cpu::start_endless_statements(&attacker).await?;
         let registry = SlowRegistry::start().await?;
