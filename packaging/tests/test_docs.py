@@ -70,13 +70,14 @@ def test_readme_edge_example(installed):
     server, token, agent = (
         line.replace("SERVER_IP", "127.0.0.1") for line in commands("README.md", "### Join an edge device")
     )
+    [deploy] = re.findall(r"`(coracle deploy --each-node .*?)`", (ROOT / "README.md").read_text())
     with background(f"exec {server} --port 0 --peer-port 0") as process:
         kubeconfig = Path(read_until(process, "kubeconfig: "))
         [port] = re.findall(r"server: https://127.0.0.1:(\d+)", kubeconfig.read_text())
         agent = agent.replace("6443", port)
         agent = agent.replace("TOKEN", sh(token, stderr=None).strip())
         with background(f"exec {agent} --data-dir device --gateway-http-port 0 --gateway-https-port 0"):
-            assert "hello is available at" in sh("coracle deploy coracle.local/samples/hello")
+            assert "hello is available at" in sh(f"{deploy} coracle.local/samples/hello")
 
 
 def test_readme_ci_example(installed):

@@ -28,7 +28,7 @@ metrics! {
     pub(crate) struct ClaimMetrics {
         /// Capacity in bytes of a provisioned volume, or of the file system of any other volume.
         capacity: Gauge("kubelet_volume_stats_capacity_bytes", ["namespace", "persistentvolumeclaim"]),
-        /// Bytes of that capacity that are free.
+        /// Number of bytes of the volume's capacity that are free.
         available: Gauge("kubelet_volume_stats_available_bytes", ["namespace", "persistentvolumeclaim"]),
         /// Bytes used by a provisioned volume, or by the whole file system of any other volume.
         used: Gauge("kubelet_volume_stats_used_bytes", ["namespace", "persistentvolumeclaim"]),
