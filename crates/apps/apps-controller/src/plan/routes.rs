@@ -132,7 +132,7 @@ fn route_state(context: &Context<'_>, changes: &Changes<'_>, host: &Host) -> Sta
     if context.snapshot.routing.gateway.is_none() {
         return State::failed(Problem::new(
             reason::NO_GATEWAY,
-            "no gateway is running, or its ports are in use",
+            "no gateway is running, its ports are in use, or it is on a device whose address is not published",
         ));
     }
     State::holds(reason::READY, "")
