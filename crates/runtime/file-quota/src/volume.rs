@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use coracle_file_broker::{self as broker, Direction, Location, Open};
 use coracle_util::disk_usage::{ENTRY_BYTES, size_of};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use rustix::fs::{Stat, fstat};
+use rustix::fs::{SeekFrom, Stat, fstat, seek};
 use rustix::io::{Errno, Result};
 use serde::{Deserialize, Serialize};
 
@@ -150,7 +150,7 @@ impl VolumeQuota {
     }
 
     /// Writes `length` bytes at `offset`, or at the end. `write` gets the number of bytes to write. As on a full disk,
-    /// a write that does not fit is performed in part, and then fails.
+    /// a write that does not fit is performed in part, and then fails. The file's position is unspecified afterward.
     pub fn write(
         &self,
         file: BorrowedFd<'_>,
@@ -161,19 +161,21 @@ impl VolumeQuota {
         let Some(volume) = self.0.as_ref().filter(|_| length > 0) else { return write(length) };
         let growth_of = |size: u64| offset.unwrap_or(size).saturating_add(length as u64).saturating_sub(size);
         let mut shared = volume.lock_shared()?;
-        let mut stat = fstat(file)?;
-        if growth_of(size_of(&stat)) > volume.quota.available() {
+        // After `fstat`, recent Linux kernels update the file's timestamps on the next write, which slows that down.
+        let current_size = || seek(file, SeekFrom::End(0));
+        let mut size = current_size()?;
+        if growth_of(size) > volume.quota.available() {
             drop(shared);
-            shared = RwLockWriteGuard::downgrade(volume.lock_for(growth_of(size_of(&stat)))?);
-            stat = fstat(file)?;
+            shared = RwLockWriteGuard::downgrade(volume.lock_for(growth_of(size))?);
+            size = current_size()?;
         }
         let _shared = shared;
 
-        let size = size_of(&stat);
         let growth = growth_of(size);
-        let has_holes = (stat.st_blocks as u64).saturating_mul(BLOCK_BYTES) < size;
-        if growth > 0 || has_holes {
-            volume.quota.check_disk(file, length as u64)?;
+        if let Err(error) = volume.quota.check_disk(file, length as u64)
+            && (growth > 0 || has_holes(&fstat(file)?))
+        {
+            return Err(error);
         }
         let charged = volume.quota.charge_up_to(growth);
         let fitting = length.saturating_sub(usize::try_from(growth - charged).unwrap_or(usize::MAX));
@@ -182,7 +184,7 @@ impl VolumeQuota {
             return Ok(());
         }
 
-        let grown = size_of(&fstat(file)?).saturating_sub(size);
+        let grown = current_size()?.saturating_sub(size);
         volume.quota.release(charged.saturating_sub(grown));
         written.and(Err(Errno::NOSPC))
     }
@@ -428,6 +430,11 @@ fn inspect(entry: Location<'_>) -> Result<Option<(File, Stat)>> {
     };
     let stat = fstat(&file)?;
     Ok(Some((file, stat)))
+}
+
+/// Whether overwriting a part of the file can take more disk space.
+fn has_holes(stat: &Stat) -> bool {
+    (stat.st_blocks as u64).saturating_mul(BLOCK_BYTES) < size_of(stat)
 }
 
 /// The types of both numbers differ between systems.
