@@ -78,14 +78,17 @@ spec:
         let messages = sh(container, script).await?;
         ensure!(messages == expected, "{container}: {script}: {messages}");
     }
-    for (container, script, problem) in [
-        ("d", "echo x > /tmp/x", "read-only file system"),
-        ("c", "seq 10000 > /cache/y", "no space left"),
-        ("c", "seq 300000 > /tmp/y", "no space left"),
-    ] {
+    for (container, script, problem) in
+        [("d", "echo x > /tmp/x", "read-only file system"), ("c", "seq 10000 > /cache/y", "no space left")]
+    {
         let messages = sh(container, script).await?.to_lowercase();
         ensure!(messages.contains(problem), "{container}: {script}: {messages}");
     }
+
+    // The eviction can end the command before it reports the failed write.
+    sh("c", "seq 300000 > /tmp/y").await?;
+    let message = cluster.event("one", "Evicted").await?;
+    ensure!(message.contains("exceeds the total limit of containers 1Mi"), "{message}");
     cluster.stop().await;
     Ok(())
 }

@@ -140,7 +140,7 @@ pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
             .wait_for(&format!("pods/ephemeral-{index}"), "exceeds the total limit of containers 1Mi")
             .await?;
     }
-    tenant.wait_for("pods/failing", "exceeded its local ephemeral storage limit").await.map(drop)
+    tenant.wait_for("pods/failing", "Evicted").await.map(drop)
 }
 
 /// Takes what a namespace can get without any limit, with a pod and with uploads.
