@@ -44,6 +44,13 @@ async fn registry_over(kv: Arc<dyn Kv>) -> (Registry, CancellationToken) {
     (registry, shutdown)
 }
 
+async fn registry_with_shares(store_shares: StoreShares) -> Registry {
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let registry = Registry::new(kv, Config { store_shares, ..Config::default() });
+    registry.start(CancellationToken::new()).await.unwrap();
+    registry
+}
+
 fn call(method: Method, uri: &str, body: &Value) -> Call {
     let (path, query) = uri.split_once('?').map_or((uri, None), |(path, query)| (path, Some(query)));
     let content_type =
@@ -215,9 +222,7 @@ async fn protobuf_and_json_responses_agree() {
 #[tokio::test]
 async fn namespace_cannot_exceed_its_share_of_the_store() {
     let store_shares = StoreShares { namespace_bytes: 250_000, ..StoreShares::default() };
-    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-    let registry = Registry::new(kv, Config { store_shares, ..Config::default() });
-    registry.start(CancellationToken::new()).await.unwrap();
+    let registry = registry_with_shares(store_shares).await;
     for name in ["ns", "other"] {
         send(&registry, Method::POST, "/api/v1/namespaces", json!({"metadata": {"name": name}}))
             .await
@@ -252,9 +257,7 @@ async fn namespace_cannot_exceed_its_share_of_the_store() {
 #[tokio::test]
 async fn node_has_its_own_rate_of_written_bytes() {
     let store_shares = StoreShares { written_bytes: 250_000, ..StoreShares::default() };
-    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-    let registry = Registry::new(kv, Config { store_shares, ..Config::default() });
-    registry.start(CancellationToken::new()).await.unwrap();
+    let registry = registry_with_shares(store_shares).await;
     for (name, fill, expected) in
         [("a", "1", None), ("a", "2", None), ("a", "3", Some(429)), ("b", "1", None)]
     {
@@ -270,9 +273,7 @@ async fn node_has_its_own_rate_of_written_bytes() {
 #[tokio::test]
 async fn node_has_a_total_rate_for_its_pods() {
     let store_shares = StoreShares { written_bytes: 110_000, ..StoreShares::default() };
-    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-    let registry = Registry::new(kv, Config { store_shares, ..Config::default() });
-    registry.start(CancellationToken::new()).await.unwrap();
+    let registry = registry_with_shares(store_shares).await;
     for (namespace, expected) in [("a", None), ("b", None), ("c", None), ("d", None), ("e", Some(429))] {
         let object = json!({"metadata": {"name": namespace}});
         send(&registry, Method::POST, "/api/v1/namespaces", object).await.unwrap();

@@ -16,7 +16,7 @@ const CONNECTIONS: usize = 1200;
 /// With a copy of the body each, this many responses would take more than the worker's limit.
 const UNREAD_RESPONSES: usize = 100;
 
-/// Leaves unfinished requests and unread responses with servers in a namespace of their own, whose limits are small.
+/// Leaves unfinished requests and unread responses with servers in a separate namespace, whose limits are small.
 /// Returns their connections.
 pub(super) async fn flood(cluster: &SmallDisk) -> Result<Vec<TcpStream>> {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
