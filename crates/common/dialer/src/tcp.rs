@@ -4,6 +4,7 @@ use std::io;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use coracle_util::error::root_cause;
 use coracle_util::host::is_loopback;
 use futures::future::BoxFuture;
 use http::Uri;
@@ -80,10 +81,4 @@ async fn connect_inner(url: Uri, dead_peer_timeout: Duration, heartbeat: Duratio
 /// The host without the brackets of an IPv6 address.
 pub fn bare_host(url: &Uri) -> &str {
     url.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']')
-}
-
-/// The innermost error's message, which is the most specific.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.last().unwrap_or(error).to_string()
 }

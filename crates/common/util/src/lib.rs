@@ -11,6 +11,7 @@ pub mod datadir;
 pub mod disk_reserve;
 pub mod disk_usage;
 pub mod durable;
+pub mod error;
 pub mod fair;
 pub mod fs;
 pub mod grpc;

@@ -4,13 +4,13 @@
 //! have a second name, through which a guest could write it.
 
 use std::cell::Cell;
-use std::error::Error as _;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use coracle_cri::DATABASE_DIRECTORY;
+use coracle_util::error::root_cause;
 use tar::{Archive, Entry, EntryType};
 
 /// Maximum directory depth; saving or restoring a deeper volume fails.
@@ -56,9 +56,7 @@ fn unpack_all(root: &Path, from: &mut dyn Read, left: &Allowance) -> io::Result<
         unpack_entry(root, &mut entry, left).map_err(|error| {
             let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             // The messages of the `tar` crate only repeat the name.
-            let causes = std::iter::successors(error.source(), |&cause| cause.source());
-            let cause = causes.last().map_or_else(|| error.to_string(), ToString::to_string);
-            io::Error::new(error.kind(), format!("{name:.256}: {cause:.1024}"))
+            io::Error::new(error.kind(), format!("{name:.256}: {:.1024}", root_cause(&error)))
         })?;
         left.header_bytes.set(HEADER_BYTES_MAX);
     }
