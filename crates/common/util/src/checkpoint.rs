@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::durable;
+use crate::{corruption, durable};
 
 /// Average write rate. In a large, busy cluster the file lags by minutes.
 const WRITE_BYTES_PER_S: u64 = 1024;
@@ -38,14 +38,19 @@ impl Checkpoint {
 
     /// Reads the file with `decode`. Returns `None` if it is missing, and also logs if it is unusable.
     pub fn load<T>(&self, decode: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
-        let problem = match std::fs::read(&self.path).map(|bytes| decode(&bytes)) {
-            Ok(Some(decoded)) => return Some(decoded),
+        let bytes = match corruption::read(&self.path) {
+            Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return None,
-            Ok(None) => "the file is corrupt".to_owned(),
-            Err(error) => error.to_string(),
+            Err(error) => {
+                tracing::warn!(path = %self.path.display(), %error, "failed to read checkpoint");
+                return None;
+            }
         };
-        tracing::warn!(path = %self.path.display(), problem, "ignoring checkpoint; connect the node to a server to rebuild it");
-        None
+        let decoded = decode(&bytes);
+        if decoded.is_none() {
+            corruption::report(&self.path, corruption::NEEDS_SERVER);
+        }
+        decoded
     }
 
     /// Sets the content to save.

@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 use coracle_hint::Hints;
 use rustix::fs::{FlockOperation, flock};
 
+use crate::corruption;
 use crate::durable::{self, Ephemeral};
 use crate::temporary::TemporaryDir;
 
@@ -301,7 +302,7 @@ fn lock_with_timeout(lock: &File) -> bool {
 fn checked_format(path: &Path) -> Result<Option<u32>, Error> {
     let dir = path.to_owned();
     let io = |what| move |source| Error::io(path, what, source);
-    let bytes = match fs::read(path.join("VERSION")) {
+    let bytes = match corruption::read(&path.join("VERSION")) {
         Ok(bytes) => Some(bytes),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => None,
         Err(source) => return Err(Error::io(&dir, "read VERSION", source)),
@@ -344,7 +345,7 @@ fn has_state(path: &Path) -> std::io::Result<bool> {
 fn write_version(path: &Path) -> Result<(), Error> {
     let file = path.join("VERSION");
     if file.exists() {
-        tracing::warn!(path = %file.display(), "replacing corrupt version file");
+        corruption::report(&file, "replacing it");
     }
     durable::write(&file, format!("format={FORMAT}\noldest-reader={OLDEST_READER}\n"))
         .map_err(|source| Error::io(path, "write VERSION", source))

@@ -7,6 +7,7 @@ pub mod budget;
 pub mod checkpoint;
 pub mod clock;
 pub mod coalesce;
+pub mod corruption;
 pub mod datadir;
 pub mod disk_reserve;
 pub mod disk_usage;

@@ -1,6 +1,12 @@
-//! JSON objects that carry their own checksum, so that a flipped bit is never mistaken for data.
+//! JSON objects and text that carry their own checksum, so that a flipped bit is never mistaken for data.
 //!
-//! The object starts with `{"crc32":"<8 hex digits>",`, the CRC-32 of all bytes after that comma.
+//! The object starts with `{"crc32":"<8 hex digits>",`, the CRC-32 of all bytes after that comma. Text has those
+//! digits on its first line.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use crate::corruption;
 
 const PREFIX: &[u8] = br#"{"crc32":""#;
 /// Length of the prefix, the digits, and the closing quote and comma.
@@ -26,6 +32,35 @@ pub fn verify(json: &[u8]) -> Result<&[u8], ChecksumMismatch> {
     match json.split_at_checked(HEADER_BYTES) {
         Some((found, fields)) if found == header(fields) => Ok(json),
         _ => Err(ChecksumMismatch),
+    }
+}
+
+/// Adds a checksum to text.
+#[must_use]
+pub fn seal_text(text: &str) -> String {
+    format!("{:08x}\n{text}", crc32fast::hash(text.as_bytes()))
+}
+
+/// Reads a file of [sealed text](seal_text) that the caller can do without. Returns `None` if it is missing or
+/// unusable. A corrupt file is [reported](corruption::report) with `recovery`.
+#[must_use]
+pub fn read_text(path: &Path, recovery: &'static str) -> Option<String> {
+    let bytes = match corruption::read(path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "failed to read file; {recovery}");
+            return None;
+        }
+    };
+
+    let content = String::from_utf8_lossy(&bytes);
+    match content.split_once('\n') {
+        Some((_, text)) if seal_text(text) == content => Some(text.to_owned()),
+        _ => {
+            corruption::report(path, recovery);
+            None
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use coracle_cri::network::v1::Protocol;
 use coracle_util::durable;
 use coracle_util::fair::{self, Share};
+use coracle_util::sealed;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
@@ -63,17 +64,11 @@ pub(crate) struct PortClaim {
 }
 
 impl PortOwners {
-    /// Loads the previous owners. Lines that cannot be read are skipped.
+    /// Loads the previous owners.
     pub(crate) fn load(file: Option<PathBuf>, reserved: Vec<SocketAddr>) -> Self {
-        let bytes = match file.as_ref().map(std::fs::read) {
-            Some(Ok(bytes)) => bytes,
-            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(?file, %error, "failed to read port owners");
-                Vec::new()
-            }
-            _ => Vec::new(),
-        };
-        let held = String::from_utf8_lossy(&bytes).lines().filter_map(parse_line).collect();
+        let recovery = "host ports go to whichever owner opens them first";
+        let text = file.as_ref().and_then(|file| sealed::read_text(file, recovery)).unwrap_or_default();
+        let held = text.lines().filter_map(parse_line).collect();
         let state = Arc::new(Mutex::new(State { held, ..State::default() }));
         Self { file, reserved, held_until: Instant::now() + HOLD_TIME, state }
     }
@@ -145,7 +140,7 @@ impl PortOwners {
                 format!("{} {at} {owner}\n", protocol.as_str_name())
             };
             let text: String = state.held.iter().chain(&state.open).map(line).collect();
-            durable::write_later(file.clone(), text.into_bytes());
+            durable::write_later(file.clone(), sealed::seal_text(&text).into_bytes());
         }
     }
 }

@@ -1,10 +1,9 @@
 //! Keeps a node's tunnel port across restarts. Without a server, its neighbors cannot learn a new one.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use coracle_pod_network::{Config, Error, Fabric};
-use coracle_util::durable;
+use coracle_util::{durable, sealed};
 use tracing::warn;
 
 /// Creates the network with the tunnel port in `file`. If that is missing or unavailable, saves a new one.
@@ -23,7 +22,7 @@ pub(crate) fn create_fabric(config: Config, file: &Path) -> Result<Fabric, Error
     }
     let fabric = Fabric::new(config)?;
     if let Some(address) = fabric.tunnel_address()
-        && let Err(error) = durable::write(file, format!("{}\n", address.port()))
+        && let Err(error) = durable::write(file, sealed::seal_text(&format!("{}\n", address.port())))
     {
         warn!(path = %file.display(), %error, "failed to save the tunnel port");
     }
@@ -31,12 +30,5 @@ pub(crate) fn create_fabric(config: Config, file: &Path) -> Result<Fabric, Error
 }
 
 fn load(file: &Path) -> Option<u16> {
-    let problem = match std::fs::read_to_string(file).map(|text| text.trim().parse::<u16>()) {
-        Ok(Ok(port)) => return Some(port).filter(|port| *port != 0),
-        Ok(Err(error)) => error.to_string(),
-        Err(error) if error.kind() == ErrorKind::NotFound => return None,
-        Err(error) => error.to_string(),
-    };
-    warn!(path = %file.display(), problem, "ignoring the saved tunnel port");
-    None
+    sealed::read_text(file, "choosing another tunnel port")?.trim().parse().ok()
 }

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use coracle_util::corruption;
 use parking_lot::Mutex;
 use ring::hmac;
 
@@ -86,7 +87,7 @@ impl CodeCache {
         let path = disk.path(module, target);
         let mut file = disk::read(&path).ok()??;
         if !disk.is_authentic(&file, module, target) {
-            tracing::warn!(path = %path.display(), "cached code failed its integrity check; recompiling");
+            corruption::report(&path, "compiling the module again");
             return None;
         }
         // Touch the file: eviction goes by modification time.
@@ -184,6 +185,7 @@ impl OnDisk {
         if key.as_ref().is_none_or(|key| key.len() != KEY_BYTES) {
             // Replace a corrupt key, which rightly invalidates every cached file.
             if key.is_some() {
+                corruption::report(&path, "compiling all modules again");
                 disk::remove(&path)?;
             }
             disk::create_once(&path, &rand::random::<[u8; KEY_BYTES]>())?;

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use coracle_util::disk_reserve::Unreserved;
-use coracle_util::durable;
+use coracle_util::{corruption, durable};
 
 /// A file could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -49,9 +49,9 @@ pub(crate) fn create_once(path: &Path, content: &[u8]) -> Result<bool, DiskError
     durable::create_new(path, content).map_err(DiskError::new("write", path))
 }
 
-/// The file's bytes, or none when there is no such file.
+/// The file's bytes, or none when there is no such file. A file with a bad block is empty.
 pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
-    match fs::read(path) {
+    match corruption::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(DiskError::new("read", path)(error)),

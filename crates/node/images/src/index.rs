@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use coracle_util::sealed;
+use coracle_util::{corruption, sealed};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{self, DiskError};
@@ -117,7 +117,7 @@ pub(crate) fn check_version(dir: &Path) -> Result<(), OpenError> {
             return Err(OpenError::Older { path, format: version.format });
         }
         Some(_) => return Ok(()),
-        None => tracing::warn!(path = %path.display(), "replacing corrupt version file"),
+        None => corruption::report(&path, "replacing it"),
     }
     Ok(disk::replace(&path, &[&own])?)
 }
@@ -129,14 +129,17 @@ pub(crate) fn repair(path: &Path) -> Result<(), DiskError> {
     let copy = disk::read(&copy_path(path))?;
     let is_intact = |bytes: &&Vec<u8>| parse(bytes).is_some();
     if let Some(index) = index.as_ref().filter(is_intact) {
+        if copy.as_ref().is_some_and(|copy| !is_intact(&copy)) {
+            corruption::report(&copy_path(path), "copying the image index again");
+        }
         return if Some(index) == copy.as_ref() { Ok(()) } else { disk::replace(&copy_path(path), &[index]) };
     }
     if let Some(copy) = copy.as_ref().filter(is_intact) {
-        tracing::warn!(path = %path.display(), "restoring image index from its copy");
+        corruption::report(path, "restoring it from its copy");
         return disk::replace(path, &[copy]);
     }
     if index.is_some() {
-        tracing::warn!(path = %path.display(), "discarding corrupt image index; run `coracle image load` again for images that are in no registry");
+        corruption::report(path, "run `coracle image load` again for images that are in no registry");
     }
     disk::remove(path)
 }

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coracle_util::corruption;
 use parking_lot::{Mutex, RwLock};
 
 use crate::disk::{self, DiskError};
@@ -462,7 +463,7 @@ impl Inner {
                 Ok(images) => loaded.images = Arc::new(images),
                 // The next write replaces the file.
                 Err(OpenError::Corrupt { .. }) => {
-                    tracing::warn!(path = %path.display(), "image index is corrupt; using the last known index")
+                    corruption::report(&path, "using the last known image index")
                 }
                 Err(error) => return Err(error),
             }

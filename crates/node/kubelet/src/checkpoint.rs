@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use coracle_json::{FromJson as _, ToJson as _};
+use coracle_util::corruption;
 use coracle_util::{durable, sealed};
 use k8s_openapi::api::core::v1::Pod;
 use serde::de::DeserializeOwned;
@@ -151,7 +152,10 @@ fn save_object(config: &Config, path: &Path, object: &impl Serialize) {
 /// Failures are only logged: the file matters only after a restart.
 fn save(config: &Config, path: PathBuf, json: &[u8]) {
     let content = sealed::seal(json);
-    let mut saved = fs::read(&path);
+    let mut saved = corruption::read(&path);
+    if saved.as_ref().is_ok_and(|saved| sealed::verify(saved).is_err()) {
+        corruption::report(&path, "replacing it");
+    }
     if saved.as_ref().is_ok_and(|saved| *saved == content) {
         // A queued write has older content, and may complete before it is canceled.
         durable::cancel_writes(&path);
@@ -175,8 +179,8 @@ fn load_value<T: DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 fn load<T>(path: &Path, decode: fn(&[u8]) -> serde_json::Result<T>) -> Option<T> {
-    disk::load_with(path, decode).unwrap_or_else(|error| {
-        tracing::warn!(path = %path.display(), %error, "ignoring checkpoint; connect the node to a server to rebuild it");
+    disk::load_with(path, corruption::NEEDS_SERVER, decode).unwrap_or_else(|error| {
+        tracing::warn!(path = %path.display(), %error, "ignoring checkpoint");
         None
     })
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use coracle_util::sealed;
+use coracle_util::{corruption, sealed};
 use serde::de::DeserializeOwned;
 
 /// Creates or truncates a file. The parent directory usually exists, so it is created only after a failure.
@@ -23,15 +23,21 @@ pub(crate) fn create(path: &Path, mode: u32) -> io::Result<File> {
 /// Loads a sealed JSON file; `None` if it is missing.
 ///
 /// # Errors
-/// If the file is unreadable or corrupt.
-pub(crate) fn load_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    load_with(path, |json| serde_json::from_slice(json))
+/// If the file is unreadable, or if it is corrupt, which is reported with `recovery`.
+pub(crate) fn load_json<T: DeserializeOwned>(path: &Path, recovery: &'static str) -> io::Result<Option<T>> {
+    load_with(path, recovery, |json| serde_json::from_slice(json))
 }
 
 /// [`load_json`] with a custom decoder.
-pub(crate) fn load_with<T>(path: &Path, decode: fn(&[u8]) -> serde_json::Result<T>) -> io::Result<Option<T>> {
-    match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => Ok(decode(sealed::verify(&read?).map_err(io::Error::other)?).map(Some)?),
-    }
+pub(crate) fn load_with<T>(
+    path: &Path,
+    recovery: &'static str,
+    decode: fn(&[u8]) -> serde_json::Result<T>,
+) -> io::Result<Option<T>> {
+    let bytes = match corruption::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read?,
+    };
+    let json = sealed::verify(&bytes).inspect_err(|_| corruption::report(path, recovery));
+    Ok(Some(decode(json.map_err(io::Error::other)?)?))
 }

@@ -30,12 +30,13 @@ impl ImagePulls {
         pulled_ids: impl FnOnce() -> Vec<String>,
         resolve: impl Fn(&str) -> Option<String>,
     ) -> Self {
-        let mut pulls = match (disk::load_json(&file), disk::load_json(&backup(&file))) {
-            (Ok(Some(pulls)), _) => pulls,
+        let load = |path: &Path| disk::load_json(path, "restoring it from its copy, or pulling images again");
+        let mut pulls = match (load(&file), load(&backup(&file))) {
+            (Ok(Some(pulls)), Ok(Some(_))) => pulls,
             (Ok(None), Ok(None)) => Pulls::default(),
-            (_, backup) => {
-                tracing::warn!(path = %file.display(), "replacing missing or corrupt image pull records");
-                let pulls = backup.ok().flatten().unwrap_or_else(|| Pulls::restricted(pulled_ids()));
+            (first, second) => {
+                let intact = first.ok().flatten().or(second.ok().flatten());
+                let pulls = intact.unwrap_or_else(|| Pulls::restricted(pulled_ids()));
                 save(&file, &pulls);
                 pulls
             }

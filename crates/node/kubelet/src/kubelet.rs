@@ -30,7 +30,7 @@ use crate::probes::Prober;
 use crate::static_pods::MirrorPods;
 use crate::stats::{StateSource, Stats};
 use crate::sync_loop::SyncLoop;
-use crate::{clock_skew, requests, server, static_pods, volumes};
+use crate::{clock_skew, corrupt_files, requests, server, static_pods, volumes};
 
 /// State shared by a kubelet's components.
 pub(crate) struct Kubelet {
@@ -191,6 +191,7 @@ impl Kubelet {
             () = requests::poll_failed_requests(runtime, events, pods) => {}
             () = eviction.run() => {}
             () = clock_skew::report(config, events, &self.node) => {}
+            () = corrupt_files::report(events, &self.node) => {}
             () = static_pods::watch(config, pods, &self.mirrors) => {}
             () = volumes::reclaim(config, client, informers) => {}
         }

@@ -44,6 +44,7 @@ mod checkpoint;
 mod clock_skew;
 mod config;
 mod convert;
+mod corrupt_files;
 mod cri;
 mod devices;
 mod disk;

@@ -28,6 +28,8 @@ metrics! {
         pub(crate) relist_interval: Histogram("kubelet_pleg_relist_interval_seconds", [], &buckets::DEFAULT),
         /// Number of evicted pods, by the threshold or limit that was exceeded.
         pub(crate) evictions: Counter("kubelet_evictions", ["eviction_signal"]),
+        /// Number of corrupt files that the node has found in its data directory.
+        pub(crate) corrupt_files: Counter("coracle_node_corrupt_files_total", []),
         /// Number of container runtime calls.
         runtime_calls: Counter("kubelet_runtime_operations_total", ["operation_type"]),
         /// Number of container runtime calls that failed.

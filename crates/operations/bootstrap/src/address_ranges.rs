@@ -10,7 +10,7 @@ use coracle_hint::WithHint as _;
 use coracle_objects::address_ranges::{AddressRanges, overlap};
 use coracle_util::backoff::Backoff;
 use coracle_util::datadir::create_private_dir;
-use coracle_util::{durable, sealed};
+use coracle_util::{corruption, durable, sealed};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Service;
 
@@ -126,7 +126,7 @@ fn read(path: &Path) -> Option<AddressRanges> {
     if matches!(path.try_exists(), Ok(false)) {
         return None;
     }
-    parse().inspect_err(|error| tracing::warn!(path = %path.display(), %error, "ignoring corrupt file")).ok()
+    parse().inspect_err(|_| corruption::report(path, "restoring it from its copy or a server")).ok()
 }
 
 /// Failures are only logged, because a full disk must not keep a node from starting.

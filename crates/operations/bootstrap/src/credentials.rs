@@ -83,20 +83,24 @@ impl NodeCredentials {
     /// # Errors
     /// If a file cannot be read, or one of `urls` is not a valid server URL.
     pub fn load(dir: &Path, node_name: &str, urls: &[String]) -> Result<Option<Self>> {
-        ["client", "serving"].into_iter().try_for_each(|name| finish_saving(dir, name))?;
-        repair::reconcile(dir)?;
-        if !dir.join("server").exists() {
-            return Ok(None);
+        if let Err(error) = ["client", "serving"].into_iter().try_for_each(|name| finish_saving(dir, name)) {
+            tracing::warn!(error = format!("{error:#}"), "failed to save a renewed certificate");
         }
+        let Some(saved) = repair::load(dir)? else { return Ok(None) };
+        let pair = |name: &str| Credential {
+            cert_pem: saved.text(&format!("{name}.crt")).to_owned(),
+            key_pem: saved.text(&format!("{name}.key")).to_owned(),
+        };
+
         let mut urls = urls.to_vec();
-        urls.push(read(dir, "server")?.trim().to_owned());
+        urls.push(saved.text("server").trim().to_owned());
         Ok(Some(Self {
             node_name: node_name.to_owned(),
             dir: dir.to_owned(),
             servers: server_list::load(dir, &urls)?,
-            trust: TrustBundle::new(&read(dir, "ca.crt")?)?,
-            client: read_pair(dir, "client")?,
-            serving: read_pair(dir, "serving")?,
+            trust: TrustBundle::new(saved.text("ca.crt"))?,
+            client: pair("client"),
+            serving: pair("serving"),
             is_joined: true,
             is_new: false,
         }))

@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_hint::WithHint as _;
 use coracle_pki::{Credential, integrity, tls};
-use coracle_util::{durable, sealed};
+use coracle_util::{corruption, durable, sealed};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const COPY_FILE: &str = "credentials.bak";
@@ -20,7 +20,7 @@ const FILES: [&str; 6] = ["ca.crt", "client.key", "client.crt", "serving.key", "
 
 /// The content of [`FILES`] by name. A missing file is absent.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Snapshot {
+pub(crate) struct Snapshot {
     files: BTreeMap<String, String>,
 }
 
@@ -34,38 +34,34 @@ enum Soundness {
     Verified,
 }
 
-/// Restores the credentials in `dir` from their copy if they are corrupt, and otherwise updates the copy. Does
-/// nothing if the node has not joined.
+/// Returns the credentials in `dir`, or their copy if they are corrupt; `None` if the node has not joined. Also
+/// repairs whichever is worse. A failed repair is only logged, so that the agent starts on a read-only disk.
 ///
 /// # Errors
-/// If a file cannot be read or restored, or both the credentials and their copy are corrupt.
-pub(crate) fn reconcile(dir: &Path) -> Result<()> {
+/// If a file cannot be read, or both the credentials and their copy are corrupt.
+pub(crate) fn load(dir: &Path) -> Result<Option<Snapshot>> {
     let current = Snapshot::read(dir)?;
-    let copy = read(&dir.join(COPY_FILE))?;
-    let copy = copy.and_then(|bytes| serde_json::from_slice::<Snapshot>(sealed::verify(&bytes).ok()?).ok());
-    match (copy, current.soundness()) {
-        (Some(copy), _) if copy == current => Ok(()),
+    let copy = Snapshot::read_copy(dir)?;
+    let (sound, repaired) = match (copy, current.soundness()) {
+        (Some(copy), _) if copy == current => (current, Ok(())),
         (Some(copy), soundness) if soundness < copy.soundness() || current.differs_only_in_server(&copy) => {
-            copy.restore(dir, &current)
+            let restored = copy.restore(dir, &current);
+            (copy, restored)
         }
-        (_, Soundness::Unusable(_)) if !current.files.contains_key(SERVER_FILE) => Ok(()),
+        (_, Soundness::Unusable(_)) if !current.files.contains_key(SERVER_FILE) => return Ok(None),
         (_, Soundness::Unusable(file)) => {
             bail!(anyhow!("{} is missing or corrupt", dir.join(file).display()).hint(format!(
                 "delete the Node and {}, then start the agent with a new token",
                 dir.display()
             )))
         }
-        _ => {
-            // A full disk must not keep the agent from starting.
-            if let Err(error) = update_copy(dir) {
-                tracing::warn!(
-                    error = format!("{error:#}"),
-                    "failed to save a copy of the node's credentials"
-                );
-            }
-            Ok(())
-        }
+        _ => (current, update_copy(dir)),
+    };
+
+    if let Err(error) = repaired {
+        tracing::warn!(error = format!("{error:#}"), "failed to keep two copies of the node's credentials");
     }
+    Ok(Some(sound))
 }
 
 /// Updates the copy after the credentials have changed, unless they are incomplete.
@@ -93,7 +89,19 @@ impl Snapshot {
         Ok(Self { files })
     }
 
-    fn text(&self, name: &str) -> &str {
+    /// `None` if the copy is missing or corrupt.
+    fn read_copy(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(COPY_FILE);
+        let Some(bytes) = read(&path)? else { return Ok(None) };
+        let copy = sealed::verify(&bytes).ok().and_then(|json| serde_json::from_slice(json).ok());
+        if copy.is_none() {
+            corruption::report(&path, "copying the credentials again");
+        }
+        Ok(copy)
+    }
+
+    /// The content of one file; empty if it is missing.
+    pub(crate) fn text(&self, name: &str) -> &str {
         self.files.get(name).map_or("", String::as_str)
     }
 
@@ -128,7 +136,7 @@ impl Snapshot {
     fn restore(&self, dir: &Path, current: &Self) -> Result<()> {
         for name in FILES.into_iter().filter(|name| self.text(name) != current.text(name)) {
             let path = dir.join(name);
-            tracing::warn!(path = %path.display(), "restoring corrupt or missing file from {COPY_FILE}");
+            corruption::report(&path, "restoring it from its copy");
             durable::write(&path, self.text(name))
                 .with_context(|| format!("failed to restore {}", path.display()))?;
         }
@@ -137,7 +145,7 @@ impl Snapshot {
 }
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>> {
-    match std::fs::read(path) {
+    match corruption::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         read => read.map(Some).with_context(|| format!("failed to read {}", path.display())),
     }

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use coracle_client::{ApiServers, Delta, Informers, ObjectKey};
 use coracle_objects::well_known::HOST_ADDRESS;
 use coracle_util::datadir::create_private_dir;
-use coracle_util::durable;
+use coracle_util::{corruption, durable, sealed};
 use futures::future::BoxFuture;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The path at which any authenticated user can get the [`ServerDiscovery`].
 pub const PATH: &str = "/coracle/v1/discovery";
-/// One URL per line, most recently used first.
+/// Sealed text with one URL per line, most recently used first.
 pub(crate) const FILE: &str = "servers";
 /// Selects the EndpointSlices of the `kubernetes` Service.
 const SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
@@ -37,7 +37,7 @@ pub struct ServerDiscovery {
 /// If one of `urls` is not a valid API server URL. An unreadable file is ignored.
 pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers, coracle_client::connect::Error> {
     let servers = ApiServers::new(urls)?;
-    let saved = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
+    let saved = sealed::read_text(&dir.join(FILE), corruption::NEEDS_SERVER).unwrap_or_default();
     servers.add_discovered(saved.lines().filter_map(|url| url.strip_prefix("https://")));
     Ok(servers)
 }
@@ -87,7 +87,7 @@ async fn watch_inner(
 fn save(servers: &ApiServers, dir: &Path) -> Result<()> {
     create_private_dir(dir)?;
     let path = dir.join(FILE);
-    durable::write(&path, servers.urls().join("\n") + "\n")
+    durable::write(&path, sealed::seal_text(&(servers.urls().join("\n") + "\n")))
         .with_context(|| format!("failed to write to {}", path.display()))
 }
 

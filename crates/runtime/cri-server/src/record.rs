@@ -3,7 +3,7 @@
 //! ```text
 //! <dir>/lock               held by the running runtime
 //! <dir>/VERSION            {"format":3,"oldest_reader":3}
-//! <dir>/pod-cidr           the node's pod range, as text
+//! <dir>/pod-cidr           the node's pod range, as sealed text
 //! <dir>/journal            what became of each sandbox and container, in order
 //! <dir>/files/<id>/        what a container has written
 //! <dir>/files/<id>.mount-0 a file that is mounted into it, under a second name
@@ -31,12 +31,14 @@ use coracle_containers::mounts::mount_link_path;
 use coracle_cri::runtime::v1 as cri;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
+use coracle_util::{corruption, sealed};
 use parking_lot::Mutex;
 use prost::Message;
 
 const FORMAT: u32 = 3;
 const VERSION: &str = r#"{"format":3,"oldest_reader":3}"#;
 const JOURNAL: &str = "journal";
+const JOURNAL_RECOVERY: &str = "recreating the affected containers";
 /// The entry type of a container patch.
 const CONTAINER_PATCH: u8 = 5;
 /// Size of an entry's header: length and checksum.
@@ -163,7 +165,11 @@ impl Records {
         durable::create_dir_all(&files).map_err(io_error(&files))?;
         let lock = lock(dir)?;
         if !has_current_format(dir)? {
-            replace(&dir.join("VERSION"), VERSION.as_bytes())?;
+            let version = dir.join("VERSION");
+            if version.exists() {
+                corruption::report(&version, "replacing it");
+            }
+            replace(&version, VERSION.as_bytes())?;
         }
         let path = dir.join(JOURNAL);
         let (journal, recovered) = Journal::open(&path).map_err(io_error(&path))?;
@@ -252,14 +258,14 @@ impl Records {
     }
 
     pub(crate) fn pod_cidr(&self) -> Option<String> {
-        fs::read_to_string(self.dir.join("pod-cidr")).ok()
+        sealed::read_text(&self.dir.join("pod-cidr"), "using the kubelet's copy")
     }
 
     pub(crate) fn put_pod_cidr(&self, cidr: &str) -> Result<(), StateError> {
         if self.pod_cidr().as_deref() == Some(cidr) {
             return Ok(());
         }
-        replace(&self.dir.join("pod-cidr"), cidr.as_bytes())
+        replace(&self.dir.join("pod-cidr"), sealed::seal_text(cidr).as_bytes())
     }
 
     fn append(&self, kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Result<(), StateError> {
@@ -276,7 +282,17 @@ impl Journal {
     /// Opens or creates the journal, and returns its live records.
     fn open(path: &Path) -> io::Result<(Self, ById)> {
         let (records, bytes) = match fs::read(path) {
-            Ok(content) => replay(&content),
+            Ok(content) => {
+                let (records, bytes) = replay(&content);
+                if bytes < content.len() as u64 {
+                    corruption::report(path, JOURNAL_RECOVERY);
+                }
+                (records, bytes)
+            }
+            Err(error) if corruption::is_bad_block(&error) => {
+                corruption::report(path, JOURNAL_RECOVERY);
+                (ById::new(), 0)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok((Self::write(path, &ById::new())?, ById::new()));
             }
@@ -414,7 +430,7 @@ struct VersionFile {
 /// Whether `VERSION` names the current format. Fails if it names one that this version cannot read.
 fn has_current_format(dir: &Path) -> Result<bool, StateError> {
     let path = dir.join("VERSION");
-    let bytes = match fs::read(&path) {
+    let bytes = match corruption::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(io_error(&path)(error)),

@@ -1,5 +1,5 @@
-//! The corruption sweep: one file of each kind that Coracle owns is emptied, truncated, bit-flipped and removed
-//! in turn. The outcome must be recovery, or an error that names the file and the remedy.
+//! The corruption sweep: one file of each kind that Coracle owns is emptied, truncated, bit-flipped, made
+//! unreadable and removed in turn. The outcome must be recovery, or an error that names the file and the remedy.
 //!
 //! A normal run takes a sample of the cases. `CORACLE_FULL_SWEEP=1` runs all of them.
 
@@ -18,18 +18,20 @@ use crate::appliance::{Appliance, NAMESPACE, files_below};
 use crate::harness::{Process, is_full_sweep, send_json, try_stdout};
 
 /// A normal run takes every case with this stride, which is coprime to the number of damages.
-const SAMPLE_STRIDE: usize = 17;
+const SAMPLE_STRIDE: usize = 21;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Damage {
     Empty,
     Truncate,
     FlipBit,
+    /// Reads fail with `EIO`.
+    BadBlock,
     Remove,
 }
 
 impl Damage {
-    const ALL: [Self; 4] = [Self::Empty, Self::Truncate, Self::FlipBit, Self::Remove];
+    const ALL: [Self; 5] = [Self::Empty, Self::Truncate, Self::FlipBit, Self::BadBlock, Self::Remove];
 
     fn apply(self, path: &Path) -> Result<()> {
         let mut bytes = fs::read(path)?;
@@ -39,6 +41,10 @@ impl Damage {
             Self::Empty => bytes.clear(),
             Self::Truncate => bytes.truncate(middle),
             Self::FlipBit => bytes.get_mut(middle).into_iter().for_each(|byte| *byte ^= 1),
+            Self::BadBlock => {
+                fs::remove_file(path)?;
+                return Ok(std::os::unix::fs::symlink("/proc/self/mem", path)?);
+            }
             Self::Remove => return Ok(fs::remove_file(path)?),
         }
         fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
@@ -103,7 +109,7 @@ async fn sweep(image: &DiskImage, check: impl AsyncFn(&Path, Damage) -> Result<&
 }
 
 /// Starts the agent while a server is running, and waits until everything works.
-async fn agent_recovers(appliance: &Appliance) -> Result<()> {
+async fn agent_recovers(appliance: &Appliance) -> Result<Process> {
     appliance.clear_logs()?;
     let agent = Process::try_start(&mut appliance.agent_command())?;
     appliance.wait_until_working().await.with_context(|| agent.output())?;
@@ -113,7 +119,8 @@ async fn agent_recovers(appliance: &Appliance) -> Result<()> {
         ensure!(code == 200, "{body}");
         Ok(())
     })
-    .await
+    .await?;
+    Ok(agent)
 }
 
 #[tokio::test]
@@ -150,7 +157,13 @@ async fn device_repairs_every_emptied_file_at_once() -> Result<()> {
     for file in image.owned_files().iter().filter(|file| !file.ends_with("credentials.bak")) {
         Damage::Empty.apply(&image.data.join(file))?;
     }
-    agent_recovers(&appliance).await?;
+    let agent = agent_recovers(&appliance).await?;
+    let is_reported = |events: &Value| {
+        let files = ["edge/VERSION", "client.key", "index.json", "routing.json", "tunnel-port", "pod.json"];
+        files.iter().all(|file| events.to_string().contains(&format!("{file} is corrupt")))
+    };
+    appliance.testbed.until("/api/v1/events?fieldSelector=reason=CorruptFile", is_reported).await?;
+    drop(agent);
 
     for file in ["client.key", "credentials.bak"] {
         Damage::Empty.apply(&appliance.testbed.key_file("edge", file))?;
@@ -182,7 +195,7 @@ async fn agent_with_a_server_recovers_from_any_corrupt_file() -> Result<()> {
     let (appliance, _server, agent) = Appliance::set_up().await?;
     agent.stop();
     let image = DiskImage::take(appliance.testbed.data("edge"))?;
-    sweep(&image, async |_, _| agent_recovers(&appliance).await.map(|()| "recovered")).await
+    sweep(&image, async |_, _| agent_recovers(&appliance).await.map(|_| "recovered")).await
 }
 
 #[tokio::test]
@@ -229,7 +242,11 @@ async fn server_recovers_or_names_the_corrupt_file() -> Result<()> {
             .into_iter()
             .map(|file| fs::read(image.data.join("pki").join(file)).ok())
     };
-    sweep(&image, async |path, _| {
+    sweep(&image, async |path, damage| {
+        if damage == Damage::BadBlock {
+            // The store opens its files for writing too, which the simulation does not allow for.
+            return Ok("not applicable");
+        }
         let keys_before: Vec<_> = keys().collect();
         let server = Process::spawn(&mut appliance.testbed.server_command());
         let has_started = server.has_started()?;

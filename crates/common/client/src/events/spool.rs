@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use coracle_util::{durable, sealed};
+use coracle_util::{corruption, durable, sealed};
 
 use super::PendingEvent;
 
@@ -26,12 +26,20 @@ pub(super) struct Spool {
 impl Spool {
     /// Loads the events left by an earlier run, skipping lines that are truncated or corrupt.
     pub(super) fn open(path: PathBuf) -> Self {
-        let bytes = fs::read(&path).unwrap_or_default();
+        let bytes = corruption::read(&path).unwrap_or_default();
         let mut spool = Self { path, events: VecDeque::new(), lines: 0 };
-        let lines = bytes.split(|byte| *byte == b'\n').filter_map(|line| sealed::verify(line).ok());
-        for note in lines.filter_map(|line| serde_json::from_slice(line).ok()) {
-            spool.insert(note);
-            spool.lines += 1;
+        let mut is_corrupt = false;
+        for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            match sealed::verify(line).ok().and_then(|json| serde_json::from_slice(json).ok()) {
+                Some(note) => {
+                    spool.insert(note);
+                    spool.lines += 1;
+                }
+                None => is_corrupt = true,
+            }
+        }
+        if is_corrupt {
+            corruption::report(&spool.path, "dropping the affected events");
         }
         spool
     }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_util::corruption;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::HeaderMap;
@@ -180,9 +181,12 @@ async fn download<T>(
 fn intact_size(path: &Path, digest: &Digest) -> Result<Option<u64>, DiskError> {
     match File::open(path).and_then(Digest::of_reader) {
         Ok((found, size)) if found == *digest => Ok(Some(size)),
-        Ok(_) => crate::disk::remove(path).map(|()| None),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(DiskError::new("read", path)(error)),
+        Err(error) if !corruption::is_bad_block(&error) => Err(DiskError::new("read", path)(error)),
+        Ok(_) | Err(_) => {
+            corruption::report(path, "the blob is pulled again");
+            crate::disk::remove(path).map(|()| None)
+        }
     }
 }
 

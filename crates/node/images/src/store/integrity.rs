@@ -11,6 +11,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use coracle_util::corruption;
+
 use super::content::{blob_path, read_record, record_path, root_path};
 use super::{ImageInfo, ReadError, Store};
 use crate::{Digest, DiskError, disk};
@@ -46,7 +48,7 @@ impl Store {
                 Repair::Postponed => return,
                 Repair::Impossible => return self.discard(&image.id, &path),
             }
-            tracing::warn!(path = %path.display(), "rebuilt corrupt image files from the image's layers");
+            corruption::report(&path, "rebuilt it from the image's layers");
         }
         self.inner.verified.lock().insert(image.id);
     }
@@ -81,9 +83,9 @@ impl Store {
     fn discard(&self, id: &Digest, corrupt: &Path) {
         match self.remove(&id.to_string()) {
             Ok(false) => {}
-            Ok(true) => tracing::warn!(
-                path = %corrupt.display(),
-                "removed image with a corrupt or missing file; it is pulled again, unless it came from `coracle image load`"
+            Ok(true) => corruption::report(
+                corrupt,
+                "the image is pulled again, unless it came from `coracle image load`",
             ),
             Err(error) => tracing::warn!(path = %corrupt.display(), %error, "failed to remove corrupt image"),
         }
@@ -99,7 +101,10 @@ fn find_corruption(dir: &Path, id: &Digest) -> Option<PathBuf> {
     };
     let root = root_path(dir, id);
     tree_checksum(&root)
-        .map_or_else(|error| error.kind() == ErrorKind::NotFound, |found| found != expected)
+        .map_or_else(
+            |error| error.kind() == ErrorKind::NotFound || corruption::is_bad_block(&error),
+            |found| found != expected,
+        )
         .then_some(root)
 }
 

@@ -16,6 +16,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use coracle_util::corruption;
 use coracle_util::disk_reserve::Unreserved;
 use coracle_util::disk_usage::ENTRY_BYTES;
 use coracle_util::durable;
@@ -48,6 +49,9 @@ pub(super) fn write(dir: &Path, payload: &Payload<'_>, is_durable: bool) -> io::
         return Ok(true);
     };
     let changed = !matches_payload(&dir.join(&current), payload);
+    if changed && is_durable && verify(dir).is_err() {
+        corruption::report(dir, "writing the volume again");
+    }
     let version = if changed { switch_to(dir, payload, is_durable)? } else { current };
     create_links(dir, &names)?;
     if changed && is_durable {

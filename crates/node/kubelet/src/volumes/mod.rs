@@ -26,6 +26,7 @@ use std::time::Instant;
 use std::{fs, io};
 
 use coracle_local_path as local_path;
+use coracle_util::corruption;
 use coracle_util::fs::remove_tree;
 use coracle_util::{durable, no_follow};
 use k8s_openapi::api::core::v1::{Pod, Volume};
@@ -143,10 +144,9 @@ fn set_up_volume(
             claimed::resolve(config, uid, pod, volume)?;
         }
         if matches!(kind(volume), VolumeKind::Files) {
-            atomic::verify(&dir).map_err(|source| MountError::Corrupt {
-                volume: volume.name.clone(),
-                dir,
-                source,
+            atomic::verify(&dir).map_err(|source| {
+                corruption::report(&dir, corruption::NEEDS_SERVER);
+                MountError::Corrupt { volume: volume.name.clone(), dir, source }
             })?;
         }
         return Ok(());
