@@ -21,6 +21,7 @@ pub mod io;
 pub mod listen;
 pub mod lru;
 pub mod memory;
+pub mod memory_dir;
 pub mod no_follow;
 pub mod proxy_url;
 pub mod sealed;

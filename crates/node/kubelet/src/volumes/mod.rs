@@ -28,6 +28,7 @@ use std::{fs, io};
 use coracle_local_path as local_path;
 use coracle_util::corruption;
 use coracle_util::fs::remove_tree;
+use coracle_util::memory_dir;
 use coracle_util::{durable, no_follow};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
@@ -158,8 +159,8 @@ fn set_up_volume(
         VolumeKind::EmptyDir => make_dir(&dir, 0o777).map_err(io_error)?,
         VolumeKind::Memory => {
             let target = memory::pod_dir(config, uid).join(sanitize_name(&volume.name));
-            memory::prepare(config)
-                .and_then(|()| make_dir(&target, 0o777))
+            memory_dir::create(&config.state_dir)
+                .and_then(|_| make_dir(&target, 0o777))
                 .and_then(|()| link(&dir, &target))
                 .map_err(io_error)?;
         }
@@ -238,7 +239,7 @@ fn remove_dirs(dirs: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
 
 /// The uids of pods that have something on disk.
 pub(crate) fn pod_uids_on_disk(config: &Config) -> Vec<String> {
-    memory::remove_abandoned();
+    memory_dir::remove_abandoned();
     let mut uids = memory::pod_uids(config);
     let entries = fs::read_dir(config.pods_dir()).into_iter().flatten().flatten();
     uids.extend(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()));
