@@ -441,6 +441,8 @@ impl Cluster {
         let identity =
             renewals.issue_with("kubelet", self.server().pki(), move |pki| node_credential(pki, &name))?;
         let config = AgentConfig {
+            memory_dir: None,
+            disk: None,
             node_ip,
             ranges: self.server().address_ranges(),
             listens: true,

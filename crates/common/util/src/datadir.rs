@@ -45,6 +45,8 @@ pub const FORMAT: u32 = 2;
 /// it whenever the same minimum rises for a subdirectory, since upgrades rely on it.
 pub const OLDEST_READER: u32 = 2;
 
+/// The file that is locked while a process uses the directory.
+pub(crate) const LOCK_FILE: &str = "LOCK";
 /// The file that holds a server's identity as a store member.
 pub const MEMBER_FILE: &str = "server.json";
 /// The prefix of the subdirectories of the further servers of `coracle up --servers`.
@@ -174,15 +176,21 @@ impl DataDir {
         let mut lock = lock(path)?;
         let format = checked_format(path)?;
         let marker = format_marker(path);
-        if format.is_none_or(|found| found == FORMAT) && !marker.exists() {
-            durable::write(&marker, "").map_err(io("record its format"))?;
+        let is_known = format.is_some() || marker.exists();
+        let mut update = || {
+            if format.is_none_or(|found| found == FORMAT) && !marker.exists() {
+                durable::write(&marker, "").map_err(io("record its format"))?;
+            }
+            if format.is_none() {
+                write_version(path)?;
+            }
+            record_pid(&mut lock).map_err(io("write LOCK"))
+        };
+        match update() {
+            // An agent must start on a full or read-only disk. Other users of the directory fail at their first write.
+            Err(error) if is_known => tracing::warn!(%error, "failed to update the data directory"),
+            updated => updated?,
         }
-        if format.is_none() {
-            write_version(path)?;
-        }
-        lock.set_len(0).map_err(io("write LOCK"))?;
-        lock.rewind().map_err(io("write LOCK"))?;
-        write!(lock, "{}", std::process::id()).map_err(io("write LOCK"))?;
         let path = path.canonicalize().map_err(io("resolve its path"))?;
         Ok(Self { path, _lock: lock, _ephemeral: None, _temporary: None })
     }
@@ -223,14 +231,7 @@ impl DataDir {
 /// Locks a data directory of any format, until the file is dropped.
 pub fn lock(path: &Path) -> Result<File, Error> {
     let io = |what| move |source| Error::io(path, what, source);
-    let mut lock = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(path.join("LOCK"))
-        .map_err(io("open LOCK"))?;
+    let mut lock = open_lock_file(&path.join(LOCK_FILE)).map_err(io("open LOCK"))?;
     if !lock_with_timeout(&lock) {
         let mut pid = String::new();
         // Only for the message: an unreadable pid is shown as `?`.
@@ -240,6 +241,22 @@ pub fn lock(path: &Path) -> Result<File, Error> {
         return Err(Error::Locked { dir: path.to_owned(), pid, hints });
     }
     Ok(lock)
+}
+
+/// Opens or creates a file for flock(2). On a read-only disk, an existing file is opened for reading.
+///
+/// # Errors
+/// The error of opening it for writing.
+pub fn open_lock_file(path: &Path) -> std::io::Result<File> {
+    let opened =
+        OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
+    opened.or_else(|error| File::open(path).map_err(|_| error))
+}
+
+fn record_pid(lock: &mut File) -> std::io::Result<()> {
+    lock.set_len(0)?;
+    lock.rewind()?;
+    write!(lock, "{}", std::process::id())
 }
 
 /// Fails if `user` is root and another user has run Coracle in the directory, as the system service does.
@@ -354,7 +371,7 @@ fn write_version(path: &Path) -> Result<(), Error> {
 /// Whether a process holds the data directory's lock.
 #[must_use]
 pub fn is_locked(dir: &Path) -> bool {
-    File::open(dir.join("LOCK"))
+    File::open(dir.join(LOCK_FILE))
         .is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 

@@ -9,6 +9,7 @@ pub mod clock;
 pub mod coalesce;
 pub mod corruption;
 pub mod datadir;
+pub mod disk_fault;
 pub mod disk_reserve;
 pub mod disk_usage;
 pub mod durable;

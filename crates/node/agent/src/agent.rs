@@ -29,6 +29,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::runtime::{JoinedCluster, RuntimeConfig};
 
+/// The size at which a container's log in memory is rotated, in bytes, and the number of its files.
+const MEMORY_LOG_BYTES_MAX: u64 = 1 << 20;
+const MEMORY_LOG_FILES: usize = 2;
+
 /// Configuration of an agent.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
@@ -45,6 +49,10 @@ pub struct AgentConfig {
     pub uplink: Option<Uplink>,
     /// The node's state directory, created if missing.
     pub dir: PathBuf,
+    /// Replaces `dir` for everything but persistent volumes, while the disk cannot be written.
+    pub memory_dir: Option<PathBuf>,
+    /// The disk to watch for faults.
+    pub disk: Option<coracle_kubelet::WatchedDisk>,
     /// A CRI socket to use instead of the built-in runtime.
     pub runtime_endpoint: Option<PathBuf>,
     /// The certificates of `system:node:<name>`, and the CAs that it trusts.
@@ -65,6 +73,13 @@ pub struct AgentConfig {
     pub telemetry: coracle_telemetry::Config,
     /// The metrics of all components of this node, which the kubelet serves.
     pub metrics: Registry,
+}
+
+impl AgentConfig {
+    /// The directory of the node's checkpoints, sockets, containers and logs.
+    fn working_dir(&self) -> &Path {
+        self.memory_dir.as_ref().unwrap_or(&self.dir)
+    }
 }
 
 /// An agent's API clients and informers.
@@ -130,7 +145,7 @@ impl Agent {
         clock: Clock,
     ) -> Result<Self> {
         check_device_names(&config.settings)?;
-        coracle_util::datadir::create_private_dir(&config.dir)?;
+        coracle_util::datadir::create_private_dir(config.working_dir())?;
         let stop = CancellationToken::new();
         let runtime_stop = CancellationToken::new();
         let mut tasks = Tasks::default();
@@ -187,7 +202,7 @@ impl Agent {
         let proxy = coracle_kube_proxy::Config {
             node_name: config.node_name.clone(),
             network_endpoint: socket,
-            checkpoint: outlives_servers.then(|| config.dir.join("routing.json")),
+            checkpoint: outlives_servers.then(|| config.working_dir().join("routing.json")),
             local_pods: Some(local_pods),
             cluster_domain: CLUSTER_DOMAIN.into(),
             metrics: config.metrics.clone(),
@@ -298,7 +313,7 @@ fn runtime_config<'a>(
         node_name: &config.node_name,
         node_ip: config.node_ip,
         ranges: config.ranges,
-        dir: &config.dir,
+        dir: config.working_dir(),
         allow_host_network: config.settings.allow_host_network,
         exposed_host_ports: config.settings.exposed_host_ports.clone(),
         gateway_ports: config.gateway.reserved_ports(config.node_ip),
@@ -328,7 +343,7 @@ fn gateway(
     let node_name = config.node_name.clone();
     let node_ip = config.node_ip;
     let settings = config.gateway.clone();
-    let checkpoint = clients.kubelet_informers.is_none().then(|| config.dir.join("gateway.json"));
+    let checkpoint = clients.kubelet_informers.is_none().then(|| config.working_dir().join("gateway.json"));
     let clients = coracle_gateway::Clients {
         client: clients.proxy.clone(),
         informers: clients.proxy_informers.clone(),
@@ -355,13 +370,20 @@ fn kubelet_config(
     tunnel_address: Option<String>,
 ) -> Result<coracle_kubelet::Config> {
     let defaults = coracle_kubelet::Config::default();
+    let mut settings = config.settings.clone();
+    if config.memory_dir.is_some() {
+        settings.log_rotation.max_bytes = settings.log_rotation.max_bytes.min(MEMORY_LOG_BYTES_MAX);
+        settings.log_rotation.max_files = MEMORY_LOG_FILES;
+    }
     Ok(coracle_kubelet::Config {
         node_name: config.node_name.clone(),
         node_ip: config.node_ip,
         runtime_endpoint: socket.to_owned(),
         state_dir: config.dir.join("kubelet"),
-        log_dir: config.dir.join("logs"),
-        local_socket: Some(config.dir.join(coracle_kubelet::local_api::SOCKET)),
+        memory_state_dir: config.memory_dir.as_ref().map(|dir| dir.join("kubelet")),
+        disk: config.disk.clone(),
+        log_dir: config.working_dir().join("logs"),
+        local_socket: Some(config.working_dir().join(coracle_kubelet::local_api::SOCKET)),
         tunnel_address,
         node_api_port: config.listens.then_some(0),
         // Dial-out and autonomous nodes get a small pod CIDR, so that a cluster can hold thousands of them.
@@ -375,7 +397,7 @@ fn kubelet_config(
         cluster_domain: CLUSTER_DOMAIN.into(),
         cluster_dns: vec![name_server_ip(config.ranges.services).into()],
         image_pulls: config.image_pulls.clone(),
-        settings: config.settings.clone(),
+        settings,
         metrics: config.metrics.clone(),
         ..defaults
     })

@@ -1,12 +1,12 @@
 //! File operations whose errors name the path, and the lock that serializes a directory's writers.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use coracle_util::disk_fault::DiskFault;
 use coracle_util::disk_reserve::Unreserved;
-use coracle_util::{corruption, durable};
+use coracle_util::{corruption, datadir, durable};
 
 /// A file could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +22,12 @@ pub struct DiskError {
 }
 
 impl DiskError {
+    /// Whether the disk is full, read-only or failing.
+    #[must_use]
+    pub fn is_disk_fault(&self) -> bool {
+        DiskFault::from_error(&self.source).is_some()
+    }
+
     pub(crate) fn new(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
         move |source| Self { action, path, source }
@@ -68,13 +74,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), DiskError> {
 
 /// Waits for, and holds until dropped, the exclusive lock of a directory's writers.
 pub(crate) fn lock(path: &Path) -> Result<File, DiskError> {
-    let file = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(DiskError::new("open", path))?;
+    let file = datadir::open_lock_file(path).map_err(DiskError::new("open", path))?;
     rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive)
         .map_err(io::Error::from)
         .map_err(DiskError::new("lock", path))?;

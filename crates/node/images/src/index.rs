@@ -161,12 +161,19 @@ pub(crate) fn file_stamp(path: &Path) -> Result<Option<Stamp>, DiskError> {
     }
 }
 
-/// Every name in the file; none when there is no file.
+/// Every name in the file, or in its copy if the file is corrupt; none when there is no file.
 pub(crate) fn read(path: &Path) -> Result<Images, OpenError> {
     let Some(bytes) = disk::read(path)? else {
         return Ok(Images::new());
     };
-    parse(&bytes).ok_or_else(|| OpenError::Corrupt { path: path.to_path_buf() })
+    if let Some(images) = parse(&bytes) {
+        return Ok(images);
+    }
+    // The repair fails on a read-only disk.
+    let copy = disk::read(&copy_path(path))?.and_then(|copy| parse(&copy));
+    let images = copy.ok_or_else(|| OpenError::Corrupt { path: path.to_path_buf() })?;
+    corruption::report(path, "using its copy");
+    Ok(images)
 }
 
 /// `None` if the content is corrupt.

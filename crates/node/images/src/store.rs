@@ -170,12 +170,22 @@ impl Store {
     pub(crate) fn open_with_code_dir(dir: Option<&Path>, code: Option<&Path>) -> Result<Self, OpenError> {
         if let Some(dir) = dir {
             disk::create_dir(dir)?;
-            index::check_version(dir)?;
-            disk::create_dir(&dir.join("blobs/sha256"))?;
-            let _lock = disk::lock(&dir.join("lock"))?;
-            index::repair(&dir.join("index.json"))?;
+            match prepare_dir(dir) {
+                // The images on a full or read-only disk must remain usable.
+                Err(OpenError::Disk(error)) if error.is_disk_fault() && dir.join("blobs").exists() => {
+                    tracing::warn!(%error, cause = %error.source, "failed to repair the image store");
+                }
+                prepared => prepared?,
+            }
         }
-        Self::with_code(dir, CodeCache::open(code)?)
+        let code = match CodeCache::open(code) {
+            Err(error) if error.is_disk_fault() => {
+                tracing::warn!(%error, cause = %error.source, "compiled code will not be cached");
+                CodeCache::open(None)
+            }
+            opened => opened,
+        };
+        Self::with_code(dir, code?)
     }
 
     /// Creates a non-persistent store, in memory or in a new `dir` that other processes may load images into.
@@ -498,6 +508,14 @@ impl ImageInfo {
         self.repo_tags.push(name.to_string());
         self.repo_digests.push(name.with_digest(self.id).to_string());
     }
+}
+
+/// Checks the format of a store's directory, and creates or repairs its files.
+fn prepare_dir(dir: &Path) -> Result<(), OpenError> {
+    index::check_version(dir)?;
+    disk::create_dir(&dir.join("blobs/sha256"))?;
+    let _lock = disk::lock(&dir.join("lock"))?;
+    Ok(index::repair(&dir.join("index.json"))?)
 }
 
 fn image(images: &mut HashMap<Digest, ImageInfo>, id: Digest, size: u64) -> &mut ImageInfo {

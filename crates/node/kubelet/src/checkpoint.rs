@@ -109,20 +109,20 @@ pub(crate) fn load_runtime_handler(config: &Config, uid: &str) -> Option<String>
 /// Checkpoints the node's pod CIDR.
 pub(crate) fn save_pod_cidr(config: &Config, cidr: &str) {
     if config.is_real_node() {
-        save_value(config, &config.state_dir.join(POD_CIDR), cidr);
+        save_value(config, &config.checkpoint_dir().join(POD_CIDR), cidr);
     }
 }
 
 /// Loads the pod CIDR, if this node ever had one.
 pub(crate) fn load_pod_cidr(config: &Config) -> Option<String> {
-    load_value(&config.state_dir.join(POD_CIDR))
+    load_value(&config.checkpoint_dir().join(POD_CIDR))
 }
 
 /// Syncs a new file or directory in the background, along with the directories that lead to it. A node in a
 /// server's process skips this, because it rebuilds everything from that server.
 pub(crate) fn sync_later(config: &Config, path: &Path) {
     if config.outlives_servers {
-        let ancestors = path.ancestors().take_while(|dir| dir.starts_with(&config.state_dir));
+        let ancestors = path.ancestors().take_while(|dir| dir.starts_with(config.checkpoint_dir()));
         durable::sync_later(ancestors.map(Path::to_owned));
     }
 }

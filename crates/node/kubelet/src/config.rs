@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Add;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::devices::Device;
+use crate::disk_watch::WatchedDisk;
 use crate::fake_spec::NodeGroup;
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
@@ -56,6 +57,10 @@ pub struct Config {
     pub local_pods: Option<watch::Sender<LocalPods>>,
     /// Where volumes live. Made private to this user.
     pub state_dir: PathBuf,
+    /// Replaces `state_dir` for everything but persistent volumes, while the disk cannot be written.
+    pub memory_state_dir: Option<PathBuf>,
+    /// The disk to watch for faults.
+    pub disk: Option<WatchedDisk>,
     /// Where the runtime writes container logs, as `<ns>_<pod>_<uid>/<container>/<n>.log`.
     pub log_dir: PathBuf,
     /// The Unix socket for `coracle device`, in a directory that only the owner can access.
@@ -208,6 +213,8 @@ impl Default for Config {
             outlives_servers: false,
             local_pods: None,
             state_dir: PathBuf::from("kubelet"),
+            memory_state_dir: None,
+            disk: None,
             log_dir: PathBuf::from("logs"),
             local_socket: None,
             tunnel_address: None,
@@ -272,9 +279,14 @@ impl Config {
         self.uplink.as_ref()?.server_time()?.try_into().ok()
     }
 
+    /// The directory of the checkpoints and of [`Self::pods_dir`].
+    pub(crate) fn checkpoint_dir(&self) -> &Path {
+        self.memory_state_dir.as_ref().unwrap_or(&self.state_dir)
+    }
+
     /// The parent of all pod directories.
     pub(crate) fn pods_dir(&self) -> PathBuf {
-        self.state_dir.join("pods")
+        self.checkpoint_dir().join("pods")
     }
 
     /// A pod's directory, holding its volumes, generated files and checkpoints. Deleted with the pod.

@@ -181,6 +181,10 @@ impl EvictionManager {
         if signal.is_disk() && (self.images.remove_unused().await || self.prune_terminated()) {
             return None;
         }
+        if signal.is_disk() && self.config.memory_state_dir.is_some() {
+            // Pods have nothing on the disk that an eviction would delete.
+            return None;
+        }
         let entries = self.pods.all();
         let usage = self.stats.usage().await.ok();
         let mut candidates = Vec::new();

@@ -30,7 +30,7 @@ use crate::probes::Prober;
 use crate::static_pods::MirrorPods;
 use crate::stats::{StateSource, Stats};
 use crate::sync_loop::SyncLoop;
-use crate::{clock_skew, corrupt_files, requests, server, static_pods, volumes};
+use crate::{clock_skew, corrupt_files, disk_watch, requests, server, static_pods, volumes};
 
 /// State shared by a kubelet's components.
 pub(crate) struct Kubelet {
@@ -63,7 +63,7 @@ impl Kubelet {
         let simulates = config.settings.image_rules.has_simulations();
         let runtime = runtime
             .with_simulator(simulates.then(|| FakeRuntime::without_sandboxes(pods.clone(), &config.clock)));
-        let spool = config.outlives_servers.then(|| config.state_dir.join("events.jsonl"));
+        let spool = config.outlives_servers.then(|| config.checkpoint_dir().join("events.jsonl"));
         let own = || {
             Recorder::with_spool(client.clone(), "kubelet", &config.node_name, spool)
                 .with_clock(config.clock.clone())
@@ -192,6 +192,7 @@ impl Kubelet {
             () = eviction.run() => {}
             () = clock_skew::report(config, events, &self.node) => {}
             () = corrupt_files::report(events, &self.node) => {}
+            () = disk_watch::run(config, &self.node, events) => {}
             () = static_pods::watch(config, pods, &self.mirrors) => {}
             () = volumes::reclaim(config, client, informers) => {}
         }

@@ -48,6 +48,7 @@ mod corrupt_files;
 mod cri;
 mod devices;
 mod disk;
+mod disk_watch;
 mod error;
 mod events;
 mod eviction;
@@ -91,6 +92,7 @@ mod volumes;
 
 pub use self::config::{Config, FakeNode, InvalidReservation, NodeMount, Reserved, Settings};
 pub use self::devices::{Device, InvalidDevice};
+pub use self::disk_watch::WatchedDisk;
 pub use self::error::Error;
 pub use self::fake::{FAKE_NODES_MAX, FakeNodes};
 pub use self::fake_spec::{FakeSpec, InvalidSpec, NodeGroup};

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use coracle_util::disk_fault::DiskFault;
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
 use crate::metrics::KubeletMetrics;
@@ -21,6 +22,10 @@ pub(crate) struct NodeState {
     pub(crate) reported_ready: watch::Sender<bool>,
     /// The node's pressure conditions.
     pub(crate) pressures: watch::Sender<Pressures>,
+    /// Why the data directory cannot be written.
+    pub(crate) disk_fault: watch::Sender<Option<DiskFault>>,
+    /// Notified when a pod fails to start in a way that a disk fault could explain.
+    pub(crate) start_failed: Notify,
     /// Whether the node is shutting down.
     pub(crate) shutting_down: watch::Sender<bool>,
     /// Whether the kubelet started without an API server and has not reached one since.
@@ -43,6 +48,8 @@ impl NodeState {
             ready: watch::Sender::new(false),
             reported_ready,
             pressures: watch::Sender::new(Pressures::default()),
+            disk_fault: watch::Sender::new(None),
+            start_failed: Notify::new(),
             shutting_down: watch::Sender::new(false),
             standalone: AtomicBool::new(false),
             metrics: config.is_real_node().then(Arc::default),

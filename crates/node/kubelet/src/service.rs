@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
+use crate::disk_watch;
 use crate::error::Error;
 use crate::informers::NodeInformers;
 use crate::kubelet::Kubelet;
@@ -71,7 +72,11 @@ impl Service {
         if config.node_name.is_empty() {
             return Err(Error::NoName);
         }
-        make_private(&config.state_dir)?;
+        match &config.memory_state_dir {
+            Some(dir) => disk_watch::copy_state(&config, dir)
+                .map_err(|source| Error::Directory { path: dir.clone(), source })?,
+            None => make_private(&config.state_dir)?,
+        }
         make_private(&config.log_dir)?;
         // The path is published through the API server, so it must be absolute.
         let state_dir = std::path::absolute(&config.state_dir);

@@ -161,7 +161,7 @@ impl NodeCredentials {
         Ok(response.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
     }
 
-    /// Renews and saves the client or serving certificate. `presented` is the current client credential.
+    /// Renews the client or serving certificate. `presented` is the current client credential.
     pub(crate) async fn renew_certificate(
         &self,
         usage: Usage,
@@ -184,9 +184,13 @@ impl NodeCredentials {
                 false => submit_csr(&client, &serving_request(&self.node_name), None).await?,
             }
         };
-        save_pair(&self.dir, if is_client { "client" } else { "serving" }, &renewed)?;
-        repair::update_copy(&self.dir)?;
         Ok(renewed)
+    }
+
+    /// Saves a renewed client or serving certificate.
+    pub(crate) fn save_certificate(&self, usage: Usage, renewed: &Credential) -> Result<()> {
+        save_pair(&self.dir, if usage == Usage::Client { "client" } else { "serving" }, renewed)?;
+        repair::update_copy(&self.dir)
     }
 
     /// Joins the cluster of the servers at `urls` and saves the credentials in `dir`. With the node's previous
@@ -339,7 +343,9 @@ impl NodeCredentials {
 
     async fn renew_inner(self) -> Result<()> {
         let client = self.renew_certificate(Usage::Client, &self.client, RenewalReason::Routine).await?;
-        self.renew_certificate(Usage::Server, &client, RenewalReason::Routine).await.map(drop)
+        self.save_certificate(Usage::Client, &client)?;
+        let serving = self.renew_certificate(Usage::Server, &client, RenewalReason::Routine).await?;
+        self.save_certificate(Usage::Server, &serving)
     }
 }
 

@@ -1,4 +1,7 @@
 //! The credentials of a running agent. Every change is saved to disk, and then applied to new TLS sessions.
+//!
+//! A change is applied even if it cannot be saved, so that a node with a read-only disk stays connected. After a restart,
+//! the node renews its previous certificates again.
 
 use std::sync::Arc;
 
@@ -124,7 +127,7 @@ impl LiveCredentials {
         let _changing = self.changing.lock().await;
         if self.identity.trust.pem() != pem {
             TrustBundle::new(pem)?;
-            self.saved.save_ca_bundle(pem)?;
+            warn_if_unsaved(self.saved.save_ca_bundle(pem));
             self.identity.trust.replace(pem)?;
             tracing::info!("updated trusted cluster CAs");
         }
@@ -153,6 +156,7 @@ impl LiveCredentials {
         let presented = self.current.borrow().client.clone();
         let renewed = self.saved.renew_certificate(usage, &presented, reason).await;
         let renewed = renewed.inspect_err(|_| self.metrics.record_failure(usage))?;
+        warn_if_unsaved(self.saved.save_certificate(usage, &renewed));
         if usage == Usage::Client {
             self.identity.client.replace(&renewed)?;
             self.current.send_modify(|current| current.client = renewed.clone());
@@ -161,5 +165,11 @@ impl LiveCredentials {
             self.current.send_modify(|current| current.serving = renewed.clone());
         }
         Ok(renewed)
+    }
+}
+
+fn warn_if_unsaved(saved: Result<()>) {
+    if let Err(error) = saved {
+        tracing::warn!(error = format!("{error:#}"), "failed to save the node's new certificates");
     }
 }

@@ -110,7 +110,9 @@ pub(super) async fn running_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, NodeS
         matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
     };
     for dir in node_dirs(data_dir).with_context(|| format!("failed to read {}", data_dir.display()))? {
-        let socket = dir.join(SOCKET);
+        // An agent whose disk cannot be written listens in memory.
+        let in_memory = dir.canonicalize().ok().and_then(|dir| coracle_util::memory_dir::find(&dir));
+        let socket = in_memory.unwrap_or(dir).join(SOCKET);
         let response = tokio::time::timeout(STATUS_TIMEOUT, status(&socket)).await;
         match response.context("request timed out").flatten() {
             Ok(node) => nodes.push((socket, node)),

@@ -1,6 +1,7 @@
 //! `coracle agent`, `coracle kubelet` and the kubeconfigs that they run with.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_agent::Connectivity;
@@ -13,11 +14,15 @@ use coracle_hint::WithHint as _;
 use coracle_pki::Pki;
 use coracle_upgrade::{Launch, NodeHealth, watch_node_upgrades};
 use coracle_util::datadir::DataDir;
+use tokio_util::sync::CancellationToken;
 
 use super::join_token::TokenKind;
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
 use crate::cli;
+
+/// How often a node that must restart checks whether the trial run of a new binary has ended.
+const TRIAL_CHECK_PERIOD: Duration = Duration::from_secs(5);
 
 pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
     arguments.check_autonomy()?;
@@ -61,8 +66,9 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
         },
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
+        restart: CancellationToken::new(),
     };
-    let shutdown = shutdown_or_move(shutdown_signal(), address, launch.clone());
+    let shutdown = shutdown_or_restart(shutdown_signal(), address, config.restart.clone(), launch.clone());
     run(&dir, &credentials, config, Some(launch), shutdown).await
 }
 
@@ -91,24 +97,32 @@ async fn check_token(arguments: &cli::Agent, token: &JoinToken) -> Result<()> {
     Ok(())
 }
 
-/// Waits for `signal`, or requests a restart when the node has to move to another address.
-async fn shutdown_or_move(
+/// Waits for `signal`, or requests a restart when the node has to move to another address or to other storage.
+async fn shutdown_or_restart(
     signal: impl Future<Output = Result<()>>,
     address: Option<LanAddress>,
+    storage_changed: CancellationToken,
     launch: Launch,
 ) -> Result<()> {
-    let Some(address) = address else { return signal.await };
-    let mut signal = std::pin::pin!(signal);
-    loop {
-        let new = tokio::select! {
-            biased;
-            requested = &mut signal => return requested,
-            new = address.changed() => new,
+    let restart = async {
+        let address_changed = async {
+            let Some(address) = address else { return std::future::pending().await };
+            let new = address.changed().await;
+            format!("the node's address changed from {} to {new}", address.in_use)
         };
-        if launch.request_restart_unless_on_trial() {
-            tracing::warn!("the node's address changed from {} to {new}; restarting", address.in_use);
-            return Ok(());
+        let cause = tokio::select! {
+            cause = address_changed => cause,
+            () = storage_changed.cancelled() => "the disk has failed or recovered".to_owned(),
+        };
+        while !launch.request_restart_unless_on_trial() {
+            tokio::time::sleep(TRIAL_CHECK_PERIOD).await;
         }
+        tracing::warn!("{cause}; restarting");
+    };
+    tokio::select! {
+        biased;
+        requested = signal => requested,
+        () = restart => Ok(()),
     }
 }
 
@@ -128,6 +142,7 @@ pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()>
         settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
+        restart: CancellationToken::new(),
     };
     run(&dir, &credentials, config, None, shutdown_signal()).await
 }

@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::Node;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::machine;
+use super::{machine, storage};
 use crate::agent::{Agent, AgentClients, AgentConfig, open_image_pulls};
 use crate::connectivity::Connectivity;
 use crate::used_services::UsedServices;
@@ -49,6 +49,8 @@ pub struct StandaloneAgentConfig {
     pub gateway: coracle_gateway::Settings,
     /// Where traces and pod logs are exported.
     pub telemetry: coracle_telemetry::Config,
+    /// Canceled when the agent should restart, to move its pods' files between the disk and memory.
+    pub restart: CancellationToken,
 }
 
 /// A running [`Agent`] with its uplink, server list and certificate renewal.
@@ -90,8 +92,11 @@ impl StandaloneAgent {
             settings,
             gateway,
             telemetry,
+            restart,
         } = config;
         let node_name = credentials.node_name().to_owned();
+        let dir = data_dir.join(&node_name);
+        let memory_dir = storage::prepare_memory_dir(data_dir, &dir)?;
         let shutdown_grace = settings.shutdown_grace;
         let is_autonomous = settings.autonomous;
         let metrics = Registry::default();
@@ -115,7 +120,7 @@ impl StandaloneAgent {
         if let Some(uplink) = &uplink {
             machine::follow_server_clock(&identity, uplink.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
-            let rejection = log_rejection(uplink.clone(), data_dir.join(&node_name));
+            let rejection = log_rejection(uplink.clone(), dir.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(rejection));
         }
         let servers = match &uplink {
@@ -135,8 +140,8 @@ impl StandaloneAgent {
         let tracks_usage = settings.autonomous && runtime_endpoint.is_none();
         let used_services = uplink.clone().filter(|_| tracks_usage).map(|uplink| {
             let own = informers(node.clone(), stop.clone());
-            let dir = data_dir.join(&node_name);
-            UsedServices::new(&node_name, &dir, ranges.services.into(), &own, &proxy_informers, uplink)
+            let dir = memory_dir.as_ref().unwrap_or(&dir);
+            UsedServices::new(&node_name, dir, ranges.services.into(), &own, &proxy_informers, uplink)
         });
         let proxy_client = proxy.clone();
         let has_gateway = !gateway.is_disabled;
@@ -162,12 +167,13 @@ impl StandaloneAgent {
             device_informers,
         };
         let images = puller(open_node_images(&data_dir.join("images"))?, data_dir).with_deltas();
-        let dir = data_dir.join(&node_name);
         let config = AgentConfig {
             host_commands: None,
             ranges,
             isolation,
             dir,
+            memory_dir,
+            disk: Some(coracle_kubelet::WatchedDisk { data_dir: data_dir.to_owned(), restart }),
             node_name,
             node_ip: connectivity.node_ip(),
             listens: connectivity != Connectivity::Uplink,

@@ -4,6 +4,7 @@ mod agent;
 mod ca_rotation;
 mod machine;
 mod runtime;
+mod storage;
 
 pub use agent::{StandaloneAgent, StandaloneAgentConfig};
 pub use machine::{LanAddress, node_name};

@@ -20,7 +20,7 @@ use coracle_client::{Api, Delta, Informer, api_message};
 use coracle_objects::device::is_device;
 use coracle_objects::object::has_labels;
 use coracle_util::backoff::Backoff;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kube::Client;
 use kube::api::{Patch, PatchParams, PostParams};
 use tokio::time::Instant;
@@ -31,6 +31,7 @@ use self::object::{Health, Images};
 use crate::checkpoint;
 use crate::config::Config;
 use crate::cri::{CallError, Runtime};
+use crate::disk_watch;
 use crate::events::EventRecorder;
 use crate::node_state::NodeState;
 use crate::plan::eviction::Pressures;
@@ -200,6 +201,7 @@ impl NodeReporter {
         let mut polling = Backoff::new(BACKOFF.0, CHECK_PERIOD);
         let mut pressures = self.state.pressures.subscribe();
         let mut shutting_down = self.state.shutting_down.subscribe();
+        let mut disk_fault = self.state.disk_fault.subscribe();
         loop {
             tokio::select! {
                 change = changes.next() => match change {
@@ -228,6 +230,7 @@ impl NodeReporter {
                 // The senders live as long as `self`.
                 _ = pressures.changed() => {}
                 _ = shutting_down.changed() => {}
+                _ = disk_fault.changed() => {}
                 () = tokio::time::sleep(delay) => {
                     if delay >= period {
                         offset = Duration::ZERO;
@@ -274,6 +277,7 @@ impl NodeReporter {
             state.report.as_ref().map_or(&node, |report| &report.stored).status.as_ref(),
             &state.images,
         );
+        self.add_problems(&mut status, node.status.as_ref());
         object::add_extended_allocatable(&mut status, node.status.as_ref());
         let is_adopted = self.config.adopted_node().is_some();
         if is_adopted {
@@ -318,6 +322,13 @@ impl NodeReporter {
             Err(kube::Error::Api(error)) if is_adopted && error.code == 409 => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    fn add_problems(&self, status: &mut NodeStatus, previous: Option<&NodeStatus>) {
+        let now = self.config.clock.now();
+        let fault = *self.state.disk_fault.borrow();
+        let problem = fault.map(|fault| (fault.reason(), disk_watch::describe(&self.config, fault)));
+        object::add_problem(status, previous, object::DISK_UNWRITABLE, problem, now);
     }
 
     /// Configures the runtime with the pod CIDR if needed, and returns its health.

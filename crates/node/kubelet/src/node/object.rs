@@ -32,6 +32,11 @@ const FAKE_LABELS: [&str; 2] = [FAKE_NODE, "node.kubernetes.io/exclude-from-exte
 /// because tools treat every true condition except `Ready` as a problem.
 const CONFINEMENT: &str = "coracle.dev/workload-confinement";
 
+/// The condition of a node whose data directory cannot be written.
+pub(super) const DISK_UNWRITABLE: &str = "coracle.dev/DiskUnwritable";
+/// The conditions of [`add_problem`].
+const PROBLEMS: [&str; 1] = [DISK_UNWRITABLE];
+
 /// Whether the node can run pods, and why not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Health {
@@ -209,6 +214,31 @@ pub(super) fn status(
     }
 }
 
+/// Adds a condition that a node has only while there is a `problem`, which is a reason and a message.
+pub(super) fn add_problem(
+    status: &mut NodeStatus,
+    previous: Option<&NodeStatus>,
+    kind: &str,
+    problem: Option<(&str, String)>,
+    now: Timestamp,
+) {
+    let Some((reason, message)) = problem else { return };
+    let now = whole_seconds(now);
+    let since = previous.and_then(|previous| condition(previous, kind)?.last_transition_time.clone());
+    status.conditions.get_or_insert_default().push(NodeCondition {
+        type_: kind.to_owned(),
+        status: "True".to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message),
+        last_transition_time: Some(since.unwrap_or_else(|| now.clone())),
+        last_heartbeat_time: Some(now),
+    });
+}
+
+fn condition<'a>(status: &'a NodeStatus, kind: &str) -> Option<&'a NodeCondition> {
+    status.conditions.iter().flatten().find(|condition| condition.type_ == kind)
+}
+
 /// Copies extended resources, which administrators add to the stored Node's capacity, into `allocatable`.
 pub(super) fn add_extended_allocatable(status: &mut NodeStatus, stored: Option<&NodeStatus>) {
     let reported = stored.and_then(|stored| stored.capacity.as_ref());
@@ -238,13 +268,19 @@ pub(super) fn fingerprint(status: &NodeStatus) -> u64 {
 
 /// The status of the Ready condition.
 pub(super) fn readiness(status: &NodeStatus) -> Option<&str> {
-    let ready = status.conditions.iter().flatten().find(|c| c.type_ == "Ready");
-    ready.map(|c| c.status.as_str())
+    condition(status, "Ready").map(|ready| ready.status.as_str())
 }
 
 /// The strategic merge patch that replaces `stored` with `status`.
 pub(super) fn status_patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_json::Result<Value> {
+    let is_resolved = |kind: &&str| {
+        condition(status, kind).is_none() && stored.is_some_and(|stored| condition(stored, kind).is_some())
+    };
+    let resolved: Vec<&str> = PROBLEMS.into_iter().filter(is_resolved).collect();
     let mut status = status.to_value()?;
+    if let Some(conditions) = status["conditions"].as_array_mut() {
+        conditions.extend(resolved.iter().map(|kind| json!({"type": kind, "$patch": "delete"})));
+    }
     // Resources are merged by name, so removed ones must be set to null.
     let before = stored.and_then(|stored| stored.allocatable.as_ref()).into_iter().flatten();
     for (name, _) in before.filter(|(name, _)| is_extended(name)) {

@@ -14,6 +14,9 @@ use super::backoff::seconds_between;
 /// Pods with at least this priority are critical and exempt from node-pressure eviction.
 pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
+/// The least disk space that is worth an eviction, in bytes.
+const RECLAIMED_BYTES_MIN: u64 = 1 << 20;
+
 /// An eviction signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Signal {
@@ -64,10 +67,10 @@ impl Signal {
         !matches!(self, Self::MemoryAvailable | Self::PidAvailable)
     }
 
-    /// Whether evicting a pod with this `usage` would free no disk space, apart from its logs and image.
+    /// Whether evicting a pod with this `usage` would free hardly any disk space, apart from its logs and image.
     #[must_use]
     pub fn is_futile_to_evict(self, usage: u64) -> bool {
-        matches!(self, Self::NodeFsAvailable | Self::ImageFsAvailable) && usage == 0
+        matches!(self, Self::NodeFsAvailable | Self::ImageFsAvailable) && usage < RECLAIMED_BYTES_MIN
     }
 }
 
@@ -317,8 +320,8 @@ mod tests {
 
     #[test]
     fn evicting_a_pod_without_files_frees_no_disk_space() {
-        assert!(Signal::NodeFsAvailable.is_futile_to_evict(0));
-        assert!(!Signal::NodeFsAvailable.is_futile_to_evict(1));
+        assert!(Signal::NodeFsAvailable.is_futile_to_evict(4096));
+        assert!(!Signal::NodeFsAvailable.is_futile_to_evict(RECLAIMED_BYTES_MIN));
         assert!(!Signal::NodeFsInodesFree.is_futile_to_evict(0), "inodes are not measured per pod");
     }
 

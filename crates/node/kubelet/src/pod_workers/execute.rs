@@ -49,6 +49,7 @@ pub(super) async fn execute(
     actions: &[Action],
 ) -> bool {
     if !prepare(workers, entry, state, actions).await {
+        suspect_disk(workers, state);
         // The failure was recorded with its own back-off, which the next plan observes.
         return true;
     }
@@ -91,11 +92,22 @@ pub(super) async fn execute(
         };
 
         if let (container, Err(error)) = started {
+            let is_local = matches!(action, Action::CreateContainer { .. } | Action::StartContainer { .. });
+            if is_local && error.reason != reason::COMPILING {
+                suspect_disk(workers, state);
+            }
             record_start_failure(&workers.events, entry, state, container, error);
             failed.insert(container);
         }
     }
     true
+}
+
+/// Has the disk checked after a pod has failed to start. An update that is being prepared waits for the disk instead.
+fn suspect_disk(workers: &PodWorkers, state: &PodState) {
+    if state.memory.hold.is_none() {
+        workers.node.start_failed.notify_one();
+    }
 }
 
 /// Mounts volumes and creates the sandbox concurrently. Returns `false` if either failed.

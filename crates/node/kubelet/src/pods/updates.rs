@@ -36,7 +36,7 @@ struct Update {
 
 impl Updates {
     pub(super) fn load(config: &Config) -> Self {
-        let path = config.is_real_node().then(|| config.state_dir.join("updates.json"));
+        let path = config.is_real_node().then(|| config.checkpoint_dir().join("updates.json"));
         let stored = path.as_deref().and_then(|path| {
             disk::load_json::<Stored>(path, "unreported application updates start again").unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "failed to load the state of application updates");

@@ -209,6 +209,11 @@ pub(crate) fn is_claim_set_up(config: &Config, uid: &str, pod: &Pod, volume: &Vo
     claimed::resolve(config, uid, pod, volume).is_ok()
 }
 
+/// Whether an entry of a pod's directory holds what its containers have written or mounted.
+pub(crate) fn is_scratch(name: &str) -> bool {
+    name.starts_with("kubernetes.io~empty-dir~") || name == pinned::DIR
+}
+
 /// Removes everything that a pod has on disk.
 pub(crate) fn tear_down(config: &Config, uid: &str) -> io::Result<()> {
     if !is_local_path(uid) {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::config::Config;
 
 /// Directory of these links within that of a pod.
-const DIR: &str = "volume-subpaths";
+pub(super) const DIR: &str = "volume-subpaths";
 
 /// Hard-links `source`, a file or a directory tree, to a path private to mount `index` of `container`,
 /// replacing that of the previous instance.
