@@ -7,8 +7,8 @@ import { useShowMore } from "../applications/ShowMore";
 import { Card, ErrorNotice, formatCount, SimpleTable, Status } from "../components";
 
 const NODES_STEP = 10;
-const COUNTS = ["updated", "pending", "offline", "failed"] as const;
-const TONES = { Failed: "error", Offline: "warn", Pending: "neutral", Updated: "ok" } as const;
+const COUNTS = ["updated", "pending", "offline", "deferred", "failed"] as const;
+const TONES = { Deferred: "warn", Failed: "error", Offline: "warn", Pending: "neutral", Updated: "ok" } as const;
 
 /** The response of the rollout endpoint. */
 interface RolloutStatus extends Record<(typeof COUNTS)[number], number> {
@@ -21,7 +21,8 @@ export function Rollout({ daemonSet }: { daemonSet: KubeObject }) {
   const path = `/ui/api/namespaces/${namespace}/daemonsets/${name}/rollout`;
   const { value, error } = usePolled<RolloutStatus>(path, String(generation));
   const [visible, more] = useShowMore(value?.nodes ?? [], NODES_STEP);
-  const counts = value && COUNTS.map((state) => `${formatCount(value[state])} ${state}`).join(", ");
+  const states = COUNTS.filter((state) => state !== "deferred" || value?.deferred);
+  const counts = value && states.map((state) => `${formatCount(value[state])} ${state}`).join(", ");
   return (
     <Card title="Rollout" flush={!error} actions={<span className="card-note">{counts}</span>}>
       <ErrorNotice error={error} action="get this rollout" />

@@ -4,7 +4,7 @@ import type { Condition } from "../diagnosis/objects";
 import { scheduleText } from "./settings";
 import type { AppStatus, Crash, Run } from "./types";
 
-const NODE_STATES = ["updated", "pending", "offline", "failed"] as const;
+const NODE_STATES = ["updated", "pending", "offline", "deferred", "failed"] as const;
 const RUN_TONES = { Running: "info", Succeeded: "ok", Failed: "error" } as const;
 const RESTORE_PHASES = {
   Filling: { tone: "info", text: "Copying the data" },
@@ -30,7 +30,7 @@ export function StatusCard({ status }: { status: AppStatus }) {
         <DescriptionList
           entries={[
             ["Type", type],
-            ["Nodes", nodes && NODE_STATES.map((state) => `${formatCount(nodes[state])} ${state}`).join(", ")],
+            ["Nodes", nodes && NODE_STATES.filter((state) => state !== "deferred" || nodes.deferred).map((state) => `${formatCount(nodes[state])} ${state}`).join(", ")],
             ["Restarts", !isJob && restarts],
             ["Last crash", lastCrash && <CrashSummary key="crash" crash={lastCrash} />],
             ["Last run", isJob && <RunResult key="run" run={lastRun} />],

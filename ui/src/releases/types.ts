@@ -50,7 +50,7 @@ export interface AppStatus {
   desiredReplicas: number;
   replicas: number;
   readyReplicas: number;
-  nodes?: Record<"updated" | "pending" | "failed" | "offline", number>;
+  nodes?: Record<"updated" | "pending" | "failed" | "offline" | "deferred", number>;
   hosts?: { name: string; urls?: string[]; secretName?: string; conditions: Condition[] }[];
   restarts: number;
   lastCrash?: Crash;

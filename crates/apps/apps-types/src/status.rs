@@ -186,6 +186,8 @@ pub struct NodeCounts {
     pub failed: u32,
     /// Offline nodes that are not known to run the current release.
     pub offline: u32,
+    /// Nodes that have no disk space for the current release. They try again later.
+    pub deferred: u32,
 }
 
 /// The state of one host name.

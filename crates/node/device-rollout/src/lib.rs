@@ -12,6 +12,7 @@ pub mod status;
 use coracle_objects::autonomy::{is_pod_away, is_serving_offline};
 use coracle_objects::object;
 use coracle_objects::pod::health::{self, FailureReason};
+use coracle_objects::pod::reason::UPDATE_DEFERRED;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -43,6 +44,8 @@ pub enum NodeUpdate {
     Pending,
     /// The node is offline and is not known to run the current revision.
     Offline,
+    /// The node has no disk space for the current revision, as this message explains. It tries again later.
+    Deferred(String),
     /// The current revision failed, with this message.
     Failed(String),
 }
@@ -58,6 +61,10 @@ pub fn classify(pods: &[&Pod], hash: &str) -> NodeUpdate {
     let is_working = |pod| (object::is_ready(pod) || is_serving_offline(pod)) && failure(pod, pods).is_none();
     if is_settled && current.clone().any(is_working) {
         return NodeUpdate::Updated;
+    }
+    if let Some(pod) = current.clone().find(|pod| is_deferred(pod)) {
+        let message = pod.status.as_ref().and_then(|status| status.message.clone());
+        return NodeUpdate::Deferred(message.unwrap_or_default());
     }
     match current.find_map(|pod| failure(pod, pods)) {
         Some(message) => NodeUpdate::Failed(message),
@@ -89,11 +96,19 @@ pub fn is_unconfirmed(pod: &Pod) -> bool {
         && object::pod_condition(pod, CONFIRMED).is_none_or(|one| one.status != "True")
 }
 
-/// Whether a pod is a replacement that was rolled back or rejected. A graceful node shutdown does not count.
+/// Whether a pod is a replacement that was rolled back or rejected. A graceful node shutdown does not count,
+/// and neither does a [deferral](is_deferred).
 #[must_use]
 pub fn has_failed(pod: &Pod) -> bool {
     let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
-    is_unconfirmed(pod) && object::is_finished(pod) && reason != Some("Terminated")
+    is_unconfirmed(pod) && object::is_finished(pod) && reason != Some("Terminated") && !is_deferred(pod)
+}
+
+/// Whether a pod is a replacement that its node gave up for lack of disk space, before it ran.
+#[must_use]
+pub fn is_deferred(pod: &Pod) -> bool {
+    let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
+    is_unconfirmed(pod) && object::is_finished(pod) && reason == Some(UPDATE_DEFERRED)
 }
 
 /// Describes the crash of a pod that the latest rollout of `set` created, if there was one.

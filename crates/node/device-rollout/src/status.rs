@@ -49,9 +49,11 @@ pub struct RolloutStatus {
     pub pending: usize,
     /// Offline nodes that are not known to run the current revision. Also includes those without a pod.
     pub offline: usize,
+    /// Nodes that have no disk space for the current revision.
+    pub deferred: usize,
     /// Nodes on which the current revision failed.
     pub failed: usize,
-    /// The nodes that have a pod, sorted by state and name.
+    /// The nodes that have a pod, sorted by state and name. Failed nodes come first.
     pub nodes: Vec<NodeStatus>,
 }
 
@@ -60,7 +62,7 @@ pub struct RolloutStatus {
 pub struct NodeStatus {
     /// The name of the Node.
     pub name: String,
-    /// `Failed`, `Offline`, `Pending` or `Updated`.
+    /// `Deferred`, `Failed`, `Offline`, `Pending` or `Updated`.
     pub state: &'static str,
     /// The cause of a failure or delay; otherwise empty.
     pub message: String,
@@ -106,12 +108,13 @@ impl RolloutStatus {
                     (&mut status.pending, "Pending", waiting_message(&pods).unwrap_or_default())
                 }
                 NodeUpdate::Offline => (&mut status.offline, "Offline", String::new()),
+                NodeUpdate::Deferred(message) => (&mut status.deferred, "Deferred", message),
                 NodeUpdate::Failed(message) => (&mut status.failed, "Failed", message),
             };
             *count += 1;
             status.nodes.push(NodeStatus { name: name.to_owned(), state, message });
         }
-        status.nodes.sort_by_key(|node| node.state);
+        status.nodes.sort_by_key(|node| (node.state != "Failed", node.state));
         status
     }
 }

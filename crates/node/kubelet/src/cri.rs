@@ -87,6 +87,11 @@ impl CallError {
         )
     }
 
+    /// Whether a pull or a compilation failed for lack of disk space.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Rpc { code: Code::ResourceExhausted, .. })
+    }
+
     /// Whether the runtime returned `NotFound`.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Rpc { code: Code::NotFound, .. })
@@ -464,7 +469,7 @@ impl Runtime {
             || self.call("PullImage", PULL_TIMEOUT, self.images.pull_image(Request::new(request.clone())));
         let is_unfinished = |error: &CallError| matches!(error, CallError::Timeout { .. });
         let pulled = self.pulls.run(&namespace, &name, pull, is_unfinished).await;
-        if matches!(pulled, Err(CallError::Rpc { code: Code::ResourceExhausted, .. })) {
+        if pulled.as_ref().is_err_and(CallError::is_out_of_space) {
             self.pulls.report_out_of_space(namespace);
         }
         let (reply, took) = pulled?;

@@ -107,6 +107,7 @@ impl Kubelet {
             objects: ObjectFetcher::new(self.client.clone(), &self.pods),
             certificates: PodCertificates::new(self.client.clone()),
             services: self.services.clone(),
+            shortages: Default::default(),
             status_writes: Default::default(),
             workers: Default::default(),
         }

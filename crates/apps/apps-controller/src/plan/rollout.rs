@@ -98,7 +98,8 @@ fn has_outdated_endpoints(context: &Context<'_>, pods: &[&Pod]) -> bool {
     !has_daemon_set && targets.any(|name| pods.iter().all(|pod| object::name(&pod.metadata) != name))
 }
 
-/// `None` once every node that is online has the release. Offline nodes get it when they return.
+/// `None` once every node that is online has the release. Offline nodes get it when they return, and
+/// others when they have disk space.
 fn judge_nodes(context: &Context<'_>, release: &Release, served: &ReleaseStatus) -> Option<Verdict> {
     let Some(set) = context.daemon_set().filter(|set| runs(&set.spec.template, release)) else {
         return Some(starting("the nodes to be updated").into());
@@ -141,10 +142,12 @@ fn judge_nodes(context: &Context<'_>, release: &Release, served: &ReleaseStatus)
             return Some(wait.at_most(STUCK_PATIENCE).into());
         }
     }
-    if !observed || pending > 0 || started < updated {
+    let lacks_space = updated == 0 && status.deferred > 0;
+    if !observed || pending > 0 || started < updated || lacks_space {
         let cause = status.nodes.iter().find(|node| !node.message.is_empty());
         let cause = cause.map(|node| format!("; node {}: {}", node.name, node.message)).unwrap_or_default();
-        let what = format!("{pending} nodes to be updated ({updated} updated, {offline} offline){cause}");
+        let remaining = pending + status.deferred;
+        let what = format!("{remaining} nodes to be updated ({updated} updated, {offline} offline){cause}");
         return Some(starting(&what).forever().into());
     }
     if updated == 0 && status.failed == 0 {

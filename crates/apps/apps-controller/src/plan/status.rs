@@ -278,6 +278,7 @@ fn nodes(context: &Context<'_>) -> Option<NodeCounts> {
         pending: count(status.pending),
         failed: count(status.failed).max(recorded),
         offline: count(status.offline),
+        deferred: count(status.deferred),
     })
 }
 

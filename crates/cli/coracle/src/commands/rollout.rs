@@ -76,8 +76,9 @@ fn should_retry(error: &anyhow::Error, outage: Duration) -> bool {
     !is_rejected && outage < OUTAGE_MAX
 }
 
-fn summary(RolloutStatus { updated, pending, offline, failed, .. }: &RolloutStatus) -> String {
-    format!("{updated} updated, {pending} pending, {offline} offline, {failed} failed")
+fn summary(RolloutStatus { updated, pending, offline, failed, deferred, .. }: &RolloutStatus) -> String {
+    let deferred = if *deferred > 0 { format!(", {deferred} deferred") } else { String::new() };
+    format!("{updated} updated, {pending} pending, {offline} offline, {failed} failed{deferred}")
 }
 
 #[cfg(test)]

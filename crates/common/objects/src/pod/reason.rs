@@ -43,6 +43,8 @@ pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 pub const EVICTED: &str = "Evicted";
 /// Pod: a device rolled this replacement back. Specific to Coracle.
 pub const UPDATE_FAILED: &str = "UpdateFailed";
+/// Pod: a device has no disk space for this replacement, and never started it. Specific to Coracle.
+pub const UPDATE_DEFERRED: &str = "UpdateDeferred";
 /// Event: volumes could not be set up.
 pub const FAILED_MOUNT: &str = "FailedMount";
 /// Event: the sandbox could not be created.

@@ -109,6 +109,18 @@ impl From<CommitError> for PullError {
 }
 
 impl PullError {
+    /// Whether the disk has no space for the image, or cannot be written.
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        match self {
+            Self::Space(SpaceError::Share { .. } | SpaceError::Reserve) => true,
+            Self::Space(SpaceError::Disk(error)) | Self::Store(OpenError::Disk(error)) => {
+                error.is_disk_fault()
+            }
+            _ => false,
+        }
+    }
+
     /// The error with its causes, in a line.
     #[must_use]
     pub fn with_causes(&self) -> String {

@@ -429,7 +429,12 @@ async fn pull_from(
     let assembled = assemble::assemble(&fetcher, body.clone(), id, names).await;
     if let Err(PullError::Rejected(reason)) = &assembled {
         inner.rejected.lock().insert((id, purpose), reason.clone());
-        // No later pull will use these downloads.
+    }
+    // No later pull will use these downloads, or the running pods need their space.
+    if assembled
+        .as_ref()
+        .is_err_and(|error| matches!(error, PullError::Rejected(_)) || error.is_out_of_space())
+    {
         let blobs = Document::parse(&body)?.references()?;
         let account = Arc::clone(&fetcher.account);
         let cleanup = move || account.remove_abandoned_downloads(Some(&blobs));

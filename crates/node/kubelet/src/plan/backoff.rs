@@ -74,6 +74,8 @@ pub struct Failure {
     pub volume_image: Option<String>,
     /// Whether the image cannot be pulled or compiled, however often that is retried.
     pub is_invalid_image: bool,
+    /// Whether the disk has no space for the image or its compiled code.
+    pub is_out_of_space: bool,
     /// When it failed.
     pub failed_at: Timestamp,
     /// The delay before the next attempt, in seconds.
@@ -101,6 +103,7 @@ impl Failure {
             message,
             volume_image: None,
             is_invalid_image: false,
+            is_out_of_space: false,
             failed_at: at,
             delay_s,
             retry_at,

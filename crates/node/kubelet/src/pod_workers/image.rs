@@ -90,6 +90,7 @@ pub(super) async fn compile(
     let compiled = workers.runtime.compile_image(image, &entry.id.namespace).await;
     compiled.map_err(|error| StartError {
         is_invalid_image: error.is_invalid_image(),
+        is_out_of_space: error.is_out_of_space(),
         ..StartError::new(reason::CREATE_CONTAINER_ERROR, error.to_string())
     })
 }
@@ -236,6 +237,7 @@ async fn pull_with_events(
             let may_be_linux = workers.node.facts().runtime_name == BUILTIN_RUNTIME
                 && state.rules.of(name).is_none()
                 && !image.starts_with(CLUSTER_REGISTRY_PREFIX)
+                && !error.is_out_of_space()
                 && !requested.annotations.contains_key(IMAGE_VOLUME);
             let cause = match may_be_linux {
                 true => format!("{error}; if this is a Linux image, see {GUIDE}"),
@@ -245,7 +247,11 @@ async fn pull_with_events(
 
             // The registry may accept the pull secrets that could not be fetched.
             let is_invalid_image = error.is_invalid_image() && secrets.unavailable.is_empty();
-            Err(StartError { is_invalid_image, ..StartError::new(reason::ERR_IMAGE_PULL, cause) })
+            Err(StartError {
+                is_invalid_image,
+                is_out_of_space: error.is_out_of_space(),
+                ..StartError::new(reason::ERR_IMAGE_PULL, cause)
+            })
         }
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! A worker's task then exits; its state is kept for the pod's next task.
 
+mod deferral;
 mod execute;
 mod image;
 mod image_rules;
@@ -54,6 +55,7 @@ pub(crate) struct PodWorkers {
     pub(crate) objects: ObjectFetcher,
     pub(crate) certificates: PodCertificates,
     pub(crate) services: Informer<Service>,
+    pub(crate) shortages: deferral::Shortages,
     pub(crate) status_writes: StatusWrites,
     /// Worker state by pod UID.
     pub(crate) workers: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Worker>>>>,

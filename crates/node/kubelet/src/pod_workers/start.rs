@@ -49,11 +49,19 @@ pub(super) struct StartError {
     pub(super) volume_image: Option<String>,
     /// Whether the image cannot be pulled or compiled, however often that is retried.
     pub(super) is_invalid_image: bool,
+    /// Whether the disk has no space for the image or its compiled code.
+    pub(super) is_out_of_space: bool,
 }
 
 impl StartError {
     pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into(), volume_image: None, is_invalid_image: false }
+        Self {
+            reason,
+            message: message.into(),
+            volume_image: None,
+            is_invalid_image: false,
+            is_out_of_space: false,
+        }
     }
 
     pub(super) fn invalid_image(reason: &'static str, message: String) -> Self {

@@ -14,6 +14,7 @@ use coracle_objects::pod::reason::UPDATE_FAILED;
 use coracle_util::durable;
 use tokio::time::Instant;
 
+use super::deferral::{self, Deferral};
 use super::worker::PodState;
 use super::{PodWorkers, triggers};
 use crate::checkpoint;
@@ -36,6 +37,7 @@ pub(super) struct UpdateState {
     pub(super) is_fallback: bool,
     /// The pod is a replacement whose images have been pulled.
     pub(super) is_prepared: bool,
+    pub(super) deferral: Deferral,
     awaits_restore: bool,
     has_woken_predecessor: bool,
     trial: Option<Box<(Instant, Trial)>>,
@@ -121,7 +123,7 @@ fn apply_own_phase(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
     state.has_retained_files |= !is_reported;
     let (reason, message) = match &phase {
         None | Some(Phase::Preparing) => {
-            state.memory.hold = Some(Hold::Preparing);
+            state.memory.hold = (!state.update.deferral.is_decided()).then_some(Hold::Preparing);
             ("Preparing", "Downloading and compiling the new version".to_owned())
         }
         Some(Phase::Trial(_)) => {
@@ -164,6 +166,13 @@ pub(super) async fn advance(
     if *workers.node.shutting_down.borrow() {
         return false;
     }
+    deferral::clean_up(workers, entry, &mut state.update.deferral);
+    // Without a predecessor, the node has nothing else to run.
+    let can_wait = pods.predecessor(&pod).is_some_and(|old| !old.observed().is_ending);
+    if state.memory.hold == Some(Hold::Preparing) && can_wait && deferral::check(workers, entry, state) {
+        return true;
+    }
+
     let mut phase = next_phase(pods, entry, state, plan);
     if phase == Some(Phase::Confirmed)
         && rollout::is_unconfirmed(&pod)

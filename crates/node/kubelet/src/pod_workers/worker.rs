@@ -428,7 +428,10 @@ fn publish(entry: &PodEntry, state: &PodState, is_ready: bool, failure: Option<h
     let mut reserved_images: Vec<String> =
         compiling.filter_map(|(name, _)| state.container(name)?.image.clone()).collect();
     // A node under disk pressure may be unable to pull again what its pods need to start.
-    let is_starting = !is_ready && !state.is_terminating() && !is_finished(&state.pod);
+    let is_starting = !is_ready
+        && !state.is_terminating()
+        && !is_finished(&state.pod)
+        && !state.update.deferral.is_decided();
     if state.memory.hold.is_some() || state.update.is_prepared || is_starting {
         for (_, container) in state.pod.spec.iter().flat_map(containers) {
             let image = image::previous_image(state, &container.name).or(container.image.as_deref());

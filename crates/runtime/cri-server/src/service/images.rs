@@ -8,8 +8,9 @@ use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::image_service_server::ImageService;
 use coracle_cri::{CHARGED_TO, COMPILE_FOR, IMAGE_VOLUME};
 use coracle_engine::ProgramError;
+use coracle_engine::code::CodeLoader;
 use coracle_images::{
-    Credentials, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError, SpaceError,
+    Credentials, Digest, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError,
 };
 use coracle_wasi::program::ProgramSource;
 use tonic::{Request, Response, Status};
@@ -204,10 +205,25 @@ impl Cri {
             let Some(compilation) = self.node.backend.precompile(code.clone(), source) else { continue };
             compilation.await;
             if needs_all {
-                code.load(module.digest).await.map_err(|error| compile_status(&error))?;
+                let (_, is_cached) =
+                    code.load(module.digest).await.map_err(|error| compile_status(&error))?;
+                if !is_cached {
+                    self.check_cached(&code, module.digest).await?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Fails if code that was just compiled is not in the cache. A small device may be unable to compile it offline.
+    async fn check_cached(&self, code: &CodeLoader, module: Digest) -> Result<(), Status> {
+        let code = code.clone();
+        let is_cached = tokio::task::spawn_blocking(move || code.cached(module).is_some()).await;
+        let is_cached = is_cached.map_err(|error| Status::internal(error.to_string()))?;
+        if is_cached || self.node.images.code_cache().dir().is_none() {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted("not enough disk space for the compiled code"))
     }
 
     /// Converts an image to its CRI message. A `USER` name is not resolved: that needs the image's files.
@@ -297,11 +313,10 @@ fn pull_status(error: &PullError) -> Status {
         PullError::Registry(RegistryError::Invalid { .. }) | PullError::Corrupt { .. } => {
             Status::data_loss(text)
         }
-        PullError::Space(SpaceError::Share { .. } | SpaceError::Reserve) => Status::resource_exhausted(text),
-        PullError::Store(_)
-        | PullError::Space(SpaceError::Disk(_))
-        | PullError::Removed
-        | PullError::Aborted(_) => Status::internal(text),
+        _ if error.is_out_of_space() => Status::resource_exhausted(text),
+        PullError::Store(_) | PullError::Space(_) | PullError::Removed | PullError::Aborted(_) => {
+            Status::internal(text)
+        }
         _ => Status::failed_precondition(text),
     }
 }

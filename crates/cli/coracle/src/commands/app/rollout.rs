@@ -91,6 +91,12 @@ fn summary(app: &Application) -> String {
             let offline = counted(nodes.offline.into(), "offline node");
             text += &format!("; {offline} will be updated after reconnecting");
         }
+        if nodes.deferred > 0 {
+            text += &format!(
+                "; {} will be updated once there is disk space",
+                counted(nodes.deferred.into(), "node")
+            );
+        }
     }
     text
 }

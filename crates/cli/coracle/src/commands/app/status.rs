@@ -132,8 +132,9 @@ fn app_type(app: &Application) -> String {
 }
 
 fn node_counts(nodes: NodeCounts) -> String {
-    let NodeCounts { updated, pending, failed, offline } = nodes;
-    format!("{updated} updated, {pending} pending, {failed} failed, {offline} offline")
+    let NodeCounts { updated, pending, failed, offline, deferred } = nodes;
+    let deferred = if deferred > 0 { format!(", {deferred} deferred") } else { String::new() };
+    format!("{updated} updated, {pending} pending, {failed} failed, {offline} offline{deferred}")
 }
 
 fn crash(crash: &Crash) -> Vec<String> {

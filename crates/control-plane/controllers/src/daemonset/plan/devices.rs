@@ -48,8 +48,9 @@ impl<'a> Cx<'a> {
         let mut exposed = 0;
         for entry in node_pods.iter().filter(|entry| is_autonomous(entry.node)) {
             exposed += usize::from(entry.pods.iter().any(|pod| {
-                // Deleting the pod of an offline node releases its share of the budget.
-                let is_released = object::is_deleting(&pod.metadata) && is_node_away(entry.node);
+                // Deleting the pod of an offline node releases its share of the budget. So does a lack of disk space.
+                let is_released = (object::is_deleting(&pod.metadata) && is_node_away(entry.node))
+                    || rollout::is_deferred(pod);
                 // After an undo, the pod is only waiting for its replacement to stop.
                 let is_suspended = entry.pods.iter().any(|new| rollout::replaces(new, pod));
                 self.is_updated(pod) && !is_released && !is_suspended && !self.is_working(pod, plan)

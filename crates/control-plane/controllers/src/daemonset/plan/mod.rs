@@ -35,6 +35,9 @@ use crate::{history, pod_creation};
 /// Pods created or deleted by one plan at most (kube-controller-manager's burst).
 const BURST_PODS_MAX: usize = 250;
 
+/// The least time until a device that lacked disk space gets another replacement, in seconds.
+const DEFERRAL_S_MIN: i64 = 30;
+
 /// What a DaemonSet's decision depends on.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
@@ -236,7 +239,8 @@ impl<'a> Cx<'a> {
         }
         let created_at = pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |time| time.0);
         let node = node::target_node(pod).unwrap_or_default();
-        let at = object::after(created_at, self.delays_s.get(node).copied().unwrap_or(0));
+        let delay_s_min = if coracle_device_rollout::is_deferred(pod) { DEFERRAL_S_MIN } else { 0 };
+        let at = object::after(created_at, self.delays_s.get(node).copied().unwrap_or(0).max(delay_s_min));
         if at > self.now {
             plan.requeue(at);
             return;

@@ -3,6 +3,7 @@
 use coracle_device_rollout::status::RolloutStatus;
 use coracle_device_rollout::{CONFIRMED, CRASHED, NodeUpdate, classify};
 use coracle_objects::autonomy;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
 use super::*;
@@ -62,6 +63,19 @@ fn stalled_rollout_does_not_spread() {
     fixture.image("v3");
     assert_eq!(fixture.step(), ["delete a"]);
     assert_eq!(fixture.step(), ["create b"]);
+}
+
+#[test]
+fn device_without_disk_space_does_not_use_the_budget() {
+    let mut fixture = updating();
+    fixture.world.pods[3].metadata.creation_timestamp = Some(Time(Timestamp::MAX));
+    let deferred = json!({"phase": "Failed", "reason": "UpdateDeferred", "message": "full"});
+    assert_eq!(report(&mut fixture, deferred), NodeUpdate::Deferred("full".to_owned()));
+    assert_eq!(fixture.step(), ["create b"]);
+
+    fixture.world.pods[3].metadata.creation_timestamp = None;
+    assert_eq!(fixture.step(), ["delete a"]);
+    assert!(fixture.step().is_empty(), "its next attempt needs the budget again");
 }
 
 /// The status of a confirmed pod that has crashed and is ready again.
