@@ -6,6 +6,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod configuration;
 pub mod prefetch;
 pub mod status;
 
@@ -30,6 +31,9 @@ pub const REPLACES_REVISION: &str = "coracle.dev/replaces-revision";
 pub const DEADLINE: &str = "coracle.dev/update-deadline-seconds";
 /// Annotation of a replacement: its DaemonSet's `minReadySeconds`.
 pub const MIN_READY: &str = "coracle.dev/update-min-ready-seconds";
+/// Annotation of a DaemonSet's pod on an autonomous node: the template has changed, so changes to the pod's ConfigMaps
+/// and Secrets are meant for another version.
+pub const SUPERSEDED: &str = "coracle.dev/superseded";
 /// Condition of a replacement: whether it has been available, so that its predecessor is no longer needed.
 pub const CONFIRMED: &str = "coracle.dev/UpdateConfirmed";
 /// Condition of a DaemonSet's pod: a container has exited without being asked to. It stays true after a restart.

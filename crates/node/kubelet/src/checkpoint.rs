@@ -24,6 +24,7 @@ use crate::disk;
 use crate::plan::volume::is_local_path;
 
 const POD: &str = "pod.json";
+const SOURCES: &str = "sources.json";
 const POD_CIDR: &str = "pod-cidr.json";
 const RUNTIME_HANDLER: &str = "runtime-handler.json";
 
@@ -92,6 +93,19 @@ pub(crate) fn load_service_variables(
     read_environment(config, uid, container)
         .map(|saved| saved.services)
         .filter(|services| !services.is_empty())
+}
+
+/// Checkpoints the ConfigMaps and Secrets that a pod runs with.
+pub(crate) fn save_sources(config: &Config, uid: &str, sources: &impl Serialize) {
+    if config.is_real_node() && is_local_path(uid) {
+        save_object(config, &config.pod_dir(uid).join(SOURCES), sources);
+    }
+}
+
+/// Loads what [`save_sources`] has saved.
+pub(crate) fn load_sources<T: DeserializeOwned>(config: &Config, uid: &str) -> Option<T> {
+    is_local_path(uid)
+        .then(|| load(&config.pod_dir(uid).join(SOURCES), |json| serde_json::from_slice(json)))?
 }
 
 /// Checkpoints the handler of a pod's RuntimeClass.

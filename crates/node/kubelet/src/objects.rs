@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::{Api, Object, api_message};
+use coracle_device_rollout::configuration::ROOT_CA;
 use coracle_objects::storage::claim::{is_bound, volume_of};
 use coracle_objects::storage::matching::is_prebound;
 use coracle_pki::pod_certificate::certificate_blocks;
@@ -33,7 +34,6 @@ use crate::plan::sources::{SourceRef, Sources, TokenRef};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum cache age of the root CA bundle, which is the same in every namespace and rarely changes.
 const ROOT_CA_AGE_MAX: Duration = Duration::from_secs(60);
-const ROOT_CA_NAME: &str = "kube-root-ca.crt";
 /// How far the estimate of the API server's time may step back before tokens are requested again.
 const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_secs(30);
 /// Cache capacity; the oldest entries are evicted.
@@ -99,9 +99,7 @@ impl ObjectFetcher {
             match object {
                 SourceRef::ConfigMap(name) => {
                     let since = match name.as_str() {
-                        ROOT_CA_NAME => {
-                            Instant::now().checked_sub(ROOT_CA_AGE_MAX).unwrap_or(since).min(since)
-                        }
+                        ROOT_CA => Instant::now().checked_sub(ROOT_CA_AGE_MAX).unwrap_or(since).min(since),
                         _ => since,
                     };
                     let found = self.config_map(pod, name, since).await?;
@@ -120,7 +118,7 @@ impl ObjectFetcher {
     /// CA, which rarely changes, so that is watched only if `includes_root_ca`.
     pub(crate) fn watch(&self, pod: &PodId, sources: &Sources, includes_root_ca: bool) {
         for (name, found) in
-            sources.config_maps.iter().filter(|(name, _)| includes_root_ca || *name != ROOT_CA_NAME)
+            sources.config_maps.iter().filter(|(name, _)| includes_root_ca || *name != ROOT_CA)
         {
             self.config_map_watches.watch(pod, name, found.as_ref());
         }

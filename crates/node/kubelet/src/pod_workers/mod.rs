@@ -8,6 +8,7 @@ mod execute;
 mod image;
 mod image_rules;
 mod mount;
+mod pinned_sources;
 mod prefetch;
 mod refresh;
 mod sandbox;

@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::PodSpec;
 use tokio::task::JoinError;
 
 use super::PodWorkers;
+use super::pinned_sources;
 use super::worker::PodState;
-use crate::config::Config;
-use crate::objects::{FetchError, ObjectFetcher};
+use crate::objects::FetchError;
 use crate::plan::Volumes;
 use crate::plan::certificates::{bundle_references, certificate_sources};
 use crate::plan::sources::{Sources, volume_references};
@@ -61,7 +61,7 @@ pub(super) async fn set_up(
     }
     let fetched = match workers.node.is_standalone() {
         true => Ok(None),
-        false => volume_sources(&workers.config, &workers.objects, entry, state, spec).await.map(Some),
+        false => volume_sources(workers, entry, state, spec).await.map(Some),
     };
     let sources = match fetched {
         Ok(Some(sources)) => Box::pin(with_certificates(workers, entry, state, spec, sources)).await?,
@@ -79,17 +79,8 @@ pub(super) async fn set_up(
     let facts = workers.node.facts();
     let uid = entry.id.uid.clone();
     let metrics = workers.node.metrics.clone();
-    // An update may have deleted the previous version's ConfigMaps and Secrets.
-    let may_reuse = state.update.is_fallback && state.refresh_at.is_none();
     let task = tokio::task::spawn_blocking(move || {
-        match volumes::set_up(&config, &uid, &pod, &facts, sources.as_ref(), metrics.as_deref()) {
-            Err(MountError::Content { .. })
-                if may_reuse && volumes::set_up(&config, &uid, &pod, &facts, None, None).is_ok() =>
-            {
-                Ok(())
-            }
-            result => result,
-        }
+        volumes::set_up(&config, &uid, &pod, &facts, sources.as_ref(), metrics.as_deref())
     });
     task.await?.map_err(|error| match state.rules.failed_check(&state.pod, &error) {
         Some(check) => VolumesError::Simulated(check.explain(error)),
@@ -99,12 +90,12 @@ pub(super) async fn set_up(
 
 /// Fetches the ConfigMaps, Secrets, trust bundles, tokens and PersistentVolumes that the pod's volumes need.
 async fn volume_sources(
-    config: &Config,
-    objects: &ObjectFetcher,
+    workers: &PodWorkers,
     entry: &PodEntry,
     state: &PodState,
     spec: &PodSpec,
 ) -> Result<Sources, FetchError> {
+    let PodWorkers { config, objects, .. } = workers;
     let (references, tokens) = volume_references(spec);
     let bypass_cache = state.refresh_at.is_some() || matches!(state.memory.volumes, Volumes::Failed(_));
     let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
@@ -115,6 +106,7 @@ async fn volume_sources(
     };
     // On an autonomous node, a watch also saves the traffic of the periodic refresh.
     objects.watch(&entry.id, &sources, config.settings.autonomous);
+    Box::pin(pinned_sources::apply(workers, entry, state, &mut sources)).await?;
     for bundle in bundle_references(spec) {
         let found = objects.trust_bundles(&bundle, since).await?;
         sources.trust_bundles.insert(bundle, found);

@@ -12,6 +12,7 @@ use coracle_objects::pod::reason;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::execute::SyncContext;
+use super::pinned_sources;
 use super::refresh::refresh_container;
 use super::simulation::{self, Check};
 use super::stop::stop_containers;
@@ -132,13 +133,7 @@ pub(super) async fn create(
             let made = make_environment(workers, entry, state, sandbox, container, attempt).await;
             made.map_err(|error| config_error(Check::References.explain(error.message)))?
         }
-        None => {
-            make_environment(workers, entry, state, sandbox, container, attempt).await.or_else(|error| {
-                // The update may have deleted the previous version's ConfigMaps and Secrets.
-                let saved = || checkpoint::load_environment(&workers.config, &entry.id.uid, name);
-                state.update.is_fallback.then(saved).flatten().ok_or(error)
-            })?
-        }
+        None => make_environment(workers, entry, state, sandbox, container, attempt).await?,
     };
     for (_, value) in environment.iter_mut().filter(|(_, value)| value.contains(POD_IP_PLACEHOLDER)) {
         *value = value.replace(POD_IP_PLACEHOLDER, sandbox.ips.first().map_or("", String::as_str));
@@ -359,7 +354,12 @@ async fn make_environment(
     {
         return Ok(saved);
     }
-    let mut sources = match workers.objects.fetch(&entry.id, &objects, since).await {
+    let fetch = async {
+        let mut sources = workers.objects.fetch(&entry.id, &objects, since).await?;
+        Box::pin(pinned_sources::apply(workers, entry, state, &mut sources)).await?;
+        Ok::<_, FetchError>(sources)
+    };
+    let mut sources = match fetch.await {
         Ok(sources) => sources,
         Err(error) => {
             let saved = checkpoint::load_environment(config, uid, name).filter(|_| error.is_outage());

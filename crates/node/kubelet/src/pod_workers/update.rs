@@ -19,6 +19,7 @@ use super::worker::PodState;
 use super::{PodWorkers, triggers};
 use crate::checkpoint;
 use crate::plan::backoff::add_millis;
+use crate::plan::sources::Sources;
 use crate::plan::update::{CrashDetector, Phase, Trial, Triggers};
 use crate::plan::{Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
 use crate::pods::{PodEntry, PodManager};
@@ -38,6 +39,8 @@ pub(super) struct UpdateState {
     /// The pod is a replacement whose images have been pulled.
     pub(super) is_prepared: bool,
     pub(super) deferral: Deferral,
+    /// The state of [`super::pinned_sources`]; `None` until it is loaded.
+    pub(super) pinned: Arc<tokio::sync::Mutex<Option<Box<Sources>>>>,
     awaits_restore: bool,
     has_woken_predecessor: bool,
     trial: Option<Box<(Instant, Trial)>>,

@@ -6,12 +6,16 @@
 use std::collections::BTreeMap;
 
 use coracle_device_rollout as rollout;
+use coracle_device_rollout::configuration;
+use coracle_objects::action::{Patch, TargetObject, Write, WrittenPart};
 use coracle_objects::action::{Plan, Severity};
 use coracle_objects::autonomy::{is_autonomous, is_node_away, is_serving_offline};
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
+use serde_json::json;
 
+use super::BURST_PODS_MAX;
 use super::{Cx, NewPod, NodePods, PodChanges, hash_of, node};
 use crate::history::{self, History};
 
@@ -130,6 +134,23 @@ impl<'a> Cx<'a> {
         let (hash, _) = counts.into_iter().max_by_key(|(_, count)| *count).filter(|_| unproven || !proven)?;
         let revision = history.all.iter().find(|revision| history::hash_of(revision) == hash)?;
         Some(Fallback { hash: hash.to_owned(), template: history::template_of(revision)?, is_stalled })
+    }
+
+    /// Sets the `SUPERSEDED` annotation on the outdated pods of autonomous nodes, and removes it after an undo.
+    pub(super) fn mark_superseded(&self, node_pods: &[NodePods<'a>]) -> Vec<Write> {
+        let pods = node_pods.iter().filter(|entry| is_autonomous(entry.node)).flat_map(NodePods::active);
+        let patches = pods.filter_map(|pod| {
+            let is_superseded =
+                self.is_rolling() && !self.is_updated(pod) && configuration::is_configured(pod);
+            if is_superseded == configuration::is_superseded(pod) {
+                return None;
+            }
+            let annotations = json!({(rollout::SUPERSEDED): is_superseded.then_some("true")});
+            let patch =
+                Patch::Merge(json!({"metadata": {"uid": pod.metadata.uid, "annotations": annotations}}));
+            Some(Write::Patch { target: TargetObject::of(pod), part: WrittenPart::Main, patch })
+        });
+        patches.take(BURST_PODS_MAX).collect()
     }
 
     /// The pod for a node that has none, except perhaps a failure record.

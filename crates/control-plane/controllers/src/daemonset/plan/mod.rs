@@ -124,6 +124,10 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let (node_pods, stranded) = group_by_node(set, &snapshot.nodes, &pods, &pod_spec);
     cx.fallback = cx.find_fallback(&node_pods, &history, &mut plan);
 
+    let marks = cx.mark_superseded(&node_pods);
+    if !marks.is_empty() {
+        plan.actions.push(Action::Batch(marks));
+    }
     let mut changes = cx.manage(&node_pods, &mut plan);
     if changes.is_empty() {
         changes = cx.rolling_update(&node_pods, &mut plan);
