@@ -18,6 +18,7 @@ pub mod object;
 pub mod pod;
 pub mod pod_limits;
 pub mod reason;
+pub mod restore;
 pub mod storage;
 pub mod taint;
 pub mod well_known;

@@ -634,6 +634,16 @@ pub fn key_sha256(cert_pem: &str) -> Result<String, Error> {
     inspect(cert_pem, |cert| hex::encode(key_digest(cert)))
 }
 
+/// The UID in a certificate's subject, which binds a node's certificate to its Node.
+///
+/// # Errors
+/// If the certificate cannot be parsed.
+pub fn subject_uid(cert_pem: &str) -> Result<Option<String>, Error> {
+    let unreadable = || Error::Pem { what: "certificate" };
+    let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|_| unreadable())?;
+    Ok(crate::Subject::from_certificate(&der).ok_or_else(unreadable)?.uid)
+}
+
 /// Splits a PEM bundle after each certificate. The last part holds any trailing text.
 pub(crate) fn split_bundle(bundle: &str) -> impl Iterator<Item = &str> {
     bundle.split_inclusive("-----END CERTIFICATE-----")

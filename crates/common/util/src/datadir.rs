@@ -16,7 +16,7 @@
 //! | `registry/` | `coracle-registry`; created when the first image is pushed |
 //! | `backups/` | `coracle-backup`: the default destination of backups |
 //! | `external-keys/` | `coracle-backup`: links to the key files that flags refer to, or restored copies |
-//! | `RESTORING`, `restore.tmp/`, `before-restore/` | `coracle-backup`: a restore in progress, and the files it replaced |
+//! | `RESTORING`, `RESTORED`, `restore.tmp/`, `before-restore/` | `coracle-backup`: a restore in progress, and the files it replaced |
 //! | `certs.d/`, `policy.json` | the user: see `docs/guides/applications/images.md` |
 //! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock`, `node.sock`, `port-owners`, `tunnel-port` |
 //! | `node-name` | `cluster`: the name of the node of a `coracle up` that joined another server |

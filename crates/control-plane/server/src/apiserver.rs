@@ -15,6 +15,7 @@ use coracle_key_rotation::ca_rotation::{CaRotationApi, Servers};
 use coracle_key_rotation::encryption;
 use coracle_key_rotation::encryption::{KeyManager, RetiredKeyGuard};
 use coracle_key_rotation::expired_certs::ExpiredCertApi;
+use coracle_key_rotation::restores::Restores;
 use coracle_keyvalue_server::KeyValueApi;
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
@@ -69,7 +70,10 @@ pub(crate) async fn build_api_server(
     };
     let rotation_api = Arc::new(CaRotationApi::new(store.kv(), servers, pki.clone(), rotation));
     let retired_cas = rotation.map(Rotation::retired_cas).unwrap_or_default();
-    let expired_certs = Arc::new(ExpiredCertApi::new(pki.clone(), retired_cas, rotation_api.clone()));
+    let restores = Arc::new(Restores(store.kv()));
+    backup::record_restore(config, &restores).await?;
+    let expired_certs =
+        Arc::new(ExpiredCertApi::new(pki.clone(), retired_cas, rotation_api.clone(), restores.clone()));
     if let Some(snapshot) = config.origin() {
         snapshot.restore_store(&*store.kv()).await?;
     }
@@ -83,6 +87,7 @@ pub(crate) async fn build_api_server(
         api_config(config, fabric_ip, service_ranges, store, membership_api.clone(), membership)?;
     api.extensions.push(Arc::new(AddressRangesApi(ranges)));
     api.extensions.push(expired_certs.clone());
+    api.extensions.push(restores);
     let api_host = config.acme.as_ref().and_then(AcmeConfig::api_host);
     api.extensions.push(Arc::new(ServerDiscoveryApi { kv: store.kv(), api_host: api_host.clone() }));
     let api_host = api_host.map(|name| ApiHost::new(name, config.security.tls()));

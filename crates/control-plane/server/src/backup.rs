@@ -2,10 +2,14 @@
 
 use std::path::Path;
 
+use anyhow::Context as _;
 use anyhow::Result;
 use coracle_backup::{Contents, check_not_restoring, link_external_key};
 use coracle_backup_service::{BackupSource, Config};
+use coracle_key_rotation::restores::Restores;
+use coracle_objects::restore::Restore;
 use coracle_util::host::host_name;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::config::ServerConfig;
 use crate::membership::MemberRecord;
@@ -57,4 +61,12 @@ pub(crate) fn prepare_data_dir(config: &ServerConfig) -> Result<()> {
         link_external_key(&config.dir, flag, file.as_deref().filter(|file| file.is_file()))?;
     }
     Ok(())
+}
+
+/// Records a restore of the data directory in the store, at the first start after it.
+pub(crate) async fn record_restore(config: &ServerConfig, restores: &Restores) -> Result<()> {
+    let Some(backup_time) = coracle_backup::unfinished_restore(&config.dir)? else { return Ok(()) };
+    let restore = Restore { backup_time: Time(backup_time), restore_time: Time(jiff::Timestamp::now()) };
+    restores.add(restore).await.context("failed to record the restore")?;
+    Ok(coracle_backup::finish_restore(&config.dir)?)
 }

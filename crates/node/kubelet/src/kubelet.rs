@@ -7,7 +7,7 @@ use coracle_client::events::Recorder;
 use coracle_client::{Informer, Informers};
 use coracle_cri::Services;
 use coracle_metrics::{Component, Registration};
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::Client;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -27,6 +27,7 @@ use crate::pod_certificates::PodCertificates;
 use crate::pod_workers::PodWorkers;
 use crate::pods::{PodEntry, PodManager};
 use crate::probes::Prober;
+use crate::restore_hold::RestoreHold;
 use crate::static_pods::MirrorPods;
 use crate::stats::{StateSource, Stats};
 use crate::sync_loop::SyncLoop;
@@ -122,10 +123,20 @@ impl Kubelet {
         Box::new(NodeReporter::new(config, client, runtime, events, node, api_address))
     }
 
-    pub(crate) fn sync_loop(&self) -> SyncLoop {
+    pub(crate) fn sync_loop(&self, nodes: &Informer<Node>) -> SyncLoop {
         let node = Arc::clone(&self.node);
         let pods = Arc::clone(&self.pods);
+        let hold = self.config.settings.autonomous.then(|| {
+            Box::new(RestoreHold {
+                client: self.client.clone(),
+                events: self.events.clone(),
+                state: Arc::clone(&node),
+                nodes: nodes.clone(),
+                node_name: self.config.node_name.clone(),
+            })
+        });
         SyncLoop {
+            hold,
             config: Arc::clone(&self.config),
             mirrors: Arc::clone(&self.mirrors),
             pleg: Pleg::new(

@@ -78,6 +78,7 @@ mod probes;
 mod pull_queue;
 mod requests;
 mod resolver;
+mod restore_hold;
 mod security;
 mod server;
 mod service;

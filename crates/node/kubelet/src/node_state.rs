@@ -26,9 +26,11 @@ pub(crate) struct NodeState {
     pub(crate) disk_fault: watch::Sender<Option<DiskFault>>,
     /// Notified when a pod fails to start in a way that a disk fault could explain.
     pub(crate) start_failed: Notify,
+    /// Why the node ignores the pods of a restored cluster.
+    pub(crate) restore_hold: watch::Sender<Option<String>>,
     /// Whether the node is shutting down.
     pub(crate) shutting_down: watch::Sender<bool>,
-    /// Whether the kubelet started without an API server and has not reached one since.
+    /// Whether the kubelet started without an API server and has not reached one since, or is in a restore hold.
     pub(crate) standalone: AtomicBool,
     /// `None` on a fake node, which has no endpoint to serve them.
     pub(crate) metrics: Option<Arc<KubeletMetrics>>,
@@ -50,6 +52,7 @@ impl NodeState {
             pressures: watch::Sender::new(Pressures::default()),
             disk_fault: watch::Sender::new(None),
             start_failed: Notify::new(),
+            restore_hold: watch::Sender::new(None),
             shutting_down: watch::Sender::new(false),
             standalone: AtomicBool::new(false),
             metrics: config.is_real_node().then(Arc::default),

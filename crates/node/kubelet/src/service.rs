@@ -143,8 +143,8 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     };
     tokio::join!(
         end,
-        kubelet.node_reporter(address).run(node, stop.clone()),
-        kubelet.sync_loop().run(pods, &loaded, stop.clone()),
+        kubelet.node_reporter(address).run(node.clone(), stop.clone()),
+        kubelet.sync_loop(&node).run(pods, &loaded, stop.clone()),
         kubelet.run_timers(&stop),
         machine,
     );

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use coracle_client::informer::Subscription;
 use coracle_client::{Delta, Informer};
 use coracle_device_rollout as rollout;
 use k8s_openapi::api::core::v1::Pod;
@@ -18,6 +19,7 @@ use crate::logs::files;
 use crate::node_state::NodeState;
 use crate::pleg::Pleg;
 use crate::pods::{PodManager, RuntimePod};
+use crate::restore_hold::RestoreHold;
 use crate::static_pods::MirrorPods;
 use crate::{checkpoint, volumes};
 
@@ -31,6 +33,9 @@ const NODE_READY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pod manager, once it has the pods that existed at startup.
 pub(crate) type LoadedPods = OnceLock<Weak<PodManager>>;
 
+/// The pods that were last dispatched, by UID.
+type Known = HashMap<String, Arc<Pod>>;
+
 /// Feeds the pod workers.
 pub(crate) struct SyncLoop {
     pub(crate) config: Arc<Config>,
@@ -38,6 +43,8 @@ pub(crate) struct SyncLoop {
     pub(crate) pods: Arc<PodManager>,
     pub(crate) mirrors: Arc<MirrorPods>,
     pub(crate) pleg: Pleg,
+    /// Set on an autonomous node.
+    pub(crate) hold: Option<Box<RestoreHold>>,
 }
 
 impl SyncLoop {
@@ -74,15 +81,16 @@ impl SyncLoop {
         mut initial_list: HashMap<String, RuntimePod>,
     ) {
         pods.synced().await;
-        self.node.standalone.store(false, Ordering::Relaxed);
-        let mut changes = pods.subscribe();
-        let listed: Vec<_> = std::iter::from_fn(|| changes.try_next()).collect();
-        // Deletions come first, so that their resources and host ports are free when new pods are admitted.
-        for change in deletions(known, &listed).into_iter().chain(listed) {
-            self.handle_change(&change, &mut initial_list);
-        }
+        let mut known: Known = known.into_iter().map(|pod| (uid_of(&pod), pod)).collect();
+        let (mut changes, mut list) = Box::pin(self.reconcile(pods, &mut known, &mut initial_list)).await;
         let feed = async {
             while let Some(change) = changes.next().await {
+                // A list delivers its deletions last, so the hold must see all of it before any pod starts.
+                if self.hold.is_some() && pods.lists().borrow().started != list {
+                    (changes, list) = Box::pin(self.reconcile(pods, &mut known, &mut initial_list)).await;
+                    continue;
+                }
+                self.track(&mut known, &change);
                 self.handle_change(&change, &mut initial_list);
             }
         };
@@ -94,6 +102,47 @@ impl SyncLoop {
             self.pleg.enable_orphan_removal();
         };
         tokio::join!(feed, clean_up);
+    }
+
+    /// Replaces the `known` pods with the informer's. Returns its further changes, and the number of its current list.
+    async fn reconcile(
+        &self,
+        pods: &Informer<Pod>,
+        known: &mut Known,
+        initial_list: &mut HashMap<String, RuntimePod>,
+    ) -> (Subscription<Pod>, u64) {
+        if let Some(hold) = &self.hold {
+            hold.wait(&known.values().cloned().collect::<Vec<_>>(), pods).await;
+        }
+        self.node.standalone.store(false, Ordering::Relaxed);
+
+        let list = pods.lists().borrow().started;
+        let mut changes = pods.subscribe();
+        let mut vanished = std::mem::take(known);
+        let mut listed = Vec::new();
+        while let Some(change) = changes.try_next() {
+            listed.push(match (vanished.remove(&uid_of(change.object())), change) {
+                (Some(old), Delta::Added(new)) => Delta::Updated { old, new },
+                (_, change) => change,
+            });
+        }
+        // Deletions come first, so that their resources and host ports are free when new pods are admitted.
+        for change in vanished.into_values().map(Delta::Deleted).chain(listed) {
+            self.track(known, &change);
+            self.handle_change(&change, initial_list);
+        }
+        (changes, list)
+    }
+
+    /// Only a node with a hold reconciles again, so others need not know their pods here.
+    fn track(&self, known: &mut Known, change: &Delta<Pod>) {
+        match change {
+            _ if self.hold.is_none() => {}
+            Delta::Added(pod) | Delta::Updated { new: pod, .. } => {
+                drop(known.insert(uid_of(pod), Arc::clone(pod)))
+            }
+            Delta::Deleted(pod) => drop(known.remove(&uid_of(pod))),
+        }
     }
 
     /// Dispatches a change to the mirror pods or the pod manager.
@@ -119,14 +168,25 @@ impl SyncLoop {
             // Hundreds of restarting pods would delay the node's Ready report.
             let mut reported = self.node.reported_ready.subscribe();
             let _ = tokio::time::timeout(NODE_READY_TIMEOUT, reported.wait_for(|ready| *ready)).await;
-            return pods.list();
+            let listed = pods.list();
+            let Some(hold) = &self.hold else { return listed };
+
+            let last = self.checkpointed_pods().await;
+            if tokio::time::timeout(timeout, hold.may_apply(&last, &listed)).await == Ok(false) {
+                return listed;
+            }
+            self.node.standalone.store(true, Ordering::Relaxed);
+            return last;
         }
-        let config = Arc::clone(&self.config);
-        let last =
-            tokio::task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default();
+        let last = self.checkpointed_pods().await;
         tracing::warn!(pods = last.len(), "API server is unavailable; resuming pods from checkpoint");
         self.node.standalone.store(true, Ordering::Relaxed);
         last
+    }
+
+    async fn checkpointed_pods(&self) -> Vec<Arc<Pod>> {
+        let config = Arc::clone(&self.config);
+        tokio::task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default()
     }
 
     /// Removes directories of pods that no longer exist.
@@ -151,8 +211,6 @@ impl SyncLoop {
     }
 }
 
-/// The deletions of the `known` pods that the API server has not `listed`.
-fn deletions(known: Vec<Arc<Pod>>, listed: &[Delta<Pod>]) -> Vec<Delta<Pod>> {
-    let uids: HashSet<_> = listed.iter().map(|change| &change.object().metadata.uid).collect();
-    known.into_iter().filter(|pod| !uids.contains(&pod.metadata.uid)).map(Delta::Deleted).collect()
+fn uid_of(pod: &Pod) -> String {
+    pod.metadata.uid.clone().unwrap_or_default()
 }

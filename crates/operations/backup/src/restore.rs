@@ -22,6 +22,8 @@ use crate::format::{BUFFER_BYTES, Entry};
 const STAGING_DIR: &str = "restore.tmp";
 const REPLACED_DIR: &str = "before-restore";
 const MARKER_FILE: &str = "RESTORING";
+/// Holds the time of the backup, until a server has recorded the restore in the store.
+const RESTORED_FILE: &str = "RESTORED";
 /// What identifies a server as a member of its old cluster.
 const MEMBER_PATHS: [&str; 3] = ["store", MEMBER_FILE, "kubeconfig"];
 /// The smallest revision bump, which covers a wrong clock.
@@ -55,6 +57,29 @@ pub fn check_not_restoring(data_dir: &Path) -> Result<(), Error> {
     }
 }
 
+/// Returns the time of the backup, if `data_dir` was restored and [`finish_restore`] has not been called since. An
+/// unknown time is the Unix epoch.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn unfinished_restore(data_dir: &Path) -> Result<Option<Timestamp>, Error> {
+    let path = data_dir.join(RESTORED_FILE);
+    match fs::read(&path) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).parse().unwrap_or(Timestamp::UNIX_EPOCH))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::io("read", path.display())(error)),
+    }
+}
+
+/// Notes that a server has recorded the [`unfinished_restore`].
+///
+/// # Errors
+/// If the directory cannot be written.
+pub fn finish_restore(data_dir: &Path) -> Result<(), Error> {
+    let path = data_dir.join(RESTORED_FILE);
+    durable::remove_file(&path).map_err(Error::io("remove", path.display()))
+}
+
 impl Archive<'_> {
     /// Restores the archive into `data_dir`, which the caller has locked. The next server to start there forms a
     /// new single-member cluster.
@@ -70,6 +95,9 @@ impl Archive<'_> {
         }
         let mut staging = Staging::create(data_dir.join(STAGING_DIR))?;
         let summary = self.visit(&mut staging)?;
+        let created = summary.header.as_ref().map_or(Timestamp::UNIX_EPOCH, |header| header.created);
+        let marker = staging.dir.join(RESTORED_FILE);
+        fs::write(&marker, created.to_string()).map_err(Error::io("write", marker.display()))?;
         let replaced = staging.install(data_dir).map_err(Error::io("restore into", data_dir.display()))?;
         Ok(Restored { summary, replaced })
     }

@@ -100,6 +100,9 @@ pub fn report_certificates(
 
 async fn sync_inner(credentials: &LiveCredentials, client: Option<&kube::Client>) -> Result<bool> {
     let is_disconnected = client.is_none();
+    if !is_disconnected {
+        credentials.rebind_serving_certificate().await?;
+    }
     let client = match client {
         Some(client) => client.clone(),
         None => remote_with_tls(

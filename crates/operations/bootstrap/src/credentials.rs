@@ -66,6 +66,24 @@ pub(crate) enum RenewalReason {
     CaRotated,
     /// The cluster no longer trusts the CA of the client certificate.
     CaRetired,
+    /// The cluster no longer has the Node that the client certificate is bound to.
+    NodeLost,
+}
+
+/// A server's response to a renewal by key, or the failure to get one.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct RenewalError {
+    message: String,
+    /// Whether the renewal waits for an administrator's approval.
+    pub(crate) is_pending: bool,
+}
+
+impl From<kube::Error> for RenewalError {
+    fn from(error: kube::Error) -> Self {
+        let is_pending = matches!(&error, kube::Error::Api(status) if status.code == 403);
+        Self { message: api_message(&error), is_pending }
+    }
 }
 
 /// Why a node that has joined before must join again.
@@ -169,12 +187,11 @@ impl NodeCredentials {
         reason: RenewalReason,
     ) -> Result<Credential> {
         let is_client = usage == Usage::Client;
-        let is_rejected = reason == RenewalReason::CaRetired || is_outside_validity(presented, &self.trust);
+        let is_rejected = matches!(reason, RenewalReason::CaRetired | RenewalReason::NodeLost)
+            || is_outside_validity(presented, &self.trust);
         let renewed = if is_client && is_rejected {
             let response = tokio::time::timeout(REQUEST_TIMEOUT, self.renew_expired(presented)).await;
-            response
-                .context("timed out waiting for a server to respond")??
-                .map_err(|error| anyhow::Error::msg(api_message(&error)))?
+            response.context("timed out waiting for a server to respond")??.map_err(RenewalError::from)?
         } else {
             let client = self.api_client(Some(presented))?;
             // A backup from before a CA rotation then still has the fingerprint that lets this node rejoin.

@@ -4,17 +4,22 @@
 //! the node renews its previous certificates again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use coracle_client::ApiServers;
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{Credential, TrustBundle, Usage, integrity};
+use futures::future::BoxFuture;
 use tokio::sync::{Mutex, watch};
 
-use crate::credentials::{NodeCredentials, RenewalReason};
+use crate::credentials::{NodeCredentials, RenewalError, RenewalReason};
 use crate::expiry::{Certificate, CertificatesInUse};
 use crate::kubelet_metrics::RenewalMetrics;
 use crate::renewal::CertRenewer;
+
+/// Timeout of the request that tests the client certificate.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What a node's TLS configurations refer to. All parts can be replaced while in use.
 #[derive(Clone, Debug)]
@@ -45,6 +50,15 @@ impl NodeIdentity {
         certificates.insert("kubelet-serving", Certificate::Leaf(self.serving.clone()));
         certificates
     }
+}
+
+/// The result of [`LiveCredentials::request_readmission`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Readmission {
+    /// The servers accept the node's certificate.
+    Admitted,
+    /// An administrator has yet to approve the request, as this message from the server explains.
+    Pending(String),
 }
 
 /// A node's current certificates.
@@ -149,6 +163,38 @@ impl LiveCredentials {
             }
         }
         Ok(true)
+    }
+
+    /// Asks for a new client certificate if the servers reject this one, as they do after a restore that has lost the
+    /// Node. Call it while the node cannot connect.
+    ///
+    /// # Errors
+    /// If no server responds, or the node was revoked.
+    pub fn request_readmission(&self) -> BoxFuture<'_, Result<Readmission>> {
+        Box::pin(async move {
+            let presented = self.current.borrow().client.clone();
+            let client = self.saved.api_client(Some(&presented))?;
+            match tokio::time::timeout(PROBE_TIMEOUT, client.apiserver_version()).await? {
+                Err(kube::Error::Api(status)) if status.code == 401 => {}
+                response => return Ok(response.map(|_| Readmission::Admitted)?),
+            }
+            match self.renew(Usage::Client, RenewalReason::NodeLost).await {
+                Ok(_) => Ok(Readmission::Admitted),
+                Err(error) if error.downcast_ref().is_some_and(|error: &RenewalError| error.is_pending) => {
+                    Ok(Readmission::Pending(error.to_string()))
+                }
+                Err(error) => Err(error),
+            }
+        })
+    }
+
+    /// Renews the serving certificate if it is bound to another Node than the client certificate, as after a readmission.
+    pub(crate) async fn rebind_serving_certificate(&self) -> Result<()> {
+        let Certificates { client, serving } = self.current.borrow().clone();
+        if tls::subject_uid(&client.cert_pem)? != tls::subject_uid(&serving.cert_pem)? {
+            self.renew(Usage::Server, RenewalReason::Routine).await?;
+        }
+        Ok(())
     }
 
     async fn renew(&self, usage: Usage, reason: RenewalReason) -> Result<Credential> {

@@ -6,6 +6,8 @@
 //!
 //! The same applies to a certificate from a CA that a rotation has retired. Because that CA's key may have leaked, the
 //! node's key must also be the one that its Node records. `GET` tells such a node which CAs to trust.
+//!
+//! A node whose Node was lost in a restore uses the same request to ask for readmission.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -25,6 +27,8 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use crate::ca_rotation::CaRotationApi;
+use crate::readmission;
+use crate::restores::Restores;
 
 /// The server's endpoint for renewing expired node certificates.
 pub struct ExpiredCertApi {
@@ -32,14 +36,20 @@ pub struct ExpiredCertApi {
     /// The CAs that rotations have retired, as PEM.
     retired_cas: String,
     rotation: Arc<CaRotationApi>,
+    restores: Arc<Restores>,
     /// Weak, since the API server that it calls holds this.
     client: OnceLock<Weak<kube::Client>>,
 }
 
 impl ExpiredCertApi {
     /// Creates the API. `retired_cas` holds the CAs that rotations have replaced, as PEM.
-    pub fn new(pki: Arc<Pki>, retired_cas: String, rotation: Arc<CaRotationApi>) -> Self {
-        Self { pki, retired_cas, rotation, client: OnceLock::new() }
+    pub fn new(
+        pki: Arc<Pki>,
+        retired_cas: String,
+        rotation: Arc<CaRotationApi>,
+        restores: Arc<Restores>,
+    ) -> Self {
+        Self { pki, retired_cas, rotation, restores, client: OnceLock::new() }
     }
 
     /// Reads Nodes through this client, for as long as the caller keeps it.
@@ -64,6 +74,11 @@ impl ExpiredCertApi {
         let node = Api::<Node>::all((*client).clone()).get_opt(name).await.map_err(Status::internal)?;
         let node = node.map(|node| node.metadata).filter(|meta| meta.deletion_timestamp.is_none());
         let Some(node) = node.filter(|meta| meta.uid.as_deref() == Some(uid)) else {
+            let restores =
+                self.restores.list().await.map_err(|error| Status::internal(format!("{error:#}")))?;
+            if !is_retired && readmission::is_eligible(&restores, &renewal.certificate) {
+                return readmission::certificate((*client).clone(), name, uid, &renewal).await;
+            }
             return Err(unauthorized(format!("Node {name} was deleted: join with a new token")));
         };
         let key = tls::key_sha256(&renewal.certificate).map_err(Status::internal)?;

@@ -13,4 +13,6 @@ pub mod ca_rotation;
 pub mod encryption;
 pub mod expired_certs;
 pub mod key_files;
+mod readmission;
+pub mod restores;
 pub mod token_key;

@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::raw::OwnershipMetadata;
 use self::reflector::{Source, spawn_reflector};
+pub use self::store::Lists;
 use self::store::{Filter, Store, decode, downcast_filtered};
 pub use self::subscription::{Delta, Subscription};
 pub use self::union::Selections;
@@ -380,6 +381,12 @@ impl<K: Object> Informer<K> {
     #[must_use]
     pub fn revision(&self) -> tokio::sync::watch::Receiver<u64> {
         self.store.revision()
+    }
+
+    /// The progress of the informer's lists. A list counts as started before subscribers get its first change.
+    #[must_use]
+    pub fn lists(&self) -> tokio::sync::watch::Receiver<Lists> {
+        self.store.lists()
     }
 
     /// Group, version, kind and plural of what the informer holds.

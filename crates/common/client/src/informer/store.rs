@@ -24,6 +24,15 @@ use super::raw::RawObject;
 use super::subscription::DeltaQueue;
 use super::{Object, ObjectKey};
 
+/// The progress of an informer's lists. It lists at startup, and whenever it cannot resume its watch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lists {
+    /// How many lists have started.
+    pub started: u64,
+    /// Whether the last one is complete. Until then, the cache can have objects that no longer exist.
+    pub is_complete: bool,
+}
+
 /// An object whose type only its [`Informer`](super::Informer) knows.
 pub(super) type ErasedObject = Arc<dyn AnyObject>;
 
@@ -225,6 +234,7 @@ pub(super) struct Store {
     state: RwLock<State>,
     synced: watch::Sender<bool>,
     revision: watch::Sender<u64>,
+    lists: watch::Sender<Lists>,
 }
 
 impl Store {
@@ -243,19 +253,25 @@ impl Store {
             state: RwLock::new(state),
             synced: watch::Sender::new(false),
             revision: watch::Sender::new(0),
+            lists: watch::Sender::default(),
         }
     }
 
     /// Applies one watch event. If an object fails to decode, its cached version is kept.
     pub(super) fn handle_event(&self, event: Event<RawObject>) -> Result<(), serde_json::Error> {
         match event {
-            Event::Init => self.state.write().listed.clear(),
+            Event::Init => {
+                self.lists
+                    .send_modify(|lists| *lists = Lists { started: lists.started + 1, is_complete: false });
+                self.state.write().listed.clear();
+            }
             Event::InitApply(object) => {
                 self.state.write().mark_listed(&object);
                 self.apply(&object)?;
             }
             Event::InitDone => {
                 self.finish_list();
+                self.lists.send_modify(|lists| lists.is_complete = true);
                 self.synced.send_replace(true);
             }
             Event::Apply(object) => {
@@ -345,6 +361,10 @@ impl Store {
 
     pub(super) fn has_synced(&self) -> bool {
         *self.synced.borrow()
+    }
+
+    pub(super) fn lists(&self) -> watch::Receiver<Lists> {
+        self.lists.subscribe()
     }
 
     pub(super) fn revision(&self) -> watch::Receiver<u64> {

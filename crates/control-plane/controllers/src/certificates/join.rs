@@ -36,7 +36,9 @@ pub(super) fn conflict(
     node: &Node,
     is_entitled: bool,
 ) -> Option<String> {
-    token_id(request)?;
+    if token_id(request).is_none() && !is_readmission(request) {
+        return None;
+    }
     let name = object::name(&node.metadata);
     if grant(request).is_device && !device::is_device(node) {
         return Some(format!("Node {name} is not a device: delete it, or choose another node name"));
@@ -86,9 +88,18 @@ pub(super) fn is_token_valid(secret: &Secret, now: Timestamp) -> bool {
 
 fn grant(request: &CertificateSigningRequest) -> NodeGrant {
     match &request.spec.extra {
+        // The original grant is lost, and a device is trusted less than any other node.
+        _ if token_id(request).is_none() && is_readmission(request) => {
+            NodeGrant { is_device: true, ..NodeGrant::default() }
+        }
         Some(extra) if token_id(request).is_some() => NodeGrant::from_extra(extra),
         _ => NodeGrant::default(),
     }
+}
+
+/// Whether a server has created a request for a node that a restore has lost.
+pub(super) fn is_readmission(request: &CertificateSigningRequest) -> bool {
+    object::annotation(&request.metadata, coracle_objects::restore::READMISSION).is_some()
 }
 
 /// The ID of the join token that authenticated a request.

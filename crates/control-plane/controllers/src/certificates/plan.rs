@@ -88,7 +88,7 @@ pub struct Snapshot {
 pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<&'static str> {
     let identity = requested_identity(request).ok()?;
     let is_own = request.spec.username.as_deref() == Some(&*identity.user);
-    if is_decided(request) || node_errors(request, &identity).is_some() {
+    if is_decided(request) || join::is_readmission(request) || node_errors(request, &identity).is_some() {
         return None;
     }
 

@@ -1,10 +1,11 @@
 //! Decides when an agent checks for a [CA rotation](coracle_bootstrap::ca_rotation), from the state of its uplink.
+//! A disconnected agent also checks whether it needs to be readmitted.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_bootstrap::ca_rotation::sync;
-use coracle_bootstrap::live_credentials::LiveCredentials;
+use coracle_bootstrap::live_credentials::{LiveCredentials, Readmission};
 use coracle_uplink::Uplink;
 use coracle_util::backoff::Backoff;
 use tokio::time::{sleep, timeout};
@@ -14,6 +15,9 @@ const BACKOFF_MIN: Duration = Duration::from_secs(2);
 const BACKOFF_MAX: Duration = Duration::from_secs(120);
 /// How often to check whether the uplink has moved. This causes no traffic.
 const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often to check whether an administrator has readmitted the node, at first and at most.
+const READMISSION_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
 
 /// Keeps an agent's CAs and certificates in line with the cluster's.
 pub(super) async fn follow(credentials: Arc<LiveCredentials>, uplink: Uplink, client: kube::Client) {
@@ -34,7 +38,9 @@ pub(super) async fn follow(credentials: Arc<LiveCredentials>, uplink: Uplink, cl
                     }
                     return;
                 }
-                Ok(_) => {}
+                Ok(_) if is_connected => {}
+                // A server responds, but has not accepted the uplink.
+                Ok(_) => wait_for_readmission(&credentials, &uplink).await,
                 Err(error) => {
                     tracing::debug!(error = format!("{error:#}"), "failed to check for a CA rotation")
                 }
@@ -47,5 +53,25 @@ pub(super) async fn follow(credentials: Arc<LiveCredentials>, uplink: Uplink, cl
             () = disconnected, if is_connected => {}
             () = check => {}
         }
+    }
+}
+
+/// Requests readmission, and polls for as long as the request is pending.
+async fn wait_for_readmission(credentials: &LiveCredentials, uplink: &Uplink) {
+    let mut backoff = Backoff::new(READMISSION_BACKOFF.0, READMISSION_BACKOFF.1);
+    let mut is_logged = false;
+    while uplink.server().is_none() {
+        match credentials.request_readmission().await {
+            Ok(Readmission::Admitted) => return,
+            Ok(Readmission::Pending(_)) if is_logged => {}
+            Ok(Readmission::Pending(message)) => {
+                tracing::warn!("{message}");
+                is_logged = true;
+            }
+            Err(error) => {
+                return tracing::debug!(error = format!("{error:#}"), "failed to request readmission");
+            }
+        }
+        backoff.sleep().await;
     }
 }

@@ -202,6 +202,7 @@ impl NodeReporter {
         let mut pressures = self.state.pressures.subscribe();
         let mut shutting_down = self.state.shutting_down.subscribe();
         let mut disk_fault = self.state.disk_fault.subscribe();
+        let mut restore_hold = self.state.restore_hold.subscribe();
         loop {
             tokio::select! {
                 change = changes.next() => match change {
@@ -231,6 +232,7 @@ impl NodeReporter {
                 _ = pressures.changed() => {}
                 _ = shutting_down.changed() => {}
                 _ = disk_fault.changed() => {}
+                _ = restore_hold.changed() => {}
                 () = tokio::time::sleep(delay) => {
                     if delay >= period {
                         offset = Duration::ZERO;
@@ -329,6 +331,10 @@ impl NodeReporter {
         let fault = *self.state.disk_fault.borrow();
         let problem = fault.map(|fault| (fault.reason(), disk_watch::describe(&self.config, fault)));
         object::add_problem(status, previous, object::DISK_UNWRITABLE, problem, now);
+
+        let hold = self.state.restore_hold.borrow().clone();
+        let problem = hold.map(|message| (crate::restore_hold::REASON, message));
+        object::add_problem(status, previous, object::PODS_HELD, problem, now);
     }
 
     /// Configures the runtime with the pod CIDR if needed, and returns its health.

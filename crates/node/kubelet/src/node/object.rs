@@ -34,8 +34,10 @@ const CONFINEMENT: &str = "coracle.dev/workload-confinement";
 
 /// The condition of a node whose data directory cannot be written.
 pub(super) const DISK_UNWRITABLE: &str = "coracle.dev/DiskUnwritable";
+/// The condition of a node that ignores the pods of a restored cluster.
+pub(super) const PODS_HELD: &str = "coracle.dev/PodsHeld";
 /// The conditions of [`add_problem`].
-const PROBLEMS: [&str; 1] = [DISK_UNWRITABLE];
+const PROBLEMS: [&str; 2] = [DISK_UNWRITABLE, PODS_HELD];
 
 /// Whether the node can run pods, and why not.
 #[derive(Debug, Clone, PartialEq, Eq)]

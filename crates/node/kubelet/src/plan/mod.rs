@@ -51,6 +51,7 @@ pub mod probe;
 pub mod quantity;
 pub mod resize;
 mod restart;
+pub mod restore;
 pub(crate) mod service_env;
 pub mod sources;
 pub mod stage;

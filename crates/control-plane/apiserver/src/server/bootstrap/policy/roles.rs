@@ -89,7 +89,7 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
     (
         "system:coracle:node",
         None,
-        "get list patch watch | core | persistentvolumes\nget | /coracle/v1/address-ranges",
+        "get list patch watch | core | persistentvolumes\nget | /coracle/v1/address-ranges /coracle/v1/restores",
     ),
     // Extends `system:node-proxier` with what a proxy needs to enforce NetworkPolicies.
     (
@@ -299,7 +299,7 @@ const CORACLE_CONTROLLERS: &str = "\
     create | apiextensions.k8s.io | customresourcedefinitions
     create | gateway.networking.k8s.io | gatewayclasses
     create escalate | rbac.authorization.k8s.io | clusterroles
-    create | certificates.k8s.io | clustertrustbundles
+    create | certificates.k8s.io | certificatesigningrequests clustertrustbundles
     attest | certificates.k8s.io | signers | kubernetes.io/kube-apiserver-serving
     approve sign | certificates.k8s.io | signers";
 
