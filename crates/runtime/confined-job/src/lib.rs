@@ -91,13 +91,26 @@ pub struct Request {
     parameters: postcard::Result<Vec<u8>>,
     inputs: Vec<Input>,
     limits: Limits,
+    memory_hint: Option<&'static str>,
 }
 
 impl Request {
     /// Prepares `job`, which refers to its `inputs` by index.
     #[must_use]
     pub fn new<J: Job>(job: &J, inputs: Vec<Input>, limits: Limits) -> Self {
-        Self { entry: Entry::of::<J>(), parameters: postcard::to_allocvec(job), inputs, limits }
+        Self {
+            entry: Entry::of::<J>(),
+            parameters: postcard::to_allocvec(job),
+            inputs,
+            limits,
+            memory_hint: None,
+        }
+    }
+
+    /// Sets the hint for a job that fails because this machine has too little memory.
+    #[must_use]
+    pub fn with_memory_hint(self, hint: &'static str) -> Self {
+        Self { memory_hint: Some(hint), ..self }
     }
 
     /// Runs a job that sends one message of up to `bytes_max` bytes. Dropping the future kills the child.

@@ -8,6 +8,7 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use coracle_hint::Message;
 use parking_lot::Mutex;
 
 use crate::wire::ERROR_BYTES_MAX;
@@ -15,6 +16,12 @@ use crate::{ARG0, JobError, Limits};
 
 /// The only variables that a child inherits. Others may hold credentials.
 const INHERITED: [&str; 3] = ["LD_LIBRARY_PATH", "RUST_BACKTRACE", "CORACLE_TEST_FAULTS"];
+
+/// A child is stopped when the machine has fewer bytes available. Otherwise, the kernel would evict the code of running
+/// programs for minutes before it kills the child.
+const AVAILABLE_BYTES_MIN: u64 = 24 << 20;
+/// How the message of Rust's allocator starts.
+const ALLOCATION_FAILURE: &str = "memory allocation of ";
 
 /// Prepares a child whose `argv[0]` is `role`. `executable` defaults to this one.
 ///
@@ -39,6 +46,9 @@ pub(crate) struct Process {
     _listed: Listed,
     stderr: UnixStream,
     memory_bytes_max: u64,
+    /// Whether the size of the machine determines `memory_bytes_max`.
+    is_machine_limited: bool,
+    memory_hint: Option<&'static str>,
 }
 
 /// The IDs of the processes that run jobs.
@@ -67,7 +77,12 @@ impl Drop for Listed {
 }
 
 impl Process {
-    pub(crate) fn spawn(name: &'static str, limits: Limits, socket: OwnedFd) -> io::Result<Self> {
+    pub(crate) fn spawn(
+        name: &'static str,
+        limits: Limits,
+        memory_hint: Option<&'static str>,
+        socket: OwnedFd,
+    ) -> io::Result<Self> {
         // Nobody reads this while the child runs, so neither end may block.
         let (stderr, far_stderr) = UnixStream::pair()?;
         stderr.set_nonblocking(true)?;
@@ -86,19 +101,37 @@ impl Process {
             .stderr(OwnedFd::from(far_stderr))
             .spawn()?;
         let _listed = Listed::new(child.id());
-        Ok(Self { name, child, _listed, stderr, memory_bytes_max })
+        let is_machine_limited = memory_bytes_max < limits.memory_bytes;
+        Ok(Self { name, child, _listed, stderr, memory_bytes_max, is_machine_limited, memory_hint })
     }
 
-    /// Fails if the child exceeds its memory limit; never without `/proc`.
+    /// Fails if the child exceeds its memory limit, or the machine is about to run out; never without `/proc`.
     pub(crate) fn check_memory(&self) -> Result<(), JobError> {
-        if self.anonymous_bytes().is_some_and(|bytes| bytes > self.memory_bytes_max) {
-            let mebibytes = self.memory_bytes_max >> 20;
-            return Err(JobError::Rejected(format!(
-                "{} exceeded the limit of {mebibytes} MiB of memory",
-                self.name
-            )));
+        let Some(bytes) = self.anonymous_bytes() else { return Ok(()) };
+        if bytes > self.memory_bytes_max {
+            let problem = format!("exceeded the limit of {} MiB of memory", self.memory_bytes_max >> 20);
+            return Err(JobError::Rejected(match self.is_machine_limited {
+                true => self.describe_shortage(&problem),
+                false => format!("{} {problem}", self.name),
+            }));
+        }
+
+        if bytes > AVAILABLE_BYTES_MIN {
+            let machine = coracle_util::memory::physical_memory();
+            if machine.total > 0 && machine.available < AVAILABLE_BYTES_MIN {
+                let problem = format!("was stopped at {} MiB", bytes >> 20);
+                return Err(JobError::Interrupted(self.describe_shortage(&problem)));
+            }
         }
         Ok(())
+    }
+
+    fn describe_shortage(&self, problem: &str) -> String {
+        let message = Message::new(format!("not enough memory on this machine: {} {problem}", self.name));
+        match self.memory_hint {
+            Some(hint) => message.hint(hint).to_string(),
+            None => message.to_string(),
+        }
     }
 
     /// The CPU time that the child has used, in clock ticks; `None` without `/proc`.
@@ -132,6 +165,12 @@ impl Process {
         let mut message = Vec::new();
         // What was read before an error is retained.
         let _ = (&self.stderr).take(ERROR_BYTES_MAX as u64).read_to_end(&mut message);
+        if message.is_empty() && status.signal() == Some(libc::SIGKILL) {
+            return JobError::Interrupted(self.describe_shortage("was killed, probably by the kernel"));
+        }
+        if message.starts_with(ALLOCATION_FAILURE.as_bytes()) {
+            return JobError::Interrupted(self.describe_shortage("failed to allocate memory"));
+        }
         if message.is_empty() {
             return JobError::Interrupted(format!("{} ended unexpectedly ({status})", self.name));
         }
@@ -153,7 +192,7 @@ pub(crate) fn classify(message: &[u8]) -> JobError {
     let mentions =
         |code: &io::Error| message.contains(&code.to_string()) || message.contains(&format!("{code:?}"));
     let codes = [libc::EAGAIN, libc::ENOMEM].map(io::Error::from_raw_os_error);
-    if message.starts_with("memory allocation of ") || codes.iter().any(mentions) {
+    if message.starts_with(ALLOCATION_FAILURE) || codes.iter().any(mentions) {
         JobError::Interrupted(message)
     } else {
         JobError::Rejected(message)

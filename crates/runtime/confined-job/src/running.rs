@@ -60,7 +60,7 @@ impl StallDetector {
 
 impl Running {
     pub(crate) fn start(request: Request, cancel: CancellationToken) -> Result<Self, JobError> {
-        let Request { entry, parameters, inputs, limits } = request;
+        let Request { entry, parameters, inputs, limits, memory_hint } = request;
         let name = entry.name;
         let failed =
             |error: &dyn std::fmt::Display| JobError::Interrupted(format!("failed to start {name}: {error}"));
@@ -68,7 +68,7 @@ impl Running {
         let (socket, far) = socket_pair().map_err(|error| failed(&error))?;
 
         let process = if crate::is_available() {
-            Some(Process::spawn(name, limits, far.into()).map_err(|error| failed(&error))?)
+            Some(Process::spawn(name, limits, memory_hint, far.into()).map_err(|error| failed(&error))?)
         } else {
             // It fails only if the parent has stopped waiting.
             crate::spawn_thread(Box::new(move || drop(entry.serve(far.into()))))?;

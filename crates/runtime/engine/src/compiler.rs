@@ -51,7 +51,11 @@ pub fn request(job: &impl Job, wasm: Bytes) -> Request {
 /// Compiles a module. Dropping the future kills the child.
 pub(crate) async fn compile(wasm: Bytes, compiler: Compiler) -> Result<Vec<u8>, JobError> {
     let code_bytes_max = CODE_BASE_BYTES + wasm.len() * CODE_PER_BYTE;
-    let request = request(&Compile { compiler, settings: Settings::current() }, wasm);
+    let could_be_remote = !matches!(compiler, Compiler::Cross(_)) && crate::remote::compiler().is_none();
+    let mut request = request(&Compile { compiler, settings: Settings::current() }, wasm);
+    if could_be_remote {
+        request = request.with_memory_hint("start the agent with --compile-on-server");
+    }
     let compiled = coracle_confined_job::supervise(move |cancel| {
         let mut running = request.start(cancel)?;
         let code_bytes = running.receive(REPLY_BYTES_MAX)?;

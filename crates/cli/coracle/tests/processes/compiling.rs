@@ -8,10 +8,11 @@ use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::DeleteParams;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use crate::harness::{
-    IGNORE_DISK_USAGE, Process, TIMEOUT, agent_token, children_of, client_of, cold, coracle_binary,
+    IGNORE_DISK_USAGE, Process, TIMEOUT, Testbed, agent_token, children_of, client_of, cold, coracle_binary,
     create_pod, exponential_component, output, stdout, url_of, wait_for_pod,
 };
 
@@ -102,6 +103,32 @@ fn large_module_does_not_block_other_pods() {
         });
         ended.await.expect("the compilation should be canceled");
     });
+}
+
+#[tokio::test]
+async fn device_that_runs_out_of_memory_suggests_a_server() -> anyhow::Result<()> {
+    let testbed = Testbed::with_cold_caches();
+    let _server = testbed.start_server();
+    let file = testbed.data("large.wasm");
+    std::fs::write(&file, large_module())?;
+    output(&testbed.data("edge"), &["image", "load", file.to_str().unwrap(), "large:v1"]);
+    let agent = testbed.start_agent("edge", 1, &testbed.token(), &[]);
+    let pod = "{apiVersion: v1, kind: Pod, metadata: {name: large}, spec: {containers: [{name: c, image: 'large:v1'}]}}";
+    testbed.apply(pod).await?;
+
+    let kill_compilers = || {
+        for pid in children_of(&agent, "coracle-compiler\0compilation").into_iter().filter_map(Pid::from_raw)
+        {
+            // As the kernel's OOM killer does. The process may have exited.
+            let _ = kill_process(pid, Signal::KILL);
+        }
+    };
+    let names_the_flag = |pod: &serde_json::Value| {
+        kill_compilers();
+        let status = pod["status"].to_string();
+        status.contains("not enough memory") && status.contains("--compile-on-server")
+    };
+    testbed.until("/api/v1/namespaces/default/pods/large", names_the_flag).await.map(drop)
 }
 
 #[test]
