@@ -21,7 +21,7 @@ use crate::harness::{Process, is_full_sweep, send_json, try_stdout};
 const SAMPLE_STRIDE: usize = 21;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Damage {
+pub(crate) enum Damage {
     Empty,
     Truncate,
     FlipBit,
@@ -33,7 +33,7 @@ enum Damage {
 impl Damage {
     const ALL: [Self; 5] = [Self::Empty, Self::Truncate, Self::FlipBit, Self::BadBlock, Self::Remove];
 
-    fn apply(self, path: &Path) -> Result<()> {
+    pub(crate) fn apply(self, path: &Path) -> Result<()> {
         let mut bytes = fs::read(path)?;
         // Preallocated space holds no data.
         let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2;

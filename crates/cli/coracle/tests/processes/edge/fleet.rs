@@ -1,10 +1,10 @@
-//! The fleet sweep: agents go through random link losses, power cuts, and good and bad releases of a DaemonSet.
+//! The fleet sweep: agents go through random link losses, power cuts, full and read-only disks, corrupt files, and
+//! good and bad releases of a DaemonSet.
 //!
 //! `CORACLE_FLEET_SEED` selects the choices, and `CORACLE_FLEET_RELEASES` the length. Where a fault lands also depends on
 //! timing.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -15,16 +15,20 @@ use serde_json::{Value, json};
 
 use super::network::{Home, sh};
 use super::{Kubectl, containing, may_run, until};
+use crate::appliance::files_below;
+use crate::corruption::Damage;
 use crate::harness::{
-    IGNORE_DISK_USAGE, Process, coracle, device_token, is_full_sweep, run_to_exit, try_stdout,
+    DiskFault, FaultyDisk, IGNORE_DISK_USAGE, Process, coracle, device_token, is_full_sweep, run_to_exit,
+    try_stdout,
 };
 
 const DEVICES: u8 = 4;
 /// The DaemonSet's `maxUnavailable`.
 const BUDGET: usize = 2;
-const FAULTS_PER_RELEASE: usize = 4;
+const FAULTS_PER_RELEASE: usize = 5;
 /// The longest time between faults, in milliseconds.
 const PAUSE_MS_MAX: u64 = 4000;
+const DISK_MEBIBYTES: u64 = 128;
 const SERVER: &str = "192.0.2.1";
 const ROLLOUT_STATUS: [&str; 3] = ["rollout", "status", "daemonset/web"];
 
@@ -38,18 +42,24 @@ enum Release {
 
 struct Device {
     name: String,
-    data: PathBuf,
+    disk: FaultyDisk,
     home: Home,
     is_linked: bool,
+    /// Whether a file was corrupted that the device may need a server and a writable disk to replace.
+    has_lost_file: bool,
     /// `None` without power.
     running: Option<(Process, SimulatedDisk)>,
 }
 
 impl Device {
     fn power_on(&mut self, flags: &[&str]) -> Result<()> {
-        std::fs::create_dir_all(&self.data)?;
-        let disk = SimulatedDisk::power_on(&self.data.canonicalize()?)?;
-        let agent = coracle(&self.data, &[]);
+        // The simulation keeps its records on the same disk.
+        let fault = self.disk.fault();
+        self.disk.set_fault(None);
+        let disk = SimulatedDisk::power_on(&self.disk.data)?;
+        self.disk.set_fault(fault);
+
+        let agent = coracle(&self.disk.data, &[]);
         let mut command = self.home.device.command(agent.get_program());
         command
             .envs(agent.get_envs().filter_map(|(name, value)| Some((name, value?))))
@@ -67,24 +77,60 @@ impl Device {
         self.home.set_loss(if is_linked { 0 } else { 100 });
     }
 
-    /// Toggles the link or the power. Half of the power cuts end immediately.
+    /// Toggles the link, a disk fault or the power. Half of the power cuts end immediately.
     fn disturb(&mut self, rng: &mut StdRng) -> Result<()> {
-        // The number of unsynced changes depends on timing, and must not affect later choices.
+        // The number of unsynced changes and of files depends on timing, and must not affect later choices.
         let mut luck = StdRng::seed_from_u64(rng.random());
-        if rng.random_bool(0.5) {
-            self.set_linked(!self.is_linked);
-        } else if let Some((process, disk)) = self.running.take() {
-            drop(process);
-            disk.cut_power(&mut || luck.random_bool(0.25))?;
-            eprintln!("{} lost power", self.name);
-            if rng.random_bool(0.5) {
-                self.power_on(&[])?;
+        match rng.random_range(0..3) {
+            0 => self.set_linked(!self.is_linked),
+            1 if self.disk.fault().is_some() => self.disk.set_fault(None),
+            1 => self.disk.set_fault(Some(if rng.random() { DiskFault::Full } else { DiskFault::ReadOnly })),
+            _ if self.running.is_none() => self.power_on(&[])?,
+            _ => {
+                self.cut_power(&mut luck)?;
+                // Only a writable disk lets the device replace one copy of its identity before it loses the other.
+                if rng.random() && self.disk.fault().is_none() && !self.has_lost_file {
+                    self.corrupt_file(&mut luck)?;
+                }
+                if rng.random() {
+                    self.power_on(&[])?;
+                }
             }
-        } else {
-            self.power_on(&[])?;
         }
-        eprintln!("{}: linked {}, powered {}", self.name, self.is_linked, self.running.is_some());
+        let is_powered = self.running.is_some();
+        eprintln!(
+            "{}: linked {}, powered {is_powered}, disk {:?}",
+            self.name,
+            self.is_linked,
+            self.disk.fault()
+        );
         Ok(())
+    }
+
+    fn cut_power(&mut self, luck: &mut StdRng) -> Result<()> {
+        let Some((process, disk)) = self.running.take() else { return Ok(()) };
+        drop(process);
+        self.disk.clear_memory(&self.name);
+
+        let fault = self.disk.fault();
+        self.disk.set_fault(None);
+        disk.cut_power(&mut || luck.random_bool(0.25))?;
+        self.disk.set_fault(fault);
+        eprintln!("{} lost power", self.name);
+        Ok(())
+    }
+
+    fn corrupt_file(&mut self, luck: &mut StdRng) -> Result<()> {
+        let files = files_below(&self.disk.data);
+        let file = self.disk.data.join(&files[luck.random_range(0..files.len())]);
+        let damage = [Damage::Empty, Damage::Truncate, Damage::FlipBit][luck.random_range(0..3)];
+        eprintln!("{damage:?} {}", file.display());
+        self.has_lost_file = true;
+        damage.apply(&file)
+    }
+
+    fn can_work(&self) -> bool {
+        self.running.is_some() && (!self.has_lost_file || (self.is_linked && self.disk.fault().is_none()))
     }
 
     /// Returns the response of the local application, through its Service. Only good releases respond.
@@ -97,8 +143,9 @@ impl Device {
         ]))
     }
 
-    fn wait_until_working(&self) {
+    fn wait_until_working(&mut self) {
         until(&format!("{} to run a working version", self.name), || self.get());
+        self.has_lost_file = false;
     }
 }
 
@@ -133,11 +180,18 @@ fn daemon_set(number: u64, release: Release) -> Value {
     })
 }
 
-/// Checks lines of the form `CONTAINER NODE`, one for each change of a pod.
+/// Checks lines of the form `CONTAINER NODE POD REASON`, one for each change of a pod. A deferred pod never ran.
 fn assert_within_budget(history: &str) {
-    let lines = history.lines().filter_map(|line| line.split_once(' '));
-    let bad: BTreeSet<_> =
-        lines.filter(|(release, node)| release.starts_with("bad") && !node.is_empty()).collect();
+    let changes =
+        || history.lines().filter_map(|line| <[&str; 4]>::try_from(line.split(' ').collect::<Vec<_>>()).ok());
+    let deferred: BTreeSet<_> =
+        changes().filter(|[.., reason]| *reason == "UpdateDeferred").map(|[_, _, pod, _]| pod).collect();
+    let bad: BTreeSet<_> = changes()
+        .filter(|[release, node, pod, _]| {
+            release.starts_with("bad") && !node.is_empty() && !deferred.contains(pod)
+        })
+        .map(|[release, node, ..]| (release, node))
+        .collect();
     assert!(!bad.is_empty(), "no bad release reached a device: {history}");
     for (release, _) in &bad {
         assert!(bad.iter().filter(|(other, _)| other == release).count() <= BUDGET, "{bad:?}");
@@ -163,10 +217,11 @@ fn fleet_survives_faults_and_bad_releases() -> Result<()> {
     for number in 1..=DEVICES {
         let name = format!("device-{number}");
         let mut device = Device {
-            data: dir.path().join(&name),
+            disk: FaultyDisk::mount(&dir.path().join(&name), DISK_MEBIBYTES),
             name,
             home: Home::new(number),
             is_linked: true,
+            has_lost_file: false,
             running: None,
         };
         device.power_on(&[
@@ -188,7 +243,8 @@ fn fleet_survives_faults_and_bad_releases() -> Result<()> {
         "type": "NodePort", "externalTrafficPolicy": "Local", "selector": {"app": "web"},
         "ports": [{"port": 8080, "nodePort": 30080}],
     }})]);
-    let format = r#"jsonpath={.spec.containers[0].name} {.spec.nodeName}{"\n"}"#;
+    let format =
+        r#"jsonpath={.spec.containers[0].name} {.spec.nodeName} {.metadata.name} {.status.reason}{"\n"}"#;
     let mut history = Process::spawn(kubectl.command("get pods --watch --request-timeout=0 -o").arg(format));
     converge(0);
 
@@ -204,15 +260,18 @@ fn fleet_survives_faults_and_bad_releases() -> Result<()> {
             std::thread::sleep(Duration::from_millis(rng.random_range(0..PAUSE_MS_MAX)));
             devices[usize::from(rng.random_range(0..DEVICES))].disturb(&mut rng)?;
         }
-        devices.iter().filter(|device| device.running.is_some()).for_each(Device::wait_until_working);
+        devices.iter_mut().filter(|device| device.can_work()).for_each(Device::wait_until_working);
     }
 
     for device in &mut devices {
         if device.running.is_none() {
             device.power_on(&[])?;
         }
-        device.wait_until_working();
+        if device.can_work() {
+            device.wait_until_working();
+        }
         device.set_linked(true);
+        device.disk.set_fault(None);
     }
     converge(releases + 2);
     for device in &devices {

@@ -1,8 +1,11 @@
 //! Tests of devices without inbound connectivity: behind NAT, on lossy links, behind a proxy. They are driven
 //! with kubectl.
 
+mod disk_faults;
 mod fleet;
+mod kept_versions;
 mod network;
+mod site;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};

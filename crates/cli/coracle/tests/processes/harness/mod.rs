@@ -8,6 +8,7 @@ mod applications;
 mod cluster;
 mod command;
 mod components;
+mod faulty_disk;
 mod guests;
 mod guides;
 mod machines;
@@ -34,6 +35,7 @@ pub(crate) use self::command::{
 pub(crate) use self::components::{
     agent_token, device_token, spawn_agent, start_runtime, start_server, url_of,
 };
+pub(crate) use self::faulty_disk::{DiskFault, FaultyDisk};
 pub(crate) use self::guests::{GUEST_P2, GUEST_P3, exponential_component, typed_module};
 pub(crate) use self::guides::{Steps, guide};
 pub(crate) use self::machines::{AGENTS, Machines, SERVERS};

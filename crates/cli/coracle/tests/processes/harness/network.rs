@@ -16,7 +16,7 @@ pub(crate) fn unique_ip() -> Ipv4Addr {
     Box::leak(Box::new(LoopbackBlock::reserve().unwrap())).first()
 }
 
-/// Reruns the test `name` in its own network namespace. Returns whether this is the inner run. Skips the test
+/// Reruns the test `name` in its own network and mount namespaces. Returns whether this is the inner run. Skips the test
 /// if the machine does not allow that.
 pub(crate) fn in_own_network(name: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
@@ -24,13 +24,13 @@ pub(crate) fn in_own_network(name: &str) -> bool {
         return true;
     }
     let (Some(unshare), Some(_), Some(_)) = (tool("unshare"), tool("ip"), tool("nft")) else { return false };
-    if !Command::new(&unshare).args(["-Urn", "true"]).status().is_ok_and(|status| status.success()) {
+    if !Command::new(&unshare).args(["-Urnm", "true"]).status().is_ok_and(|status| status.success()) {
         coracle_test_support::skip("unshare", "this user cannot create network namespaces");
         return false;
     }
     let program = std::env::current_exe().unwrap();
     let mut inside = Command::new(unshare);
-    inside.arg("-Urn").arg(program).args([name, "--exact", "--nocapture"]).env(INSIDE, "1");
+    inside.arg("-Urnm").arg(program).args([name, "--exact", "--nocapture"]).env(INSIDE, "1");
     // The test can take longer than the timeout of `Process::wait`.
     assert!(Process::spawn(inside.stderr(Stdio::piped())).child.wait().unwrap().success());
     false
