@@ -116,6 +116,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn default_range_fits_a_large_fleet() {
+        assert!(AddressRanges::default().pods.subnets(24).unwrap().count() > 5_000);
+    }
+
+    #[test]
     fn validates_ranges_and_sizes_nodes() {
         for (pods, services, pods_per_node) in [
             ("", "", Some(8189)),
@@ -124,7 +129,7 @@ mod tests {
             ("172.20.0.0/24", "172.20.1.0/28", Some(253)),
             ("172.20.0.0/25", "", None),
             ("", "172.20.0.0/29", None),
-            ("", "10.50.0.0/16", None),
+            ("", "10.200.0.0/16", None),
             ("10.112.0.0/12", "", None),
             ("", "127.1.0.0/16", None),
         ] {

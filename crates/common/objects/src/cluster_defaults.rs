@@ -7,8 +7,8 @@ use ipnet::Ipv4Net;
 
 /// DNS suffix of the cluster.
 pub const CLUSTER_DOMAIN: &str = "cluster.local";
-/// The default range for pod IPs.
-pub const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 48, 0, 0), 12);
+/// The default range for pod IPs, which has a /24 for each of 8,192 nodes.
+pub const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 192, 0, 0), 11);
 /// The servers' addresses in the cluster network.
 pub const SERVER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 127, 255, 0), 24);
 /// The default range for cluster IPs.

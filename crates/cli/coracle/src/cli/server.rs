@@ -131,7 +131,7 @@ impl EmulationArgs {
 #[derive(Debug, Clone, Copy, Default, Args)]
 #[command(next_help_heading = "Cluster network")]
 pub struct NetworkArgs {
-    /// IPv4 range for pod IPs, fixed when the cluster is created [default: 10.48.0.0/12].
+    /// IPv4 range for pod IPs, fixed when the cluster is created [default: 10.192.0.0/11].
     #[arg(long, value_name = "CIDR")]
     pub cluster_cidr: Option<Ipv4Net>,
     /// IPv4 range for Service IPs, fixed when the cluster is created [default: 10.47.0.0/16].
