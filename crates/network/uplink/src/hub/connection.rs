@@ -34,7 +34,7 @@ const STREAMS_MAX: u32 = 8192;
 /// Maximum API server streams per node, including those of its pods; further ones are rejected.
 const API_STREAMS_MAX: usize = 512;
 /// Maximum relays per node, so that it cannot exhaust the server's limit...
-const RELAYS_PER_NODE_MAX: usize = super::RELAYS_MAX / 4;
+const RELAYS_PER_NODE_MAX: usize = super::RELAYS_MAX / 8;
 /// ...and per pair of nodes, so that one cannot fill the other's window by not reading.
 const RELAYS_PER_PAIR_MAX: usize = 4;
 /// Capacity of the control stream's offer queue; further offers wait.

@@ -29,7 +29,7 @@ use crate::wire::Port;
 /// Maximum concurrent relays per server; further ones are rejected. A pair of nodes needs one for all their
 /// pods. Each holds at most a window and two buffers per direction, and almost nothing while both ends keep
 /// up.
-const RELAYS_MAX: usize = 4096;
+const RELAYS_MAX: usize = 8192;
 /// How long to wait for a node connected here before also asking other servers: it may have moved.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// Time between the heartbeats of one server to another.
