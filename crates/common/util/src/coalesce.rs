@@ -46,6 +46,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Coalescing<S> {
                 written => self.buffer.advance(written),
             }
         }
+        // Otherwise each of a server's thousands of idle connections would retain its largest burst.
+        self.buffer = BytesMut::new();
         if self.flush_pending {
             ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
             self.flush_pending = false;
@@ -157,6 +159,7 @@ mod tests {
         read(&mut stream);
         assert_eq!(far.read(&mut got).await.unwrap(), 2);
         assert_eq!(&got[..2], b"ab");
+        assert_eq!(stream.buffer.capacity(), 0, "an idle connection has no buffer");
     }
 
     #[tokio::test]
