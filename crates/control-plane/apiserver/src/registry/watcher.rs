@@ -39,6 +39,8 @@ const LAST_BOOKMARK_S: u64 = 2;
 const BOOKMARK_RETRY_MS: u64 = 100;
 /// Initial events are sent in chunks of about this size, in bytes.
 const CHUNK_BYTES: usize = 64 * 1024;
+/// The backlog capacity that a waiting watch retains, so that single events need no allocation.
+const IDLE_BACKLOG_EVENTS: usize = 4;
 
 /// The encoded events of a watch, one or more per item. The stream ends when the watch does (timeout, error
 /// event, slow reader, lost quorum, shutdown).
@@ -266,6 +268,10 @@ impl Watch {
             self.attach();
             return None;
         };
+
+        // A watch can be idle for hours after a large list or backlog.
+        self.initial.shrink_to_fit();
+        self.backlog.shrink_to(IDLE_BACKLOG_EVENTS);
 
         let wake = if self.bookmarks { self.next_bookmark.min(self.deadline) } else { self.deadline };
         if self.timer.deadline() != wake {

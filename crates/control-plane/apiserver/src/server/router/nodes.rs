@@ -108,7 +108,8 @@ impl HandlerChain {
         Body::from_stream(body.into_data_stream().take_while(move |_| {
             let authorizer = authorizer.clone();
             let request = Arc::clone(&request);
-            async move { authorizer.authorize(&request.0, &request.1).await.is_ok() }
+            // Boxed, so that an idle watch does not hold the space for this future.
+            Box::pin(async move { authorizer.authorize(&request.0, &request.1).await.is_ok() })
         }))
     }
 
@@ -161,6 +162,7 @@ async fn redact(response: Response<Body>, is_watch: bool) -> Result<Response<Bod
         let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let events = redact_events(&rest[..whole]).map_err(axum::Error::new);
         rest.drain(..whole);
+        rest.shrink_to_fit();
         events
     });
     Ok(Response::from_parts(head, Body::from_stream(events)))
