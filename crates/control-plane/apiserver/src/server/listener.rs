@@ -20,6 +20,7 @@ use coracle_uplink::{Caller, Hub};
 use coracle_util::coalesce::Coalescing;
 use coracle_util::fair::{self, Client, Gate, Socket};
 use coracle_util::io::{BoxIo, ReadAhead};
+use futures::future::BoxFuture;
 use http::Request;
 use jiff::Timestamp;
 use tokio::net::{TcpListener, TcpStream};
@@ -119,10 +120,8 @@ async fn connection(shared: Arc<Shared>, socket: Socket, address: SocketAddr, cl
     if let Err(error) = socket.with_stream(|stream| stream.set_nodelay(true)) {
         tracing::trace!(%address, %error, "failed to set TCP_NODELAY");
     }
-    let Some(mut accepted) =
-        finish_handshake(&shared, shared.handshake_timeout, address, handshake(&shared, socket, address))
-            .await
-    else {
+    let accepting = Box::pin(handshake(&shared, socket, address));
+    let Some(mut accepted) = finish_handshake(&shared, shared.handshake_timeout, address, accepting).await else {
         return;
     };
     if accepted.protocol == Protocol::Uplink {
@@ -165,7 +164,7 @@ async fn serve_uplink(
         let shared = Arc::clone(&for_api);
         let node = node.clone();
         for_api.tasks.spawn(async move {
-            let handshake = accept_tls(&shared, stream, address);
+            let handshake = Box::pin(accept_tls(&shared, stream, address));
             if let Some(accepted) =
                 finish_handshake(&shared, UPLINK_HANDSHAKE_TIMEOUT, address, handshake).await
             {
@@ -248,11 +247,12 @@ enum Protocol {
     Uplink,
 }
 
+/// The handshake is boxed, or its TLS state would remain part of the connection's task, in several copies.
 async fn finish_handshake(
     shared: &Shared,
     timeout: Duration,
     address: SocketAddr,
-    handshake: impl Future<Output = io::Result<Accepted>>,
+    handshake: BoxFuture<'_, io::Result<Accepted>>,
 ) -> Option<Accepted> {
     let done = shared.shutdown.run_until_cancelled(tokio::time::timeout(timeout, handshake)).await?;
     let done = done.unwrap_or_else(|elapsed| Err(elapsed.into()));
