@@ -75,7 +75,7 @@ pub fn uplink(data: &[u8]) -> bool {
     simulate(async {
         let hub = Hub::new(coracle_pki::tls::insecure_client(None).unwrap());
         let _peer = hub.attach_local_node("peer");
-        hub.publish_node_entry("peer", Some("peer 10.128.0.0/18".to_owned()));
+        hub.publish_node_entry("peer", Some("peer 10.128.0.0/18".to_owned()), None);
         hub.mark_directory_loaded();
         hub.serve(accept(data), Caller::Node("device".to_owned()), Box::new(api)).await;
 

@@ -1,27 +1,32 @@
-//! Benchmarks the loss of one of three servers: time until all agents reconnect, and API latency meanwhile.
+//! Benchmarks a fleet on servers with default settings: their memory per device, and after the loss of one of them,
+//! the time until all agents reconnect and the API latency meanwhile.
 //!
-//! `CORACLE_BENCH_AGENTS` (5,000) simulated agents run in this process. Each loads the servers like a real
-//! one, with its own certificate and uplink, the node directory, two clients and five watches. None has a
-//! kubelet.
+//! `CORACLE_BENCH_AGENTS` (5,000) simulated devices run in this process. Each loads the servers like an autonomous
+//! one, with its own certificate and uplink, the node directory, two clients and 12 watches. None has a kubelet.
+//! With `CORACLE_BENCH_SERVERS=1` (default 3), there is no failover.
 #![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
 mod up;
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coracle_client::{ApiServers, Informers};
+use coracle_client::{ApiServers, Informers, Selection};
+use coracle_objects::cluster_defaults::CLUSTER_CIDR;
 use coracle_pki::{Pki, tls};
-use coracle_uplink::{Port, Uplink};
+use coracle_uplink::{Interest, Port, Uplink};
 use futures::{StreamExt as _, stream};
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use kube::Api;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of agents starting concurrently.
@@ -40,18 +45,30 @@ impl Drop for Server {
 #[tokio::main]
 async fn main() {
     tls::install();
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    let server_count = up::number("CORACLE_BENCH_SERVERS", 3);
     let dir = tempfile::tempdir().unwrap();
     let count = up::number("CORACLE_BENCH_AGENTS", 5000);
     let first = dir.path().join("0");
-    let (mut servers, urls): (Vec<_>, Vec<_>) = (0..3).map(|index| server(dir.path(), index)).unzip();
-    let admin = coracle_client::remote(&dir.path().join("2/kubeconfig"), "bench").await.unwrap();
+    let (mut servers, urls): (Vec<_>, Vec<_>) =
+        (0..server_count).map(|index| server(dir.path(), index)).unzip();
+    let kubeconfig = dir.path().join(format!("{}/kubeconfig", server_count - 1));
+    let admin = coracle_client::remote(&kubeconfig, "bench").await.unwrap();
     let nodes: Api<Node> = Api::all(admin.clone());
+    let ranges: Vec<_> = CLUSTER_CIDR.subnets(24).unwrap().collect();
+    assert!(count <= ranges.len(), "the default pod range is too small");
+    let empty_bytes = heap_bytes(&servers);
     let create = async |index: usize| {
-        let spec = json!({"podCIDR": format!("10.{}.{}.0/24", 128 + index / 256, index % 256)});
-        let node = serde_json::from_value(json!({"metadata": {"name": name(index)}, "spec": spec})).unwrap();
+        let labels = json!({"coracle.dev/device": "true", "coracle.dev/autonomous": "true"});
+        let metadata = json!({"name": name(index), "labels": labels});
+        let spec = json!({"podCIDR": ranges[index].to_string()});
+        let node = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
         nodes.create(&Default::default(), &node).await.unwrap();
     };
     stream::iter(0..count).for_each_concurrent(STARTS_MAX, create).await;
+
+    let registered_bytes = heap_bytes(&servers);
 
     let pki = Pki::load_or_create(Some(&first.join("pki"))).unwrap();
     let started_at = Instant::now();
@@ -67,6 +84,18 @@ async fn main() {
     let before = cpu_s(&servers);
     tokio::time::sleep(Duration::from_secs(20)).await;
     println!("idle CPU of all servers: {:.0} % of a core", (cpu_s(&servers) - before) * 5.0);
+    let connected_bytes = heap_bytes(&servers);
+    let per_device_kb = |before: f64| (connected_bytes - before) / count as f64 / 1e3;
+    println!(
+        "server memory per device: {:.0} KB for its connection, {:.0} KB including its Node",
+        per_device_kb(registered_bytes),
+        per_device_kb(empty_bytes)
+    );
+    let connected: usize = urls.iter().map(at).sum();
+    assert_eq!(connected, count, "some agents have lost their connection");
+    if server_count < 3 {
+        return;
+    }
 
     let homes: Vec<_> = agents.iter().map(|(uplink, _)| uplink.server()).collect();
     let (lost, others): (Vec<_>, Vec<_>) =
@@ -95,6 +124,16 @@ async fn main() {
     );
 }
 
+/// The anonymous resident memory of all servers, which excludes the binary and the store's files.
+fn heap_bytes(servers: &[Server]) -> f64 {
+    let of_server = |server: &Server| {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", server.0.id())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        line.trim().trim_end_matches(" kB").parse::<f64>().unwrap() * 1024.0
+    };
+    servers.iter().map(of_server).sum()
+}
+
 fn name(index: usize) -> String {
     format!("device-{index}")
 }
@@ -107,7 +146,6 @@ fn server(dir: &Path, index: usize) -> (Server, String) {
     };
     let mut server = up::program();
     server.args(["server", "--port", "0", "--peer-port", "0", "--data-dir"]).arg(dir.join(index.to_string()));
-    server.arg("--cluster-cidr=10.128.0.0/9");
     if index > 0 {
         let token =
             up::program().args(["join-token", "--data-dir"]).arg(dir.join("0")).output().unwrap().stdout;
@@ -134,17 +172,29 @@ async fn agent(pki: &Pki, name: String, servers: Vec<String>) -> (Uplink, kube::
     let uplink = Uplink::start(config, never.clone());
     let servers = ApiServers::via_uplink(uplink.relay());
     let follower = uplink.clone();
-    tokio::spawn(async move { follower.watch_directory(|_| {}).await });
+    let (_, interest) = watch::channel(Interest::Only(BTreeSet::from([name.clone()])));
+    tokio::spawn(async move { follower.watch_directory(interest, |_| {}).await });
     let node = coracle_client::remote_with_tls(&servers, tls.clone(), None, "bench").unwrap();
     let proxy = coracle_client::remote_impersonating(&servers, tls, "system:kube-proxy", "bench").unwrap();
-    let own = Informers::new(node.clone(), never.clone());
-    let routing = Informers::new(proxy, never);
+    let own = Informers::quiet(node.clone(), never.clone());
+    let routing = Informers::quiet(proxy, never);
     let object = own.get_filtered::<Node>(None, Some(&format!("metadata.name={name}")));
     let pods = own.get_filtered::<Pod>(None, Some(&format!("spec.nodeName={name}")));
-    let services = routing.get::<Service>();
-    let slices = routing.get::<EndpointSlice>();
+    let routed_node = routing.get_filtered::<Node>(None, Some(&format!("metadata.name={name}")));
+    let exposed = routing.get_filtered::<Service>(None, Some("coracle.dev/audience=all"));
+    let namespaces = routing.get::<Namespace>();
     let policies = routing.get::<NetworkPolicy>();
-    tokio::join!(object.synced(), pods.synced(), services.synced(), slices.synced(), policies.synced());
+    let ingresses = routing.get::<Ingress>();
+    tokio::join!(object.synced(), pods.synced(), routed_node.synced(), exposed.synced());
+    tokio::join!(namespaces.synced(), policies.synced(), ingresses.synced());
+    routing.get_in::<Service>("default").synced().await;
+    for (namespace, service) in [("default", "kubernetes"), ("kube-system", "kube-dns")] {
+        let within = Selection { namespace: Some(namespace.to_owned()), ..Selection::default() };
+        let named = Selection { fields: Some(format!("metadata.name={service}")), ..within.clone() };
+        let labeled = Selection { labels: Some(format!("kubernetes.io/service-name={service}")), ..within };
+        routing.select::<Service>(named).synced().await;
+        routing.select::<EndpointSlice>(labeled).synced().await;
+    }
     (uplink, node)
 }
 

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use coracle_client::{Delta, Informers};
 use coracle_routing::services;
-use coracle_routing::services::directory::format_line;
+use coracle_routing::services::directory::{alias, format_line};
 use coracle_uplink::Hub;
 use k8s_openapi::api::core::v1 as core;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
             let node =
                 services::node_routing(change.object()).filter(|_| !matches!(change, Delta::Deleted(_)));
             let name = change.object().metadata.name.as_deref().unwrap_or_default();
-            hub.publish_node_entry(name, node.as_ref().map(format_line));
+            hub.publish_node_entry(name, node.as_ref().map(format_line), node.as_ref().and_then(alias));
             if is_removed(&change) {
                 hub.disconnect(name);
             }

@@ -162,7 +162,7 @@ impl Service {
     async fn run_inner(self, shutdown: CancellationToken) -> Result<(), Error> {
         let cluster = Cluster::new(&self.informers, self.directory);
         let device = self.is_metered.then(|| self.config.node_name.clone());
-        let policies = Policies::new(&self.informers).for_device(device);
+        let policies = Policies::new(&self.informers).for_device(device, cluster.directory.clone());
         let checkpoint = self.config.checkpoint.clone().map(|path| Arc::new(Checkpoint::new(path)));
         let metrics = ProxyMetrics::default();
         let _registration = self.config.metrics.register(Component::Proxy, metrics.clone());

@@ -1,6 +1,7 @@
 //! Watches NetworkPolicies and, only once a policy exists, all the pods and namespaces that they may select.
 //!
-//! An autonomous node watches only its own pods and the peers that their policies can select.
+//! An autonomous node watches only its own pods and the peers that their policies can select. If it knows few
+//! nodes, it watches only the peers on those, because it exchanges no traffic with others.
 //!
 //! Only the pod fields that policies need are cached, since there may be very many pods. The rules are
 //! computed in `coracle_routing::networkpolicy`.
@@ -24,9 +25,13 @@ use kube::Resource;
 use kube::core::NamespaceResourceScope;
 use tracing::warn;
 
+use crate::NodeDirectory;
+
 /// How long routing waits for policies, pods and namespaces to sync. The proxy may not be authorized to read
 /// them, and Services must work regardless. Until they sync, the network keeps its current rules.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum watches for peers on particular nodes. Beyond that, a device watches the peers on all nodes.
+const NODE_WATCHES_MAX: usize = 48;
 
 /// The informers from which policy rules are computed.
 pub(crate) struct Policies {
@@ -39,6 +44,8 @@ pub(crate) struct Policies {
     timed_out: bool,
     /// The node's name, if it watches only the pods that it needs.
     device: Option<String>,
+    /// The nodes that a device knows.
+    directory: Option<NodeDirectory>,
 }
 
 /// The pods and namespaces that selectors may match.
@@ -62,12 +69,13 @@ impl Policies {
             members: None,
             timed_out: false,
             device: None,
+            directory: None,
         }
     }
 
     /// With a node name, watches only the pods that the rules of that node depend on.
-    pub(crate) fn for_device(self, device: Option<String>) -> Self {
-        Self { device, ..self }
+    pub(crate) fn for_device(self, device: Option<String>, directory: Option<NodeDirectory>) -> Self {
+        Self { device, directory, ..self }
     }
 
     /// Waits for the informers to sync, with a timeout.
@@ -88,7 +96,7 @@ impl Policies {
         if let Some(members) = &self.members {
             tokio::join!(members.pods.synced(), members.namespaces.synced());
             if let Some((selections, node)) = members.selections.as_ref().zip(self.device.as_deref()) {
-                let wanted = members.needed_by(node, &self.policies);
+                let wanted = members.needed_by(node, &self.policies, self.known_nodes().as_deref());
                 // Waits only once for each change, since the device may be offline. Missing peers are denied meanwhile.
                 if selections.set(wanted.clone()) {
                     while !wanted.iter().all(|selection| selections.has_synced(selection)) {
@@ -97,6 +105,11 @@ impl Policies {
                 }
             }
         }
+    }
+
+    fn known_nodes(&self) -> Option<Vec<String>> {
+        let nodes = self.directory.as_ref()?.borrow();
+        Some(nodes.as_ref()?.iter().map(|node| node.name.clone()).collect())
     }
 
     /// The rules for a node's pods; `None` until the informers have synced. If `name_server` is given,
@@ -188,19 +201,24 @@ impl Members {
     }
 
     /// The pods of a node, and their possible peers.
-    fn needed_by(&self, node: &str, policies: &Informer<NetworkPolicy>) -> HashSet<Selection> {
+    fn needed_by(
+        &self,
+        node: &str,
+        policies: &Informer<NetworkPolicy>,
+        known_nodes: Option<&[String]>,
+    ) -> HashSet<Selection> {
         let all = self.namespaces.list();
         let namespaces: Vec<_> = all
             .iter()
             .map(|namespace| (object::name(&namespace.metadata), namespace.metadata.labels.as_ref()))
             .collect();
-        let mut wanted = HashSet::from([pods_of(node)]);
+        let mut peers = HashSet::new();
         for member in self.pods.list().iter().filter(|member| member.pod.node == node) {
             for policy in policies.list_in(&member.pod.namespace) {
-                wanted.extend(peer_scopes(&policy, &member.pod.labels, &namespaces).into_iter().map(pods_in));
+                peers.extend(peer_scopes(&policy, &member.pod.labels, &namespaces).into_iter().map(pods_in));
             }
         }
-        wanted
+        selections(node, peers, known_nodes)
     }
 
     fn has_synced(&self) -> bool {
@@ -222,6 +240,21 @@ impl Members {
             () = read, if !is_synced => Some(true),
         }
     }
+}
+
+/// The pods of `node`, and its `peers` on the other nodes that it knows.
+fn selections(node: &str, peers: HashSet<Selection>, known_nodes: Option<&[String]>) -> HashSet<Selection> {
+    let mut wanted = HashSet::from([pods_of(node)]);
+    match known_nodes {
+        Some(nodes) if nodes.len() * peers.len() <= NODE_WATCHES_MAX => {
+            for other in nodes.iter().filter(|other| other.as_str() != node) {
+                let on_node = |peer: &Selection| Selection { fields: pods_of(other).fields, ..peer.clone() };
+                wanted.extend(peers.iter().map(on_node));
+            }
+        }
+        _ => wanted.extend(peers),
+    }
+    wanted
 }
 
 fn pods_of(node: &str) -> Selection {
@@ -298,6 +331,18 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn watches_peers_only_on_a_few_known_nodes() {
+        let peer = Selection { namespace: Some("a".to_owned()), ..Selection::default() };
+        let on_other = Selection { fields: Some("spec.nodeName=1".to_owned()), ..peer.clone() };
+        for (count, expected) in [(1, None), (2, Some(on_other)), (NODE_WATCHES_MAX + 1, Some(peer.clone()))]
+        {
+            let nodes: Vec<String> = (0..count).map(|index| index.to_string()).collect();
+            let wanted = selections("0", HashSet::from([peer.clone()]), Some(nodes.as_slice()));
+            assert_eq!(wanted, expected.into_iter().chain([pods_of("0")]).collect::<HashSet<_>>(), "{count}");
+        }
+    }
 
     #[test]
     fn ignores_container_status_changes() {

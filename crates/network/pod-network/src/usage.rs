@@ -1,7 +1,8 @@
-//! Records which Services a node uses, for a node that receives only those.
+//! Records which Services and devices a node uses, for a node that receives only those.
 //!
 //! The fabric records each use. The agent starts watching the endpoints, and reports when they have arrived. A
 //! name or cluster IP that is not in the routes is requested first, and counts as used only if its Service exists.
+//! The clients of a Service that needs no remote endpoints do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,6 +18,8 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const PROPAGATION_MAX: Duration = Duration::from_secs(1);
 /// Maximum unknown names and addresses. Beyond that, the least recently requested one is forgotten.
 const REQUESTS_MAX: usize = 1024;
+/// Maximum recorded nodes. Beyond that, the node needs all others: forgetting one would close its connections.
+const NODES_MAX: usize = 256;
 
 /// The namespace and name of a Service.
 pub type ServiceKey = (String, String);
@@ -47,6 +50,10 @@ struct State {
     loaded: BTreeMap<ServiceKey, Instant>,
     /// Until when clients wait, and the last request.
     requested: BTreeMap<ServiceRef, (Instant, Instant)>,
+    /// The Services that need no remote endpoints.
+    local: BTreeSet<ServiceKey>,
+    /// The names and /24 pod ranges of the other nodes in use, with their first use.
+    nodes: BTreeMap<String, Instant>,
 }
 
 impl ServiceUsage {
@@ -63,7 +70,7 @@ impl ServiceUsage {
         Self { range, is_online, state: Mutex::new(state), added: Notify::new() }
     }
 
-    /// Waits until another Service has been used or requested since the last call. Cancel safe.
+    /// Waits until another Service or node has been used or requested since the last call. Cancel safe.
     pub async fn added(&self) {
         self.added.notified().await;
     }
@@ -75,6 +82,19 @@ impl ServiceUsage {
         let mut state = self.state.lock();
         state.used.retain(|key, (_, last)| !is_online || keep(key, last.elapsed()));
         state.used.keys().cloned().collect()
+    }
+
+    /// Sets the Services that need no remote endpoints, and forgets their use.
+    pub fn set_local(&self, local: BTreeSet<ServiceKey>) {
+        let mut state = self.state.lock();
+        state.used.retain(|key, _| !local.contains(key));
+        state.local = local;
+    }
+
+    /// The names and /24 pod ranges of the nodes in use; `None` if there are too many to record.
+    pub fn nodes(&self) -> Option<BTreeSet<String>> {
+        let state = self.state.lock();
+        (state.nodes.len() <= NODES_MAX).then(|| state.nodes.keys().cloned().collect())
     }
 
     /// Sets the Services whose endpoints have arrived.
@@ -116,10 +136,26 @@ impl ServiceUsage {
         now < *until && (self.is_online)()
     }
 
+    /// Records a use of a node, and returns whether its route may be about to arrive.
+    pub(crate) fn record_node(&self, key: String, now: Instant) -> bool {
+        let mut state = self.state.lock();
+        if state.nodes.len() > NODES_MAX && !state.nodes.contains_key(&key) {
+            return false;
+        }
+        let first = *state.nodes.entry(key).or_insert_with(|| {
+            self.added.notify_one();
+            now
+        });
+        now < first + LOAD_TIMEOUT && (self.is_online)()
+    }
+
     /// Records a use, and returns whether the Service's endpoints may be about to arrive.
     pub(crate) fn record(&self, namespace: &str, name: &str, now: Instant) -> bool {
         let key = (namespace.to_owned(), name.to_owned());
         let mut state = self.state.lock();
+        if state.local.contains(&key) {
+            return false;
+        }
         let loaded = state.loaded.get(&key).copied();
         let (first, last) = state.used.entry(key).or_insert_with(|| {
             self.added.notify_one();
@@ -143,6 +179,30 @@ mod tests {
         assert!(!usage.request(name(0), Instant::now()));
         assert!((1..=REQUESTS_MAX).all(|index| usage.request(name(index), Instant::now())));
         assert!(usage.requested(Duration::MAX).len() <= REQUESTS_MAX);
+    }
+
+    #[test]
+    fn a_service_is_used_only_while_it_needs_remote_endpoints() {
+        let web: BTreeSet<ServiceKey> = BTreeSet::from([("a".to_owned(), "web".to_owned())]);
+        let usage = ServiceUsage::new(web.clone(), IpNet::default(), Box::new(|| true));
+        usage.set_local(web.clone());
+        assert!(!usage.record("a", "web", Instant::now()));
+        assert!(usage.retain(&|_, _| true).is_empty());
+
+        usage.set_local(BTreeSet::new());
+        assert!(usage.record("a", "web", Instant::now() + 2 * LOAD_TIMEOUT), "clients wait again");
+        assert_eq!(usage.retain(&|_, _| true), web);
+    }
+
+    #[test]
+    fn nodes_delay_clients_once_and_are_bounded() {
+        let usage = ServiceUsage::new(BTreeSet::new(), IpNet::default(), Box::new(|| true));
+        let now = Instant::now();
+        assert!((0..NODES_MAX).all(|index| usage.record_node(index.to_string(), now)));
+        assert!(!usage.record_node("0".to_owned(), now + LOAD_TIMEOUT));
+        assert_eq!(usage.nodes().map(|nodes| nodes.len()), Some(NODES_MAX));
+        assert!(usage.record_node("another".to_owned(), now));
+        assert_eq!(usage.nodes(), None);
     }
 
     #[test]

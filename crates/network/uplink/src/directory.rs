@@ -5,11 +5,15 @@
 //! Lines are hashed by node name into 256 buckets, and a bucket is sent only if its digest differs from the
 //! agent's.
 //!
-//! The agent sends one line with a space-separated `{bucket}:{digest}` for each bucket it has. The server
-//! sends `bucket {bucket} {digest}` and then that bucket's lines, each prefixed with a space; `end` completes
-//! the update.
+//! A node whose entry has an alias is listed on request: an agent with [`Interest::Only`] receives its line only if it
+//! specifies the name or the alias, so its traffic does not depend on the size of the fleet.
+//!
+//! The agent sends one line with a space-separated `{bucket}:{digest}` for each bucket it has, and one that is `*` or
+//! has the space-separated names and aliases. It opens a new stream when those change. The server
+//! sends `bucket {bucket} {digest}` and then that bucket's lines, each prefixed with a space.
+//! `end` completes the update.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
@@ -32,19 +36,92 @@ fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
+/// The nodes that an agent receives.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Interest {
+    /// All nodes.
+    All,
+    /// The nodes without an alias, and those with these names or aliases. More than 8 kB of them count as `All`.
+    Only(BTreeSet<String>),
+}
+
+impl Interest {
+    fn parse(line: &str) -> Self {
+        if line == "*" { Self::All } else { Self::Only(line.split_whitespace().map(str::to_owned).collect()) }
+    }
+
+    fn to_line(&self) -> String {
+        let Self::Only(keys) = self else { return "*".to_owned() };
+        let keys: Vec<&str> = keys.iter().map(String::as_str).filter(|key| !key.contains('\n')).collect();
+        let line = keys.join(" ");
+        if line.len() < LINE_BYTES_MAX as usize { line } else { "*".to_owned() }
+    }
+}
+
 /// A server's directory.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedDirectory {
     /// Nothing is sent until this is set: agents would drop the nodes that are not loaded yet.
     pub(crate) is_complete: bool,
-    /// The digest, and the lines by node. An empty bucket stays, with the digest 0.
-    buckets: BTreeMap<u8, (u64, BTreeMap<String, String>)>,
+    all: Buckets,
+    /// The nodes without an alias.
+    common: Buckets,
+    aliases_by_node: HashMap<String, String>,
+    nodes_by_alias: HashMap<String, String>,
 }
 
 impl PublishedDirectory {
     /// Sets or removes a node's line, and returns whether that changed anything.
-    pub(crate) fn set(&mut self, node: &str, line: Option<String>) -> bool {
-        let (digest, lines) = self.buckets.entry(hash(node).to_le_bytes()[0]).or_default();
+    pub(crate) fn set(&mut self, node: &str, line: Option<String>, alias: Option<String>) -> bool {
+        let previous = self.aliases_by_node.remove(node);
+        // Another node may have the alias already.
+        if let Some(previous) = &previous
+            && self.nodes_by_alias.get(previous).is_some_and(|owner| owner == node)
+        {
+            self.nodes_by_alias.remove(previous);
+        }
+        if let (Some(alias), Some(_)) = (&alias, &line) {
+            self.aliases_by_node.insert(node.to_owned(), alias.clone());
+            self.nodes_by_alias.insert(alias.clone(), node.to_owned());
+        }
+
+        self.common.set(node, if alias.is_none() { line.clone() } else { None });
+        self.all.set(node, line) || previous != alias
+    }
+
+    /// Encodes the changes for an agent that has `digests`, and brings those up to date.
+    fn encode_update(&self, interest: &Interest, digests: &mut [u64; 256]) -> String {
+        let Interest::Only(keys) = interest else { return self.all.encode_update(digests) };
+        let mut selected = self.common.clone();
+        for key in keys {
+            let node = self.nodes_by_alias.get(key).unwrap_or(key);
+            if let Some(line) = self.all.get(node) {
+                selected.set(node, Some(line.clone()));
+            }
+        }
+        selected.encode_update(digests)
+    }
+}
+
+/// The digest, and the lines by node. An empty bucket stays, with the digest 0.
+#[derive(Debug, Default, Clone)]
+struct Buckets(BTreeMap<u8, (u64, BTreeMap<String, String>)>);
+
+fn bucket_of(node: &str) -> u8 {
+    hash(node).to_le_bytes()[0]
+}
+
+impl Buckets {
+    fn get(&self, node: &str) -> Option<&String> {
+        self.0.get(&bucket_of(node))?.1.get(node)
+    }
+
+    /// Sets or removes a node's line, and returns whether that changed anything.
+    fn set(&mut self, node: &str, line: Option<String>) -> bool {
+        if line.is_none() && self.get(node).is_none() {
+            return false;
+        }
+        let (digest, lines) = self.0.entry(bucket_of(node)).or_default();
         match line.filter(|line| !line.contains('\n') && line.len() < LINE_BYTES_MAX as usize / 2) {
             Some(line) => lines.insert(node.to_owned(), line),
             None => lines.remove(node),
@@ -53,11 +130,11 @@ impl PublishedDirectory {
         std::mem::replace(digest, now) != now
     }
 
-    /// Encodes the buckets that differ from `digests`, and brings `digests` up to date.
+    /// Encodes the buckets that differ from `digests`, and brings `digests` up to date. Empty if none does.
     fn encode_update(&self, digests: &mut [u64; 256]) -> String {
         let mut text = String::new();
         for (index, known) in (0..=u8::MAX).zip(digests) {
-            let bucket = self.buckets.get(&index);
+            let bucket = self.0.get(&index);
             let digest = bucket.map_or(0, |(digest, _)| *digest);
             if std::mem::replace(known, digest) != digest {
                 // Writing to a String cannot fail.
@@ -67,11 +144,11 @@ impl PublishedDirectory {
                 );
             }
         }
-        text + "end\n"
+        text
     }
 
     fn len(&self) -> u32 {
-        self.buckets.values().map(|(_, lines)| lines.len()).sum::<usize>().try_into().unwrap_or(u32::MAX)
+        self.0.values().map(|(_, lines)| lines.len()).sum::<usize>().try_into().unwrap_or(u32::MAX)
     }
 }
 
@@ -86,16 +163,22 @@ pub(crate) async fn serve(
     {
         digests[usize::from(index)] = digest;
     }
+    let interest = Interest::parse(&read_line(&mut stream).await?);
     let mut delay = Duration::ZERO;
+    let mut is_first = true;
     loop {
         let (update, nodes) = {
             let now =
                 published.wait_for(|directory| directory.is_complete).await.map_err(io::Error::other)?;
-            (now.encode_update(&mut digests), now.len())
+            (now.encode_update(&interest, &mut digests), now.all.len())
         };
-        stream.write_all(update.as_bytes()).await?;
-        drop(update);
-        tokio::time::sleep(delay.max(UPDATE_DELAY_PER_NODE * nodes)).await;
+        if std::mem::take(&mut is_first) || !update.is_empty() {
+            stream.write_all((update + "end\n").as_bytes()).await?;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(delay.max(UPDATE_DELAY_PER_NODE * nodes)) => {}
+            _ = stream.read_u8() => return Ok(()),
+        }
         let changed_again = published.has_changed().map_err(io::Error::other)?;
         delay = if changed_again {
             (delay * 2).clamp(UPDATE_DELAY_PER_NODE, UPDATE_DELAY_MAX)
@@ -120,11 +203,17 @@ impl Directory {
     }
 
     /// Applies a server's updates until the stream fails, and calls `updated` after each complete one.
-    pub(crate) async fn follow(&mut self, stream: BoxIo, mut updated: impl FnMut(&Self)) -> io::Result<()> {
+    pub(crate) async fn follow(
+        &mut self,
+        stream: BoxIo,
+        interest: &Interest,
+        mut updated: impl FnMut(&Self),
+    ) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let known: Vec<String> =
             self.0.iter().map(|(index, (digest, _))| format!("{index}:{digest:x}")).collect();
-        stream.write_all((known.join(" ") + "\n").as_bytes()).await?;
+        let request = format!("{}\n{}\n", known.join(" "), interest.to_line());
+        stream.write_all(request.as_bytes()).await?;
         // Staged until `end`: a partial bucket must not be stored under the full bucket's digest.
         let mut staged = Self::default();
         let mut current = 0;
@@ -162,23 +251,36 @@ async fn read_line(stream: &mut BufReader<BoxIo>) -> io::Result<String> {
 mod tests {
     use super::*;
 
+    fn set_device(published: &mut PublishedDirectory, number: u32, line: Option<&str>) -> bool {
+        let line = line.map(|line| format!("device-{number} {line}"));
+        published.set(&format!("device-{number}"), line, Some(format!("range/{number}")))
+    }
+
     fn fleet(nodes: u32) -> PublishedDirectory {
         let mut published = PublishedDirectory { is_complete: true, ..PublishedDirectory::default() };
-        for node in 0..nodes {
-            published.set(&format!("device-{node}"), Some(format!("device-{node} 10.128.0.0/18")));
+        for number in 0..nodes {
+            set_device(&mut published, number, Some("10.128.0.0/18"));
         }
         published
     }
 
+    fn only(keys: &[&str]) -> Interest {
+        Interest::Only(keys.iter().map(|key| (*key).to_owned()).collect())
+    }
+
     /// Returns the entries of `directory` after its first update from a server.
-    async fn synced(directory: &mut Directory, published: PublishedDirectory) -> Vec<String> {
+    async fn synced(
+        directory: &mut Directory,
+        interest: &Interest,
+        published: PublishedDirectory,
+    ) -> Vec<String> {
         let (near, far) = tokio::io::duplex(1024);
         let (_server, published) = watch::channel(published);
         let (sender, mut updates) = tokio::sync::mpsc::unbounded_channel();
         let updated = |now: &Directory| sender.send(now.node_entries().map(str::to_owned).collect()).unwrap();
         tokio::select! {
             ended = serve(Box::new(far), published) => panic!("{ended:?}"),
-            ended = directory.follow(Box::new(near), updated) => panic!("{ended:?}"),
+            ended = directory.follow(Box::new(near), interest, updated) => panic!("{ended:?}"),
             lines = updates.recv() => lines.unwrap(),
         }
     }
@@ -186,19 +288,54 @@ mod tests {
     #[tokio::test]
     async fn resyncs_after_switching_servers() {
         let mut directory = Directory::default();
-        assert_eq!(synced(&mut directory, fleet(5000)).await.len(), 5000);
-        assert_eq!(synced(&mut directory, fleet(5001)).await.len(), 5001);
-        assert_eq!(synced(&mut directory, fleet(1)).await, ["device-0 10.128.0.0/18"]);
+        assert_eq!(synced(&mut directory, &Interest::All, fleet(5000)).await.len(), 5000);
+        assert_eq!(synced(&mut directory, &Interest::All, fleet(5001)).await.len(), 5001);
+        assert_eq!(synced(&mut directory, &Interest::All, fleet(1)).await, ["device-0 10.128.0.0/18"]);
+    }
+
+    #[tokio::test]
+    async fn lists_nodes_with_an_alias_only_on_request() {
+        let mut directory = Directory::default();
+        let too_long = "a".repeat(LINE_BYTES_MAX as usize);
+        for (keys, expected) in [
+            (&["device-1", "range/2", "missing"][..], 3),
+            (&[too_long.as_str()][..], 501),
+            (&[][..], 1),
+            (&[][..], 1),
+        ] {
+            let mut published = fleet(500);
+            published.set("worker", Some("worker".to_owned()), None);
+            assert_eq!(synced(&mut directory, &only(keys), published).await.len(), expected);
+        }
     }
 
     #[test]
     fn sends_only_changed_buckets() {
         let mut published = fleet(5000);
         let mut digests = [0; 256];
-        published.encode_update(&mut digests);
-        assert_eq!(fleet(5000).encode_update(&mut digests), "end\n");
-        assert!(!published.set("device-7", Some("device-7 10.128.0.0/18".to_owned())));
-        assert!(published.set("device-7", None));
-        assert!((100..1500).contains(&published.encode_update(&mut digests).len()));
+        published.encode_update(&Interest::All, &mut digests);
+        assert_eq!(fleet(5000).encode_update(&Interest::All, &mut digests), "");
+        assert!(!set_device(&mut published, 7, Some("10.128.0.0/18")));
+        assert!(set_device(&mut published, 7, None));
+        assert!((100..1500).contains(&published.encode_update(&Interest::All, &mut digests).len()));
+    }
+
+    #[test]
+    fn changes_of_other_devices_cost_nothing() {
+        let mut published = fleet(500);
+        let mut digests = [0; 256];
+        let interest = only(&["range/1"]);
+        assert!(published.encode_update(&interest, &mut digests).contains("device-1 "));
+
+        set_device(&mut published, 2, None);
+        set_device(&mut published, 3, Some("changed"));
+        set_device(&mut published, 500, Some("joined"));
+        assert_eq!(published.encode_update(&interest, &mut digests), "");
+
+        set_device(&mut published, 1, None);
+        assert_eq!(
+            published.encode_update(&interest, &mut digests),
+            format!("bucket {} 0\n", bucket_of("device-1"))
+        );
     }
 }

@@ -50,7 +50,7 @@ mod tests;
 mod wire;
 
 pub use agent::{Config, Incoming, Uplink};
-pub use directory::Directory;
+pub use directory::{Directory, Interest};
 pub use error::Error;
 pub use hub::{Caller, Hub};
 pub use wire::{ALPN, HEARTBEAT_DEFAULT, HEARTBEAT_MAX, HEARTBEAT_MIN, Port};

@@ -5,14 +5,19 @@ use coracle_kube_proxy::NodeDirectory;
 use coracle_routing::services;
 use coracle_routing::services::NodeRouting;
 use coracle_routing::services::directory::parse_line;
-use coracle_uplink::Uplink;
+use coracle_uplink::{Interest, Uplink};
 use k8s_openapi::api::core::v1 as core;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Maintains an agent's copy until `stop`. If the servers offer no directory, watches all Nodes through
 /// `client` instead.
-pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: CancellationToken) -> NodeDirectory {
+pub(crate) fn subscribe(
+    uplink: Uplink,
+    interest: watch::Receiver<Interest>,
+    client: kube::Client,
+    stop: CancellationToken,
+) -> NodeDirectory {
     let (sender, directory) = watch::channel(None);
     let update = move |mut nodes: Vec<NodeRouting>| {
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -21,7 +26,7 @@ pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: Cancellation
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         loop {
             uplink
-                .watch_directory(|directory| {
+                .watch_directory(interest.clone(), |directory| {
                     update(directory.node_entries().filter_map(parse_line).collect())
                 })
                 .await;

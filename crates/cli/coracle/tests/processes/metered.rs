@@ -4,6 +4,8 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use kube::api::DeleteParams;
 use tokio::net::TcpStream;
 
 use crate::harness::{Testbed, get_web};
@@ -100,6 +102,60 @@ async fn device_loads_services_on_first_use() -> Result<()> {
         );
         ensure!(routes.contains("standby-host"), "a Service in a variable is missing: {routes}");
         ensure!(!routes.contains("idle-host") && !routes.contains("unrelated"), "{routes}");
+        Ok(())
+    })
+    .await
+}
+
+/// A DaemonSet behind a node port, and the endpoint of another device, which is never ready.
+const FLEET: &str = r"
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: edge}
+      containers: [{name: c, image: coracle.local/samples/hello, readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}}]
+---
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {type: NodePort, selector: {app: web}, ports: [{port: 8080, nodePort: 30073}]}}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: fleet, labels: {kubernetes.io/service-name: web}}
+addressType: IPv4
+ports: [{port: 8080}]
+endpoints: [{addresses: [10.200.0.2], hostname: fleet-host, conditions: {ready: false}}]
+";
+
+#[tokio::test]
+async fn device_loads_the_endpoints_of_a_daemon_set_only_without_a_local_pod() -> Result<()> {
+    let testbed = Testbed::new();
+    let _server = testbed.start_server();
+    let flags = ["--autonomous", "--disable-gateway"];
+    let _edge = testbed.start_agent("edge", 1, &testbed.device_token(&[]), &flags);
+    testbed.untaint("edge").await?;
+    testbed.apply(FLEET).await?;
+    eventually("the local pod to respond", || async {
+        get_web(TcpStream::connect((testbed.ip(1), 30073)).await?, "web.test").await
+    })
+    .await?;
+
+    let dir = testbed.data("edge").join("edge");
+    eventually("the remote endpoints to be absent", || async {
+        let routes = fs::read_to_string(dir.join("routing.json"))?;
+        ensure!(routes.contains("30073") && !routes.contains("fleet-host"), "{routes}");
+        Ok(())
+    })
+    .await?;
+
+    let daemon_sets = kube::Api::<DaemonSet>::namespaced(testbed.admin().await, "default");
+    daemon_sets.delete("web", &DeleteParams::default()).await?;
+    eventually("a client to load the remote endpoints", || async {
+        drop(TcpStream::connect((testbed.ip(1), 30073)).await?);
+        ensure!(fs::read_to_string(dir.join("routing.json"))?.contains("fleet-host"));
         Ok(())
     })
     .await

@@ -121,7 +121,8 @@ async fn connection(shared: Arc<Shared>, socket: Socket, address: SocketAddr, cl
         tracing::trace!(%address, %error, "failed to set TCP_NODELAY");
     }
     let accepting = Box::pin(handshake(&shared, socket, address));
-    let Some(mut accepted) = finish_handshake(&shared, shared.handshake_timeout, address, accepting).await else {
+    let Some(mut accepted) = finish_handshake(&shared, shared.handshake_timeout, address, accepting).await
+    else {
         return;
     };
     if accepted.protocol == Protocol::Uplink {

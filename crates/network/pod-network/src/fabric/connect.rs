@@ -233,7 +233,7 @@ impl Fabric {
         from: SocketAddr,
         to: SocketAddr,
     ) -> Result<(Io, Option<ConnectionGuard>), Error> {
-        self.hold_while(|| self.request_address(to.ip())).await;
+        self.hold_while(|| self.request_address(to.ip()) || self.request_node(to.ip())).await;
         let routes = self.routes();
         let picker = match routes.service(&to) {
             Some(route) if route.is_name_server => {
@@ -277,7 +277,8 @@ impl Fabric {
     ) -> Result<Io, Error> {
         match self.authorize_destination(routes, originator, to).await? {
             Some((pod, to)) => Ok(Io::Pipe(self.deliver_connection(&pod, to, from).await?)),
-            None => self.connect_remote(routes, originator, from, to).await,
+            // The destination's node may have been loaded meanwhile.
+            None => self.connect_remote(&self.routes(), originator, from, to).await,
         }
     }
 
@@ -293,6 +294,8 @@ impl Fabric {
         if let Some(host_network) = self.host_network_pod(to, false) {
             return Ok(Some(host_network));
         }
+        // Before the policies, whose peers on that node arrive with its route.
+        self.hold_while(|| self.request_node(to.ip())).await;
         self.authorize_egress(originator, to).await?;
         if routes.host_route(&to).is_some() {
             return Ok(None);
@@ -356,7 +359,7 @@ impl Fabric {
     }
 
     /// Whether `address` is in the cluster range from which this node, and so every node, has its pod CIDR.
-    fn is_in_cluster_pod_range(&self, address: IpAddr) -> bool {
+    pub(super) fn is_in_cluster_pod_range(&self, address: IpAddr) -> bool {
         let pods = self.inner.pods.read();
         let Some(allocator) = &pods.allocator else { return false };
         let ranges = &self.inner.config.cluster_ranges;
@@ -382,6 +385,10 @@ impl Fabric {
         as_host: bool,
     ) -> bool {
         let to = header.destination.ip();
+        if self.request_node(to) {
+            // The datagram is dropped, as on a network that is still resolving an address.
+            return true;
+        }
         let colocated = self.colocated_node(routes, to).filter(|_| !as_host);
         let node = routes.node_by_pod_ip(&to).or(colocated);
         let node = node.filter(|node| node.name != self.inner.config.node_name);
@@ -437,7 +444,7 @@ impl Fabric {
         if is_candidate { self.resolve_host_port(to, is_udp).unwrap_or(to) } else { to }
     }
 
-    fn pod_cidr_contains(&self, address: IpAddr) -> bool {
+    pub(super) fn pod_cidr_contains(&self, address: IpAddr) -> bool {
         let pods = self.inner.pods.read();
         pods.allocator.as_ref().is_some_and(|addresses| addresses.cidr().contains(&address))
     }

@@ -114,6 +114,10 @@ impl LocalDatagramSocket {
             }
             return deliver(&self.pod, Datagram { from, bytes }, to);
         }
+        // An external IP must not capture an address of a device that is not loaded yet.
+        if self.fabric.request_node(to.ip()) {
+            return Ok(());
+        }
         let target = match node_port.or_else(|| routes.datagram_service(&to)) {
             Some(route) if route.is_name_server => return self.query_dns(&bytes, to),
             Some(route) => {
@@ -144,6 +148,9 @@ impl LocalDatagramSocket {
                 host_port.unwrap_or(to)
             }
         };
+        if target != to && self.fabric.request_node(target.ip()) {
+            return Ok(());
+        }
         self.forward(bytes, target, None)
     }
 

@@ -1,8 +1,11 @@
-//! Holds the first clients of a Service while the node loads it; see [`ServiceUsage`].
+//! Holds the first clients of a Service or a device while the node loads it; see [`ServiceUsage`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use ipnet::IpNet;
+use tokio::sync::watch;
 
 use super::Fabric;
 use crate::dns;
@@ -10,11 +13,25 @@ use crate::usage::{ServiceRef, ServiceUsage};
 
 /// How often a held client checks for endpoints. Clients are held only once per Service.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The prefix length of the pod ranges by which the node directory finds devices.
+const DEVICE_PREFIX_LEN: u8 = 24;
 
 impl Fabric {
     /// Starts recording which Services are used. Only the first call has an effect.
     pub fn track_usage(&self, usage: Arc<ServiceUsage>) {
         self.inner.usage.get_or_init(|| usage);
+    }
+
+    /// Subscribes to the generation of the routes.
+    #[must_use]
+    pub fn route_changes(&self) -> watch::Receiver<u64> {
+        self.inner.syncs.subscribe()
+    }
+
+    /// Whether each port of a Service with a cluster IP has a ready endpoint on this node.
+    #[must_use]
+    pub fn has_local_endpoints(&self, namespace: &str, name: &str) -> bool {
+        self.routes().has_local_endpoints(namespace, name)
     }
 
     /// Records a use of a Service. While its endpoints are loading, waits until `has_endpoints`, unless too many
@@ -44,6 +61,29 @@ impl Fabric {
                 && !self.routes().is_service_ip(&address)
                 && usage.request(ServiceRef::Address(address), Instant::now())
         })
+    }
+
+    /// Records a use of the node that has a pod address, and returns whether its route is loading.
+    pub(super) fn request_node(&self, address: IpAddr) -> bool {
+        let Some(usage) = self.inner.usage.get() else { return false };
+        if !self.is_in_cluster_pod_range(address) || self.pod_cidr_contains(address) {
+            return false;
+        }
+        let Ok(range) = IpNet::new(address, DEVICE_PREFIX_LEN) else { return false };
+        let is_device = self.routes().node_by_pod_ip(&address).map(|node| node.is_device);
+        if is_device == Some(false) {
+            return false;
+        }
+        usage.record_node(range.trunc().to_string(), Instant::now()) && is_device.is_none()
+    }
+
+    /// Records that another node has opened a stream.
+    pub(super) fn record_peer(&self, name: &str) {
+        if let Some(usage) = self.inner.usage.get()
+            && self.routes().node(name).is_none_or(|node| node.is_device)
+        {
+            usage.record_node(name.to_owned(), Instant::now());
+        }
     }
 
     /// Records a use of the Services that a DNS name leads to, and returns whether the last is loading. Even the

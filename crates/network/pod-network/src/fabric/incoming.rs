@@ -23,6 +23,9 @@ const JOIN_GRACE: Duration = Duration::from_secs(8);
 
 /// Serves one stream that a peer opened.
 pub(super) async fn serve_peer_stream(fabric: Weak<Inner>, peer: Arc<Identity>, mut stream: LinkStream) {
+    if let Some(inner) = fabric.upgrade() {
+        Fabric { inner }.record_peer(&peer.name);
+    }
     let read_header = async {
         match stream.read_u8().await? {
             DATAGRAMS => Ok(None),
@@ -102,8 +105,12 @@ fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<
         return Err(Error::AccessDenied { to, reason: "the peer is not a node in this cluster".into() });
     }
     let is_spoofed = |address: IpAddr| {
-        let owner = routes.node_by_pod_ip(&address);
-        owner.is_some_and(|owner| owner.name != peer.name) || fabric.local_pod(address).is_some()
+        let is_foreign = match routes.node_by_pod_ip(&address) {
+            Some(owner) => owner.name != peer.name,
+            // A node that tracks its usage does not know all devices.
+            None => fabric.inner.usage.get().is_some() && fabric.is_in_cluster_pod_range(address),
+        };
+        is_foreign || fabric.local_pod(address).is_some()
     };
     // A guest would trust a localhost source as coming from its own pod.
     let is_localhost =

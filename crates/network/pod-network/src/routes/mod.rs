@@ -49,6 +49,8 @@ struct ServiceRoutes {
     ports: BTreeMap<(Protocol, u16), Arc<PortRoute>>,
     /// `None` unless the Service scales to zero.
     activation: Option<Activation>,
+    /// Whether it has a cluster IP, and each port has a ready endpoint on this node.
+    has_local_endpoints: bool,
 }
 
 /// Where the addresses that belong to no Service lead.
@@ -166,6 +168,12 @@ impl Routes {
         self.external.load_balancers.get(&(protocol, at)).or_else(|| self.service_port(protocol, at))
     }
 
+    /// Whether each port of a Service with a cluster IP has a ready endpoint on this node.
+    pub(crate) fn has_local_endpoints(&self, namespace: &str, name: &str) -> bool {
+        let key: ServiceKey = (namespace.to_owned(), name.to_owned());
+        self.services.get(&key).is_some_and(|service| service.has_local_endpoints)
+    }
+
     /// Whether `address` is the cluster IP of a Service.
     pub(crate) fn is_service_ip(&self, address: &IpAddr) -> bool {
         self.by_cluster_ip.contains_key(address)
@@ -263,7 +271,15 @@ impl ServiceRoutes {
                 None => node.loads.counter(&service.namespace, &service.name),
             },
         });
-        let mut routes = Self { cluster_ips: ips(&service.cluster_ips)?, ports: BTreeMap::new(), activation };
+        let is_local = |endpoint: &wire::Endpoint| endpoint.ready && endpoint.node == node.name;
+        let has_local_endpoints = !service.cluster_ips.is_empty()
+            && service.ports.iter().all(|port| port.endpoints.iter().any(is_local));
+        let mut routes = Self {
+            cluster_ips: ips(&service.cluster_ips)?,
+            ports: BTreeMap::new(),
+            activation,
+            has_local_endpoints,
+        };
         if !service.external_name.is_empty() {
             return Ok(routes);
         }

@@ -20,6 +20,16 @@ pub fn format_line(node: &NodeRouting) -> String {
     if node.is_device { format!("{line} {DEVICE}") } else { line }
 }
 
+/// The name by which other devices request a device that they know only by a pod address. `None` for a node that all
+/// agents receive: one that is not a device, or whose range cannot be derived from an address.
+#[must_use]
+pub fn alias(node: &NodeRouting) -> Option<String> {
+    match node.pod_cidrs.as_slice() {
+        [range] if node.is_device && range.prefix_len() == 24 => Some(range.trunc().to_string()),
+        _ => None,
+    }
+}
+
 /// Reads a line; `None` if it has no valid pod CIDRs.
 #[must_use]
 pub fn parse_line(line: &str) -> Option<NodeRouting> {
@@ -39,6 +49,17 @@ pub fn parse_line(line: &str) -> Option<NodeRouting> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_devices_with_a_small_range_have_an_alias() {
+        for (line, expected) in [
+            ("a 10.128.1.0/24  0f device", Some("10.128.1.0/24")),
+            ("a 10.128.1.0/24  0f", None),
+            ("a 10.128.0.0/19  0f device", None),
+        ] {
+            assert_eq!(alias(&parse_line(line).unwrap()).as_deref(), expected, "{line}");
+        }
+    }
 
     #[test]
     fn line_format_is_stable() {

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::session::Opener;
-use crate::directory::Directory;
+use crate::directory::{Directory, Interest};
 use crate::error::Error;
 use crate::server_clock::Reading;
 use crate::wire::{Port, StreamTarget};
@@ -259,26 +259,38 @@ impl Uplink {
         }
     }
 
-    /// Calls `updated` with the directory, and again after each change, across reconnects. Returns only if
+    /// Calls `updated` with the nodes of `interest`, and again after each change, across reconnects. Returns only if
     /// the servers do not support uplinks or the node runs inside a server.
-    pub async fn watch_directory(&self, mut updated: impl FnMut(&Directory)) {
+    pub async fn watch_directory(
+        &self,
+        mut interest: watch::Receiver<Interest>,
+        mut updated: impl FnMut(&Directory),
+    ) {
         let mut directory = Directory::default();
         let mut states = self.0.state.subscribe();
         loop {
             let state = states.borrow_and_update().clone();
-            match state {
+            let wanted = interest.borrow_and_update().clone();
+            let opener = match state {
                 State::Unsupported(_) | State::Local(_) => return,
-                State::Connecting | State::Offline(_) => {}
-                State::Connected(opener) => {
-                    if let Ok(stream) = opener.open(&StreamTarget::Directory).await
-                        && let Err(error) = directory.follow(Box::new(stream), &mut updated).await
-                    {
-                        tracing::debug!(%error, "failed to receive node list updates from server");
-                    }
+                State::Connecting | State::Offline(_) => None,
+                State::Connected(opener) => Some(opener),
+            };
+
+            let following = async {
+                if let Some(opener) = opener
+                    && let Ok(stream) = opener.open(&StreamTarget::Directory).await
+                    && let Err(error) = directory.follow(Box::new(stream), &wanted, &mut updated).await
+                {
+                    tracing::debug!(%error, "failed to receive node list updates from server");
                 }
+                // Retry immediately on a new connection, or after a delay on the same one.
+                let _ = tokio::time::timeout(DIRECTORY_RETRY, states.changed()).await;
+            };
+            tokio::select! {
+                () = following => {}
+                Ok(()) = interest.changed() => {}
             }
-            // Retry immediately on a new connection, or after a delay on the same one.
-            let _ = tokio::time::timeout(DIRECTORY_RETRY, states.changed()).await;
         }
     }
 

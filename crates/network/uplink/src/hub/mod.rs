@@ -225,8 +225,9 @@ impl Hub {
     }
 
     /// Sets or removes a node's directory line. A line with a newline, or of 4 kB or more, counts as `None`.
-    pub fn publish_node_entry(&self, node: &str, line: Option<String>) {
-        self.0.directory.send_if_modified(|published| published.set(node, line));
+    /// With an `alias`, the node is listed on request; see [`Interest`](crate::Interest).
+    pub fn publish_node_entry(&self, node: &str, line: Option<String>, alias: Option<String>) {
+        self.0.directory.send_if_modified(|published| published.set(node, line, alias));
     }
 
     /// Marks the directory as fully loaded. Agents receive it only from then on.

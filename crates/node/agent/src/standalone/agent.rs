@@ -148,7 +148,12 @@ impl StandaloneAgent {
         let device_informers = used_services.as_ref().map(|used| used.kubelet_informers.clone());
         let node_routes = uplink.clone().map(|uplink| {
             proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
-            crate::node_routes::subscribe(uplink, proxy.clone(), stop.clone())
+            // A node that listens must recognize any neighbor that connects during an outage.
+            let interest = match &used_services {
+                Some(used) if connectivity == Connectivity::Uplink => used.interest.subscribe(),
+                _ => tokio::sync::watch::channel(coracle_uplink::Interest::All).1,
+            };
+            crate::node_routes::subscribe(uplink, interest, proxy.clone(), stop.clone())
         });
         let watch_servers = server_list::watch(
             credentials.servers.clone(),

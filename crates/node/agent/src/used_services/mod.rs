@@ -1,30 +1,33 @@
-//! Limits an autonomous node's Services and EndpointSlices to those that it uses.
+//! Limits an autonomous node's Services, EndpointSlices and known devices to those that it uses.
 //!
 //! Owns `used-services.json`. Without that file, the first sync after a restart would remove endpoints from the saved
 //! routes that the node needs during the next outage.
 
+mod endpoints;
 mod preload;
 mod references;
 mod routes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::{Api, Informer, Informers, ObjectKey, Selection, Selections};
 use coracle_kubelet::NodeInformers;
+use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_pod_network::{Fabric, ServiceKey, ServiceRef, ServiceUsage};
-use coracle_routing::services::SERVICE_NAME;
-use coracle_uplink::Uplink;
+use coracle_routing::services::{SERVICE_NAME, slice_index_keys};
+use coracle_uplink::{Interest, Uplink};
 use coracle_util::backoff::Backoff;
 use coracle_util::checkpoint::Checkpoint;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// A Service that does not exist is forgotten after this long without a client. Until then, its clients fail without
@@ -32,6 +35,8 @@ use tokio_util::sync::CancellationToken;
 const MISSING_MAX: Duration = Duration::from_secs(3600);
 /// How often that is checked while nothing changes.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
+/// Maximum nodes that are loaded in advance because they have endpoints. Others are loaded on first use.
+const ENDPOINT_NODES_MAX: usize = 128;
 /// Initial and maximum back-off after a failed request.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -40,7 +45,11 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct UsedServices {
     /// Shared with the kubelet, so that each pod and Service crosses the link once.
     pub(crate) kubelet_informers: NodeInformers,
+    /// The nodes that this one needs from the directory.
+    pub(crate) interest: watch::Sender<Interest>,
+    node_name: String,
     services: Informer<Service>,
+    endpoint_slices: Informer<EndpointSlice>,
     pods: Informer<Pod>,
     proxy: Informers,
     namespaces: Informer<Namespace>,
@@ -72,7 +81,10 @@ impl UsedServices {
         let (slices, selections) = proxy.get_union::<EndpointSlice>();
         proxy.replace(slices);
         Self {
+            interest: watch::Sender::new(Interest::Only(BTreeSet::from([name.to_owned()]))),
+            node_name: name.to_owned(),
             services: proxy.get(),
+            endpoint_slices: proxy.get(),
             pods: kubelet_informers.pods(),
             kubelet_informers,
             proxy: proxy.clone(),
@@ -99,15 +111,23 @@ impl UsedServices {
             stream::iter([Vec::new()]).chain(stream::pending()).boxed()
         };
         fabric.track_usage(Arc::clone(&self.usage));
+        self.endpoint_slices.add_index(SERVICE_NAME, slice_index_keys);
+        let fabric = fabric.clone();
         tokio::spawn(stop.run_until_cancelled_owned(async move {
-            tokio::join!(self.follow(client, routes), self.checkpoint.save_loop());
+            tokio::join!(self.follow(&fabric, client, routes), self.checkpoint.save_loop());
         }));
     }
 
     /// Returns when an informer has ended.
-    async fn follow(&self, client: kube::Client, mut routes: BoxStream<'static, Vec<Selection>>) {
+    async fn follow(
+        &self,
+        fabric: &Fabric,
+        client: kube::Client,
+        mut routes: BoxStream<'static, Vec<Selection>>,
+    ) {
         // The first selections must be complete, because their result replaces the saved routes.
-        tokio::join!(self.namespaces.synced(), self.pods.synced());
+        let own_node = self.proxy.get::<Node>();
+        tokio::join!(self.namespaces.synced(), self.pods.synced(), own_node.synced());
         if !supports_audience(client).await {
             routes = stream::iter([vec![Selection::default()]]).chain(stream::pending()).boxed();
         }
@@ -115,16 +135,24 @@ impl UsedServices {
         let mut namespaces = self.namespaces.subscribe();
         let mut services = self.services.subscribe();
         let mut pods = self.pods.subscribe();
+        let mut slices = self.endpoint_slices.subscribe();
+        let mut route_changes = fabric.route_changes();
         loop {
             while services.try_next().is_some()
                 || pods.try_next().is_some()
                 || namespaces.try_next().is_some()
+                || slices.try_next().is_some()
             {}
-            self.update(&backends);
+            // Without the label, the proxy takes even local endpoints from EndpointSlices.
+            let uses_kubelet = own_node.get(None, &self.node_name).is_some_and(|node| is_autonomous(&node));
+            self.update(fabric, uses_kubelet, &backends);
+            self.update_interest();
             tokio::select! {
                 change = services.next() => if change.is_none() { return },
                 change = pods.next() => if change.is_none() { return },
                 change = namespaces.next() => if change.is_none() { return },
+                change = slices.next() => if change.is_none() { return },
+                Ok(()) = route_changes.changed() => {}
                 change = routes.next() => match change {
                     Some(changed) => backends = changed,
                     None => return,
@@ -137,7 +165,22 @@ impl UsedServices {
         }
     }
 
-    fn update(&self, backends: &[Selection]) {
+    fn update(&self, fabric: &Fabric, uses_kubelet: bool, backends: &[Selection]) {
+        let is_partial = |service: &Service| {
+            uses_kubelet && endpoints::is_load_balanced(service) && !preload::is_always_watched(service)
+        };
+        let services = self.services.list();
+        let mut local = BTreeSet::new();
+        for service in &services {
+            let ObjectKey { namespace, name } = ObjectKey::of(&**service);
+            if is_partial(service)
+                && (endpoints::has_local_policy(service) || fabric.has_local_endpoints(&namespace, &name))
+            {
+                local.insert((namespace, name));
+            }
+        }
+        self.usage.set_local(local);
+
         let mut wanted = self.usage.retain(&|(namespace, name), unused| {
             let exists = self.services.get(Some(namespace.as_str()), name).is_some();
             !self.services.has_synced() || exists || unused < MISSING_MAX
@@ -155,14 +198,57 @@ impl UsedServices {
             return;
         }
         for service in self.services.list() {
-            if preload::is_always_watched(&service, &pods) || preload::is_among(&service, &referenced) {
+            let is_never_remote = is_partial(&service) && endpoints::has_local_policy(&service);
+            let is_selected = preload::is_prefetched(&service, &pods, &referenced);
+            if preload::is_always_watched(&service) || (is_selected && !is_never_remote) {
                 let ObjectKey { namespace, name } = ObjectKey::of(&*service);
                 wanted.insert((namespace, name));
             }
         }
-        self.slices.set(wanted.iter().map(slices_of).collect());
-        wanted.retain(|service| self.slices.has_synced(&slices_of(service)));
-        self.usage.set_loaded(wanted);
+
+        let mut selections = HashSet::new();
+        let mut loaded = BTreeSet::new();
+        for key in wanted {
+            let selection = match self.services.get(Some(key.0.as_str()), &key.1) {
+                Some(service) if is_partial(&service) => self.sample_of(&service, &key),
+                _ => slices_of(&key),
+            };
+            if self.slices.has_synced(&selection) {
+                loaded.insert(key);
+            }
+            selections.insert(selection);
+        }
+        self.slices.set(selections);
+        self.usage.set_loaded(loaded);
+    }
+
+    /// Selects one slice of a large Service, and all slices of any other.
+    fn sample_of(&self, service: &Service, key: &ServiceKey) -> Selection {
+        let (namespace, name) = key;
+        let slices = self.endpoint_slices.by_index(SERVICE_NAME, &format!("{namespace}/{name}"));
+        match endpoints::sample(service, &slices, &self.node_name) {
+            Some(slice) => preload::named(namespace, slice),
+            None => slices_of(key),
+        }
+    }
+
+    /// Requests the nodes in use, and those that have endpoints, whose first use may come during an outage.
+    fn update_interest(&self) {
+        let interest = match self.usage.nodes() {
+            Some(mut nodes) => {
+                let slices = self.endpoint_slices.list();
+                let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+                let hosts: BTreeSet<&String> =
+                    endpoints.filter_map(|endpoint| endpoint.node_name.as_ref()).collect();
+                nodes.extend(hosts.into_iter().take(ENDPOINT_NODES_MAX).cloned());
+                nodes.insert(self.node_name.clone());
+                Interest::Only(nodes)
+            }
+            None => Interest::All,
+        };
+        if *self.interest.borrow() != interest {
+            self.interest.send_replace(interest);
+        }
     }
 
     fn referenced_by(&self, pods: &[Arc<Pod>]) -> BTreeSet<ServiceRef> {

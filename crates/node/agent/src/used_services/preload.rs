@@ -85,23 +85,35 @@ fn with_field(namespace: Option<&str>, field: &str, value: &str) -> Selection {
     }
 }
 
-/// Whether a device with these pods watches the endpoints of `service` even if no client uses it.
-pub(super) fn is_always_watched(service: &Service, pods: &[Arc<Pod>]) -> bool {
+/// Whether every device watches all endpoints of `service`.
+pub(super) fn is_always_watched(service: &Service) -> bool {
     let meta = &service.metadata;
-    let selector =
-        service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
-    let selects = |pod: &Arc<Pod>| {
-        pod.metadata.namespace == meta.namespace
-            && !object::is_finished(pod)
-            && selector.is_some_and(|selector| object::has_labels(selector, pod.metadata.labels.as_ref()))
-    };
     SYSTEM.contains(&(meta.namespace.as_deref().unwrap_or_default(), object::name(meta)))
         || object::annotation(meta, PREFETCH_ENDPOINTS) == Some("true")
-        || pods.iter().any(selects)
+}
+
+/// Whether a device with these pods watches the endpoints of `service` before a client needs them, so that it can fail
+/// over to a neighbor while offline. It does not for a DaemonSet, whose endpoints are the whole fleet.
+pub(super) fn is_prefetched(service: &Service, pods: &[Arc<Pod>], references: &BTreeSet<ServiceRef>) -> bool {
+    let selector =
+        service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
+    let mut selects_local_pod = false;
+    for pod in pods {
+        if pod.metadata.namespace == service.metadata.namespace
+            && !object::is_finished(pod)
+            && selector.is_some_and(|selector| object::has_labels(selector, pod.metadata.labels.as_ref()))
+        {
+            if pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "DaemonSet") {
+                return false;
+            }
+            selects_local_pod = true;
+        }
+    }
+    selects_local_pod || is_among(service, references)
 }
 
 /// Whether `references` has the name or the cluster IP of `service`.
-pub(super) fn is_among(service: &Service, references: &BTreeSet<ServiceRef>) -> bool {
+fn is_among(service: &Service, references: &BTreeSet<ServiceRef>) -> bool {
     let ObjectKey { namespace, name } = ObjectKey::of(service);
     let address = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_ref()?.parse().ok());
     references.contains(&ServiceRef::Name((namespace, name)))
@@ -151,7 +163,26 @@ mod tests {
             service.metadata.annotations = Some([(PREFETCH_ENDPOINTS.into(), prefetch.to_string())].into());
             service.spec.get_or_insert_default().selector =
                 app.map(|app| [("app".into(), app.into())].into());
-            assert_eq!(is_always_watched(&service, &pods), expected, "{namespace}/{name}");
+            let is_watched = is_always_watched(&service) || is_prefetched(&service, &pods, &BTreeSet::new());
+            assert_eq!(is_watched, expected, "{namespace}/{name}");
+        }
+    }
+
+    #[test]
+    fn does_not_prefetch_the_endpoints_of_a_local_daemon_set() {
+        let references = BTreeSet::from([ServiceRef::Name(("a".to_owned(), "web".to_owned()))]);
+        let mut service = Service::default();
+        service.metadata.namespace = Some("a".into());
+        service.metadata.name = Some("web".into());
+        service.spec.get_or_insert_default().selector = Some([("app".into(), "web".into())].into());
+        assert!(is_prefetched(&service, &[], &references));
+
+        for (kind, expected) in [("ReplicaSet", true), ("DaemonSet", false)] {
+            let owner = serde_json::json!({"apiVersion": "apps/v1", "kind": kind, "name": "web", "uid": "1"});
+            let meta =
+                serde_json::json!({"namespace": "a", "labels": {"app": "web"}, "ownerReferences": [owner]});
+            let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": meta})).unwrap();
+            assert_eq!(is_prefetched(&service, &[Arc::new(pod)], &references), expected, "{kind}");
         }
     }
 }
