@@ -107,8 +107,8 @@ pub(crate) async fn build_api_server(
     }
     let key_values = Arc::new(KeyValueApi::new(store.kv(), config.key_value_quota_bytes));
     api.mounts.push(key_values.clone());
-    let volume_backups = Arc::new(VolumeBackupService::new(&backup::config(config))?);
-    let volume_backup_api = Arc::new(VolumeBackupApi::new(volume_backups.clone(), &api.kubelets));
+    let volume_backups = Arc::new(VolumeBackupService::new(&backup::config(config), &api.kubelets)?);
+    let volume_backup_api = Arc::new(VolumeBackupApi::new(volume_backups.clone()));
     api.mounts.push(volume_backup_api.clone());
     let apps = Arc::new(AppsMount(coracle_apps_api::Service::new(coracle_apps_api::Config {
         has_apps: config.overrides.has_apps,

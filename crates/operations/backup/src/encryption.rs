@@ -16,7 +16,10 @@ pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
 
 /// An age public key, as `age-keygen` prints it: X25519 (`age1...`) or post-quantum (`age1pq1...`).
 #[derive(Clone)]
-pub struct Recipient(Arc<dyn age::Recipient + Send + Sync>);
+pub struct Recipient {
+    key: Arc<dyn age::Recipient + Send + Sync>,
+    pub(crate) text: String,
+}
 
 impl FromStr for Recipient {
     type Err = Error;
@@ -24,8 +27,8 @@ impl FromStr for Recipient {
     #[expect(deprecated, reason = "age-keygen generates X25519 keys by default")]
     fn from_str(text: &str) -> Result<Self, Error> {
         match (text.parse::<age::x25519::Recipient>(), text.parse::<age::pq::Recipient>()) {
-            (Ok(key), _) => Ok(Self(Arc::new(key))),
-            (_, Ok(key)) => Ok(Self(Arc::new(key))),
+            (Ok(key), _) => Ok(Self { key: Arc::new(key), text: text.to_owned() }),
+            (_, Ok(key)) => Ok(Self { key: Arc::new(key), text: text.to_owned() }),
             _ => {
                 Err(Error::Recipient("expected a public key from age-keygen, starting with age1".to_owned()))
             }
@@ -74,7 +77,7 @@ impl Identities {
 
 /// Starts an encrypted file that any of `recipients` can decrypt.
 pub(crate) fn encrypt<W: Write>(out: W, recipients: &[Recipient]) -> Result<StreamWriter<W>, Error> {
-    let recipients = recipients.iter().map(|recipient| &*recipient.0 as &dyn age::Recipient);
+    let recipients = recipients.iter().map(|recipient| &*recipient.key as &dyn age::Recipient);
     let encryptor =
         Encryptor::with_recipients(recipients).map_err(|error| Error::Recipient(error.to_string()))?;
     encryptor.wrap_output(out).map_err(Error::io("write", "the archive"))

@@ -2,6 +2,7 @@
 //!
 //! An archive appears under its name only once it is complete and durable.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
@@ -237,6 +238,16 @@ impl Destination {
     /// The destination of a file below this directory.
     pub(crate) fn at(&self, location: Location) -> Self {
         Self { location, recipients: self.recipients.clone() }
+    }
+
+    /// The destination of a file that is encrypted already, or has nothing confidential.
+    pub(crate) fn verbatim(location: Location) -> Self {
+        Self { location, recipients: Vec::new() }
+    }
+
+    /// The public keys that archives are encrypted to.
+    pub(crate) fn public_keys(&self) -> BTreeSet<String> {
+        self.recipients.iter().map(|recipient| recipient.text.clone()).collect()
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {

@@ -133,6 +133,34 @@ async fn every_server_serves_scheduled_and_manual_volume_backups() {
     machines.retry("server-1", "kubectl events --for pvc/web-data | grep BackupFailed").await;
 }
 
+#[tokio::test]
+async fn servers_copy_volume_backups_instead_of_reading_the_node_again() {
+    let (Some(mut machines), Some(_)) = (Machines::new(), tool("age")) else { return };
+    let key = machines.run("server-1", "age-keygen 2>/dev/null | age-keygen -y");
+    let flags = format!("--backup-destination backups --backup-recipient {key}");
+    machines.start_server("server-1", &format!("{flags} --backup-interval 0s"));
+    let join = machines.agent_join_flags();
+    machines.start_agent("agent-1", &join);
+    machines.run("server-1", &format!("coracle deploy {HELLO} --name web --sqlite default"));
+    machines.run("server-1", "coracle app sql -a web 'CREATE TABLE t (a)'");
+
+    // Encryption is randomized, so only a copy has the digest of an earlier file.
+    let create = "coracle app backup create -a web >/dev/null";
+    let digest = "grep -o 'fileDigest.:.[0-9a-f]*' backups/volumes/*/*/*/latest-server-1.json";
+    let back_up = format!("{create} && {digest}");
+    let first = machines.run("server-1", &back_up);
+    assert_eq!(machines.run("server-1", &back_up), first, "an unchanged volume was transferred");
+    machines.run("server-1", "coracle app sql -a web 'INSERT INTO t VALUES (1)'");
+    assert_ne!(machines.run("server-1", &back_up), first);
+
+    // A copy from another server has the time of its original.
+    let token = machines.run("server-1", "coracle join-token create");
+    let join = format!("--join https://192.0.2.1:6443 --token {token}");
+    machines.start_server("server-2", &format!("{join} {flags} --backup-interval 3s"));
+    let times = "coracle app backup list -a web | grep -o 'T[0-9.]*Z-'";
+    machines.retry("server-1", &format!("{create} && {times} | sort | uniq -d | grep .")).await;
+}
+
 /// A running SeaweedFS server.
 struct SeaweedFs {
     _process: Process,

@@ -195,6 +195,7 @@ fn router(host: Arc<Host>) -> Router {
         .route("/traffic", get(monitoring::traffic))
         .route("/modules/{namespace}/{pod}", get(modules::serve))
         .route("/volumes/{name}", get(volumes::save).put(volumes::restore))
+        .route("/volumes/{name}/digest", get(volumes::digest))
         .route("/volumes/{name}/sql", post(volumes::sql))
         .route("/configz", get(monitoring::configz))
         .route("/stores", get(stores::list))

@@ -1,4 +1,5 @@
 //! `/volumes/<name>`: a `local-path` volume as an archive, which `GET` saves and `PUT` restores.
+//! `GET /volumes/<name>/digest` tells whether that archive has changed, without transferring it.
 //! `POST /volumes/<name>/sql` runs a command on one of its SQLite databases.
 
 use std::collections::HashMap;
@@ -54,11 +55,8 @@ pub(super) async fn save(
     let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
     spawn_blocking(move || {
         let mut to = BufWriter::with_capacity(CHUNK_BYTES, BodyWriter(Some(sender.clone())));
-        let back_up = |path: &std::path::Path, copy: &std::path::Path| {
-            Handle::current().block_on(databases::back_up(&host, &name, path, copy)).map_err(io::Error::other)
-        };
-        let copier = Databases { state_dir: &host.config.state_dir, back_up: &back_up };
-        if let Err(error) = archive::save(&directory, &copier, &mut to) {
+        if let Err(error) = with_databases(&host, &name, |copier| archive::save(&directory, copier, &mut to))
+        {
             tracing::warn!(name, %error, "failed to archive volume");
             // Abort the response, so that the client cannot mistake a partial archive for a complete one.
             to.get_mut().0 = None;
@@ -67,6 +65,26 @@ pub(super) async fn save(
     });
     Ok(([(header::CONTENT_TYPE, "application/gzip")], Body::from_stream(ReceiverStream::new(chunks)))
         .into_response())
+}
+
+/// Responds with the SHA-256 digest of the uncompressed archive.
+pub(super) async fn digest(
+    State(host): State<Arc<Host>>,
+    Path(name): Path<String>,
+) -> Result<String, Rejection> {
+    let directory = directory(&host, &name)?;
+    let computed =
+        spawn_blocking(move || with_databases(&host, &name, |copier| archive::digest(&directory, copier)));
+    let digest = computed.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+    digest.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("failed to read volume: {error}\n")))
+}
+
+/// Runs a blocking operation that needs copies of the databases in the volume `name`.
+fn with_databases<T>(host: &Arc<Host>, name: &str, operation: impl FnOnce(&Databases<'_>) -> T) -> T {
+    let back_up = |path: &std::path::Path, copy: &std::path::Path| {
+        Handle::current().block_on(databases::back_up(host, name, path, copy)).map_err(io::Error::other)
+    };
+    operation(&Databases { state_dir: &host.config.state_dir, back_up: &back_up })
 }
 
 /// Restores a volume. A non-empty one requires `overwrite`; `dryRun` checks only that, before the upload.

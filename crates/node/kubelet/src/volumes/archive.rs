@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use coracle_cri::DATABASE_DIRECTORY;
 use coracle_util::disk_reserve::Unreserved;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
@@ -16,21 +17,35 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstatvfs, openat, readlinkat, statat};
+use sha2::{Digest as _, Sha256};
 use tar::{Builder, EntryType, Header};
 
 use super::databases::Databases;
 use super::unpack::{self, DEPTH_MAX};
 
+/// The modification time of directories and managed databases, in Unix seconds. Their real times change whenever a
+/// database is copied or locked, so the archive of an unchanged volume would differ. `tar` warns about 0.
+const FIXED_MTIME: u64 = 1_000_000_000;
+
 /// Writes the archive. Fails if the directory is missing, since an empty archive would pass for a backup.
 pub(crate) fn save(directory: &Path, databases: &Databases<'_>, to: impl Write) -> io::Result<()> {
+    write_tar(directory, databases, GzEncoder::new(to, Compression::fast()))?.finish()?.flush()
+}
+
+/// The SHA-256 digest of the uncompressed archive, which stays the same while the volume does.
+pub(crate) fn digest(directory: &Path, databases: &Databases<'_>) -> io::Result<String> {
+    Ok(hex::encode(write_tar(directory, databases, Sha256::new())?.finalize()))
+}
+
+fn write_tar<W: Write>(directory: &Path, databases: &Databases<'_>, to: W) -> io::Result<W> {
     let top = File::open(directory)?;
-    let mut archive = Builder::new(GzEncoder::new(to, Compression::fast()));
+    let mut archive = Builder::new(to);
     // Sparse files and hard links cost a guest nothing, but could take hours to read.
     let disk = fstatvfs(&top)?;
     let mut bytes_left =
         if disk.f_blocks == 0 { u64::MAX } else { disk.f_blocks.saturating_mul(disk.f_frsize) };
     append_directory(&mut archive, &mut bytes_left, databases, &top, Path::new(""))?;
-    archive.into_inner()?.finish()?.flush()
+    archive.into_inner()
 }
 
 fn append_directory(
@@ -96,6 +111,9 @@ fn append_open(
     let data = file.metadata()?;
     let mut header = Header::new_gnu();
     header.set_metadata(&data);
+    if data.is_dir() || path.parent().is_some_and(|parent| parent.ends_with(DATABASE_DIRECTORY)) {
+        header.set_mtime(FIXED_MTIME);
+    }
     if data.is_dir() {
         archive.append_data(&mut header, path, io::empty())?;
         return Ok(Some(file));
@@ -230,6 +248,34 @@ mod tests {
         assert_eq!(fs::read_link(to.join("out")).unwrap(), dir.path());
         assert!(!to.join("before").exists());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary directories remain");
+    }
+
+    #[test]
+    fn digest_is_that_of_the_archive_and_changes_only_with_the_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = dir.path().join("volume");
+        let database = volume.join(".coracle-db/a.sqlite");
+        fs::create_dir_all(volume.join(DATABASE_DIRECTORY)).unwrap();
+        fs::write(&database, "one").unwrap();
+        let copies = std::cell::Cell::new(0);
+        let back_up = |path: &Path, copy: &Path| -> io::Result<bool> {
+            fs::copy(volume.join(path), copy)?;
+            let time =
+                std::time::UNIX_EPOCH + std::time::Duration::from_secs(copies.replace(copies.get() + 1));
+            File::open(copy)?.set_modified(time)?;
+            Ok(true)
+        };
+        let databases = Databases { state_dir: dir.path(), back_up: &back_up };
+
+        let mut archive = Vec::new();
+        let mut tar = Vec::new();
+        save(&volume, &databases, &mut archive).unwrap();
+        GzDecoder::new(&archive[..]).read_to_end(&mut tar).unwrap();
+        let saved = hex::encode(Sha256::digest(tar));
+        assert_eq!(digest(&volume, &databases).unwrap(), saved);
+
+        fs::write(&database, "two").unwrap();
+        assert_ne!(digest(&volume, &databases).unwrap(), saved);
     }
 
     #[test]

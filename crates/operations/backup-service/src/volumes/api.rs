@@ -6,16 +6,14 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::response::IntoResponse as _;
 use coracle_api::status::Status;
-use coracle_apiserver::config::{Access, Kubelets, Mount};
+use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_apps_api::{Backup, VolumeBackups};
 use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup};
-use coracle_uplink::Hub;
 use coracle_util::fair::{Quota, Share};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -23,15 +21,12 @@ use http::{Method, Request, Response, StatusCode};
 use jiff::Timestamp;
 
 use super::claims::record_backup;
-use super::service::{VolumeBackupService, storage_error};
+use super::peers::{JSON_BYTES_MAX, PREFIX, PROGRESS, Progress, SERVER_TIMEOUT};
+use super::service::VolumeBackupService;
 use crate::api::RESOURCE;
 
-const PREFIX: &str = "/coracle/v1/volume-backups/";
 /// Concurrent requests, of which a namespace gets at most half. Further ones get 429.
 const REQUESTS_MAX: usize = 64;
-/// A server is skipped if its response takes longer, or its list is larger.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
-const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// The address of another server, or `None` for this one.
 type Server = Option<SocketAddr>;
@@ -39,9 +34,6 @@ type Server = Option<SocketAddr>;
 /// The volume backups of the cluster.
 pub struct VolumeBackupApi {
     service: Arc<VolumeBackupService>,
-    hub: Hub,
-    /// Authenticates as a server.
-    peer_client: coracle_http_client::Client,
     requests: Quota,
 }
 
@@ -84,8 +76,10 @@ impl VolumeBackups for VolumeBackupApi {
             let id = self.service.identify(namespace, claim).await?;
             let found = self.find(&id, Some(name)).await?;
             let body = match found.first().ok_or_else(|| not_found(name))?.0 {
-                Some(address) => self.query(address, &format!("{namespace}/{claim}/{name}")).await?,
-                None => self.open_own(&id, name).await?,
+                Some(address) => {
+                    self.service.peers.query(address, &format!("{namespace}/{claim}/{name}")).await?
+                }
+                None => self.service.open(&id, name).await?,
             };
             Ok(Body::from_stream(body.into_data_stream().map(move |chunk| {
                 let _share = &share;
@@ -120,10 +114,9 @@ impl Mount for VolumeBackupApi {
 }
 
 impl VolumeBackupApi {
-    /// Creates the API. It reaches other servers with the credentials in `kubelets`.
-    pub fn new(service: Arc<VolumeBackupService>, kubelets: &Kubelets) -> Self {
-        let peer_client = coracle_http_client::Client::direct((*kubelets.tls).clone());
-        Self { service, hub: kubelets.hub.clone(), peer_client, requests: Quota::new(REQUESTS_MAX) }
+    /// Creates the API.
+    pub fn new(service: Arc<VolumeBackupService>) -> Self {
+        Self { service, requests: Quota::new(REQUESTS_MAX) }
     }
 
     fn admit(&self, namespace: &str) -> Result<Share, Status> {
@@ -138,6 +131,14 @@ impl VolumeBackupApi {
             return Err(Status::no_such_path());
         };
         let id = self.service.identify(namespace, claim).await?;
+        if matches!(name, [PROGRESS]) {
+            // In this order, a backup that finishes meanwhile is reported one way or the other.
+            let is_busy = self.service.peers.is_announced(&id);
+            let latest = self.service.manifest(&id).await?;
+            return serde_json::to_vec(&Progress { is_busy, latest })
+                .map(Body::from)
+                .map_err(Status::internal);
+        }
         let backups = self.list_on(None, &id).await?;
         let [name] = name else {
             return serde_json::to_vec(&backups).map(Body::from).map_err(Status::internal);
@@ -145,13 +146,13 @@ impl VolumeBackupApi {
         if !backups.iter().any(|backup| backup.name == *name) {
             return Err(not_found(name));
         }
-        self.open_own(&id, name).await
+        self.service.open(&id, name).await
     }
 
     /// Finds a claim's backups, or the copies of one, with this server's first.
     async fn find(&self, id: &ClaimId, name: Option<&str>) -> Result<Vec<(Server, Backup)>, Status> {
         let mut servers = vec![None];
-        servers.extend(self.hub.peer_addresses().into_iter().map(Some));
+        servers.extend(self.service.peers.addresses().into_iter().map(Some));
         let lists: Vec<_> = servers
             .iter()
             .map(|server| tokio::time::timeout(SERVER_TIMEOUT, self.list_on(*server, id)))
@@ -176,30 +177,13 @@ impl VolumeBackupApi {
 
     async fn list_on(&self, server: Server, id: &ClaimId) -> Result<Vec<Backup>, Status> {
         if let Some(address) = server {
-            let body = self.query(address, &format!("{}/{}", id.namespace, id.claim)).await?;
-            let body = to_bytes(body, LIST_BYTES_MAX).await.map_err(Status::internal)?;
+            let body = self.service.peers.query(address, &format!("{}/{}", id.namespace, id.claim)).await?;
+            let body = to_bytes(body, JSON_BYTES_MAX).await.map_err(Status::internal)?;
             return serde_json::from_slice(&body).map_err(Status::internal);
         }
         let id = id.clone();
         let backups = self.service.with_store(move |store| id.backups_in(store.location())).await?;
         Ok(backups.into_iter().map(describe).collect())
-    }
-
-    /// `name` must come from a list of the claim's backups.
-    async fn open_own(&self, id: &ClaimId, name: &str) -> Result<Body, Status> {
-        let file = id.directory_in(self.service.store.location()).join(name);
-        file.stream().await.map(Body::from_stream).map_err(storage_error)
-    }
-
-    async fn query(&self, address: SocketAddr, path: &str) -> Result<Body, Status> {
-        let request = Request::get(format!("https://{address}{PREFIX}{path}"));
-        let request = request.body(coracle_http_client::full("")).map_err(Status::internal)?;
-        let cause = match coracle_http_client::timeout(SERVER_TIMEOUT, self.peer_client.send(request)).await {
-            Ok(response) if response.status().is_success() => return Ok(Body::new(response.into_body())),
-            Ok(response) => response.status().to_string(),
-            Err(error) => error.to_string(),
-        };
-        Err(Status::service_unavailable(format!("failed to read the backups of server {address}: {cause}")))
     }
 }
 

@@ -29,6 +29,8 @@ use crate::scheduler::{RETRY_DELAY, START_DELAY, cluster_id};
 
 /// The delay after a first failure. It doubles up to [`RETRY_DELAY`].
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(15);
+/// The maximum time between checks whether another server has finished its backup.
+const PEER_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The time between searches for the backups of deleted claims.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
@@ -167,9 +169,14 @@ impl VolumeScheduler {
                 return Ok(interval.saturating_sub(age(created)));
             }
         }
+        let is_recent = |time: Timestamp| Some(time) >= created && age(time) < interval;
         let time = match series.first() {
-            Some(last) if Some(last.time) >= created && age(last.time) < interval => last.time,
-            _ => self.service.back_up(&id, Kind::Scheduled).await?.time,
+            Some(last) if is_recent(last.time) => last.time,
+            _ => match self.service.back_up_once(&id, &is_recent).await? {
+                Some(backup) => backup.time,
+                // Random, because the other server may be waiting for this one too.
+                None => return Ok(interval.min(PEER_WAIT_MAX).mul_f64(rand::random_range(0.1..1.0))),
+            },
         };
         record_backup(&self.client, &namespace, &name, time).await?;
         Ok(interval.saturating_sub(age(time)))

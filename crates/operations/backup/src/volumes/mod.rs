@@ -5,6 +5,7 @@
 //! The path has the UID of the namespace but not of the claim, so a recreated claim inherits the backups and a
 //! recreated namespace does not. Each server rotates its scheduled and its manual backups separately.
 
+mod manifest;
 #[cfg(test)]
 mod tests;
 
@@ -14,7 +15,9 @@ use flate2::write::GzDecoder;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp};
+use sha2::{Digest as _, Sha256};
 
+pub use self::manifest::Manifest;
 use crate::{Destination, Error, Location, NewArchive};
 
 const DIRECTORY: &str = "volumes";
@@ -78,7 +81,12 @@ pub struct NewVolumeBackup<'a> {
     kind: Kind,
     name: String,
     archive: NewArchive,
-    verifier: GzDecoder<io::Sink>,
+    /// The backup that this one copies. Without one, the input is a node's archive.
+    original: Option<Manifest>,
+    /// Checks and hashes a node's archive.
+    verifier: GzDecoder<Sha256>,
+    /// Hashes a copy.
+    copied: Sha256,
     /// The size of the namespace's backups, including this one.
     namespace_bytes: u64,
     next_check_bytes: u64,
@@ -170,7 +178,8 @@ impl VolumeStore {
         Ok(backups)
     }
 
-    /// Starts storing a backup that began at `time`.
+    /// Starts storing a backup that began at `time`. Its input is the file that `original` describes, for which
+    /// [`Self::can_copy`] must hold, or else a node's `.tar.gz` archive.
     ///
     /// # Errors
     /// If the destination cannot be written.
@@ -179,11 +188,15 @@ impl VolumeStore {
         id: &'a ClaimId,
         kind: Kind,
         time: Timestamp,
+        original: Option<Manifest>,
     ) -> Result<NewVolumeBackup<'a>, Error> {
         // Lowering the retention must free a full disk.
         self.rotate(id, kind)?;
         let name = self.name(time, kind, self.destination.is_encrypted());
-        let archive = self.destination.at(id.directory_in(self.location()).join(&name)).create(0)?;
+        let location = id.directory_in(self.location()).join(&name);
+        let destination =
+            if original.is_some() { Destination::verbatim(location) } else { self.destination.at(location) };
+        let archive = destination.create(0)?;
         let namespace = id.namespace_in(self.location());
         let mut namespace_bytes = 0;
         if matches!(namespace, Location::Local(_)) {
@@ -191,14 +204,16 @@ impl VolumeStore {
                 namespace_bytes += namespace.join(&claim).files()?.iter().map(|file| file.bytes).sum::<u64>();
             }
         }
-        let verifier = GzDecoder::new(io::sink());
+        let verifier = GzDecoder::new(Sha256::new());
         Ok(NewVolumeBackup {
             store: self,
             id,
             kind,
             name,
             archive,
+            original,
             verifier,
+            copied: Sha256::new(),
             namespace_bytes,
             next_check_bytes: 0,
         })
@@ -249,7 +264,7 @@ impl VolumeStore {
 }
 
 impl NewVolumeBackup<'_> {
-    /// Adds the next part of the `.tar.gz` archive.
+    /// Adds the next part of the input.
     ///
     /// # Errors
     /// If the archive is corrupt, the namespace has used up its share of the disk, or the write fails.
@@ -260,7 +275,11 @@ impl NewVolumeBackup<'_> {
             directory.check_free_space(RESERVE_BYTES + self.namespace_bytes)?;
             self.next_check_bytes = self.namespace_bytes + CHECK_BYTES;
         }
-        self.verifier.write_all(bytes).map_err(|error| Error::Corrupt(error.to_string()))?;
+        if self.original.is_some() {
+            self.copied.update(bytes);
+        } else {
+            self.verifier.write_all(bytes).map_err(|error| Error::Corrupt(error.to_string()))?;
+        }
         self.archive.write_all(bytes).map_err(Error::io("write", &self.name))
     }
 
@@ -269,9 +288,24 @@ impl NewVolumeBackup<'_> {
     /// # Errors
     /// If the archive is truncated or corrupt, or a write fails.
     pub fn commit(self) -> Result<VolumeBackup, Error> {
-        let Self { store, id, kind, name, archive, verifier, .. } = self;
-        verifier.finish().map_err(|error| Error::Corrupt(error.to_string()))?;
+        let Self { store, id, kind, name, archive, original, verifier, copied, .. } = self;
+        let (content_digest, file_digest) = match original {
+            Some(original) => {
+                if hex::encode(copied.finalize()) != original.file_digest {
+                    return Err(Error::Corrupt(format!("{} does not match its digest", original.name)));
+                }
+                (original.content_digest, Some(original.file_digest))
+            }
+            None => {
+                let content = verifier.finish().map_err(|error| Error::Corrupt(error.to_string()))?;
+                (hex::encode(content.finalize()), None)
+            }
+        };
         archive.commit()?;
+        if let Err(error) = store.save_manifest(id, &name, content_digest, file_digest) {
+            tracing::warn!(name, %error, "failed to save the manifest of a volume backup");
+        }
+
         let stored = store.rotate(id, kind)?.into_iter().find(|backup| backup.name == name);
         stored.ok_or(io::ErrorKind::NotFound).map_err(Error::io("find", name))
     }

@@ -21,7 +21,7 @@ fn day(number: i64) -> Timestamp {
 fn save(store: &VolumeStore, kind: Kind, number: i64, missing: usize) -> Result<VolumeBackup, Error> {
     let id = id();
     let archive = GzEncoder::new(Vec::new(), Default::default()).finish().unwrap();
-    let mut backup = store.create(&id, kind, day(number))?;
+    let mut backup = store.create(&id, kind, day(number), None)?;
     backup.append(&archive[..archive.len().saturating_sub(missing)])?;
     backup.commit()
 }
@@ -43,6 +43,40 @@ fn only_a_complete_backup_of_the_same_series_replaces_another() {
         assert!(matches!(save(&own, Kind::Scheduled, 5, missing), Err(Error::Corrupt(_))), "{missing}");
     }
     assert_eq!(times(&own, &id()), [4, 2, 1].map(day));
+}
+
+#[test]
+fn only_an_intact_copy_becomes_a_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store(&dir, "s");
+    let id = id();
+    assert_eq!(store.manifest(&id).unwrap(), None);
+    let first = save(&store, Kind::Scheduled, 1, 0).unwrap();
+    let original = store.manifest(&id).unwrap().unwrap();
+    assert_eq!(original.content_digest, hex::encode(Sha256::digest(b"")));
+    let file = std::fs::read(dir.path().join("volumes/c/n_1/data").join(&first.name)).unwrap();
+    let copy = |bytes: &[u8]| -> Result<VolumeBackup, Error> {
+        let mut backup = store.create(&id, Kind::Scheduled, day(2), Some(original.clone()))?;
+        backup.append(bytes)?;
+        backup.commit()
+    };
+
+    assert!(matches!(copy(&file[1..]), Err(Error::Corrupt(_))));
+    assert_eq!(times(&store, &id), [day(1)]);
+    let name = copy(&file).unwrap().name;
+    assert_eq!(times(&store, &id), [day(2)]);
+    assert_eq!(store.manifest(&id).unwrap(), Some(Manifest { name, ..original }));
+}
+
+#[test]
+fn a_backup_for_other_keys_is_not_copied() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store(&dir, "s");
+    save(&store, Kind::Scheduled, 1, 0).unwrap();
+    let mut manifest = store.manifest(&id()).unwrap().unwrap();
+    assert!(store.can_copy(&manifest));
+    manifest.recipients.insert("age1other".to_owned());
+    assert!(!store.can_copy(&manifest));
 }
 
 #[test]
@@ -73,8 +107,9 @@ fn namespace_cannot_use_more_space_than_remains_free() {
     let store = store(&dir, "s");
     let id = id();
     let stored = save(&store, Kind::Scheduled, 1, 0).unwrap();
-    let mut backup = store.create(&id, Kind::Manual, day(2)).unwrap();
-    assert_eq!(backup.namespace_bytes, stored.bytes);
+    let mut backup = store.create(&id, Kind::Manual, day(2), None).unwrap();
+    let manifest = serde_json::to_vec(&store.manifest(&id).unwrap()).unwrap();
+    assert_eq!(backup.namespace_bytes, stored.bytes + manifest.len() as u64);
     backup.namespace_bytes = 1 << 62;
     assert!(matches!(backup.append(b"x"), Err(Error::NoSpace { .. })));
 }
