@@ -142,6 +142,7 @@ fn masquerade(routes: &Routes, peer: &Identity, mut header: Header) -> Option<He
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::net::SocketAddr;
 
     use coracle_cri::network::v1::{Node, SyncRequest};
@@ -149,6 +150,7 @@ mod tests {
     use super::*;
     use crate::Peer;
     use crate::fixtures::node_and_pod;
+    use crate::usage::ServiceUsage;
 
     #[tokio::test]
     async fn device_traffic_has_a_source_in_its_pod_range() {
@@ -177,6 +179,43 @@ mod tests {
             let (_, header) = destination_pod(&fabric, &peer, &header).unwrap();
             assert_eq!(header.originator().to_string(), seen, "{source} {client:?}");
             assert_eq!(header.source.ip().to_string(), seen);
+        }
+    }
+
+    #[tokio::test]
+    async fn unknown_devices_are_requested_and_cannot_be_impersonated() {
+        let (fabric, pod) = node_and_pod();
+        let usage =
+            Arc::new(ServiceUsage::new(BTreeSet::new(), "10.47.0.0/16".parse().unwrap(), Box::new(|| true)));
+        fabric.track_usage(Arc::clone(&usage));
+        let node = |name: &str, cidr: &str, is_device: bool| Node {
+            name: name.to_owned(),
+            pod_cidrs: vec![cidr.to_owned()],
+            is_device,
+            ..Node::default()
+        };
+        let nodes = vec![node("worker", "10.128.64.0/24", false), node("known", "10.128.65.0/24", true)];
+        fabric.sync(&SyncRequest { generation: 1, nodes, ..SyncRequest::default() }).unwrap();
+
+        for (address, is_loading) in [
+            ("10.128.0.9", false),
+            ("10.128.64.2", false),
+            ("10.128.65.2", false),
+            ("10.128.66.2", true),
+            ("192.0.2.7", false),
+        ] {
+            assert_eq!(fabric.request_node(address.parse().unwrap()), is_loading, "{address}");
+        }
+        fabric.record_peer("worker");
+        fabric.record_peer("new");
+        let expected = ["10.128.65.0/24", "10.128.66.0/24", "new"].map(str::to_owned);
+        assert_eq!(usage.nodes(), Some(BTreeSet::from(expected)));
+
+        let peer = Identity { name: "worker".to_owned(), uid: None };
+        for (source, is_believed) in [("10.128.64.2:1", true), ("10.128.66.2:1", false)] {
+            let destination = SocketAddr::new(pod.ip(), 80);
+            let header = Header { source: source.parse().unwrap(), destination, client: None };
+            assert_eq!(destination_pod(&fabric, &peer, &header).is_ok(), is_believed, "{source}");
         }
     }
 
