@@ -107,7 +107,7 @@ nav:
       - Tracing: operations/tracing.md
       - Upgrading: operations/upgrading.md
       - Storage version migration: operations/storage-version-migration.md
-      - Power loss, corrupt files, and wrong clocks: operations/unattended-recovery.md
+      - Power loss, disk faults, and wrong clocks: operations/unattended-recovery.md
       - Safe mode: operations/safe-mode.md
       - Troubleshooting: operations/troubleshooting.md
   - Concepts:
