@@ -6,8 +6,9 @@
 use coracle_api::status::Status;
 use coracle_bootstrap::expired_certs::RenewalRequest;
 use coracle_client::Api;
+use coracle_objects::cluster_defaults::CERTIFICATE_LIFETIME_S;
 use coracle_objects::restore::{READMISSION, Restore};
-use coracle_pki::{CERTIFICATE_LIFETIME_S, tls};
+use coracle_pki::tls;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use k8s_openapi::jiff::Timestamp;
