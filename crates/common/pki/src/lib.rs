@@ -24,6 +24,7 @@ pub mod pod_certificate;
 mod rotation;
 mod security_config;
 mod server_chain;
+mod sessions;
 mod subject;
 pub mod tls;
 pub mod tokens;

@@ -1,5 +1,6 @@
 //! rustls configurations from the cluster's certificates. TLS 1.2 and 1.3, with ring only.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -24,7 +25,10 @@ use crate::{Credential, Error, server_chain, version1};
 
 /// A certificate and key that can be rotated while in use. New connections present the new certificate.
 #[derive(Debug)]
-pub struct Identity(RwLock<Arc<CertifiedKey>>);
+pub struct Identity {
+    current: RwLock<Arc<CertifiedKey>>,
+    has_new_subject: AtomicBool,
+}
 
 impl Identity {
     /// Creates an identity that presents `credential` until it is replaced.
@@ -32,7 +36,8 @@ impl Identity {
     /// # Errors
     /// When the PEM texts hold no certificate or key.
     pub fn new(credential: &Credential) -> Result<Arc<Self>, Error> {
-        Ok(Arc::new(Self(RwLock::new(Arc::new(to_certified_key(credential)?)))))
+        let current = RwLock::new(Arc::new(to_certified_key(credential)?));
+        Ok(Arc::new(Self { current, has_new_subject: AtomicBool::new(false) }))
     }
 
     /// Replaces the certificate for new connections.
@@ -41,7 +46,11 @@ impl Identity {
     /// As [`Identity::new`]. The previous certificate is then kept.
     pub fn replace(&self, credential: &Credential) -> Result<(), Error> {
         let certified = Arc::new(to_certified_key(credential)?);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = certified;
+        let uid = |key: &CertifiedKey| crate::Subject::from_certificate(key.cert.first()?)?.uid;
+        if uid(&certified) != uid(&self.current()) {
+            self.has_new_subject.store(true, Ordering::Relaxed);
+        }
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = certified;
         Ok(())
     }
 
@@ -59,7 +68,12 @@ impl Identity {
     }
 
     fn current(&self) -> Arc<CertifiedKey> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether the UID in the subject has ever changed.
+    pub(crate) fn has_new_subject(&self) -> bool {
+        self.has_new_subject.load(Ordering::Relaxed)
     }
 }
 

@@ -63,6 +63,9 @@ impl TrustBundle {
     pub fn client(self: &Arc<Self>, identity: Option<&Arc<Identity>>) -> Result<ClientConfig, Error> {
         let mut config = tls::rotating_client(identity, &self.current().pem)?;
         config.dangerous().set_certificate_verifier(self.verifier(true));
+        if let Some(identity) = identity {
+            config.resumption = crate::sessions::resumption(identity);
+        }
         Ok(config)
     }
 
