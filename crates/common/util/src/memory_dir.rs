@@ -3,7 +3,7 @@
 //! The tmpfs is world-writable, so a directory is used only if this user owns it and no other user can access it. It
 //! holds a symlink to its owner, so that the leftovers of a deleted cluster can be recognized and removed.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
@@ -56,6 +56,17 @@ pub fn create(owner: &Path) -> io::Result<PathBuf> {
     Ok(dir)
 }
 
+/// Protects a directory from [`remove_abandoned`] until the result is dropped. Its owner can be invisible to a process
+/// in another mount namespace.
+///
+/// # Errors
+/// If the directory cannot be opened.
+pub fn hold(dir: &Path) -> io::Result<File> {
+    let lock = File::open(dir)?;
+    lock.lock_shared()?;
+    Ok(lock)
+}
+
 /// Removes the directories whose owner no longer exists.
 pub fn remove_abandoned() {
     let Ok(entries) = fs::read_dir(SHARED) else { return };
@@ -67,6 +78,7 @@ pub fn remove_abandoned() {
         if has_prefix
             && is_own(&path)
             && is_abandoned
+            && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok())
             && let Err(error) = remove_tree(&path)
         {
             tracing::debug!(path = %path.display(), %error, "failed to remove abandoned directory in memory");
@@ -96,7 +108,12 @@ mod tests {
 
         remove_abandoned();
         assert_eq!(find(owner.path()), Some(dir.clone()), "the owner still exists");
+        let held = hold(&dir).unwrap();
         drop(owner);
+        remove_abandoned();
+        assert!(dir.exists());
+
+        held.unlock().unwrap();
         remove_abandoned();
         assert!(!dir.exists());
     }

@@ -2,7 +2,7 @@
 //!
 //! A pod needs a few new files to start. An agent that starts on a faulty disk therefore keeps its pods' files in
 //! memory. This module reports the fault, and requests a restart of the agent when those files must move: to memory
-//! once a pod fails to start, and back once the disk has recovered.
+//! once a pod fails to start or stop, and back once the disk has recovered.
 
 use std::fs;
 use std::io;
@@ -36,12 +36,12 @@ pub struct WatchedDisk {
 pub(crate) async fn run(config: &Config, node: &NodeState, events: &EventRecorder) {
     let Some(disk) = &config.disk else { return std::future::pending().await };
     let is_in_memory = config.memory_state_dir.is_some();
-    let mut has_start_failed = false;
+    let mut has_sync_failed = false;
     loop {
         let known = *node.disk_fault.borrow();
         let check: fn(&Path) -> Option<DiskFault> = if is_in_memory {
             disk_fault::probe_recovery
-        } else if has_start_failed || known.is_some() {
+        } else if has_sync_failed || known.is_some() {
             disk_fault::probe
         } else {
             disk_fault::check
@@ -56,12 +56,12 @@ pub(crate) async fn run(config: &Config, node: &NodeState, events: &EventRecorde
                 None => events.node_event(Type::Normal, "DiskWritable", "The disk is writable again"),
             }
         }
-        let must_move = if is_in_memory { fault.is_none() } else { fault.is_some() && has_start_failed };
+        let must_move = if is_in_memory { fault.is_none() } else { fault.is_some() && has_sync_failed };
         if must_move {
             disk.restart.cancel();
         }
 
-        has_start_failed = tokio::time::timeout(PERIOD, node.start_failed.notified()).await.is_ok();
+        has_sync_failed = tokio::time::timeout(PERIOD, node.sync_failed.notified()).await.is_ok();
     }
 }
 

@@ -24,8 +24,8 @@ pub(crate) struct NodeState {
     pub(crate) pressures: watch::Sender<Pressures>,
     /// Why the data directory cannot be written.
     pub(crate) disk_fault: watch::Sender<Option<DiskFault>>,
-    /// Notified when a pod fails to start in a way that a disk fault could explain.
-    pub(crate) start_failed: Notify,
+    /// Notified when a pod fails to start or stop in a way that a disk fault could explain.
+    pub(crate) sync_failed: Notify,
     /// Why the node ignores the pods of a restored cluster.
     pub(crate) restore_hold: watch::Sender<Option<String>>,
     /// Whether the node is shutting down.
@@ -51,7 +51,7 @@ impl NodeState {
             reported_ready,
             pressures: watch::Sender::new(Pressures::default()),
             disk_fault: watch::Sender::new(None),
-            start_failed: Notify::new(),
+            sync_failed: Notify::new(),
             restore_hold: watch::Sender::new(None),
             shutting_down: watch::Sender::new(false),
             standalone: AtomicBool::new(false),

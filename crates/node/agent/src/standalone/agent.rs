@@ -63,6 +63,7 @@ pub struct StandaloneAgent {
     mismatch: JoinHandle<Option<anyhow::Error>>,
     stop: CancellationToken,
     _renewal_metrics: Registration,
+    _memory_dir: Option<std::fs::File>,
 }
 
 impl StandaloneAgent {
@@ -97,6 +98,7 @@ impl StandaloneAgent {
         let node_name = credentials.node_name().to_owned();
         let dir = data_dir.join(&node_name);
         let memory_dir = storage::prepare_memory_dir(data_dir, &dir)?;
+        let _memory_dir = memory_dir.as_deref().map(coracle_util::memory_dir::hold).transpose()?;
         let shutdown_grace = settings.shutdown_grace;
         let is_autonomous = settings.autonomous;
         let metrics = Registry::default();
@@ -218,7 +220,7 @@ impl StandaloneAgent {
             }
         };
         let mismatch = tokio::spawn(stop.clone().run_until_cancelled_owned(mismatch));
-        Ok(Self { agent, client, mismatch, nodes, shutdown_grace, stop, _renewal_metrics })
+        Ok(Self { agent, client, mismatch, nodes, shutdown_grace, stop, _renewal_metrics, _memory_dir })
     }
 
     /// A client that authenticates as the node.

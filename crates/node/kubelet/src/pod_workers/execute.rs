@@ -23,7 +23,7 @@ use crate::cri::{CallError, Runtime};
 use crate::events::EventRecorder;
 use crate::logs::files;
 use crate::plan::backoff::{CREATE, Failure, SANDBOX, policy_for};
-use crate::plan::{Action, ApiDelete, Volumes};
+use crate::plan::{Action, ApiDelete, Hold, Volumes};
 use crate::pods::PodEntry;
 use crate::{convert, termination_message, volumes};
 
@@ -85,6 +85,7 @@ pub(super) async fn execute(
             other => {
                 if let Err(error) = clean_up(workers, entry, state, other).await {
                     tracing::warn!(pod = %entry.id.name, action = %other, %error, "pod sync action failed");
+                    suspect_disk(workers, state);
                     return state.delete_is_backing_off();
                 }
                 continue;
@@ -103,10 +104,10 @@ pub(super) async fn execute(
     true
 }
 
-/// Has the disk checked after a pod has failed to start. An update that is being prepared waits for the disk instead.
+/// Has the disk checked after a pod has failed to start or stop. An update that is being prepared waits for the disk instead.
 fn suspect_disk(workers: &PodWorkers, state: &PodState) {
-    if state.memory.hold.is_none() {
-        workers.node.start_failed.notify_one();
+    if state.memory.hold != Some(Hold::Preparing) {
+        workers.node.sync_failed.notify_one();
     }
 }
 
