@@ -1,7 +1,6 @@
 //! TCP to a server or a registry: directly, or through the proxy that the environment names.
 
 use std::io;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use coracle_util::error::root_cause;
@@ -9,11 +8,11 @@ use coracle_util::host::is_loopback;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower::Service as _;
+
+use crate::Proxies;
 
 /// How long TCP may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,8 +22,6 @@ const KEEPALIVE_PROBES: u32 = 2;
 pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for an API server that is dialed directly; shorter, since another one can take over.
 pub const API_DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(6);
-
-static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 
 /// Opens a TCP connection to the URL's host. An `https` URL goes through `HTTPS_PROXY` by `CONNECT` (RFC
 /// 9110, section 9.3.6), unless the host is loopback or listed in `NO_PROXY`. The connection fails when the
@@ -60,9 +57,10 @@ async fn connect_inner(url: Uri, dead_peer_timeout: Duration, heartbeat: Duratio
     tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
     #[cfg(target_os = "linux")]
     tcp.set_tcp_user_timeout(Some(dead_peer_timeout));
-    let proxy = PROXIES
-        .intercept(&url)
-        .filter(|_| url.scheme_str() == Some("https") && !is_loopback(bare_host(&url)));
+
+    let host = url.host().unwrap_or_default();
+    let may_use_proxy = url.scheme_str() == Some("https") && !is_loopback(bare_host(&url));
+    let proxy = if may_use_proxy { Proxies::from_env().select(host, false) } else { None };
     let Some(proxy) = proxy else {
         return tcp
             .call(url)
@@ -70,12 +68,16 @@ async fn connect_inner(url: Uri, dead_peer_timeout: Duration, heartbeat: Duratio
             .map(TokioIo::into_inner)
             .map_err(|error| io::Error::other(root_cause(&error)));
     };
-    let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
-    if let Some(credentials) = proxy.basic_auth() {
-        tunnel = tunnel.with_auth(credentials.clone());
+
+    let failed = |cause: String| io::Error::other(format!("proxy {}: {cause}", proxy.url()));
+    if !proxy.is_supported() {
+        return Err(failed("unsupported scheme: expected http".to_owned()));
     }
-    let failed = |error| io::Error::other(format!("proxy {}: {}", proxy.uri(), root_cause(&error)));
-    tunnel.call(url).await.map(TokioIo::into_inner).map_err(failed)
+    let connected = tcp.call(proxy.url().clone()).await;
+    let mut socket = connected.map_err(|error| failed(root_cause(&error)))?.into_inner();
+    let tunnel = proxy.tunnel(&mut socket, host, url.port_u16().unwrap_or(443));
+    tunnel.await.map_err(|error| failed(error.to_string()))?;
+    Ok(socket)
 }
 
 /// The host without the brackets of an IPv6 address.

@@ -15,6 +15,7 @@ mod incoming;
 mod lookup;
 mod name_server;
 mod node_ports;
+mod proxy;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -69,6 +70,8 @@ pub struct Config {
     pub tunnel: Option<TunnelConfig>,
     /// What guests may reach outside of the cluster.
     pub egress: Egress,
+    /// The HTTP proxies for the connections that pods open to hosts outside of the cluster.
+    pub proxies: coracle_dialer::Proxies,
     /// Whether `hostNetwork` pods are allowed.
     pub allow_host_network: bool,
     /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
@@ -126,6 +129,8 @@ struct Inner {
     upstream_queries: Quota,
     /// Limits the connections to the API server through the uplink.
     api_connections: Quota,
+    /// Limits the connections whose requests are forwarded to a proxy.
+    forwarded_connections: Quota,
     /// Limits the clients of UDP node ports and host ports.
     datagram_sessions: Quota,
     upstream: Upstream,
@@ -149,6 +154,7 @@ impl Config {
             node_ip,
             tunnel: None,
             egress: Egress::default(),
+            proxies: coracle_dialer::Proxies::default(),
             allow_host_network: false,
             exposed_host_ports: coracle_dialer::HostPorts::default(),
             cluster_ranges: vec![Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8).into()],
@@ -189,6 +195,7 @@ impl Fabric {
                 upstream: Upstream::new(config.name_servers.clone()),
                 upstream_queries: Quota::new(name_server::UPSTREAM_QUERIES_MAX),
                 api_connections: Quota::new(api_server::UPLINK_CONNECTIONS_MAX),
+                forwarded_connections: Quota::new(proxy::FORWARDED_CONNECTIONS_MAX),
                 datagram_sessions: Quota::new(datagram_ports::SESSIONS_MAX),
                 config,
                 runtime,

@@ -14,7 +14,7 @@
 //! - The host reaches in through node ports and load balancers ([`Fabric::sync`] opens them), host ports
 //!   ([`AttachSpec::host_ports`]) and [`Fabric::dial`]; guests reach out through host routes and, where
 //!   [`Config::egress`] allows it, to addresses outside the cluster, never to the host's
-//!   loopback or link-local addresses.
+//!   loopback or link-local addresses. TCP connections to them use the node's HTTP proxy ([`Config::proxies`]).
 //! - Each node is the cluster's name server for its own pods, at the address of the Service `kube-system/kube-dns`.
 //!
 //! State owned: the addresses and ports of attached sandboxes, the routing snapshot, the
@@ -31,7 +31,7 @@
 //! | other nodes | `tunnel` |
 //! | DNS messages | `dns` |
 //! | state set by a sync | `routes`, `policies`, `service`, `names`, `custom_names` |
-//! | pods | `pod`, `conntrack`, `resolver`, `address`, `egress` |
+//! | pods | `pod`, `conntrack`, `resolver`, `proxied_names`, `address`, `egress` |
 //! | data transport | `stream`, `datagram`, `ports`, `pipe`, `socket_pair`, `traffic`, `load`, `error` |
 //!
 //! UDP ([`DatagramSocket`]) reaches pods, Services and, if egress is allowed, external hosts. SCTP is
@@ -61,6 +61,7 @@ mod pod_net;
 mod policies;
 mod port_owners;
 mod ports;
+mod proxied_names;
 mod remote;
 mod resolver;
 mod routes;

@@ -14,6 +14,7 @@ use crate::fabric::{Fabric, LocalDatagramSocket};
 use crate::pod::Pod;
 use crate::port_owners::HostListener;
 use crate::ports::PortLease;
+use crate::proxied_names::Intent;
 use crate::stream::{Stream, reserve_socket};
 use crate::traffic::Traffic;
 
@@ -71,11 +72,12 @@ impl LocalNet {
         &self,
         to: SocketAddr,
         lease: Option<PortLease<Box<Stream>>>,
+        intent: &Intent,
     ) -> Result<Stream, Error> {
         let budget = self.pod.budget();
         let buffers = reserve_socket(&budget)?;
         let descriptor = budget.reserve(Resource::Descriptors, 1)?;
-        let stream = self.fabric.connect_from(&self.pod, to, lease).await?;
+        let stream = self.fabric.connect_from(&self.pod, to, lease, intent).await?;
         Ok(stream.with_charge(buffers, Some(descriptor)).with_traffic_counter(self.traffic.as_ref()))
     }
 }
@@ -106,9 +108,9 @@ impl LocalPort {
         Ok(LocalListener { queue, lease: self.lease, traffic, inbound, charge, _host_port: host_port })
     }
 
-    pub(crate) async fn connect(self, to: SocketAddr) -> Result<Stream, Error> {
+    pub(crate) async fn connect(self, to: SocketAddr, intent: &Intent) -> Result<Stream, Error> {
         let Self { net, lease } = self;
-        net.connect_from(to, Some(lease)).await
+        net.connect_from(to, Some(lease), intent).await
     }
 }
 

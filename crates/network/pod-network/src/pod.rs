@@ -11,6 +11,7 @@ use crate::conntrack::ConntrackTable;
 use crate::datagram::Datagram;
 use crate::port_owners::HostListener;
 use crate::ports::Ports;
+use crate::proxied_names::ProxiedNames;
 use crate::resolver::Resolver;
 use crate::stream::Stream;
 
@@ -86,6 +87,8 @@ pub(crate) struct Pod {
     pub(crate) dns_permits: Arc<Semaphore>,
     /// Limits the pod's lookups through the host's resolver.
     pub(crate) lookup_permits: Arc<Semaphore>,
+    /// Empty unless the node has a proxy.
+    pub(crate) proxied_names: Mutex<ProxiedNames>,
     /// Guards that keep the host ports open.
     pub(crate) host_ports: Mutex<Vec<HostListener>>,
     /// What its sockets are charged to.
@@ -106,6 +109,7 @@ impl Pod {
             conntrack,
             dns_permits,
             lookup_permits: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            proxied_names: Mutex::new(ProxiedNames::new()),
             host_ports: Mutex::default(),
             budget: OnceLock::new(),
         }

@@ -21,6 +21,7 @@ use crate::local_net::{LocalListener, LocalNet, LocalPort};
 use crate::peer::Peer;
 use crate::pod::{AttachSpec, Pod};
 use crate::ports::BACKLOG_DEFAULT;
+use crate::proxied_names::Intent;
 use crate::remote::{self, RemoteDatagramSocket, RemoteListener, RemoteNet, RemotePort};
 use crate::socket_table::{SocketTable, Source};
 use crate::stream::Stream;
@@ -233,10 +234,32 @@ impl PodNet {
     /// [`Error::ConnectionRefused`], [`Error::TimedOut`], [`Error::Unreachable`],
     /// [`Error::AccessDenied`], [`Error::PortsExhausted`], [`Error::Detached`].
     pub async fn connect(&self, to: SocketAddr) -> Result<Stream, Error> {
+        self.open_stream(to, socket_intent(self.filter.as_ref())).await
+    }
+
+    /// Like [`Self::connect`], for an address that [`Self::lookup`] has returned for `name`. The node's proxy gets the
+    /// name. HTTP/1 without TLS, `is_plain_http`, also passes a proxy that allows no tunnel to the port.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn connect_to_host(
+        &self,
+        name: &str,
+        to: SocketAddr,
+        is_plain_http: bool,
+    ) -> Result<Stream, Error> {
+        if name.len() > remote::NAME_BYTES_MAX {
+            return Err(Error::NameNotFound(name.to_owned()));
+        }
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        self.open_stream(to, Intent::Host { name, is_plain_http }).await
+    }
+
+    async fn open_stream(&self, to: SocketAddr, intent: Intent) -> Result<Stream, Error> {
         check_destination(self.filter.as_ref(), "tcp", to)?;
         match &self.side {
-            Local(net) => net.connect_from(to, None).await,
-            Remote(net) => Box::pin(net.connect(to)).await,
+            Local(net) => net.connect_from(to, None, &intent).await,
+            Remote(net) => Box::pin(net.connect(to, intent)).await,
         }
     }
 
@@ -310,11 +333,16 @@ impl BoundSocket {
     /// As [`PodNet::connect`].
     pub async fn connect(self, to: SocketAddr) -> Result<Stream, Error> {
         check_destination(self.filter.as_ref(), "tcp", to)?;
+        let intent = socket_intent(self.filter.as_ref());
         match self.side {
-            Local(port) => port.connect(to).await,
-            Remote(port) => Box::pin(port.connect(to)).await,
+            Local(port) => port.connect(to, &intent).await,
+            Remote(port) => Box::pin(port.connect(to, intent)).await,
         }
     }
+}
+
+fn socket_intent(filter: Option<&DestinationFilter>) -> Intent {
+    if filter.is_some() { Intent::RestrictedSocket } else { Intent::Socket }
 }
 
 /// A listening port of a pod. Dropping it resets the connections that were not accepted.

@@ -115,6 +115,17 @@ impl Policies {
         })
     }
 
+    /// Evaluates whether a pod may connect to a TCP port of a host whose address is unknown.
+    pub(crate) fn evaluate_egress_anywhere(&self, pod: &AttachSpec, port: u16) -> Verdict {
+        let is_everything = |(range, except): &(IpNet, Vec<IpNet>)| {
+            matches!(range, IpNet::V4(range) if range.prefix_len() == 0) && except.is_empty()
+        };
+        self.verdict(pod, Direction::Egress, |rule| {
+            rule.matches_port(Protocol::Tcp, port)
+                && (rule.peers.allow_all || rule.peers.blocks.iter().any(is_everything))
+        })
+    }
+
     fn verdict(&self, pod: &AttachSpec, direction: Direction, allows: impl Fn(&Rule) -> bool) -> Verdict {
         let Some(pods) = self.namespace_policies(pod) else { return Verdict::Allowed };
         let Some(policy) = pod_policy(pods, pod) else { return Verdict::Undecided };

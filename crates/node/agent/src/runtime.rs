@@ -83,6 +83,7 @@ impl RuntimeConfig<'_> {
         let network = coracle_pod_network::Config {
             tunnel: self.joined.map(tunnel).transpose()?,
             egress: Egress::Allow,
+            proxies: coracle_dialer::Proxies::from_env(),
             cluster_ranges: self.ranges.all().map(ipnet::IpNet::V4).to_vec(),
             allow_host_network: self.allow_host_network,
             exposed_host_ports: self.exposed_host_ports.clone(),

@@ -1,5 +1,7 @@
 //! DNS messages: parsing queries, building size-limited responses and upstream queries.
 
+use std::net::IpAddr;
+
 use hickory_proto::op::{
     Edns, Header, Message, MessageType, Metadata, OpCode, Query as QuestionEntry, ResponseCode,
     emit_message_parts,
@@ -231,6 +233,22 @@ impl UpstreamQuery {
             }
             Err(_) => response.encode_error(ResponseCode::ServFail),
         }
+    }
+
+    /// For an address query, the name that the upstream servers would be queried for, in lowercase and without its
+    /// trailing dot.
+    pub(crate) fn address_name(&self) -> Option<String> {
+        let query = Query::parse(&self.message, Transport::Udp).ok()?;
+        let labels: Vec<_> = query.name.iter().map(String::from_utf8_lossy).collect();
+        let name = labels.join(".").to_ascii_lowercase();
+        matches!(query.record_type, RecordType::A | RecordType::AAAA).then_some(name)
+    }
+
+    /// Builds the client's response to an address query without the upstream servers.
+    pub(crate) fn respond_with(mut self, addresses: Vec<IpAddr>) -> Vec<u8> {
+        let Ok(query) = Query::parse(&self.message, Transport::Udp) else { return self.into_response(None) };
+        self.response.add_ips(&query.name, query.record_type, addresses);
+        self.response.encode()
     }
 
     /// Builds a REFUSED response, for when too many upstream queries are in flight.

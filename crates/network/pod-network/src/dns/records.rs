@@ -54,11 +54,13 @@ impl Response {
     /// Adds one A or AAAA record per distinct address. The order rotates between queries, for clients that
     /// only use the first.
     pub(super) fn add_addresses(&mut self, name: &Name, record_type: RecordType, hosts: &[Host<'_>]) {
+        self.add_ips(name, record_type, hosts.iter().map(|host| host.address).collect());
+    }
+
+    /// Like [`Self::add_addresses`], for addresses that belong to no host of the cluster.
+    pub(super) fn add_ips(&mut self, name: &Name, record_type: RecordType, mut addresses: Vec<IpAddr>) {
         let mut seen = HashSet::new();
-        let addresses = hosts.iter().map(|host| host.address);
-        let mut addresses: Vec<IpAddr> = addresses
-            .filter(|address| matches_family(record_type, *address) && seen.insert(*address))
-            .collect();
+        addresses.retain(|address| matches_family(record_type, *address) && seen.insert(*address));
         let first = usize::from(self.id()).checked_rem(addresses.len()).unwrap_or_default();
         addresses.rotate_left(first);
         addresses.truncate(self.records_max());

@@ -114,9 +114,26 @@ impl Fabric {
         }
     }
 
+    /// Waits until NetworkPolicies allow a pod to connect to the port of `to`, at whatever address.
+    ///
+    /// # Errors
+    /// As for `authorize_egress`.
+    pub(super) async fn authorize_egress_anywhere(&self, pod: &Pod, to: SocketAddr) -> Result<(), Error> {
+        self.authorize(|routes| routes.policies.evaluate_egress_anywhere(&pod.spec, to.port()), to).await
+    }
+
+    /// Whether the current policies allow a pod to connect to `port`, at whatever address.
+    pub(super) fn allows_egress_anywhere(&self, pod: &Pod, port: u16) -> bool {
+        self.routes().policies.evaluate_egress_anywhere(&pod.spec, port) == Verdict::Allowed
+    }
+
     async fn authorize_flow(&self, pod: &Pod, flow: Flow, to: SocketAddr) -> Result<(), Error> {
+        self.authorize(|routes| routes.policies.evaluate(&pod.spec, &flow), to).await
+    }
+
+    async fn authorize(&self, evaluate: impl Fn(&Routes) -> Verdict, to: SocketAddr) -> Result<(), Error> {
         let timeouts = VerdictTimeouts { denied: REFUSAL_GRACE, undecided: CONNECT_TIMEOUT };
-        match self.await_verdict(|routes| routes.policies.evaluate(&pod.spec, &flow), timeouts).await {
+        match self.await_verdict(evaluate, timeouts).await {
             Verdict::Allowed => Ok(()),
             Verdict::Denied => Err(Error::ConnectionRefused(to)),
             Verdict::Undecided => Err(Error::TimedOut(to)),

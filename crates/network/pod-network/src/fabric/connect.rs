@@ -20,6 +20,7 @@ use crate::load::ConnectionGuard;
 use crate::pipe;
 use crate::pod::Pod;
 use crate::ports::PortLease;
+use crate::proxied_names::Intent;
 use crate::routes::{NodeRoute, Routes};
 use crate::service::{Origin, PortRoute, TrafficPolicy};
 use crate::stream::{Io, Stream};
@@ -51,6 +52,7 @@ impl Fabric {
         pod: &Arc<Pod>,
         to: SocketAddr,
         lease: Option<PortLease<Box<Stream>>>,
+        intent: &Intent,
     ) -> Result<Stream, Error> {
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
         let node_target = self.resolve_node_target(pod, to);
@@ -80,7 +82,10 @@ impl Fabric {
                 self.authorize_egress(originator, to).await?;
                 (self.connect_host(to, to).await?, None)
             }
-            None if !own => self.open_connection(originator, from, to).await?,
+            None if !own => match self.proxy_route(pod, to, intent) {
+                Some(route) => (Box::pin(self.connect_by_proxy(pod, route, from, to)).await?, None),
+                None => self.open_connection(originator, from, to).await?,
+            },
             None if pod.spec.host_network && !pod.is_listening_at(to, false) => {
                 (self.connect_host(to, to).await?, None)
             }

@@ -5,20 +5,24 @@ use std::collections::HashSet;
 use std::net::ToSocketAddrs as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use coracle_util::fair::Turns;
 use futures::future::OptionFuture;
 
 use super::Fabric;
+use crate::dns::UpstreamQuery;
 use crate::egress::{HOST_ADDRESS, HOST_NAME};
 use crate::error::Error;
 use crate::names::{Answer, Resolution};
 use crate::pod::Pod;
+use crate::proxied_names::{is_host_name, is_public_name};
 use crate::resolver::Resolver;
 
 /// How long a name outside of the cluster may take to resolve.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a name that the node's proxy can resolve instead. Sites with a proxy often drop DNS queries.
+const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a DNS name, including the trailing dot.
 const NAME_BYTES_MAX: usize = 254;
 
@@ -63,15 +67,83 @@ impl Fabric {
             Some(resolver) => resolver.candidates(name),
             None => Resolver::for_namespace(&pod.spec.namespace, routes.names.domain()).candidates(name),
         };
+        let deadline = self.name_for_proxy(bare, &candidates).map(|name| {
+            let now = Instant::now();
+            if pod.proxied_names.lock().is_unresolved(&name, now) {
+                now
+            } else {
+                now + PROXIED_LOOKUP_TIMEOUT
+            }
+        });
+
         let mut failure = None;
-        for candidate in candidates {
-            match self.resolve(Some(pod), candidate).await {
+        let mut is_forbidden = false;
+        for candidate in &candidates {
+            match self.resolve(Some(pod), candidate.clone(), deadline).await {
                 Ok(Some(addresses)) => return Ok(addresses),
                 Ok(None) => {}
+                Err(Error::NameNotFound(_)) => is_forbidden = true,
                 Err(error) => failure = Some(error),
             }
         }
+
+        // The lookups may have loaded a Service, so the name is determined again.
+        if !is_forbidden
+            && let Some(name) = self.name_for_proxy(bare, &candidates)
+            && self.allows_external_dns(pod).await
+        {
+            return Ok(vec![pod.proxied_names.lock().insert_unresolved(&name, Instant::now())]);
+        }
         Err(failure.unwrap_or_else(unknown))
+    }
+
+    /// Resolves a pod's DNS query like a lookup if connections to its name use the node's proxy.
+    pub(super) async fn lookup_for_proxy(&self, pod: &Pod, query: &UpstreamQuery) -> Option<Vec<IpAddr>> {
+        if !self.inner.config.proxies.is_configured() {
+            return None;
+        }
+        let name = query.address_name()?;
+        self.name_for_proxy(&name, std::slice::from_ref(&name))?;
+
+        // A placeholder for `example.com.SEARCH_DOMAIN` would keep the client from trying `example.com`.
+        let mut searches = pod.spec.resolver.iter().flat_map(|resolver| &resolver.searches);
+        let is_expanded = searches.any(|domain| {
+            let suffix = format!(".{}", domain.trim_matches('.').to_ascii_lowercase());
+            name.strip_suffix(&suffix).is_some_and(|rest| rest.contains('.'))
+        });
+        if is_expanded {
+            return None;
+        }
+        self.lookup_from(pod, &format!("{name}.")).await.ok()
+    }
+
+    /// The name that the node's proxy can resolve if the node cannot.
+    fn name_for_proxy(&self, name: &str, candidates: &[String]) -> Option<String> {
+        if !self.inner.config.proxies.is_configured() {
+            return None;
+        }
+        let name = self.external_name(name, candidates)?;
+        let has_proxy = self.proxy_for(&name, false).is_some() || self.proxy_for(&name, true).is_some();
+        (has_proxy && is_public_name(&name)).then_some(name)
+    }
+
+    /// The name outside of the cluster that `name` stands for: the target of an ExternalName Service, or itself.
+    fn external_name(&self, name: &str, candidates: &[String]) -> Option<String> {
+        let routes = self.routes();
+        let name = name.to_ascii_lowercase();
+        let mut is_external = false;
+        for candidate in candidates {
+            match routes.names.resolve(candidate) {
+                Resolution { answer: Answer::External, mut aliases } => match aliases.pop() {
+                    Some(alias) => return Some(alias),
+                    None => is_external |= *candidate == name,
+                },
+                // A Service without endpoints has this name.
+                Resolution { answer: Answer::Hosts(_), .. } => return None,
+                Resolution { answer: Answer::NxDomain, .. } => {}
+            }
+        }
+        is_external.then_some(name)
     }
 
     /// Resolves a fully qualified name to a random one of its addresses, preferring IPv4.
@@ -82,7 +154,7 @@ impl Fabric {
         let routes = self.routes();
         let bare = name.trim_end_matches('.').to_ascii_lowercase();
         let full = if bare.ends_with(".svc") { format!("{bare}.{}", routes.names.domain()) } else { bare };
-        let found = self.resolve(None, full).await?.unwrap_or_default();
+        let found = self.resolve(None, full, None).await?.unwrap_or_default();
         let chosen = found.into_iter().min_by_key(|address| (address.is_ipv6(), rand::random::<u32>()));
         chosen.ok_or_else(|| Error::NameNotFound(name.to_owned()))
     }
@@ -94,7 +166,7 @@ impl Fabric {
         }
         let routes = self.routes();
         for candidate in Resolver::for_namespace("default", routes.names.domain()).candidates(name) {
-            if let Some(mut addresses) = self.resolve(None, candidate).await? {
+            if let Some(mut addresses) = self.resolve(None, candidate, None).await? {
                 addresses.sort_by_key(IpAddr::is_ipv6);
                 return Ok(addresses);
             }
@@ -102,8 +174,9 @@ impl Fabric {
         Err(Error::NameNotFound(name.to_owned()))
     }
 
-    /// Resolves a fully qualified name, following aliases and looking up external names.
-    async fn resolve(&self, pod: Option<&Pod>, name: String) -> Found {
+    /// Resolves a fully qualified name, following aliases and looking up external names. A `deadline` replaces the
+    /// timeout for those. Fails with [`Error::NameNotFound`] if a name has only addresses that pods may not reach.
+    async fn resolve(&self, pod: Option<&Pod>, name: String, deadline: Option<Instant>) -> Found {
         self.hold_while(|| self.record_lookup(&name)).await;
         let routes = self.routes();
         let Resolution { mut aliases, answer } = routes.names.resolve(&name);
@@ -114,11 +187,11 @@ impl Fabric {
                 Ok(Some(addresses.collect()).filter(|addresses: &Vec<IpAddr>| !addresses.is_empty()))
             }
             Answer::NxDomain => Ok(None),
-            Answer::External => self.lookup_external(pod, aliases.pop().unwrap_or(name)).await,
+            Answer::External => self.lookup_external(pod, aliases.pop().unwrap_or(name), deadline).await,
         }
     }
 
-    async fn lookup_external(&self, pod: Option<&Pod>, name: String) -> Found {
+    async fn lookup_external(&self, pod: Option<&Pod>, name: String, deadline: Option<Instant>) -> Found {
         if !self.inner.config.egress.resolves_names() {
             return Ok(None);
         }
@@ -127,6 +200,11 @@ impl Fabric {
         {
             return Ok(None);
         }
+        let timeout = deadline.map_or(LOOKUP_TIMEOUT, |time| time.saturating_duration_since(Instant::now()));
+        if timeout.is_zero() {
+            return Err(Error::LookupTimedOut(name));
+        }
+
         let lookup = async {
             // `getaddrinfo` cannot be canceled, so the job itself holds the permits.
             let own =
@@ -139,10 +217,22 @@ impl Fabric {
             });
             Some(found.await.ok()?.ok()?.map(|address| address.ip()))
         };
-        let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
-        let found = found.map_err(|_| Error::LookupTimedOut(name))?.into_iter().flatten();
-        let usable: Vec<IpAddr> =
-            found.filter(|address| coracle_dialer::forbidden_reason(*address).is_none()).collect();
-        Ok((!usable.is_empty()).then_some(usable))
+        let found = tokio::time::timeout(timeout, lookup).await;
+        let found = found.map_err(|_| Error::LookupTimedOut(name.clone()))?.into_iter().flatten();
+        let (usable, forbidden): (Vec<IpAddr>, Vec<IpAddr>) =
+            found.partition(|address| coracle_dialer::forbidden_reason(*address).is_none());
+        if usable.is_empty() {
+            return if forbidden.is_empty() { Ok(None) } else { Err(Error::NameNotFound(name)) };
+        }
+
+        // Given the name, a proxy could choose one of the forbidden addresses.
+        if let Some(pod) = pod
+            && self.inner.config.proxies.is_configured()
+            && forbidden.is_empty()
+            && is_host_name(&name)
+        {
+            pod.proxied_names.lock().insert(&name, &usable);
+        }
+        Ok(Some(usable))
     }
 }

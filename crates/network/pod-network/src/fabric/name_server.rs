@@ -4,7 +4,7 @@
 //! NetworkPolicies apply as for any Service, as if a pod labeled `k8s-app=kube-dns` had its address. A pod
 //! that may reach it may also resolve external names, provided that egress is enabled.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -38,6 +38,7 @@ impl Fabric {
         client: Queue<Datagram>,
     ) {
         let budget = pod.budget();
+        let pod_ip = Some(pod.ip);
         let send = move |response: Vec<u8>| {
             enqueue(&client, &budget, Datagram { from: server, bytes: response.into() })
         };
@@ -54,7 +55,7 @@ impl Fabric {
                 let reply = dns::respond(&fabric.routes().names, &message, Transport::Udp);
                 let response = match reply {
                     Reply::Message(response) => response,
-                    Reply::Forward(query) => fabric.query_upstream(query, &namespace, &permits).await,
+                    Reply::Forward(query) => fabric.query_upstream(query, pod_ip, &namespace, &permits).await,
                     Reply::Ignore => return,
                 };
                 send(response);
@@ -68,9 +69,9 @@ impl Fabric {
                 let fabric = self.clone();
                 let permits = Arc::clone(&pod.dns_permits);
                 let namespace = pod.spec.namespace.clone();
-                self.inner
-                    .runtime
-                    .spawn(async move { send(fabric.query_upstream(query, &namespace, &permits).await) });
+                self.inner.runtime.spawn(async move {
+                    send(fabric.query_upstream(query, pod_ip, &namespace, &permits).await)
+                });
             }
         }
     }
@@ -91,6 +92,7 @@ impl Fabric {
         let (near, far) = pipe::pair();
         let client = Client {
             stream: Stream::new(Io::Pipe(far), to, from, None),
+            pod_ip: matches!(originator, Originator::Pod(_)).then_some(from.ip()),
             namespace: originator.namespace().to_owned(),
             permits,
             _permit: permit,
@@ -107,6 +109,7 @@ impl Fabric {
     async fn query_upstream(
         &self,
         query: UpstreamQuery,
+        pod_ip: Option<IpAddr>,
         namespace: &str,
         permits: &Arc<Semaphore>,
     ) -> Vec<u8> {
@@ -118,6 +121,11 @@ impl Fabric {
         else {
             return query.refuse();
         };
+        if let Some(pod) = pod_ip.and_then(|address| self.local_pod(address))
+            && let Some(addresses) = Box::pin(self.lookup_for_proxy(&pod, &query)).await
+        {
+            return query.respond_with(addresses);
+        }
         let response = self.inner.upstream.query(query.message(), query.tcp_fallback()).await;
         query.into_response(response)
     }
@@ -126,6 +134,8 @@ impl Fabric {
 /// A connection to the name server.
 struct Client {
     stream: Stream,
+    /// Set if the client is a pod of this node.
+    pod_ip: Option<IpAddr>,
     namespace: String,
     /// Limits this client's upstream queries.
     permits: Arc<Semaphore>,
@@ -143,7 +153,9 @@ impl Client {
             fabric.hold_while(|| fabric.record_query(&message)).await;
             let response = match dns::respond(&fabric.routes().names, &message, Transport::Tcp) {
                 Reply::Message(response) => response,
-                Reply::Forward(query) => fabric.query_upstream(query, &self.namespace, &self.permits).await,
+                Reply::Forward(query) => {
+                    fabric.query_upstream(query, self.pod_ip, &self.namespace, &self.permits).await
+                }
                 Reply::Ignore => continue,
             };
             drop(fabric);

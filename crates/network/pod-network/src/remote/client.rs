@@ -23,6 +23,7 @@ use tokio::io::AsyncReadExt as _;
 use super::protocol::{Connection, NAME_BYTES_MAX, NO_DESCRIPTOR, Request};
 use crate::datagram::{DATAGRAM_BYTES_MAX, Datagram};
 use crate::error::Error;
+use crate::proxied_names::Intent;
 use crate::socket_pair::{FramedSocket, WorkerEnd};
 use crate::stream::{Io, Stream, reserve_socket};
 
@@ -67,8 +68,8 @@ impl RemoteNet {
         Ok(Receiver { port, incoming: Mutex::new(datagrams.fuse().boxed()) })
     }
 
-    pub(crate) async fn connect(&self, to: SocketAddr) -> Result<Stream, Error> {
-        self.open_stream(self.call(&Request::Connect(to)).await, None)
+    pub(crate) async fn connect(&self, to: SocketAddr, intent: Intent) -> Result<Stream, Error> {
+        self.open_stream(self.call(&Request::Connect(to, intent)).await, None)
     }
 
     pub(crate) async fn lookup(&self, name: &str) -> Result<Vec<IpAddr>, Error> {
@@ -154,8 +155,8 @@ impl RemotePort {
         Ok(Receiver { port: self, incoming: Mutex::new(connections.fuse().boxed()) })
     }
 
-    pub(crate) async fn connect(self, to: SocketAddr) -> Result<Stream, Error> {
-        let response = exchange(&self.call, &Request::Connect(to)).await;
+    pub(crate) async fn connect(self, to: SocketAddr, intent: Intent) -> Result<Stream, Error> {
+        let response = exchange(&self.call, &Request::Connect(to, intent)).await;
         Arc::clone(&self.net).open_stream(response, Some(self))
     }
 }

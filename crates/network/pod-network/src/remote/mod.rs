@@ -10,4 +10,5 @@ mod relay;
 mod server;
 
 pub(crate) use client::{RemoteDatagramSocket, RemoteListener, RemoteNet, RemotePort};
+pub(crate) use protocol::NAME_BYTES_MAX;
 pub(crate) use server::serve;

@@ -14,11 +14,12 @@ use tokio::io::AsyncReadExt as _;
 
 use crate::error::Error;
 use crate::peer::Peer;
+use crate::proxied_names::Intent;
 
 /// Maximum length of a name in a request. No longer name exists.
-pub(super) const NAME_BYTES_MAX: usize = 255;
+pub(crate) const NAME_BYTES_MAX: usize = 255;
 /// Maximum size of a request. A larger one is a violation.
-const REQUEST_BYTES_MAX: usize = NAME_BYTES_MAX + 8;
+const REQUEST_BYTES_MAX: usize = NAME_BYTES_MAX + 32;
 
 /// The error for a descriptor that could not be created, registered or passed.
 pub(super) const NO_DESCRIPTOR: Error = Error::Exhausted(Exhausted(Resource::Descriptors));
@@ -26,7 +27,7 @@ pub(super) const NO_DESCRIPTOR: Error = Error::Exhausted(Exhausted(Resource::Des
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     /// Returns a [`Connection`].
-    Connect(SocketAddr),
+    Connect(SocketAddr, Intent),
     /// Returns the bound address. `Listen` or `Connect` can follow.
     Bind(SocketAddr),
     /// After the response, the node sends each [`Connection`], and the worker sends a byte when it accepts one.

@@ -87,8 +87,8 @@ impl Server {
             _ => Some(charge?),
         };
         match request {
-            Request::Connect(to) => {
-                self.pass(call, call.unless_closed(net.connect_from(to, None)).await??).await
+            Request::Connect(to, intent) => {
+                self.pass(call, call.unless_closed(net.connect_from(to, None, &intent)).await??).await
             }
             Request::Bind(at) => self.serve_port(call, net.bind(at.ip(), at.port())?).await,
             Request::BindDatagrams(at) => {
@@ -115,8 +115,8 @@ impl Server {
                 let listener = port.listen(backlog - offered_max)?.ahead_of_guest();
                 self.serve_listener(call, listener, offered_max).await
             }
-            Request::Connect(to) => {
-                let mut stream = call.unless_closed(port.connect(to)).await??;
+            Request::Connect(to, intent) => {
+                let mut stream = call.unless_closed(port.connect(to, &intent)).await??;
                 let _lease = stream.take_lease();
                 self.pass(call, stream).await?;
                 call.readable().await;

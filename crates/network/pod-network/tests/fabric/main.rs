@@ -8,6 +8,7 @@ mod load_balancers;
 mod local;
 mod names;
 mod policies;
+mod proxy;
 #[cfg(target_os = "linux")]
 mod remote;
 mod services;

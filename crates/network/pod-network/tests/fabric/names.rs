@@ -13,7 +13,7 @@ use crate::fixtures::{self, attach, endpoint, fabric, fabric_with, ip, policies}
 const SERVER: &str = "10.0.0.10:53";
 
 /// The Services `web` and `kube-dns`, the latter with optional endpoints.
-fn request(generation: u64, endpoints: &[Endpoint]) -> SyncRequest {
+pub fn request(generation: u64, endpoints: &[Endpoint]) -> SyncRequest {
     let port = |protocol: Protocol| ServicePort {
         protocol: protocol.into(),
         port: 53,
@@ -53,11 +53,11 @@ fn parse_response(answer: &[u8]) -> (u8, Option<[u8; 4]>) {
     (answer[3] & 0xf, address)
 }
 
-fn socket(pod: &PodNet) -> DatagramSocket {
+pub fn socket(pod: &PodNet) -> DatagramSocket {
     pod.bind_datagrams(ip("0.0.0.0"), 0).unwrap()
 }
 
-async fn query_dns(socket: &mut DatagramSocket, id: u8, name: &str) -> (u8, Option<[u8; 4]>) {
+pub async fn query_dns(socket: &mut DatagramSocket, id: u8, name: &str) -> (u8, Option<[u8; 4]>) {
     socket.send(question(id, name).into(), SERVER.parse().unwrap()).unwrap();
     let answer = socket.receive().await.unwrap();
     assert_eq!((answer.from, answer.bytes[1]), (SERVER.parse().unwrap(), id));

@@ -77,7 +77,7 @@ impl Connector {
         let _memory = self.budget.reserve(Resource::Memory, CONNECTION_BYTES).map_err(NetworkError::from)?;
         let host = uri.host().ok_or(ConnectError::InvalidHost)?.trim_start_matches('[').trim_end_matches(']');
         let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
-        let stream = self.connect(host, port(uri).ok_or(ConnectError::InvalidHost)?).await?;
+        let stream = self.connect(host, port(uri).ok_or(ConnectError::InvalidHost)?, !is_secure).await?;
         if !is_secure {
             return Ok(Transport { io: Box::new(stream), is_http2: false, _memory });
         }
@@ -88,14 +88,19 @@ impl Connector {
         Ok(Transport { io: Box::new(stream), is_http2, _memory })
     }
 
-    pub(super) async fn connect(&self, host: &str, port: u16) -> Result<Stream, NetworkError> {
+    pub(super) async fn connect(
+        &self,
+        host: &str,
+        port: u16,
+        is_plain_http: bool,
+    ) -> Result<Stream, NetworkError> {
         let addresses: Vec<IpAddr> = match host.parse() {
             Ok(address) => vec![address],
             Err(_) => self.net.lookup(host).await?,
         };
         let mut last = NetworkError::NameNotFound(host.to_owned());
         for address in addresses {
-            match self.net.connect(SocketAddr::new(address, port)).await {
+            match self.net.connect_to_host(host, SocketAddr::new(address, port), is_plain_http).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) => last = error,
             }

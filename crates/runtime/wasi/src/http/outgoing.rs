@@ -122,7 +122,7 @@ impl HttpClient {
 
     /// Opens a TCP connection to a host name or an IP address.
     pub(crate) async fn connect(&self, host: &str, port: u16) -> Result<Stream, coracle_pod_network::Error> {
-        self.connector.connect(host, port).await
+        self.connector.connect(host, port, false).await
     }
 
     /// The TLS configuration of HTTPS requests.

@@ -12,6 +12,7 @@ const BIND: u8 = 1;
 const LISTEN: u8 = 2;
 const BIND_DATAGRAMS: u8 = 3;
 const SEND: u8 = 4;
+const SOCKET_INTENT: u8 = 0;
 
 fn encode(request: impl serde::Serialize) -> Vec<u8> {
     let bytes = postcard::to_allocvec(&request).unwrap();
@@ -59,7 +60,7 @@ async fn descriptors_are_discarded_and_a_crash_is_a_reset() {
     let mut listener = node.other.listen(None, 80).unwrap();
     let call = channel.dial().await.unwrap();
     let (witness, smuggled) = Channel::pair().unwrap();
-    call.send(&(CONNECT, at(&node.other, 80)), &[smuggled.as_fd()]).await.unwrap();
+    call.send(&(CONNECT, at(&node.other, 80), SOCKET_INTENT), &[smuggled.as_fd()]).await.unwrap();
     let socket = Channel::from(call.receive::<()>(99).await.unwrap().1.remove(0));
     // A message is also a valid frame.
     socket.send(b"partial", &[smuggled.as_fd()]).await.unwrap();
