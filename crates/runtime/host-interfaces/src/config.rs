@@ -22,6 +22,7 @@ pub(crate) struct RuntimeConfig {
     pub(crate) blob_store: Option<Value>,
     pub(crate) mqtt_client_tls: Table,
     pub(crate) mqtt_outbox: Option<Value>,
+    pub(crate) mqtt_set_aside: Option<Value>,
 }
 
 /// The file cannot be used. Messages omit its content, which includes credentials.

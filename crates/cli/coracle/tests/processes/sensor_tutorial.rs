@@ -1,6 +1,6 @@
 //! Follows `docs/guides/edge/sensor-tutorial.md`, with a pseudo-terminal as the sensor.
 //!
-//! SIGKILL stands in for the power cut, because the simulated disk does not observe SQLite's syncs.
+//! SIGKILL stands in for the power cut, because the simulated disk does not observe the syncs of worker processes.
 
 use std::fs::File;
 use std::io::Write as _;

@@ -17,13 +17,16 @@ mod connection;
 mod decoder;
 mod outbox;
 mod publisher;
+mod queue;
 mod rejections;
+mod set_aside;
 mod spin_v2;
 mod spin_v3;
 mod subscriber;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +41,9 @@ pub use broker::Broker;
 use outbox::Outbox;
 pub use outbox::OutboxDelivery;
 use publisher::{Publisher, Publishers};
+pub use set_aside::SetAside;
 pub use subscriber::{Message, Subscriber};
+pub use usage::QueueUsage;
 
 /// Maximum size of a topic and payload together. Publishing a larger message fails.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -129,9 +134,9 @@ impl Session {
         if bytes > MESSAGE_BYTES_MAX {
             return Err(Error::Other(format!("the MQTT message exceeds {MESSAGE_BYTES_MAX} bytes")));
         }
-        let _memory = self.context.reserve(bytes)?;
         match &self.destination {
             Destination::Broker(publisher) => {
+                let _memory = self.context.reserve(bytes)?;
                 publisher.publish(vec![Publish::new(topic, qos, payload)]).await
             }
             Destination::Outbox(_) if qos == QoS::ExactlyOnce => {

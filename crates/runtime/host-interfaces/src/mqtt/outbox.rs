@@ -1,68 +1,34 @@
-//! A durable queue of messages for one broker, in an SQLite database on a volume.
+//! Stores the messages for one broker in a [`Queue`], and delivers them in order.
 //!
-//! Every message is committed before `publish` returns, and deleted only after the broker has acknowledged it. The
-//! address and credentials are not stored, so correcting them also applies to waiting messages.
-//!
-//! A message's `position` is the total size of all messages up to and including it. Positions are never reused, and
-//! each change is one statement, so two pods can share the database during an update.
+//! Every message is durable before `publish` returns, and is removed only after the broker has acknowledged it. The
+//! address and credentials are not stored, so correcting them also applies to waiting messages. Pods that share an
+//! outbox, as during an update, take turns to deliver.
 
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rumqttc::{Publish, QoS};
-use rusqlite::types::Value;
 use serde::Deserialize;
-use tokio::sync::{Notify, OnceCell};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::IN_FLIGHT_MAX;
+use super::queue::{self, Batch, Position, PushError, Queue, Record, Stats};
 use super::rejections::{Filter, Rejections};
 use super::{Broker, Error, Publisher, Retry};
-use crate::rows::Rows;
-use crate::{Context, config, spawn, sqlite};
+use crate::{Container, Context, config, spawn};
 
-/// The default and the maximum of `max_bytes`. With unused space in pages, the latter still fits in a database.
+/// The default and the maximum of `max_bytes`.
 const CAPACITY_BYTES_DEFAULT: u32 = 64 << 20;
 const CAPACITY_BYTES_MAX: u32 = 400 << 20;
-/// What a message counts for besides its topic and payload.
-const ROW_BYTES: usize = 32;
-/// Maximum size of a batch after its first message.
-const BATCH_BYTES_MAX: i64 = 64 << 10;
 const KEEP_ALIVE_SECONDS_DEFAULT: u64 = 300;
-/// How often an empty outbox is checked for messages that another pod left behind.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often rejected messages are sent again. Each attempt costs several connections on what may be a metered link.
 const REJECTED_RETRY_INTERVAL: Duration = Duration::from_hours(24);
-
-/// The tables' names include the version of the format.
-const CREATE: [&str; 4] = [
-    "CREATE TABLE IF NOT EXISTS messages_v1
-        (position INTEGER PRIMARY KEY AUTOINCREMENT, size INTEGER, topic TEXT, payload BLOB)",
-    "CREATE TABLE IF NOT EXISTS usage_v1 AS SELECT 0 AS bytes",
-    "CREATE TRIGGER IF NOT EXISTS added_v1 AFTER INSERT ON messages_v1
-        BEGIN UPDATE usage_v1 SET bytes = bytes + new.size; END",
-    "CREATE TRIGGER IF NOT EXISTS deleted_v1 AFTER DELETE ON messages_v1
-        BEGIN UPDATE usage_v1 SET bytes = bytes - old.size; END",
-];
-/// Grows the journal to more than the deletion of a batch needs. Otherwise an outbox that has filled its disk could never
-/// delete a message, and so never accept one again.
-const RESERVE_JOURNAL: [&str; 2] = [
-    "CREATE TABLE IF NOT EXISTS reserve_v1 AS SELECT zeroblob(131072) AS padding",
-    "UPDATE reserve_v1 SET padding = randomblob(131072)",
-];
-const INSERT: &str = "INSERT INTO messages_v1 SELECT tail + ?1, ?1, ?2, ?3
-    FROM (SELECT coalesce(max(seq), 0) AS tail FROM sqlite_sequence WHERE name = 'messages_v1')
-    WHERE ?1 + (SELECT bytes FROM usage_v1) <= ?4
-    RETURNING position";
-/// In these, [`Outbox::execute_except`] replaces `$FILTER`.
-const SELECT: &str = "SELECT position, topic, payload FROM messages_v1 WHERE position > ?1 $FILTER
-    AND position <= (SELECT min(position) FROM messages_v1 WHERE position > ?1 $FILTER) + ?2
-    ORDER BY position LIMIT ?3";
-const DELETE: &str = "DELETE FROM messages_v1 WHERE position > ?1 AND position <= ?2 $FILTER";
 
 /// The `[mqtt_outbox]` table.
 #[derive(Deserialize)]
@@ -112,7 +78,7 @@ fn spawn_delivery(context: &Arc<Context>) -> AbortOnDropHandle<()> {
     let context = Arc::clone(context);
     let task = async move {
         let mut retry = Retry::new();
-        let mut progress = Progress::default();
+        let mut progress = Progress::new();
         loop {
             let Err(error) = match Outbox::of(&context).await {
                 Ok(Some(outbox)) => outbox.deliver(&mut progress, &mut retry).await,
@@ -125,25 +91,35 @@ fn spawn_delivery(context: &Arc<Context>) -> AbortOnDropHandle<()> {
     spawn(container, Box::pin(task))
 }
 
-/// How far delivery has come. Skipped messages remain in the database behind both positions.
-#[derive(Default)]
+/// How far delivery has come. Skipped messages remain in the queue behind the position.
 struct Progress {
-    /// This advances even if a full disk prevents deletion.
-    delivered: i64,
-    deleted: i64,
+    /// Distinguishes this container from others that deliver the same outbox.
+    consumer_id: u64,
+    position: Position,
     rejections: Rejections,
     /// When to start over, if messages have been skipped.
     restart_at: Option<Instant>,
 }
 
+impl Progress {
+    fn new() -> Self {
+        Self {
+            consumer_id: rand::random(),
+            position: Position::default(),
+            rejections: Rejections::default(),
+            restart_at: None,
+        }
+    }
+}
+
 pub(super) struct Outbox {
-    /// A separate context, since the container's owns the outbox.
-    context: Arc<Context>,
+    container: Arc<dyn Container>,
     path: String,
     capacity_bytes: u32,
-    database: OnceCell<sqlite::Connection>,
+    queue: OnceCell<Queue>,
     publisher: Publisher,
-    added: Notify,
+    /// The number of messages that could not be stored.
+    failures: AtomicU64,
 }
 
 impl Outbox {
@@ -165,12 +141,12 @@ impl Outbox {
         let broker =
             Broker::new(entry.address, entry.username, entry.password, keep_alive).map_err(invalid)?;
         Ok(Some(Arc::new(Self {
-            context: Context::new(Arc::clone(&context.container)),
+            container: Arc::clone(&context.container),
             path: entry.path,
             capacity_bytes,
-            database: OnceCell::new(),
+            queue: OnceCell::new(),
             publisher: Publisher::new(context, broker)?,
-            added: Notify::new(),
+            failures: AtomicU64::new(0),
         })))
     }
 
@@ -190,136 +166,118 @@ impl Outbox {
         Err(invalid("the application uses a different scheme, client ID or credentials for this broker"))
     }
 
+    /// The state of the queue, and the number of messages that could not be stored.
+    pub(super) fn stats(&self) -> (Stats, u64) {
+        (self.queue.get().map(Queue::stats).unwrap_or_default(), self.failures.load(Ordering::Relaxed))
+    }
+
     /// Stores a message durably.
     pub(super) async fn push(&self, topic: String, payload: Vec<u8>) -> Result<(), Error> {
-        let size = row_size(&topic, &payload);
-        let parameters = vec![size.into(), topic.into(), payload.into(), self.capacity_bytes.into()];
-        if self.execute(INSERT, parameters).await?.rows.is_empty() {
-            return Err(Error::Other("the MQTT outbox is full".to_owned()));
-        }
-        self.added.notify_one();
-        Ok(())
+        let record = Record { topic, payload: payload.into(), stored_at: queue::now() };
+        let result = self.try_push(record).await;
+        self.failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
+        result
+    }
+
+    async fn try_push(&self, record: Record) -> Result<(), Error> {
+        self.queue().await?.push(record, self.capacity_bytes.into()).await.map_err(|error| match error {
+            PushError::Full => Error::Other("the MQTT outbox is full".to_owned()),
+            PushError::Io(error) => self.error(error),
+        })
     }
 
     async fn deliver(&self, progress: &mut Progress, retry: &mut Retry) -> Result<Infallible, Error> {
+        let queue = self.queue().await?;
+        // The turn ends with an error, so that a pod with the wrong settings does not block its replacement.
+        let mut consumer = queue.become_consumer().await;
+        if *consumer != progress.consumer_id {
+            progress.position = Position::default();
+        }
+
         // A failed batch is repeated entirely. Starting with one message ensures progress on an unstable link.
         let mut count = 1;
         loop {
             if progress.restart_at.is_some_and(|time| time <= Instant::now()) {
-                *progress = Progress::default();
+                *progress = Progress::new();
                 count = 1;
             }
-            let (messages, last) = self.read(progress.delivered, count, &progress.rejections.skipped).await?;
-            if !messages.is_empty() {
-                let result = self.publisher.publish(messages.clone()).await;
-                if let (Err(Error::Disconnected(_)), [message]) = (&result, &messages[..]) {
-                    if !self.try_to_skip(message, progress).await? {
-                        result?;
-                    }
-                } else {
-                    progress.rejections.clear_suspicion();
-                    result?;
+            *consumer = progress.consumer_id;
+
+            let batch = self.read(progress.position, count, &progress.rejections.skipped).await?;
+            let is_idle = batch.records.is_empty();
+            if !is_idle {
+                let result = self.publish(&batch).await;
+                if let (Err(Error::Disconnected(_)), [message]) = (&result, &batch.records[..])
+                    && self.try_to_skip(message, progress).await?
+                {
+                    *retry = Retry::new();
+                    continue;
                 }
-                progress.delivered = last;
+                if !matches!(result, Err(Error::Disconnected(_))) || batch.records.len() > 1 {
+                    progress.rejections.clear_suspicion();
+                }
+                result?;
                 *retry = Retry::new();
                 count = IN_FLIGHT_MAX;
             }
-            if progress.deleted < last {
-                self.execute_except(DELETE, &[progress.deleted, last], &progress.rejections.skipped).await?;
-                progress.deleted = last;
-            }
-            if messages.is_empty() {
-                let _ = tokio::time::timeout(POLL_INTERVAL, self.added.notified()).await;
+
+            progress.position = batch.end;
+            self.remove(batch, progress.position).await?;
+            if is_idle {
+                let deadline = progress.restart_at.unwrap_or(Instant::now() + REJECTED_RETRY_INTERVAL);
+                let _ = tokio::time::timeout_at(deadline, queue.added()).await;
             }
         }
     }
 
     /// Handles a message on which the broker disconnected. Returns whether it is skipped from now on.
-    async fn try_to_skip(&self, message: &Publish, progress: &mut Progress) -> Result<bool, Error> {
-        let Progress { delivered, rejections, restart_at, .. } = progress;
+    async fn try_to_skip(&self, message: &Record, progress: &mut Progress) -> Result<bool, Error> {
+        let Progress { position, rejections, restart_at, .. } = progress;
         let topic = &message.topic;
-        let size = row_size(&message.topic, &message.payload);
-        if !rejections.record(topic, size) {
+        if !rejections.record(topic, message.size()) {
             return Ok(false);
         }
-        let (mut messages, position) = self.read(*delivered, 1, &rejections.suspected).await?;
-        let Some(probe) = messages.pop() else { return Ok(false) };
-        let result = self.publisher.publish(vec![probe.clone()]).await;
+        let batch = self.read(*position, 1, &rejections.suspected).await?;
+        let Some(probe) = batch.records.first() else { return Ok(false) };
+        let result = self.publish(&batch).await;
         if matches!(result, Err(Error::Disconnected(_))) {
-            rejections.record(&probe.topic, row_size(&probe.topic, &probe.payload));
+            rejections.record(&probe.topic, probe.size());
         }
         result?;
-        rejections.confirm(topic, size);
+
+        rejections.confirm(topic, message.size());
         restart_at.get_or_insert(Instant::now() + REJECTED_RETRY_INTERVAL);
         let rejected = format!("a message of {} bytes on topic {topic:?}", message.payload.len());
-        self.context
-            .container
-            .log(format!("the MQTT broker rejected {rejected}, which stays in the outbox\n"));
-        self.execute_except(DELETE, &[position - 1, position], &Filter::default()).await?;
+        self.container.log(format!("the MQTT broker rejected {rejected}, which stays in the outbox\n"));
+        self.remove(batch, *position).await?;
         Ok(true)
     }
 
-    /// Returns up to `count` messages, and the position of the last one, or else `after`.
-    async fn read(&self, after: i64, count: u16, except: &Filter) -> Result<(Vec<Publish>, i64), Error> {
-        let batch = self.execute_except(SELECT, &[after, BATCH_BYTES_MAX, count.into()], except).await?;
-        let mut messages = Vec::new();
-        let mut last = after;
-        for row in batch.rows {
-            let Ok([Value::Integer(position), Value::Text(topic), Value::Blob(payload)]) =
-                <[_; 3]>::try_from(row)
-            else {
-                return Err(self.error("a message is corrupt"));
-            };
-            messages.push(Publish::new(topic, QoS::AtLeastOnce, payload));
-            last = position;
-        }
-        Ok((messages, last))
+    async fn publish(&self, batch: &Batch) -> Result<(), Error> {
+        let message =
+            |record: &Record| Publish::from_bytes(&record.topic, QoS::AtLeastOnce, record.payload.clone());
+        self.publisher.publish(batch.records.iter().map(message).collect()).await
     }
 
-    /// Executes a statement on the messages that do not match `except`.
-    async fn execute_except(
-        &self,
-        sql: &str,
-        numbers: &[i64],
-        except: &Filter,
-    ) -> Result<Rows<String, Value>, Error> {
-        let mut parameters: Vec<_> = numbers.iter().copied().map(Value::Integer).collect();
-        let mut conditions = Vec::new();
-        for (topic, size) in &except.0 {
-            parameters.push(Value::Text(topic.clone()));
-            conditions.push(format!("AND (topic != ?{} OR size < {size})", parameters.len()));
-        }
-        self.execute(&sql.replace("$FILTER", &conditions.join(" ")), parameters).await
+    /// Returns up to `count` messages that do not match `except`.
+    async fn read(&self, start: Position, count: u16, except: &Filter) -> Result<Batch, Error> {
+        let except = except.clone();
+        let select = move |record: &Record| !except.matches(&record.topic, record.size());
+        self.queue().await?.read(start, count.into(), select).await.map_err(|error| self.error(error))
     }
 
-    async fn execute(&self, sql: &str, parameters: Vec<Value>) -> Result<Rows<String, Value>, Error> {
-        let open = || async {
-            let database =
-                sqlite::Connection::open_path(Arc::clone(&self.context), self.path.clone()).await?;
-            for statement in CREATE {
-                database.execute(statement.to_owned(), Vec::new()).await?;
-            }
-            for statement in RESERVE_JOURNAL {
-                match database.execute(statement.to_owned(), Vec::new()).await {
-                    Ok(_) => {}
-                    // Stored messages can still be delivered.
-                    Err(sqlite::Error::Full) => break,
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok::<_, sqlite::Error>(database)
-        };
-        let database = self.database.get_or_try_init(open).await.map_err(|error| self.error(error))?;
-        database.execute(sql.to_owned(), parameters).await.map_err(|error| self.error(error))
+    async fn remove(&self, batch: Batch, reader: Position) -> Result<(), Error> {
+        self.queue().await?.remove(batch, reader).await.map_err(|error| self.error(error))
+    }
+
+    async fn queue(&self) -> Result<&Queue, Error> {
+        let open = || Queue::open(&self.container, &self.path);
+        self.queue.get_or_try_init(open).await.map_err(|error| self.error(error))
     }
 
     fn error(&self, cause: impl Display) -> Error {
         Error::Other(format!("failed to access the MQTT outbox at {}: {cause}", self.path))
     }
-}
-
-fn row_size(topic: &str, payload: &[u8]) -> i64 {
-    (topic.len() + payload.len() + ROW_BYTES) as i64
 }
 
 fn invalid(cause: impl Display) -> Error {

@@ -12,11 +12,15 @@ const TOPICS_MAX: usize = 32;
 
 /// Matches the messages on each topic that have at least the given size.
 #[derive(Clone, Default)]
-pub(super) struct Filter(pub(super) BTreeMap<String, i64>);
+pub(super) struct Filter(BTreeMap<String, usize>);
 
 impl Filter {
+    pub(super) fn matches(&self, topic: &str, size: usize) -> bool {
+        self.0.get(topic).is_some_and(|smallest| size >= *smallest)
+    }
+
     /// Returns `false` if the filter is full.
-    fn add(&mut self, topic: &str, size: i64) -> bool {
+    fn add(&mut self, topic: &str, size: usize) -> bool {
         let fits = self.0.len() < TOPICS_MAX || self.0.contains_key(topic);
         if fits {
             let smallest = self.0.entry(topic.to_owned()).or_insert(size);
@@ -28,7 +32,7 @@ impl Filter {
 
 #[derive(Default)]
 pub(super) struct Rejections {
-    /// This only grows, so a message that was skipped is never deleted as delivered.
+    /// This only grows, so the order of a topic's skipped messages is preserved.
     pub(super) skipped: Filter,
     /// The skipped messages, and those that are not worth probing with.
     pub(super) suspected: Filter,
@@ -37,13 +41,13 @@ pub(super) struct Rejections {
 
 impl Rejections {
     /// Records that the broker disconnected on a message. Returns whether to send a probe.
-    pub(super) fn record(&mut self, topic: &str, size: i64) -> bool {
+    pub(super) fn record(&mut self, topic: &str, size: usize) -> bool {
         self.attempts = self.attempts.saturating_add(1);
         self.suspected.add(topic, size) && self.attempts >= ATTEMPTS
     }
 
     /// Skips a message, since the broker accepted the probe.
-    pub(super) fn confirm(&mut self, topic: &str, size: i64) {
+    pub(super) fn confirm(&mut self, topic: &str, size: usize) {
         self.skipped.add(topic, size);
         self.clear_suspicion();
     }

@@ -93,8 +93,8 @@ async fn only_unacknowledged_messages_are_delivered_again() {
 async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
     let Some(mut test) = Fixture::new() else { return };
     let address = test.server.address;
-    // Each message counts as 34 bytes.
-    let config = format!("[mqtt_outbox]\npath = '/outbox'\naddress = 'mqtt://{address}'\nmax_bytes = 1360");
+    // Each message counts as 30 bytes.
+    let config = format!("[mqtt_outbox]\npath = '/outbox'\naddress = 'mqtt://{address}'\nmax_bytes = 1200");
     test.write("runtime-config.toml", config);
     let pods = [test.context(), test.context()];
     for byte in 0..40 {
@@ -109,6 +109,8 @@ async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
         let error = publish(&pods[0], broker, 99, qos).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+    let usage = QueueUsage::of(&pods[0]).unwrap();
+    assert_eq!((usage.outbox_messages, usage.outbox_bytes, usage.outbox_failures), (40, 1200, 1));
     let task = OutboxDelivery::new(&pods[0], false);
     Session::open(Arc::clone(&pods[0]), &Grants::default(), test.broker()).await.unwrap();
     test.container.last_line.subscribe().wait_for(|line| line.contains("retrying")).await.unwrap();
@@ -122,27 +124,6 @@ async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
     }
     publish(&context, test.broker(), 40, QoS::AtLeastOnce).await.unwrap();
     assert_eq!(consume(&mut subscriber).await, 40);
-}
-
-#[tokio::test]
-async fn outbox_needs_no_new_disk_space_to_delete_messages() {
-    let Some(mut test) = Fixture::new() else { return };
-    let config = format!("[mqtt_outbox]\npath = '/outbox'\naddress = 'mqtt://{}'", test.server.address);
-    test.write("runtime-config.toml", config);
-    let outbox = Outbox::of(&test.context()).await.unwrap().unwrap();
-    for byte in 0..20 {
-        outbox.push("t".to_owned(), vec![byte; 3000]).await.unwrap();
-    }
-    let journal = test.container.root().join("outbox.sqlite-journal");
-    let reserved = journal.metadata().unwrap().len();
-    assert!(reserved >= 128 << 10, "{reserved}");
-
-    let mut subscriber = test.start_subscribed("").await;
-    let _task = OutboxDelivery::new(&test.context(), true);
-    for byte in 0..20 {
-        assert_eq!(consume(&mut subscriber).await, byte);
-    }
-    assert_eq!(journal.metadata().unwrap().len(), reserved);
 }
 
 #[tokio::test]
@@ -162,6 +143,22 @@ async fn outbox_skips_and_retains_rejected_messages() {
         let _task = OutboxDelivery::new(&test.context(), true);
         assert_eq!([consume(&mut subscriber).await, consume(&mut subscriber).await], expected);
     }
+}
+
+#[tokio::test]
+async fn message_that_cannot_be_stored_is_set_aside_in_the_log() {
+    let Some(mut test) = Fixture::new() else { return };
+    let mut subscriber = test.start_subscribed("").await;
+    let context = test.context();
+    publish(&context, test.broker(), 0xff, QoS::AtLeastOnce).await.unwrap();
+    let store = SetAside::of(&context).await.unwrap();
+    assert!(!store.is_due(9) && store.is_due(10));
+
+    // The container has no `/data`.
+    store.add(&subscriber.receive().await).await;
+    let line = test.container.last_line.borrow().clone();
+    assert!(line.contains(r#""payloadBase64":"/w==""#), "{line}");
+    assert_eq!(QueueUsage::of(&context).unwrap().set_aside_messages, 1);
 }
 
 #[tokio::test]

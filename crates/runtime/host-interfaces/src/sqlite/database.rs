@@ -24,8 +24,6 @@ pub(super) struct Database {
     pub(super) connection: Connection,
     /// Whether [`policy::restrict_file`] has succeeded. It needs a lock, so it is retried with the first statement.
     is_restricted: bool,
-    /// Applied with the first statement.
-    pub(super) journal: policy::Journal,
     pub(super) heap: Heap,
     pub(super) quota: VolumeQuota,
     /// Keeps the connection's path valid, so it must be dropped after the connection.
@@ -68,8 +66,7 @@ impl Database {
             Ok(connection)
         })?;
         let files = Descriptors::new(&path, &directory, files)?;
-        let journal = policy::Journal::Truncate;
-        Ok(Self { connection, is_restricted: false, journal, heap, quota, _directory: directory, files })
+        Ok(Self { connection, is_restricted: false, heap, quota, _directory: directory, files })
     }
 
     /// Runs one statement until it is complete or stopped.
@@ -80,11 +77,11 @@ impl Database {
         memory: ResultMemory,
         control: Arc<Control>,
     ) -> Result<Rows<String, Value>, Error> {
-        let Self { connection, is_restricted, journal, heap, files, quota, .. } = self;
+        let Self { connection, is_restricted, heap, files, quota, .. } = self;
         let _counted = quota::Scope::enter(quota);
         heap.run(control, || {
             if !*is_restricted {
-                policy::restrict_file(connection, *journal)?;
+                policy::restrict_file(connection)?;
                 *is_restricted = true;
             }
             let result = query(connection, sql, parameters, memory);

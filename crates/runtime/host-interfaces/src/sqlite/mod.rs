@@ -34,7 +34,6 @@ use wasmtime::component::Linker;
 
 use self::control::StopOnDrop;
 use self::database::{Counters, Database};
-use self::policy::Journal;
 use crate::config::{self, RuntimeConfig};
 use crate::files::PrivateFile;
 use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
@@ -111,40 +110,16 @@ impl Connection {
         }
         let path = configured_path(&context, name).await?;
         let name = name.to_owned();
-        Self::open_file(context, Journal::Truncate, move |container| private_file(container, &name, &path))
-            .await
-    }
-
-    /// Opens a database for the host's use, at `path` in the container. Its journal never shrinks.
-    pub(crate) async fn open_path(context: Arc<Context>, path: String) -> Result<Self, Error> {
-        Self::open_file(context, Journal::Persist, move |container| {
-            let mut file = container.private_file(&path)?;
-            file.path.as_mut_os_string().push(database::SUFFIX);
-            Ok(file)
-        })
-        .await
-    }
-
-    async fn open_file(
-        context: Arc<Context>,
-        journal: Journal,
-        locate: impl FnOnce(&dyn Container) -> Result<PrivateFile, Error> + Send + 'static,
-    ) -> Result<Self, Error> {
         let files = context.budget().reserve(Resource::Descriptors, CONNECTION_FILES)?;
         let container = Arc::clone(&context.container);
-        let open = move || Database::open(locate(&*container)?, files);
-        let mut database = context.container.blocking(open).await??;
-        database.journal = journal;
+        let open = move || Database::open(private_file(&*container, &name, &path)?, files);
+        let database = context.container.blocking(open).await??;
         let database = Arc::new(tokio::sync::Mutex::new(Some(database)));
         Ok(Self(Arc::new(Shared { context, database, counters: parking_lot::Mutex::default() })))
     }
 
     /// Runs one statement. Dropping the future interrupts it.
-    pub(crate) async fn execute(
-        &self,
-        sql: String,
-        parameters: Vec<Value>,
-    ) -> Result<Rows<String, Value>, Error> {
+    async fn execute(&self, sql: String, parameters: Vec<Value>) -> Result<Rows<String, Value>, Error> {
         let bytes = parameters.iter().map(|value| ITEM_BYTES + database::content_bytes(value.into()));
         let memory = self.0.context.reserve(sql.len() + bytes.sum::<usize>())?;
         let request = Arc::new((sql, parameters, memory));

@@ -70,14 +70,6 @@ const MODULES: [&str; 3] = ["fts5", "fts5vocab", "rtree"];
 /// Functions that load code, accept pointers, or take quadratic time and cannot be wrapped.
 const DENIED_FUNCTIONS: [&str; 4] = ["load_extension", "fts3_tokenizer", "json_patch", "jsonb_patch"];
 
-/// What happens to the rollback journal after a transaction.
-#[derive(Clone, Copy)]
-pub(super) enum Journal {
-    Truncate,
-    /// It keeps its disk space, so a transaction of the same size also succeeds on a full disk.
-    Persist,
-}
-
 /// Applies the restrictions that need no access to the file.
 pub(super) fn restrict_connection(connection: &mut Connection) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
@@ -91,15 +83,11 @@ pub(super) fn restrict_connection(connection: &mut Connection) -> rusqlite::Resu
 }
 
 /// Applies the other restrictions. No SQL from a guest may run before this succeeds.
-pub(super) fn restrict_file(connection: &mut Connection, journal: Journal) -> rusqlite::Result<()> {
+pub(super) fn restrict_file(connection: &mut Connection) -> rusqlite::Result<()> {
     // A rollback journal is bounded by the size of the database, whereas one idle reader lets a write-ahead log
     // grow forever. Temporary data stays in the heap, where it is charged.
-    connection.execute_batch(match journal {
-        Journal::Truncate => "PRAGMA journal_mode = TRUNCATE",
-        Journal::Persist => "PRAGMA journal_mode = PERSIST",
-    })?;
     connection.execute_batch(
-        "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
+        "PRAGMA journal_mode = TRUNCATE; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
          PRAGMA temp_store = MEMORY; PRAGMA cell_size_check = ON; PRAGMA mmap_size = 0;",
     )?;
     let page_bytes: i64 = connection.query_row("PRAGMA page_size", [], |row| row.get(0))?;

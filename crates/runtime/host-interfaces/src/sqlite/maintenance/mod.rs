@@ -127,7 +127,7 @@ impl Maintenance {
         self.run(&mut database, |connection| {
             // SQLite also interprets the size as a Boolean, which can turn spilling off.
             connection.execute_batch(&format!("PRAGMA cache_spill = -{kib}; PRAGMA cache_spill = ON"))?;
-            Ok(policy::restrict_file(connection, policy::Journal::Truncate)?)
+            Ok(policy::restrict_file(connection)?)
         })?;
         Ok(database)
     }

@@ -1,0 +1,170 @@
+//! Stores the messages that keep crashing a trigger's handler, so that later messages can be handled.
+//!
+//! ```toml
+//! [mqtt_set_aside]
+//! attempts = 10
+//! path = "/data/mqtt-set-aside"
+//! ```
+//!
+//! A message that cannot be stored, such as in a container without a volume, is written to the container's log.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::OnceCell;
+
+use super::queue::{self, Position, PushError, Queue, Record, Stats};
+use super::{Error, MESSAGE_BYTES_MAX, Message};
+use crate::{Container, Context, config};
+
+/// With the delays between attempts, this takes more than a minute, in which a failed release is rolled back.
+const ATTEMPTS_DEFAULT: u32 = 10;
+const PATH_DEFAULT: &str = "/data/mqtt-set-aside";
+/// Maximum size of the stored messages. Further ones are logged instead.
+const CAPACITY_BYTES: u64 = 16 << 20;
+/// How much of a payload is logged.
+const LOGGED_BYTES_MAX: usize = 8 << 10;
+/// How many messages are read at a time.
+const BATCH_MESSAGES: usize = 64;
+
+/// The `[mqtt_set_aside]` table.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Config {
+    attempts: Option<u32>,
+    path: Option<String>,
+}
+
+/// The messages that a container's triggers have given up on.
+pub struct SetAside {
+    container: Arc<dyn Container>,
+    attempts: u32,
+    path: String,
+    queue: OnceCell<Queue>,
+    /// The number of messages that were logged instead of stored.
+    logged: AtomicU64,
+}
+
+impl SetAside {
+    /// Returns the container's store.
+    ///
+    /// # Errors
+    /// If the runtime configuration is invalid.
+    pub fn of(context: &Context) -> BoxFuture<'_, Result<Arc<Self>, Error>> {
+        Box::pin(async move {
+            let store = context.state::<OnceCell<Arc<Self>>>();
+            store.get_or_try_init(|| Self::configure(context)).await.cloned()
+        })
+    }
+
+    async fn configure(context: &Context) -> Result<Arc<Self>, Error> {
+        let entry =
+            context.config().await.and_then(|file| config::entry::<Config>(file.mqtt_set_aside.as_ref()));
+        let entry = entry.map_err(|error| Error::Other(error.to_string()))?.unwrap_or_default();
+        let store = Self {
+            container: Arc::clone(&context.container),
+            attempts: entry.attempts.unwrap_or(ATTEMPTS_DEFAULT),
+            path: entry.path.unwrap_or_else(|| PATH_DEFAULT.to_owned()),
+            queue: OnceCell::new(),
+            logged: AtomicU64::new(0),
+        };
+        // This counts the messages of earlier containers. A failure is reported when the queue is needed.
+        let _ = store.queue().await;
+        Ok(Arc::new(store))
+    }
+
+    /// Whether to give up on a message that has crashed its handler this many times.
+    #[must_use]
+    pub fn is_due(&self, crashes: u32) -> bool {
+        self.attempts > 0 && crashes >= self.attempts
+    }
+
+    /// Stores or logs a message. The caller then acknowledges it.
+    pub fn add<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Message { topic, payload, .. } = message;
+            let outcome = match self.store(topic, payload).await {
+                Ok(()) => format!("stored it in {}", self.path),
+                Err(error) => {
+                    self.logged.fetch_add(1, Ordering::Relaxed);
+                    let start = Bytes::copy_from_slice(&payload[..payload.len().min(LOGGED_BYTES_MAX)]);
+                    let record = Record { topic: topic.clone(), payload: start, stored_at: queue::now() };
+                    format!("failed to store it in {}: {error}: {}", self.path, to_json(&record))
+                }
+            };
+            let subject = format!("an MQTT message of {} bytes on topic {topic:?}", payload.len());
+            self.container
+                .log(format!("set aside {subject} after {} attempts, and {outcome}\n", self.attempts));
+        })
+    }
+
+    async fn store(&self, topic: &str, payload: &[u8]) -> Result<(), PushError> {
+        if topic.len() + payload.len() > MESSAGE_BYTES_MAX {
+            return Err(io::Error::other(format!("the message exceeds {MESSAGE_BYTES_MAX} bytes")).into());
+        }
+        let payload = Bytes::copy_from_slice(payload);
+        let record = Record { topic: topic.to_owned(), payload, stored_at: queue::now() };
+        self.queue().await?.push(record, CAPACITY_BYTES).await
+    }
+
+    /// Passes each stored message to `print` as a line of JSON, oldest first. With `delete`, deletes those printed.
+    ///
+    /// # Errors
+    /// If the messages cannot be read, or `print` fails.
+    pub fn list<'a>(
+        &'a self,
+        delete: bool,
+        print: &'a (dyn Fn(String) -> BoxFuture<'a, io::Result<()>> + Sync),
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        let list = async move {
+            let queue = self.queue().await?;
+            let _turn = queue.become_consumer().await;
+            let mut position = Position::default();
+            loop {
+                let batch = queue.read(position, BATCH_MESSAGES, |_| true).await?;
+                if batch.records.is_empty() {
+                    return io::Result::Ok(());
+                }
+                for record in &batch.records {
+                    print(to_json(record) + "\n").await?;
+                }
+                position = batch.end;
+                if delete {
+                    queue.remove(batch, position).await?;
+                }
+            }
+        };
+        Box::pin(async move {
+            let failed =
+                |error| Error::Other(format!("failed to list the messages in {}: {error}", self.path));
+            list.await.map_err(failed)
+        })
+    }
+
+    /// The state of the queue, in which logged messages count too.
+    pub(super) fn stats(&self) -> Stats {
+        let stored = self.queue.get().map(Queue::stats).unwrap_or_default();
+        Stats { messages: stored.messages + self.logged.load(Ordering::Relaxed), ..stored }
+    }
+
+    async fn queue(&self) -> io::Result<&Queue> {
+        self.queue.get_or_try_init(|| Queue::open(&self.container, &self.path)).await
+    }
+}
+
+fn to_json(record: &Record) -> String {
+    let time = i64::try_from(record.stored_at).ok().and_then(|time| jiff::Timestamp::from_second(time).ok());
+    let mut line = json!({"time": time.unwrap_or_default().to_string(), "topic": record.topic});
+    match str::from_utf8(&record.payload) {
+        Ok(text) => line["payload"] = text.into(),
+        Err(_) => line["payloadBase64"] = BASE64_STANDARD.encode(&record.payload).into(),
+    }
+    line.to_string()
+}
