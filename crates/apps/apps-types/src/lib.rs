@@ -26,8 +26,8 @@ pub use history::History;
 pub use release::{ImageTraits, Phase, Release, ReleaseSpec, ReleaseStatus, Strategy};
 pub use run_summary::{RunResult, RunSummary};
 pub use status::{
-    AppStatus, Condition, ConditionStatus, Crash, HostStatus, NodeCounts, RestorePhase, RestoreStatus,
-    ScheduleStatus, condition, reason,
+    AppStatus, Condition, ConditionStatus, Crash, HostStatus, MessagingReport, MessagingStatus, NodeCounts,
+    RestorePhase, RestoreStatus, ScheduleStatus, condition, reason,
 };
 
 /// The API group.

@@ -121,6 +121,9 @@ pub struct AppStatus {
     /// The most recent crash of a pod that had passed its trial.
     #[serde(skip_serializing_if = "is_default")]
     pub last_crash: Option<Crash>,
+    /// The pods whose MQTT messages are delayed, or whose messages or handlers have failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub messaging: Option<MessagingStatus>,
     /// The result of each schedule.
     #[serde(skip_serializing_if = "is_default")]
     pub schedules: Vec<ScheduleStatus>,
@@ -225,6 +228,30 @@ pub struct Crash {
     pub reason: String,
     /// The first line of the runtime's message.
     #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+}
+
+/// Problems with MQTT outboxes and triggers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MessagingStatus {
+    /// The number of pods that report a problem.
+    pub degraded_pods: i32,
+    /// The reports of up to ten of them, with the longest-standing first.
+    pub pods: Vec<MessagingReport>,
+}
+
+/// One pod's problems with its MQTT outbox and triggers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MessagingReport {
+    /// The name of the pod.
+    pub pod: String,
+    /// The pod's node.
+    pub node: String,
+    /// The most serious problem: QueueCorrupt, OutboxWriteFailed, MessagesSetAside, OutboxDelayed or HandlerFailed.
+    pub reason: String,
+    /// The queue depth, the time of the oldest message and the failure counts, for people.
     pub message: String,
 }
 

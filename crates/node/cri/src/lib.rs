@@ -17,6 +17,7 @@
 
 mod channel;
 mod dial;
+pub mod messaging;
 mod services;
 mod socket;
 

@@ -15,7 +15,7 @@ use coracle_cri::databases::v1::RunRequest;
 use coracle_cri::databases::v1::databases_client::DatabasesClient;
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_cri::runtime::v1 as cri;
-use coracle_cri::{COMPILING, Channel, REQUESTS_FAILED, Services, TERMINATION_EVENTS_ONLY};
+use coracle_cri::{COMPILING, Channel, Services, TERMINATION_EVENTS_ONLY};
 use coracle_util::fair::Turns;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tonic::codegen::BoxStream;
@@ -364,15 +364,6 @@ impl Runtime {
         let pods = self.call("ListPodSandboxMetrics", QUERY_TIMEOUT, response).await?.pod_metrics;
         let containers = pods.into_iter().flat_map(|pod| pod.container_metrics);
         Ok(containers.map(|container| (container.container_id, container.metrics)).collect())
-    }
-
-    /// Failed request counts by container ID, for containers that serve requests.
-    pub(crate) async fn failed_requests(&self) -> Result<HashMap<String, u64>> {
-        let failed = self.container_metrics().await?.into_iter().filter_map(|(id, metrics)| {
-            let failed = metrics.iter().find(|metric| metric.name == REQUESTS_FAILED)?;
-            Some((id, failed.value?.value))
-        });
-        Ok(failed.collect())
     }
 
     /// Runs a command in a container and waits for it to exit (CRI `ExecSync`).

@@ -31,7 +31,7 @@ use crate::restore_hold::RestoreHold;
 use crate::static_pods::MirrorPods;
 use crate::stats::{StateSource, Stats};
 use crate::sync_loop::SyncLoop;
-use crate::{clock_skew, corrupt_files, disk_watch, requests, server, static_pods, volumes};
+use crate::{clock_skew, corrupt_files, disk_watch, runtime_metrics, server, static_pods, volumes};
 
 /// State shared by a kubelet's components.
 pub(crate) struct Kubelet {
@@ -200,7 +200,7 @@ impl Kubelet {
         tokio::select! {
             () = images.run() => {}
             () = rotation::run(config, runtime, pods) => {}
-            () = requests::poll_failed_requests(runtime, events, pods) => {}
+            () = runtime_metrics::poll(runtime, events, pods) => {}
             () = eviction.run() => {}
             () = clock_skew::report(config, events, &self.node) => {}
             () = corrupt_files::report(events, &self.node) => {}

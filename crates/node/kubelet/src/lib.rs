@@ -79,6 +79,7 @@ mod pull_queue;
 mod requests;
 mod resolver;
 mod restore_hold;
+mod runtime_metrics;
 mod security;
 mod server;
 mod service;

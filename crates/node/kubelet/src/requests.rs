@@ -2,17 +2,13 @@
 //! container keeps running, so nothing else would reveal them.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use coracle_client::events::Type;
 
-use crate::cri::Runtime;
 use crate::events::EventRecorder;
 use crate::plan::{ContainerKind, containers, field_path};
 use crate::pods::PodManager;
 
-/// Poll interval.
-const PERIOD: Duration = Duration::from_secs(30);
 /// The reason of the events. Kubernetes has none for this.
 const REQUESTS_FAILED: &str = "RequestsFailed";
 
@@ -24,14 +20,19 @@ struct FailedRequests {
     grew: bool,
 }
 
-/// Polls the failure counts; never returns.
-pub(crate) async fn poll_failed_requests(runtime: &Runtime, events: &EventRecorder, pods: &PodManager) {
-    let mut observed = HashMap::new();
-    loop {
-        tokio::time::sleep(PERIOD).await;
-        // Other runtimes count nothing, or have no such call.
-        let Ok(failed) = runtime.failed_requests().await else { continue };
-        for id in persistently_failing(&mut observed, failed) {
+/// The failure counts of all containers at the last poll.
+#[derive(Default)]
+pub(crate) struct RequestMonitor(HashMap<String, FailedRequests>);
+
+impl RequestMonitor {
+    /// Handles the counts of one poll, by container ID.
+    pub(crate) fn observe(
+        &mut self,
+        failed: HashMap<String, u64>,
+        events: &EventRecorder,
+        pods: &PodManager,
+    ) {
+        for id in persistently_failing(&mut self.0, failed) {
             let entries = pods.all();
             let name = |records: &[crate::plan::ContainerRecord]| {
                 records.iter().find(|record| record.id == id).map(|record| record.name.clone())

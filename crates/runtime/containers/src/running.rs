@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use coracle_wasi::exec::{ExecError, Output, PendingExec};
 use coracle_wasi::process::Signals;
-use coracle_wasi::profile;
 use coracle_wasi::stdio::Console;
 use coracle_wasi::usage::Usage;
 use coracle_wasi::workload::Workload;
+use coracle_wasi::{profile, set_aside};
 use futures::future::BoxFuture;
 
 use crate::backend::{ContainerLimits, RunningContainer, SessionKind};
@@ -106,6 +106,10 @@ impl Running {
     /// longer than the kubelet and the API server wait for a response.
     fn prepare_exec(&self, args: Vec<String>, stdin: bool, tty: bool) -> Result<PendingExec, ExecError> {
         match self {
+            Self::Guest(workload) if set_aside::is_requested(&args) => {
+                let workload = Arc::downgrade(workload);
+                Ok(Box::pin(async move { set_aside::start(&*upgrade(&workload)?, args, tty) }))
+            }
             Self::Guest(workload) => {
                 let command = workload.resolve_command(args)?;
                 let workload = Arc::downgrade(workload);

@@ -58,8 +58,8 @@ pub enum ExecError {
     /// The container is a host command that forbids exec.
     #[error("exec is not allowed in this host command: its image rule does not set allowExec")]
     NotAllowed,
-    /// A profile was requested with a TTY.
-    #[error("a profile cannot be written to a terminal")]
+    /// A command of the runtime, such as a profile, was requested with a TTY.
+    #[error("this command's output cannot be written to a terminal")]
     Terminal,
     /// The container is no longer running.
     #[error("the container has exited")]

@@ -59,6 +59,7 @@ pub mod process;
 mod process_type;
 pub mod profile;
 pub mod program;
+pub mod set_aside;
 mod sockets;
 mod spawn;
 pub mod spec;

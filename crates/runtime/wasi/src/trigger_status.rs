@@ -4,15 +4,26 @@
 //! with 2 if one has not
 //! handled an event yet, and otherwise with 0.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use parking_lot::Mutex;
 
-/// A trigger's first success, or else its latest failure.
+/// The results of a trigger's handler.
 #[derive(Debug, Default)]
-pub(crate) struct TriggerStatus(Mutex<Option<Result<(), String>>>);
+pub(crate) struct TriggerStatus {
+    /// The first success, or else the latest failure.
+    result: Mutex<Option<Result<(), String>>>,
+    failures: AtomicU64,
+}
 
 impl TriggerStatus {
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn record(&self, result: Result<(), String>) {
-        let mut status = self.0.lock();
+        self.failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
+        let mut status = self.result.lock();
         if *status != Some(Ok(())) {
             *status = Some(result);
         }
@@ -23,7 +34,7 @@ impl TriggerStatus {
 pub(crate) fn report<'a>(triggers: impl IntoIterator<Item = &'a TriggerStatus>) -> (i32, String) {
     let mut code = 0;
     for trigger in triggers {
-        let status = trigger.0.lock().clone();
+        let status = trigger.result.lock().clone();
         match status {
             Some(Ok(())) => {}
             Some(Err(reason)) => return (1, reason),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coracle_host_interfaces::mqtt::QueueUsage;
 use coracle_images::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +44,10 @@ pub struct Usage {
     pub requests: [u64; REQUEST_BUCKETS.len()],
     /// HTTP requests that failed.
     pub failed_requests: u64,
+    /// Failed calls of MQTT and cron handlers. `None` if the container has no triggers.
+    pub trigger_failures: Option<u64>,
+    /// `None` if the container stores no MQTT messages, or has exited.
+    pub queues: Option<QueueUsage>,
     /// `None` after the container has exited.
     pub program: Option<ProgramLoad>,
 }
@@ -65,6 +70,7 @@ impl Usage {
         let throttling = account.cpu().throttling();
         let mut buckets = account.requests().buckets();
         let origin = workload.program().map(|program| &program.origin);
+        let failures = workload.triggers().iter().map(|trigger| trigger.status.failures());
         Self {
             measured_at: None,
             cpu_ns: u64::try_from(account.cpu().used().as_nanos()).unwrap_or(u64::MAX),
@@ -80,6 +86,8 @@ impl Usage {
             warm_starts: account.warm_starts(),
             requests: std::array::from_fn(|_| buckets.next().map_or(0, |(_, count)| count)),
             failed_requests: account.requests().failed(),
+            trigger_failures: failures.reduce(u64::saturating_add),
+            queues: QueueUsage::of(workload.context()),
             program: origin.map(|origin| ProgramLoad {
                 module: origin.module,
                 is_cached: origin.is_cached,
@@ -99,6 +107,6 @@ impl Usage {
     /// Keeps only the counters, since an exited container holds nothing. The last size of its writable layer remains,
     /// because it can be a reason for eviction.
     pub fn after_exit(self) -> Self {
-        Self { memory_bytes: 0, instances: 0, program: None, ..self }
+        Self { memory_bytes: 0, instances: 0, queues: None, program: None, ..self }
     }
 }

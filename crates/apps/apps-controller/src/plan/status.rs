@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use coracle_apps_types::validation::validate_for_image;
 use coracle_apps_types::{
-    AppStatus, AppType, Condition, ConditionStatus, Crash, NodeCounts, Phase, Release, condition, names,
-    reason,
+    AppStatus, AppType, Condition, ConditionStatus, Crash, MessagingReport, MessagingStatus, NodeCounts,
+    Phase, Release, condition, names, reason,
 };
 use coracle_objects::autonomy::is_pod_away;
 use coracle_objects::gateway::INGRESS_PORTS;
@@ -25,6 +25,8 @@ use super::{jobs, progress, releases, restore, rollout, routes};
 
 /// The nodes that are recorded as having logs. Earlier ones are forgotten.
 const LOG_NODES_MAX: usize = 16;
+/// The pods whose messaging problems are listed. Others are only counted.
+const MESSAGING_PODS_MAX: usize = 10;
 /// Messages can quote what a tenant's module or registry has sent. Longer ones are truncated.
 const MESSAGE_CHARS_MAX: usize = 2048;
 /// The exit reasons of containers that were running when their node or runtime stopped.
@@ -105,6 +107,7 @@ pub(super) fn compute(
             .filter_map(|pod| crash(pod))
             .chain(earlier.last_crash.clone())
             .max_by_key(|one| one.time),
+        messaging: messaging(&replicas),
         schedules: jobs::schedule_statuses(context),
         last_run: jobs::last_run(context),
         secret_names,
@@ -280,6 +283,25 @@ fn nodes(context: &Context<'_>) -> Option<NodeCounts> {
         offline: count(status.offline),
         deferred: count(status.deferred),
     })
+}
+
+fn messaging(replicas: &[&Pod]) -> Option<MessagingStatus> {
+    let degraded = replicas
+        .iter()
+        .filter_map(|pod| Some((*pod, object::pod_condition(pod, health::MESSAGING_DEGRADED)?)));
+    let mut degraded: Vec<_> = degraded.collect();
+    if degraded.is_empty() {
+        return None;
+    }
+
+    degraded.sort_by_key(|(pod, condition)| (&condition.last_transition_time, &pod.metadata.name));
+    let reports = degraded.iter().take(MESSAGING_PODS_MAX).map(|(pod, condition)| MessagingReport {
+        pod: object::name(&pod.metadata).to_owned(),
+        node: node_name(pod).unwrap_or_default().to_owned(),
+        reason: truncate(condition.reason.as_deref().unwrap_or_default()),
+        message: truncate(condition.message.as_deref().unwrap_or_default()),
+    });
+    Some(MessagingStatus { degraded_pods: count(degraded.len()), pods: reports.collect() })
 }
 
 /// The last exit of a replica's container that its node has not caused.

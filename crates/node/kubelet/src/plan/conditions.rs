@@ -2,7 +2,7 @@
 //! and PodScheduled once the pod has come to its node. Conditions of others are left as they are.
 
 use coracle_device_rollout::prefetch::PREFETCHED;
-use coracle_objects::pod::health::{FailureReason, IMAGE_PULL_FAILING, TRIGGERS_WORKING};
+use coracle_objects::pod::health::{FailureReason, IMAGE_PULL_FAILING, MESSAGING_DEGRADED, TRIGGERS_WORKING};
 use coracle_objects::pod::reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodStatus};
@@ -19,8 +19,15 @@ pub(super) const OWNED: [&str; 4] = ["PodReadyToStartContainers", "Initialized",
 const SCHEDULED: &str = "PodScheduled";
 
 /// The conditions that are removed when they no longer apply.
-pub(super) const TRANSIENT: [&str; 6] =
-    [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING, PREFETCHED, IMAGE_PULL_FAILING, TRIGGERS_WORKING];
+pub(super) const TRANSIENT: [&str; 7] = [
+    RESIZE_PENDING,
+    RESIZE_IN_PROGRESS,
+    RESTARTING,
+    PREFETCHED,
+    IMAGE_PULL_FAILING,
+    TRIGGERS_WORKING,
+    MESSAGING_DEGRADED,
+];
 
 /// Marks a pod that is terminated by a disruption, such as an eviction.
 pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";

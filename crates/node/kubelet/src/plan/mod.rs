@@ -14,6 +14,7 @@
 //! | [`eviction`] | which pods are evicted under node pressure? |
 //! | [`limits`] | does a pod exceed its limits? |
 //! | [`image_gc`] | which images are removed when the disk fills up? |
+//! | `messaging` | when is the state of MQTT queues and triggers reported? |
 //! | [`mod@env`] | what is a container's environment? |
 //! | [`env_file`] | which variables does an env file in a volume define? |
 //! | [`volume`] | which files does a projected volume hold? |
@@ -46,6 +47,7 @@ pub mod image_pulls;
 mod lifecycle;
 pub mod limits;
 pub mod log_rotation;
+pub(crate) mod messaging;
 pub mod patch;
 pub mod probe;
 pub mod quantity;

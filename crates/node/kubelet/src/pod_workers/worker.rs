@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coracle_client::events::Type;
 use coracle_objects::object::is_finished;
+use coracle_objects::pod::health::MESSAGING_DEGRADED;
 use coracle_objects::pod::resources::Resources;
 use coracle_objects::pod::{health, reason};
 use coracle_routing::local::LocalPod;
@@ -27,6 +28,7 @@ use crate::events::EventRecorder;
 use crate::logs::files;
 use crate::node_state::NodeState;
 use crate::plan::backoff::{API, Failure, add_seconds, is_waiting};
+use crate::plan::messaging::Report;
 use crate::plan::probe::{ContainerProbes, ProbeKind, Timing};
 use crate::plan::sources::{has_dynamic_volumes, refresh_after_s};
 use crate::plan::static_pod::is_static;
@@ -518,6 +520,13 @@ impl PodState {
         self.memory.restart_requests.extend(update.restarts);
         if update.eviction.is_some() {
             self.memory.eviction = update.eviction;
+        }
+        match update.messaging {
+            Some(Report::Degraded(condition)) => {
+                _ = self.memory.conditions.insert(MESSAGING_DEGRADED, condition)
+            }
+            Some(Report::Healthy) => _ = self.memory.conditions.remove(MESSAGING_DEGRADED),
+            None => {}
         }
 
         for result in update.probes {

@@ -33,6 +33,7 @@ use crate::events::EventRecorder;
 use crate::identity::PodId;
 use crate::node_state::NodeState;
 use crate::plan::eviction::CRITICAL_PRIORITY;
+use crate::plan::messaging::Report;
 use crate::plan::probe::{ContainerProbes, ProbeKind};
 use crate::plan::{ContainerPhase, ContainerRecord, Eviction, Sandbox, admission};
 use crate::timers::Timers;
@@ -141,6 +142,7 @@ pub(crate) struct PodUpdate {
     pub(crate) has_changed_sources: bool,
     /// The ids of containers to restart.
     pub(crate) restarts: Vec<String>,
+    pub(crate) messaging: Option<Report>,
 }
 
 impl PodManager {
@@ -305,6 +307,11 @@ impl PodManager {
     /// Requests that a container is stopped, and started again without a backoff.
     pub(crate) fn request_restart(&self, entry: &Arc<PodEntry>, container_id: String) {
         self.update(entry, false, |update| update.restarts.push(container_id));
+    }
+
+    /// Delivers the state of a pod's MQTT queues and triggers to its worker.
+    pub(crate) fn report_messaging(&self, entry: &Arc<PodEntry>, report: Report) {
+        self.update(entry, false, |update| update.messaging = Some(report));
     }
 
     /// The total requests of the node's other pods.

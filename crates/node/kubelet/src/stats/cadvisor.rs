@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use coracle_cri::messaging;
 use coracle_cri::runtime::v1 as cri;
 use coracle_metrics::{MetricSet as _, metrics};
 
@@ -61,6 +62,20 @@ cadvisor_metrics! {
         memory_limit: Gauge("container_spec_memory_limit_bytes"),
         /// Start time of the container in seconds since the Unix epoch.
         start_time: Gauge("container_start_time_seconds"),
+        /// Number of messages in the MQTT outbox.
+        outbox_messages: Gauge("container_mqtt_outbox_messages"),
+        /// Bytes of the MQTT outbox's capacity that are in use.
+        outbox_bytes: Gauge("container_mqtt_outbox_bytes"),
+        /// Age of the oldest message in the MQTT outbox in seconds, or 0 if it is empty.
+        outbox_age_seconds: Gauge("container_mqtt_outbox_oldest_message_age_seconds"),
+        /// Number of messages that the MQTT outbox failed to store.
+        outbox_failures: Counter("container_mqtt_outbox_write_failures_total"),
+        /// Number of messages that MQTT triggers have set aside.
+        set_aside_messages: Gauge("container_mqtt_set_aside_messages"),
+        /// Bytes of stored MQTT messages that were skipped because they are corrupt.
+        corrupt_bytes: Counter("container_mqtt_corrupt_bytes_total"),
+        /// Number of failed calls of MQTT and cron handlers.
+        trigger_failures: Counter("container_trigger_failures_total"),
     }
     /// Payload bytes received by the pod.
     received: Counter("container_network_receive_bytes_total", ["id", "interface", "name", "namespace", "pod"]),
@@ -180,6 +195,13 @@ impl CadvisorMetrics {
             "container_spec_cpu_quota" => self.cpu_quota.with(labels).set(value),
             "container_spec_cpu_shares" => self.cpu_shares.with(labels).set(value),
             "container_spec_memory_limit_bytes" => self.memory_limit.with(labels).set(value),
+            messaging::OUTBOX_MESSAGES => self.outbox_messages.with(labels).set(value),
+            messaging::OUTBOX_BYTES => self.outbox_bytes.with(labels).set(value),
+            messaging::OUTBOX_AGE => self.outbox_age_seconds.with(labels).set(value),
+            messaging::OUTBOX_FAILURES => self.outbox_failures.with(labels).add(value),
+            messaging::SET_ASIDE => self.set_aside_messages.with(labels).set(value),
+            messaging::CORRUPT_BYTES => self.corrupt_bytes.with(labels).add(value),
+            messaging::TRIGGER_FAILURES => self.trigger_failures.with(labels).add(value),
             _ => {}
         }
     }

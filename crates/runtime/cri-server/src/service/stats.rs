@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_cri::REQUESTS_FAILED;
 use coracle_cri::runtime::v1 as cri;
+use coracle_cri::{REQUESTS_FAILED, messaging};
 use coracle_pod_network::Traffic;
 use coracle_wasi::account::REQUEST_BUCKETS;
 
@@ -159,6 +159,19 @@ pub(super) fn descriptors() -> Vec<cri::MetricDescriptor> {
         with_label(INTERFACE_LABEL, row(RECEIVED, "Total network bytes received by the pod.")),
         with_label(INTERFACE_LABEL, row(SENT, "Total network bytes sent by the pod.")),
         row(INSTANCES, "Current number of WebAssembly instances in the container."),
+        row(messaging::OUTBOX_MESSAGES, "Number of messages in the MQTT outbox."),
+        row(messaging::OUTBOX_BYTES, "Bytes of the MQTT outbox's capacity that are in use."),
+        row(
+            messaging::OUTBOX_AGE,
+            "Age of the oldest message in the MQTT outbox in seconds, or 0 if it is empty.",
+        ),
+        row(messaging::OUTBOX_FAILURES, "Number of messages that the MQTT outbox failed to store."),
+        row(messaging::SET_ASIDE, "Number of messages that MQTT triggers have set aside."),
+        row(
+            messaging::CORRUPT_BYTES,
+            "Bytes of stored MQTT messages that were skipped because they are corrupt.",
+        ),
+        row(messaging::TRIGGER_FAILURES, "Number of failed calls of MQTT and cron handlers."),
         row(REQUESTS_FAILED, "Number of HTTP requests that the container failed to handle."),
         with_label(
             BUCKET_LABEL,
@@ -222,6 +235,19 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
             row(CPU_THROTTLED_PERIODS, cri::MetricType::Counter, usage.throttled_periods),
             row(CPU_THROTTLED_SECONDS, cri::MetricType::Counter, usage.throttled_seconds),
         ]);
+    }
+    if let Some(queues) = usage.queues {
+        metrics.extend([
+            row(messaging::OUTBOX_MESSAGES, cri::MetricType::Gauge, queues.outbox_messages),
+            row(messaging::OUTBOX_BYTES, cri::MetricType::Gauge, queues.outbox_bytes),
+            row(messaging::OUTBOX_AGE, cri::MetricType::Gauge, queues.outbox_age_seconds),
+            row(messaging::OUTBOX_FAILURES, cri::MetricType::Counter, queues.outbox_failures),
+            row(messaging::SET_ASIDE, cri::MetricType::Gauge, queues.set_aside_messages),
+            row(messaging::CORRUPT_BYTES, cri::MetricType::Counter, queues.corrupt_bytes),
+        ]);
+    }
+    if let Some(failures) = usage.trigger_failures {
+        metrics.push(row(messaging::TRIGGER_FAILURES, cri::MetricType::Counter, failures));
     }
     // Only HTTP components have request metrics.
     if usage.requests.iter().any(|count| *count > 0) {

@@ -219,6 +219,10 @@ impl Workload {
         &self.spec
     }
 
+    pub(crate) fn context(&self) -> &Arc<Context> {
+        &self.context
+    }
+
     pub(crate) fn files(&self) -> &ContainerFs {
         &self.files
     }

@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result};
 use coracle_apps_api::{Application, ReleaseSummary, Traffic};
 use coracle_apps_types::{
-    AppStatus, ConditionStatus, Crash, HostStatus, NodeCounts, RestoreStatus, RunSummary, ScheduleStatus,
-    settings,
+    AppStatus, ConditionStatus, Crash, HostStatus, MessagingStatus, NodeCounts, RestoreStatus, RunSummary,
+    ScheduleStatus, settings,
 };
 use coracle_hint::Message;
 use http::Method;
@@ -84,6 +84,7 @@ fn describe(app: &Application, traffic: &Traffic) -> String {
         ("Nodes:", status.nodes.into_iter().map(node_counts).collect()),
         ("Restarts:", vec![status.restarts.to_string()]),
         ("Last crash:", status.last_crash.iter().flat_map(crash).collect()),
+        ("Messaging:", status.messaging.iter().flat_map(messaging).collect()),
         ("URLs:", app.urls.clone()),
         ("Hosts:", status.hosts.iter().map(host).collect()),
         ("Schedules:", status.schedules.iter().map(schedule).collect()),
@@ -142,6 +143,18 @@ fn crash(crash: &Crash) -> Vec<String> {
     let reason = if crash.reason.is_empty() { String::new() } else { format!(" ({})", crash.reason) };
     let exit = format!("pod {}{release} exited with code {}{reason}", crash.pod, crash.exit_code);
     [time_and_age(crash.time), exit].into_iter().chain(lines(&crash.message)).collect()
+}
+
+fn messaging(status: &MessagingStatus) -> Vec<String> {
+    let reports = status.pods.iter();
+    let mut lines: Vec<_> = reports
+        .map(|report| format!("pod {} on node {}: {}", report.pod, report.node, report.message))
+        .collect();
+    let others = usize::try_from(status.degraded_pods).unwrap_or(0).saturating_sub(lines.len());
+    if others > 0 {
+        lines.push(format!("and {others} more"));
+    }
+    lines
 }
 
 fn host(host: &HostStatus) -> String {
@@ -205,6 +218,7 @@ mod tests {
             "type": "Service",
             "nodes": {"updated": 7, "failed": 1, "offline": 2},
             "restarts": 3,
+            "messaging": {"degradedPods": 3, "pods": [{"pod": "a-1", "node": "n", "message": "delayed"}]},
             "lastCrash": {"pod": "a-1", "release": 2, "time": time, "exitCode": 137, "reason": "OOMKilled"},
             "hosts": [{"name": "a.test"}, {"name": "b.test", "conditions": [conflict]}],
             "schedules": [
@@ -220,6 +234,7 @@ mod tests {
             "Type: Service",
             "Nodes: 7 updated, 0 pending, 1 failed, 2 offline Restarts: 3 Last crash: 2026-01-01T00:00:00Z",
             "pod a-1 of release 2 exited with code 137 (OOMKilled)",
+            "Messaging: pod a-1 on node n: delayed and 2 more",
             "Hosts: a.test (Ready) b.test (HostConflict: taken)",
             "Schedules: @daily /a: has not run yet @hourly /b: Failed: 404",
             "Restore: Switching (PersistentVolume pv-2 on node n)",

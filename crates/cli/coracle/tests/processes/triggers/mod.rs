@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use coracle_test_support::{Mosquitto, tool};
 
-use crate::harness::{Cluster, GUEST_P2, guide, typed_module};
+use crate::harness::{Cluster, GUEST_P2, WITH_WORKERS, guide, typed_module};
 
 const GUIDE: &str = include_str!("../../../../../../docs/guides/applications/triggers.md");
 /// An HTTP component, which follows one that has no HTTP handler.
@@ -52,6 +52,52 @@ async fn failed_message_is_retried_and_reaches_the_next_release() {
 
     let error = machine.try_run("coracle deploy spin.toml --scale-to-zero 1m").unwrap_err();
     assert!(format!("{error:#}").contains("need a running pod"), "{error:#}");
+}
+
+#[tokio::test]
+async fn message_that_always_traps_is_set_aside_and_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mut broker) = tool("mosquitto_pub").and_then(|_| Mosquitto::new(dir.path())) else { return };
+    broker.address.set_ip(Ipv4Addr::LOCALHOST.into());
+    let port = broker.address.port();
+    let Some(machine) = Cluster::local(&[&format!("--expose-host-ports={port}"), WITH_WORKERS], &[]) else {
+        return;
+    };
+    broker.start("allow_anonymous true").await;
+
+    // This traps on a message of six bytes.
+    let print = "(call $print (i32.const 37) (i32.const 8))";
+    let trap = format!("(if (i32.eq (local.get $length) (i32.const 6)) (then unreachable)) {print}");
+    let handler = include_str!("handler.wat").replace(print, &trap);
+    fs::write(machine.path("alarms.wasm"), typed_module(&handler, include_str!("handler.wit"))).unwrap();
+    machine.write(
+        "spin.toml",
+        &format!(
+            "spin_manifest_version = 2
+             application.name = 'alarms'
+             application.trigger.mqtt.address = 'mqtt://host.coracle.internal:{port}'
+             trigger.mqtt = [{{component = 'c', topic = 'in', qos = '1'}}]
+             component.c.source = 'alarms.wasm'"
+        ),
+    );
+    machine.write("runtime-config.toml", "mqtt_set_aside.attempts = 3");
+    machine.run("kubectl create secret generic settings --from-file runtime-config.toml");
+    machine.run("coracle deploy spin.toml --runtime-config settings --volume 10Mi --health-timeout 1s");
+    machine.until(LOGS, "subscribed to MQTT topic").await;
+    machine.run(&format!("printf 'poison\\nnext\\n' | mosquitto_pub -h 127.0.0.1 -p {port} -t in -q 1 -l"));
+    machine.until(LOGS, "handled next").await;
+
+    let metrics = "kubectl get --raw /api/v1/nodes/node-1/proxy/metrics/cadvisor | sed 's/{.*}//'";
+    machine.until(metrics, "container_trigger_failures_total 3").await;
+    machine.until(metrics, "container_mqtt_set_aside_messages 1").await;
+    machine.until("coracle app status alarms", "messages set aside: 1; handler failures: 3").await;
+
+    let list = "kubectl exec deploy/alarms -- coracle:set-aside";
+    for command in [list.to_owned(), format!("{list} --delete")] {
+        let printed = machine.run(&command);
+        assert!(printed.contains(r#""payload":"poison""#), "{printed}");
+    }
+    assert_eq!(machine.run(list), "");
 }
 
 #[tokio::test]

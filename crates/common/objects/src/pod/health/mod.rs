@@ -23,6 +23,9 @@ pub const TRIGGERS_WORKING: &str = "coracle.dev/TriggersWorking";
 pub const TRIGGERS_FAILING: &str = "Failing";
 /// Reason of a false [`TRIGGERS_WORKING`] condition: a trigger has not handled an event yet.
 pub const TRIGGERS_UNTESTED: &str = "Untested";
+/// Pod condition that is present only while MQTT messages are delayed, or after messages or handlers have failed. It does
+/// not make the pod a failed one.
+pub const MESSAGING_DEGRADED: &str = "coracle.dev/MessagingDegraded";
 
 /// The exit code of a container that was stopped on request (128 + SIGTERM).
 const STOPPED_EXIT_CODE: i32 = 143;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coracle_host_interfaces::mqtt::{self, Broker, Message, Subscriber};
+use coracle_host_interfaces::mqtt::{self, Broker, Message, SetAside, Subscriber};
 use coracle_spin::cron::{Schedule, Step, Timer};
 use coracle_spin::{EventSource, Subscription};
 use coracle_util::backoff::Backoff;
@@ -97,9 +97,25 @@ impl Trigger {
                 .log_error("waiting for another pod on this node to release the MQTT session");
         }
         let Some(_turn) = stop.run_until_cancelled(session.lock()).await else { return };
+        let set_aside = SetAside::of(&self.factory.workload.context).await.inspect_err(|error| {
+            self.factory.workload.log_error(&format!("MQTT messages will not be set aside: {error}"));
+        });
         while let Some(message) = stop.run_until_cancelled(subscriber.receive()).await {
             let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-            while !self.handle(Some(&message)).await && message.needs_acknowledgment() {
+            let mut crashes: u32 = 0;
+            while let Err(kind) = self.handle(Some(&message)).await
+                && message.needs_acknowledgment()
+            {
+                // A handler returns an error to request a retry, and an overload is not caused by the message.
+                if matches!(kind, Kind::Trapped | Kind::OutOfMemory | Kind::TimedOut) {
+                    crashes = crashes.saturating_add(1);
+                }
+                if let Ok(set_aside) = &set_aside
+                    && set_aside.is_due(crashes)
+                {
+                    set_aside.add(&message).await;
+                    break;
+                }
                 if stop.run_until_cancelled(backoff.sleep()).await.is_none() {
                     return;
                 }
@@ -108,22 +124,23 @@ impl Trigger {
         }
     }
 
-    /// Handles a message, or else a cron event. Returns whether that succeeded, and logs the reason if not.
-    async fn handle(&self, message: Option<&Message>) -> bool {
+    /// Handles a message, or else a cron event. Logs the reason of a failure.
+    async fn handle(&self, message: Option<&Message>) -> Result<(), Kind> {
         let limit = self.factory.settings.timeout.unwrap_or(Duration::MAX);
-        let reason = match timeout(limit, self.factory.run(self.call(message).boxed())).await {
-            Ok(Ok(())) => {
-                self.status.record(Ok(()));
-                return true;
-            }
-            Ok(Err(failure)) => failure.reason,
-            Err(_) => format!("timed out after {}s", limit.as_secs()),
-        };
+        let Failure { kind, reason } =
+            match timeout(limit, self.factory.run(self.call(message).boxed())).await {
+                Ok(Ok(())) => {
+                    self.status.record(Ok(()));
+                    return Ok(());
+                }
+                Ok(Err(failure)) => failure,
+                Err(_) => Kind::TimedOut.because(format!("timed out after {}s", limit.as_secs())),
+            };
         let event = if message.is_some() { "an MQTT message" } else { "a cron event" };
         let error = format!("component {} failed to handle {event}: {reason}", self.component);
         self.factory.workload.log_error(&error);
         self.status.record(Err(error));
-        false
+        Err(kind)
     }
 
     async fn call(&self, message: Option<&Message>) -> Result<(), Failure> {
