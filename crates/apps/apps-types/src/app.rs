@@ -37,7 +37,7 @@ pub struct App {
     pub status: AppStatus,
 }
 
-impl_resource!(App, "apps");
+impl_resource!(App, "apps.coracle.dev", "v1alpha1", "apps", NamespaceResourceScope);
 
 /// The desired state of an application.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,14 +1,9 @@
 //! The definitions from which the API server serves Apps and Releases. The schemas are derived from the types.
 
-use k8s_openapi::Resource;
-use schemars::JsonSchema;
-use schemars::generate::SchemaSettings;
-use serde_json::{Map, Value, json};
+use coracle_definitions::{Column, definition};
+use serde_json::{Value, json};
 
-use crate::{App, GROUP, Release, VERSION};
-
-/// A column of `kubectl get`: its name, type, JSONPath and priority.
-type Column = (&'static str, &'static str, &'static str, u8);
+use crate::{App, Release};
 
 const APP_COLUMNS: &[Column] = &[
     ("Type", "string", ".status.type", 0),
@@ -45,87 +40,6 @@ pub fn definitions() -> [Value; 2] {
         definition::<App>(APP_COLUMNS, json!({"status": {}, "scale": scale})),
         definition::<Release>(RELEASE_COLUMNS, json!({"status": {}})),
     ]
-}
-
-fn definition<K: Resource + JsonSchema>(columns: &[Column], subresources: Value) -> Value {
-    let generator =
-        SchemaSettings::draft07().with(|settings| settings.inline_subschemas = true).into_generator();
-    let mut schema = generator.into_root_schema_for::<K>().to_value();
-    make_structural(&mut schema);
-
-    let columns: Vec<Value> = columns
-        .iter()
-        .map(|(name, type_, path, priority)| {
-            json!({"name": name, "type": type_, "jsonPath": path, "priority": priority})
-        })
-        .collect();
-    json!({
-        "spec": {
-            "group": GROUP,
-            "scope": "Namespaced",
-            "names": {
-                "plural": K::URL_PATH_SEGMENT,
-                "singular": K::KIND.to_lowercase(),
-                "kind": K::KIND,
-                "listKind": format!("{}List", K::KIND),
-            },
-            "versions": [{
-                "name": VERSION,
-                "served": true,
-                "storage": true,
-                "schema": {"openAPIV3Schema": schema},
-                "subresources": subresources,
-                "additionalPrinterColumns": columns,
-            }],
-        },
-    })
-}
-
-/// Rewrites a JSON Schema as a structural schema, in which each field has one type and optional fields are omitted.
-fn make_structural(schema: &mut Value) {
-    let Some(node) = schema.as_object_mut() else { return };
-    // The controller applies defaults, so that server-side apply can remove a field again.
-    for keyword in ["$schema", "title", "default"] {
-        node.remove(keyword);
-    }
-    remove_null(node);
-    merge_variants(node);
-    if node.get("type").is_some_and(|type_| type_ == "integer") {
-        let is_small = node.get("format").is_some_and(|format| format == "int32" || format == "uint16");
-        node.insert("format".to_owned(), if is_small { "int32" } else { "int64" }.into());
-    }
-    if let Some(Value::String(description)) = node.get_mut("description") {
-        *description = description.replace('\n', " ");
-    }
-
-    if let Some(Value::Object(properties)) = node.get_mut("properties") {
-        properties.values_mut().for_each(make_structural);
-    }
-    for keyword in ["items", "additionalProperties"] {
-        node.get_mut(keyword).into_iter().for_each(make_structural);
-    }
-}
-
-/// Replaces the schema of an `Option<T>` with that of `T`. The field's description takes precedence.
-fn remove_null(node: &mut Map<String, Value>) {
-    if let Some(Value::Array(alternatives)) = node.remove("anyOf")
-        && let Some(Value::Object(inner)) = alternatives.into_iter().next()
-    {
-        for (keyword, value) in inner {
-            node.entry(keyword).or_insert(value);
-        }
-    }
-    if let Some(first) = node.get("type").and_then(|types| types.get(0)).cloned() {
-        node.insert("type".to_owned(), first);
-    }
-}
-
-/// Replaces the alternatives that describe the variants of an enum with a list of their values.
-fn merge_variants(node: &mut Map<String, Value>) {
-    if let Some(Value::Array(variants)) = node.remove("oneOf") {
-        node.insert("type".to_owned(), "string".into());
-        node.insert("enum".to_owned(), variants.iter().map(|variant| variant["const"].clone()).collect());
-    }
 }
 
 #[cfg(test)]

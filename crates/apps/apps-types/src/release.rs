@@ -25,7 +25,7 @@ pub struct Release {
     pub status: ReleaseStatus,
 }
 
-impl_resource!(Release, "releases");
+impl_resource!(Release, "apps.coracle.dev", "v1alpha1", "releases", NamespaceResourceScope);
 
 /// What a release consists of.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -59,11 +59,12 @@ const FORBIDDEN: [(&[&str], &[&str]); 6] = [
 const PREFIX: &str = "coracle-";
 
 /// Crates that do no I/O. They depend only on each other, and on none of the `IMPURE` libraries.
-pub const PURE_CRATES: [&str; 14] = [
+pub const PURE_CRATES: [&str; 15] = [
     "api",
     "api-semantics",
     "apps-types",
     "authorization",
+    "definitions",
     "device-rollout",
     "hint",
     "host-ownership",
