@@ -4,6 +4,7 @@
 use coracle_api::meta::text;
 use coracle_objects::storage::local_volume;
 use coracle_objects::well_known::PREFETCH;
+use coracle_upgrade_types::{MACHINE_UPGRADES, MachineId};
 use serde_json::Value;
 
 use crate::rbac::{Attributes, Target};
@@ -120,6 +121,12 @@ pub fn decide(
             }
             _ => not_allowed("can only list/watch podcertificaterequests with nodeName field selector"),
         },
+        // Admission restricts what a node may create.
+        (coracle_upgrade_types::GROUP, MACHINE_UPGRADES, _)
+            if request.verb != "create" && name != Some(&MachineId::Node(node).object_name()) =>
+        {
+            not_allowed("can only access its own MachineUpgrade")
+        }
         ("coordination.k8s.io", "leases", _) => decide_lease(node, request.verb, namespace, name),
         ("storage.k8s.io", "csinodes", _) => decide_csi_node(node, request.verb, name),
         _ => NodeDecision::ByRole,

@@ -69,6 +69,7 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     (spinapp::NAME, start_spin_apps),
     (statefulset::NAME, |m| m.start(statefulset::driver(&m.client, &m.informers))),
     (storageversionmigration::NAME, start_storage_version_migrations),
+    (coracle_upgrade_controller::NAME, start_upgrades),
     (validatingadmissionpolicystatus::NAME, |m| {
         m.start(validatingadmissionpolicystatus::driver(&m.client, &m.informers))
     }),
@@ -89,6 +90,16 @@ fn start_apps(manager: &mut Manager) {
         clock: manager.config.clock.clone(),
     };
     manager.spawn_graceful(coracle_apps_controller::run(config, manager.stop.clone()));
+}
+
+fn start_upgrades(manager: &mut Manager) {
+    let config = coracle_upgrade_controller::Config {
+        client: manager.client.clone(),
+        informers: manager.informers.clone(),
+        metrics: manager.config.metrics.clone(),
+        clock: manager.config.clock.clone(),
+    };
+    manager.spawn_graceful(coracle_upgrade_controller::run(config, manager.stop.clone()));
 }
 
 fn start_cron_jobs(manager: &mut Manager) {

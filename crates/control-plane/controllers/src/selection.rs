@@ -127,6 +127,7 @@ mod tests {
         let informers = Informers::new(client.clone(), stop.clone());
         let started_later = [
             coracle_apps_controller::NAME,
+            coracle_upgrade_controller::NAME,
             crate::garbagecollector::NAME,
             crate::gatewayapi::NAME,
             crate::spinapp::NAME,

@@ -21,7 +21,9 @@ pub struct Overrides {
     pub controllers: Selection,
     /// Whether there will be nodes. If not, the scheduler and the DNS Service are omitted.
     pub has_nodes: bool,
-    /// Whether to serve `apps.coracle.dev`. Replacements of other tools do not, because `apps` is also the short name of
+    /// Whether to serve `apps.coracle.dev` and `upgrade.coracle.dev`.
+    ///
+    /// Replacements of other tools do not, because `apps` is also the short name of
     /// Argo CD's Applications.
     pub has_apps: bool,
     /// The range for pod IPs. `None` uses the stored range, or the default in a new cluster.

@@ -59,7 +59,7 @@ const FORBIDDEN: [(&[&str], &[&str]); 6] = [
 const PREFIX: &str = "coracle-";
 
 /// Crates that do no I/O. They depend only on each other, and on none of the `IMPURE` libraries.
-pub const PURE_CRATES: [&str; 15] = [
+pub const PURE_CRATES: [&str; 16] = [
     "api",
     "api-semantics",
     "apps-types",
@@ -75,6 +75,7 @@ pub const PURE_CRATES: [&str; 15] = [
     "routing",
     "spin",
     "traffic",
+    "upgrade-types",
 ];
 const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", "redb", "tonic"];
 

@@ -28,6 +28,7 @@ use crate::pod_workers::PodWorkers;
 use crate::pods::{PodEntry, PodManager};
 use crate::probes::Prober;
 use crate::restore_hold::RestoreHold;
+use crate::service::LivenessCheck;
 use crate::static_pods::MirrorPods;
 use crate::stats::{StateSource, Stats};
 use crate::sync_loop::SyncLoop;
@@ -207,6 +208,17 @@ impl Kubelet {
             () = disk_watch::run(config, &self.node, events) => {}
             () = static_pods::watch(config, pods, &self.mirrors) => {}
             () = volumes::reclaim(config, client, informers) => {}
+        }
+    }
+
+    /// Responds to liveness checks. It shares its task with the sync loop, and takes the locks that the loop needs.
+    pub(crate) async fn serve_liveness_checks(&self, mut checks: mpsc::Receiver<LivenessCheck>) {
+        while let Some(check) = checks.recv().await {
+            for entry in self.pods.all() {
+                drop(entry.observed());
+            }
+            // The caller may have given up.
+            let _ = check.send(self.runtime.sandboxes(None).await.is_ok());
         }
     }
 }

@@ -10,7 +10,7 @@ use coracle_client::Informers;
 use coracle_objects::pod::health::PodHealth;
 use futures::future::BoxFuture;
 use kube::Client;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -29,16 +29,35 @@ pub struct Service {
     client: Client,
     reported_ready: watch::Sender<bool>,
     loaded: Arc<LoadedPods>,
+    /// `None` for a fake node.
+    checks: Option<(mpsc::Sender<LivenessCheck>, mpsc::Receiver<LivenessCheck>)>,
 }
+
+/// A request to the kubelet's main task. The response is whether the container runtime responds.
+pub(crate) type LivenessCheck = oneshot::Sender<bool>;
 
 /// A handle to a running kubelet. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handle {
     reported_ready: watch::Receiver<bool>,
     loaded: Arc<LoadedPods>,
+    checks: Option<mpsc::Sender<LivenessCheck>>,
 }
 
 impl Handle {
+    /// Returns whether the container runtime responds. Needs no API server. Does not return while the task of the sync
+    /// loop is stuck, or once the kubelet has stopped.
+    pub async fn check_liveness(self) -> bool {
+        let Some(checks) = self.checks else { return true };
+        let (request, response) = oneshot::channel();
+        // If the kubelet has stopped, the response fails too.
+        let _ = checks.send(request).await;
+        match response.await {
+            Ok(has_runtime) => has_runtime,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
     /// Lists the pods that should be running, with their health. Needs no API server. Returns
     /// `None` until the kubelet has loaded its pods.
     #[must_use]
@@ -86,13 +105,15 @@ impl Service {
 
     /// Creates a kubelet whose directories exist or are not needed.
     pub(crate) fn without_files(config: Config, client: Client) -> Self {
-        Self { config, client, reported_ready: watch::Sender::new(false), loaded: Arc::default() }
+        let checks = config.is_real_node().then(|| mpsc::channel(1));
+        Self { config, client, reported_ready: watch::Sender::new(false), loaded: Arc::default(), checks }
     }
 
     /// A handle that stays valid while the kubelet runs.
     #[must_use]
     pub fn handle(&self) -> Handle {
-        Handle { reported_ready: self.reported_ready.subscribe(), loaded: Arc::clone(&self.loaded) }
+        let checks = self.checks.as_ref().map(|(sender, _)| sender.clone());
+        Handle { reported_ready: self.reported_ready.subscribe(), loaded: Arc::clone(&self.loaded), checks }
     }
 
     /// Runs until `shutdown`. Without a shutdown grace period, pods keep running for the next kubelet to
@@ -108,7 +129,7 @@ impl Service {
 }
 
 /// Thousands of fake nodes each hold this future, so the parts that only real nodes need are boxed.
-async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(), Error> {
+async fn serve(mut service: Box<Service>, shutdown: CancellationToken) -> Result<(), Error> {
     let server = if service.config.is_real_node() { Some(Server::bind(&service.config)?) } else { None };
     let port = server.as_ref().map_or(service.config.node_api_port.unwrap_or(0), Server::port);
     let address = SocketAddr::new(service.config.node_ip, port);
@@ -117,6 +138,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let loaded = Arc::clone(&service.loaded);
+    let checks = service.checks.take();
     let new_informers = if service.config.uplink.is_some() { Informers::quiet } else { Informers::new };
     let informers = new_informers(service.client.clone(), stop.clone());
     let (kubelet, queue, node, pods) = {
@@ -136,10 +158,11 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
         stop.cancel();
     };
     let machine = async {
-        let Some(server) = server else { return };
+        let Some((server, (_, checks))) = server.zip(checks) else { return };
         let _metrics = kubelet.register_metrics();
         let housekeeping = Box::pin(stop.run_until_cancelled(kubelet.run_housekeeping(&informers)));
-        tokio::join!(Box::pin(server.run(kubelet.server_host(), stop.clone())), housekeeping);
+        let liveness = Box::pin(stop.run_until_cancelled(kubelet.serve_liveness_checks(checks)));
+        tokio::join!(Box::pin(server.run(kubelet.server_host(), stop.clone())), housekeeping, liveness);
     };
     tokio::join!(
         end,

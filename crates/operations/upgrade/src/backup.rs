@@ -5,23 +5,54 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::Result;
+use coracle_util::disk_reserve::Unreserved;
+use coracle_util::disk_usage::DiskUsage;
 use coracle_util::durable;
 
+use crate::disk;
 use crate::state::Releases;
 
 const BACKUP_DIR: &str = "data-before";
+const PARTIAL_DIR: &str = "data-before.new";
 const VERSION: &str = "VERSION";
 
-/// Takes a new backup, which replaces the old one only once it is complete.
-pub(crate) fn save(releases: &Releases) -> io::Result<()> {
+/// Whether a copy may use the disk reserve, as a restore of the node's state may.
+#[derive(Clone, Copy, PartialEq)]
+enum Reserve {
+    Keep,
+    Use,
+}
+
+/// The space that a backup would take, in bytes.
+pub(crate) fn size(releases: &Releases) -> io::Result<u64> {
     let data = releases.data_dir();
-    let fresh = releases.path("data-before.new");
-    remove(&fresh)?;
+    let measure = |dir: &PathBuf| Ok(DiskUsage::at(&data.join(dir), u64::MAX)?.bytes);
+    versioned_dirs(data)?.iter().map(measure).sum()
+}
+
+/// Takes a new backup, which replaces the old one only once it is complete. A failure leaves nothing behind.
+pub(crate) fn save(releases: &Releases) -> Result<()> {
+    discard_partial(releases);
+    disk::check_space(releases.data_dir(), size(releases)?)?;
+    Ok(copy_data(releases).inspect_err(|_| discard_partial(releases))?)
+}
+
+/// Removes what an interrupted backup has written.
+pub(crate) fn discard_partial(releases: &Releases) {
+    if let Err(error) = remove(&releases.path(PARTIAL_DIR)) {
+        tracing::debug!(%error, "failed to remove an incomplete upgrade backup");
+    }
+}
+
+fn copy_data(releases: &Releases) -> io::Result<()> {
+    let data = releases.data_dir();
+    let fresh = releases.path(PARTIAL_DIR);
     fs::create_dir_all(&fresh)?;
     for dir in versioned_dirs(data)? {
-        copy_all(&data.join(&dir), &fresh.join(&dir))?;
+        copy_all(&data.join(&dir), &fresh.join(&dir), Reserve::Keep)?;
     }
-    copy_all(&data.join(VERSION), &fresh.join(VERSION))?;
+    copy_all(&data.join(VERSION), &fresh.join(VERSION), Reserve::Keep)?;
     durable::sync_file_system(&fresh)?;
     remove(&releases.path(BACKUP_DIR))?;
     durable::rename(&fresh, &releases.path(BACKUP_DIR))
@@ -34,7 +65,7 @@ pub(crate) fn restore(releases: &Releases) -> io::Result<()> {
     let version = fs::read_to_string(copy.join(VERSION))?;
     for dir in versioned_dirs(&copy)? {
         remove(&data.join(&dir))?;
-        copy_all(&copy.join(&dir), &data.join(&dir))?;
+        copy_all(&copy.join(&dir), &data.join(&dir), Reserve::Use)?;
     }
     durable::sync_file_system(data)?;
     durable::write(&data.join(VERSION), &version)
@@ -60,7 +91,7 @@ fn versioned_dirs(root: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Recursively copies files and directories, preserving modes and symlinks. Skips sockets.
-fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_all(from: &Path, to: &Path, reserve: Reserve) -> io::Result<()> {
     let metadata = fs::symlink_metadata(from)?;
     if metadata.is_symlink() {
         return std::os::unix::fs::symlink(fs::read_link(from)?, to);
@@ -69,10 +100,14 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir_all(to)?;
         for entry in fs::read_dir(from)? {
             let name = entry?.file_name();
-            copy_all(&from.join(&name), &to.join(&name))?;
+            copy_all(&from.join(&name), &to.join(&name), reserve)?;
         }
         fs::set_permissions(to, metadata.permissions())?;
     } else if metadata.is_file() {
+        // Hard links and sparse files take more space in the copy than was measured.
+        if reserve == Reserve::Keep {
+            Unreserved::at(durable::parent(to))?.check(metadata.len())?;
+        }
         fs::copy(from, to)?;
     }
     Ok(())

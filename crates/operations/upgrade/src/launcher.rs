@@ -3,6 +3,8 @@
 //! A binary on trial runs as a supervised child instead, and gets one attempt. If it exits, fails to confirm
 //! in time, or the machine stops meanwhile, the previous binary runs again. Rollback does not depend on the
 //! new binary. A requested rollback is a trial too, but is retried if the machine stops.
+//!
+//! If the state cannot be written, the current binary runs, and a pending trial is postponed.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -16,9 +18,10 @@ use coracle_util::datadir;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::backup;
-use crate::release::{BuildVariant, Version};
-use crate::state::{OrderOutcome, Program, Releases, State, Trial};
+use crate::release::BuildVariant;
+use crate::state::{OrderResult, Releases, Trial};
+use crate::watchdog::Watchdog;
+use crate::{backup, disk};
 
 /// Set in a process started by the launcher, to the path of the installed binary.
 const LAUNCHER: &str = "CORACLE_LAUNCHER";
@@ -26,6 +29,10 @@ const LAUNCHER: &str = "CORACLE_LAUNCHER";
 const SUPERVISED: &str = "CORACLE_SUPERVISED";
 /// Set if the launcher replaces a binary that has staged a trial.
 const RESTARTED: &str = "CORACLE_RESTARTED";
+/// Set to the order of a trial whose end the launcher could not record.
+const ABANDONED_TRIAL: &str = "CORACLE_ABANDONED_TRIAL";
+/// How long the launcher may take to back up or restore data, before it counts as hung.
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// The exit code with which a child asks the launcher to select a binary again (`EX_TEMPFAIL`).
 const RESTART_CODE: i32 = 75;
 
@@ -37,17 +44,18 @@ pub struct Launch {
     installed: PathBuf,
     is_supervised: bool,
     wants_restart: Arc<AtomicBool>,
+    watchdog: Watchdog,
 }
 
 /// Returns only if this binary is the one to run. Otherwise execs another, or supervises it and exits with
 /// its status.
 ///
 /// # Errors
-/// When the state cannot be read or written, or the data directory is in use.
+/// When the state cannot be read, or the data directory is in use.
 pub fn launch(data_dir: &Path, variant: BuildVariant) -> Result<Launch> {
     let launcher = std::env::var_os(LAUNCHER).map(PathBuf::from);
     let launch = Launch {
-        releases: Releases::new(data_dir),
+        releases: if launcher.is_none() { Releases::of_launcher(data_dir) } else { Releases::new(data_dir) },
         variant,
         installed: launcher
             .clone()
@@ -55,10 +63,13 @@ pub fn launch(data_dir: &Path, variant: BuildVariant) -> Result<Launch> {
             .context("failed to locate the current executable")?,
         is_supervised: std::env::var_os(SUPERVISED).is_some(),
         wants_restart: Arc::default(),
+        watchdog: Watchdog::from_env()?,
     };
     if launcher.is_none() {
         launch.exec_current()?;
-    } else if launch.is_supervised {
+    } else if !launch.is_supervised {
+        launch.releases.set_abandoned_trial(std::env::var(ABANDONED_TRIAL).ok());
+    } else {
         // Killing the launcher must kill this process too.
         #[cfg(target_os = "linux")]
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
@@ -67,6 +78,12 @@ pub fn launch(data_dir: &Path, variant: BuildVariant) -> Result<Launch> {
 }
 
 impl Launch {
+    /// The service manager's watchdog.
+    #[must_use]
+    pub fn watchdog(&self) -> &Watchdog {
+        &self.watchdog
+    }
+
     /// Makes [`Launch::restart_if_requested`] start the next binary.
     pub(crate) fn request_restart(&self) {
         self.wants_restart.store(true, Ordering::Relaxed);
@@ -95,16 +112,8 @@ impl Launch {
     }
 
     fn exec_current(&self) -> Result<()> {
-        if self.releases.load()?.installed != Program::default().version {
-            self.releases.update(|state| {
-                adopt_installed(state)?;
-                // This binary runs next. Do not record that in a directory that it would reject.
-                if state.current.digest.is_none() && state.trial.is_none() {
-                    datadir::check_format(self.releases.data_dir())?;
-                }
-                Ok(())
-            })?;
-        }
+        self.watchdog.allow(LAUNCH_TIMEOUT);
+        self.repair_state()?;
         if std::env::var_os(RESTARTED).is_none() {
             self.releases.discard_ordered_trial()?;
         }
@@ -116,7 +125,7 @@ impl Launch {
                 Some(attempt) => self.prepare(&attempt).and_then(|()| self.supervise(&attempt)),
             };
             if let Err(cause) = verdict {
-                self.fail_trial(&trial, &cause)?;
+                self.fail_trial(&trial.order, &cause)?;
             }
         }
         let state = self.releases.load()?;
@@ -125,23 +134,54 @@ impl Launch {
         Err(self.command(&program).exec()).with_context(|| format!("failed to start {}", program.display()))
     }
 
+    /// Rewrites the state if it is corrupt, or another binary has been installed.
+    fn repair_state(&self) -> Result<()> {
+        let state = self.releases.load()?;
+        if !self.releases.is_outdated(&state)? {
+            return Ok(());
+        }
+        if !state.corruption.is_empty() {
+            tracing::error!("{}", state.corruption);
+        }
+        // This binary runs next. Do not record that in a directory that it would reject.
+        if state.current.digest.is_none() && state.trial.is_none() {
+            datadir::check_format(self.releases.data_dir())?;
+        }
+        if let Err(error) = self.releases.update(|_| Ok(())) {
+            tracing::warn!(error = format!("{error:#}"), "failed to save the upgrade state");
+        }
+        Ok(())
+    }
+
+    /// Locks the data directory, unless the disk does not allow that.
+    fn lock(&self) -> Result<Option<std::fs::File>> {
+        match datadir::lock(self.releases.data_dir()) {
+            Err(error @ datadir::Error::Locked { .. }) => Err(error.into()),
+            locked => Ok(locked.ok()),
+        }
+    }
+
     /// Builds a command that runs `program` with this process's arguments.
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.args(std::env::args_os().skip(1)).env(LAUNCHER, &self.installed);
+        match self.releases.abandoned_trial() {
+            Some(order) => command.env(ABANDONED_TRIAL, order),
+            None => command.env_remove(ABANDONED_TRIAL),
+        };
         command
     }
 
     /// Backs up or restores the data as the trial requires, and stores the attempt.
     fn prepare(&self, trial: &Trial) -> Result<()> {
         let data_dir = self.releases.data_dir();
-        let _lock = datadir::lock(data_dir)?;
+        let _lock = self.lock()?;
         self.releases.update(|state| {
             if trial.is_rollback {
                 if !datadir::is_readable_by(data_dir, trial.program.data_format) {
                     backup::restore(&self.releases).context("failed to restore the data backup")?;
                 }
-            } else if trial.program.oldest_reader > state.current.data_format {
+            } else if trial.program.needs_backup_of(&state.current) {
                 backup::save(&self.releases).context("failed to back up the data directory")?;
             }
             state.trial = Some(trial.clone());
@@ -159,8 +199,11 @@ impl Launch {
         let is_on_trial = || self.releases.load().map(|state| state.outcome(&trial.order).is_none());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let timeout = Duration::from_secs(trial.terms.timeout_seconds);
-        let (status, was_stopped) =
-            runtime.block_on(run_child(self.command(&program), timeout, is_on_trial))?;
+        let mut command = self.command(&program);
+        self.watchdog.delegate(&mut command);
+        let ended = runtime.block_on(run_child(command, timeout, is_on_trial));
+        self.watchdog.allow(LAUNCH_TIMEOUT);
+        let (status, was_stopped) = ended?;
         if !was_stopped && is_on_trial()? {
             bail!("the new binary exited during the trial run ({status})");
         }
@@ -171,42 +214,42 @@ impl Launch {
     }
 
     /// Rolls back a failed trial. Restores the backup only if the old binary cannot read the current data.
-    fn fail_trial(&self, trial: &Trial, cause: &anyhow::Error) -> Result<()> {
-        let data_dir = self.releases.data_dir();
-        let _lock = datadir::lock(data_dir)?;
-        self.releases.update(|state| {
-            // The trial may have been confirmed at the last moment.
-            let Some(trial) = state.trial.take_if(|pending| pending.order == trial.order) else {
-                return Ok(());
-            };
-            let problem = trial.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
-            if !datadir::is_readable_by(data_dir, state.current.data_format) {
-                backup::restore(&self.releases).context("failed to restore the data backup")?;
-            }
-            let error = format!(
-                "{} failed and was rolled back to {}: {cause:#}{problem}",
-                trial.program.version, state.current.version
-            );
-            tracing::error!("{error}");
-            state.record_outcome(OrderOutcome { order: trial.order, error: Some(error), is_rejected: false });
-            self.releases.prune(state);
-            Ok(())
-        })
-    }
-}
+    fn fail_trial(&self, order: &str, cause: &anyhow::Error) -> Result<()> {
+        let _lock = self.lock()?;
+        let mut state = self.releases.load()?;
+        // The trial may have been confirmed at the last moment.
+        let Some(trial) = state.trial.take_if(|pending| pending.order == order) else { return Ok(()) };
 
-/// Handles a binary newly installed by a package or by hand. It becomes current unless the current release is
-/// newer.
-fn adopt_installed(state: &mut State) -> Result<()> {
-    let own = Program::default();
-    state.installed.clone_from(&own.version);
-    if state.current.digest.is_none() || own.version.parse::<Version>()? >= state.current.version.parse()? {
-        state.current = own;
-        state.previous = None;
-    } else if let Some(previous) = state.previous.as_mut().filter(|program| program.digest.is_none()) {
-        *previous = own;
+        // This frees space for the restore and the state.
+        self.releases.prune(&state, None);
+        backup::discard_partial(&self.releases);
+        if !datadir::is_readable_by(self.releases.data_dir(), state.current.data_format) {
+            backup::restore(&self.releases).context("failed to restore the data backup")?;
+        }
+
+        let version = &trial.program.version;
+        let (result, message) = if disk::is_fault(cause) {
+            (OrderResult::Postponed, format!("failed to switch to {version}: {cause:#}"))
+        } else {
+            let problem = trial.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+            let current = &state.current.version;
+            (
+                OrderResult::Failed,
+                format!("{version} failed and was rolled back to {current}: {cause:#}{problem}"),
+            )
+        };
+        tracing::error!("{message}");
+        let recorded = self.releases.update(|state| {
+            state.trial.take_if(|pending| pending.order == order);
+            state.record_outcome(order, result, message);
+            Ok(())
+        });
+        if let Err(error) = recorded {
+            tracing::warn!(error = format!("{error:#}"), "failed to save the upgrade state");
+            self.releases.set_abandoned_trial(Some(order.to_owned()));
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Runs a child to completion, forwarding shutdown signals. Returns its status and whether a signal arrived.
@@ -246,20 +289,5 @@ async fn run_child(
         }
         was_stopped = true;
         kill_process(pid, Signal::TERM)?;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn adopts_installed_binary_unless_release_is_newer() {
-        for (release, is_replaced) in [("0.0.1", true), ("999.0.0", false)] {
-            let current = Program { version: release.into(), digest: Some("d".into()), ..Program::default() };
-            let mut state = State { installed: "0.0.0".into(), current, ..State::default() };
-            adopt_installed(&mut state).unwrap();
-            assert_eq!(state.current.digest.is_none(), is_replaced, "{release}");
-        }
     }
 }

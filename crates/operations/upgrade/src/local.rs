@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_hint::{Message, WithHint as _};
+use coracle_upgrade_types::TrialCriteria;
 use coracle_util::datadir;
 use futures::future::BoxFuture;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::release::{self, BuildVariant, read_release};
+use crate::release::{self, BuildVariant, Tarball, read_release};
 use crate::staging::{self, Target, TrialRequest};
-use crate::state::Releases;
-use crate::wire::{TrialCriteria, new_order_id};
+use crate::state::{OrderResult, Releases};
 
 /// How often to poll for an outcome.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -58,7 +58,7 @@ async fn upgrade_inner(data_dir: &Path, target: Option<Target<'_>>, options: Opt
         data_dir.display()
     );
     let releases = Releases::new(data_dir);
-    let order = new_order_id();
+    let order = format!("{:016x}", rand::random::<u64>());
     let request = TrialRequest { order: order.clone(), criteria: options.criteria, is_local: true };
     let is_staged = match target {
         Some(Target::Release(dir)) => {
@@ -66,7 +66,9 @@ async fn upgrade_inner(data_dir: &Path, target: Option<Target<'_>>, options: Opt
             let tarball = release::verified_tarball(data_dir, &checksums, &signature, options.variant)?;
             let is_needed = staging::is_needed(&releases, &tarball)?;
             if is_needed {
-                staging::install(&releases, &tarball, &dir.join(&tarball.name), request).await?;
+                let installed = install(&releases, &tarball, &dir.join(&tarball.name), request).await;
+                releases.discard(&releases.load()?, &tarball.digest.to_hex());
+                installed?;
             }
             is_needed
         }
@@ -88,6 +90,14 @@ async fn upgrade_inner(data_dir: &Path, target: Option<Target<'_>>, options: Opt
     Ok(Outcome::Current(releases.load()?.current.version))
 }
 
+async fn install(releases: &Releases, tarball: &Tarball, file: &Path, request: TrialRequest) -> Result<()> {
+    staging::verify(tarball, file).await?;
+    staging::create_dir(releases, tarball)?;
+    let program = staging::unpack(releases, tarball, file).await?;
+    staging::check_backup_space(releases, &program).await?;
+    staging::install(releases, program, request)
+}
+
 /// Returns the process that holds the data directory's lock, if any.
 fn lock_holder(data_dir: &Path) -> Result<Option<Pid>> {
     match datadir::lock(data_dir) {
@@ -101,9 +111,9 @@ fn lock_holder(data_dir: &Path) -> Result<Option<Pid>> {
 
 async fn wait_for_outcome(releases: &Releases, order: &str) -> Result<()> {
     loop {
-        match releases.load()?.outcome(order).map(|outcome| outcome.error.clone()) {
-            Some(Some(error)) => return Err(Message::parse(&error).into_error()),
-            Some(None) => return Ok(()),
+        match releases.load()?.outcome(order) {
+            Some(outcome) if outcome.result == OrderResult::Done => return Ok(()),
+            Some(outcome) => return Err(Message::parse(&outcome.message).into_error()),
             None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }

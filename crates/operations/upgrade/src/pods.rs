@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use coracle_objects::object;
 use coracle_objects::pod::health::PodHealth;
+use coracle_upgrade_types::TrialCriteria;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
-
-use crate::wire::TrialCriteria;
 
 /// The number of ready pods that have not failed, by the UID of their controller or, without one, of the pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

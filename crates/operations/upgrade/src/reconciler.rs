@@ -3,29 +3,29 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
-use coracle_client::{Api, Delta, Informer, Informers, Object};
+use anyhow::{Context as _, Result, bail};
 use coracle_objects::pod::health::PodHealth;
+use coracle_upgrade_types::{Action, MachineId, MachinePhase, Order, Report, Step};
 use coracle_util::backoff::Backoff;
-use coracle_util::datadir::create_private_dir;
+use coracle_util::disk_usage::DiskUsage;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{Patch, PatchParams};
-use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
+use crate::disk::{self, Shortage};
 use crate::launcher::Launch;
 use crate::pods::{ReadyPods, have_settled};
+use crate::release::Tarball;
+use crate::reporter::Reporter;
 use crate::staging::{self, TrialRequest};
-use crate::state::{OrderOutcome, State, Trial};
-use crate::wire::{self, Action, Annotations, Order, Phase, Report};
+use crate::state::{OrderResult, Program, State, Trial};
 use crate::{backup, release, transfer};
 
-/// Initial and maximum backoff before rewriting a report that has not been observed.
-const REPORT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// How often a machine that lacks space measures its disk. That causes no traffic.
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Initial and maximum backoff after a write failed on a disk that appears to have space. A retry repeats the download.
+const DISK_BACKOFF: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(6 * 60 * 60));
+/// Initial and maximum backoff after a permission to restart turned out to be revoked.
+const PERMISSION_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// How often a binary on trial checks the pods.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
 /// The error of an order that was removed, or replaced by a rollback.
@@ -53,42 +53,19 @@ struct Checks {
     quorum: Option<QuorumCheck>,
 }
 
-/// Writes a report, which is JSON, and returns the object's current metadata.
-type ReportWriter = Box<dyn Fn(String) -> BoxFuture<'static, Result<ObjectMeta, kube::Error>> + Send + Sync>;
-
-/// Runs the upgrade loop on the Node `name`, reading from `nodes` and writing through `client`.
+/// Runs the upgrade loop of the agent that runs the Node `name`.
 pub fn watch_node_upgrades<'a>(
     launch: &'a Launch,
-    node: (kube::Client, Informer<Node>),
+    client: kube::Client,
     name: &'a str,
     health: NodeHealth,
 ) -> BoxFuture<'a, Result<()>> {
-    Box::pin(watch_node_upgrades_inner(launch, node, name, health))
-}
-
-async fn watch_node_upgrades_inner(
-    launch: &Launch,
-    (client, nodes): (kube::Client, Informer<Node>),
-    name: &str,
-    health: NodeHealth,
-) -> Result<()> {
-    let informer = nodes.partition("name", |node| node.metadata.name.as_deref(), name);
-    let api = Api::<Node>::all(client.clone());
-    let name = name.to_owned();
-    let write: ReportWriter = Box::new(move |report| {
-        let api = api.clone();
-        let name = name.clone();
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {wire::REPORT: report}}}));
-        Box::pin(async move {
-            api.patch_metadata(&name, &PatchParams::default(), &patch).await.map(|object| object.metadata)
-        })
-    });
     let checks = Checks { pods: Some(health.pods), quorum: None };
-    watch_upgrades(launch, client, informer, write, checks, health.ready).await
+    Box::pin(watch_upgrades(launch, client, MachineId::Node(name), checks, health.ready))
 }
 
-/// Runs the upgrade loop on the ConfigMap of the server `name`, creating it if needed. `pods` are those of the
-/// nodes in the same process, which are upgraded with it.
+/// Runs the upgrade loop of the server `name`. `pods` are those of the nodes in the same process, which are upgraded
+/// with it.
 pub fn watch_server_upgrades<'a>(
     launch: &'a Launch,
     client: kube::Client,
@@ -96,73 +73,22 @@ pub fn watch_server_upgrades<'a>(
     quorum: QuorumCheck,
     pods: Option<PodLister>,
 ) -> BoxFuture<'a, Result<()>> {
-    Box::pin(watch_server_upgrades_inner(launch, client, name, Checks { pods, quorum: Some(quorum) }))
+    let checks = Checks { pods, quorum: Some(quorum) };
+    Box::pin(watch_upgrades(launch, client, MachineId::Server(name), checks, Box::pin(async {})))
 }
 
-async fn watch_server_upgrades_inner(
+async fn watch_upgrades(
     launch: &Launch,
     client: kube::Client,
-    name: &str,
+    machine: MachineId<'_>,
     checks: Checks,
+    ready: BoxFuture<'_, ()>,
 ) -> Result<()> {
-    let (_, name) = wire::server_config_map(name);
-    let stop = CancellationToken::new();
-    let _stop = stop.clone().drop_guard();
-    let fields = format!("metadata.namespace={},metadata.name={name}", wire::SERVERS_NAMESPACE);
-    let informer = Informers::quiet(client.clone(), stop).get_filtered::<ConfigMap>(None, Some(&fields));
-    let api = Api::<ConfigMap>::namespaced(client.clone(), wire::SERVERS_NAMESPACE);
-    let write: ReportWriter = Box::new(move |report| {
-        let api = api.clone();
-        let name = name.clone();
-        let metadata = json!({"name": name, "labels": {wire::SERVER_LABEL: "true"}, "annotations": {wire::REPORT: report}});
-        let patch = Patch::Apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
-        Box::pin(async move {
-            api.patch(&name, &PatchParams::apply("coracle-server").force(), &patch)
-                .await
-                .map(|object| object.metadata)
-        })
-    });
-    watch_upgrades(launch, client, informer, write, checks, std::future::ready(())).await
-}
-
-async fn watch_upgrades<K: Object>(
-    launch: &Launch,
-    client: kube::Client,
-    informer: Informer<K>,
-    write: ReportWriter,
-    checks: Checks,
-    ready: impl Future<Output = ()>,
-) -> Result<()> {
-    let upgrader = Upgrader {
-        launch,
-        client,
-        write,
-        checks,
-        started_at: Instant::now(),
-        observed: watch::Sender::default(),
-        report: watch::Sender::default(),
-    };
-    let watching = async {
-        let mut changes = informer.subscribe();
-        while let Some(change) = changes.next().await {
-            let observed = match change {
-                Delta::Deleted(_) => Annotations::default(),
-                _ => Annotations::parse(change.object().meta()),
-            };
-            upgrader
-                .observed
-                .send_if_modified(|current| std::mem::replace(current, observed.clone()) != observed);
-        }
-        std::future::pending().await
-    };
-    let reporting = async {
-        informer.synced().await;
-        upgrader.sync_report().await
-    };
+    let reporter = Reporter::new(client.clone(), machine);
+    let upgrader = Upgrader { launch, client, reporter, checks, started_at: Instant::now() };
     tokio::select! {
         biased;
-        never = watching => never,
-        never = reporting => never,
+        never = upgrader.reporter.run() => match never {},
         result = upgrader.run(ready) => result.inspect(|()| launch.request_restart()),
     }
 }
@@ -170,12 +96,9 @@ async fn watch_upgrades<K: Object>(
 struct Upgrader<'a> {
     launch: &'a Launch,
     client: kube::Client,
-    write: ReportWriter,
+    reporter: Reporter,
     checks: Checks,
     started_at: Instant,
-    observed: watch::Sender<Annotations>,
-    /// The desired report.
-    report: watch::Sender<Option<Report>>,
 }
 
 impl Upgrader<'_> {
@@ -187,35 +110,55 @@ impl Upgrader<'_> {
         if let Some(trial) = releases.load()?.trial.filter(|trial| trial.has_started) {
             self.confirm_trial(&trial, ready).await?;
         }
-        let mut observed = self.observed.subscribe();
         loop {
             let state = releases.load()?;
             if state.trial.is_some() {
                 let ready_pods = ReadyPods::of(&self.pods().unwrap_or_default());
-                return self.update_trial(|trial| trial.ready_pods = ready_pods);
+                self.update_trial(|trial| trial.ready_pods = ready_pods);
+                return Ok(());
             }
-            let order = observed.borrow_and_update().order.clone();
-            let execution = async {
-                if !self.execute(&state, order.as_ref()).await {
-                    std::future::pending::<()>().await;
-                }
-            };
             tokio::select! {
-                () = execution => {}
-                _ = async { observed.wait_for(|observed| observed.order != order).await.is_ok() } => {}
+                () = self.follow_order(&state) => {}
                 _ = staged.recv() => {}
             }
+        }
+    }
+
+    /// Executes the current order. Returns when a trial is staged, or the order is replaced.
+    async fn follow_order(&self, state: &State) {
+        self.reporter.wait_for(|_| true).await;
+        let order = self.reporter.order();
+        let id = order.as_ref().map(|order| &order.id);
+        let execution = async {
+            let is_staged = match &order {
+                Some(order) => self.execute(state, order).await,
+                None => {
+                    self.launch.releases.prune(state, None);
+                    self.reporter.set(report(state, "", MachinePhase::Idle));
+                    false
+                }
+            };
+            if !is_staged {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            () = execution => {}
+            () = self.reporter.wait_for(|observed| observed.order.as_ref().map(|order| &order.id) != id) => {}
         }
     }
 
     /// Confirms the trial once this binary is ready, its report is visible, and the pods have been ready for the minimum
     /// time.
     async fn confirm_trial(&self, trial: &Trial, ready: impl Future<Output = ()>) -> Result<()> {
-        let report = self.set_report(&trial.program.version, &trial.order, Phase::Trying);
+        let version = trial.program.version.clone();
+        let report =
+            Report { version, order: trial.order.clone(), phase: MachinePhase::Trying, ..Report::default() };
+        self.reporter.set(report.clone());
         // After a power cut, the link may be down. That must not return the machine to a withdrawn release.
         if !trial.is_local && trial.retries == 0 {
             ready.await;
-            self.observed.subscribe().wait_for(|observed| observed.report.as_ref() == Some(&report)).await?;
+            self.reporter.wait_for(|observed| observed.report == report).await;
         }
         self.wait_until_healthy(trial).await?;
         let releases = &self.launch.releases;
@@ -223,7 +166,7 @@ impl Upgrader<'_> {
             state.confirm_trial();
             Ok(state.clone())
         })?;
-        releases.prune(&state);
+        releases.prune(&state, None);
         if state.previous.is_none_or(|previous| previous.data_format >= state.current.oldest_reader)
             && let Err(error) = backup::discard(releases)
         {
@@ -243,14 +186,10 @@ impl Upgrader<'_> {
         let mut healthy_since = Instant::now();
         let mut recorded = None;
         loop {
-            let is_ordered = self
-                .observed
-                .borrow()
-                .order
-                .as_ref()
-                .is_some_and(|order| order.installs(&trial.program.version));
+            let is_ordered =
+                self.reporter.order().is_some_and(|order| order.installs(&trial.program.version));
             if !trial.is_local && !is_ordered {
-                self.update_trial(|trial| trial.problem = Some(WITHDRAWN.to_owned()))?;
+                self.update_trial(|trial| trial.problem = Some(WITHDRAWN.to_owned()));
                 bail!(WITHDRAWN);
             }
             let problem = match self.pods() {
@@ -260,7 +199,7 @@ impl Upgrader<'_> {
             if problem.is_some() {
                 healthy_since = Instant::now();
                 if problem != recorded {
-                    self.update_trial(|trial| trial.problem.clone_from(&problem))?;
+                    self.update_trial(|trial| trial.problem.clone_from(&problem));
                     recorded = problem;
                 }
             } else if healthy_since.elapsed() >= min_ready {
@@ -277,132 +216,187 @@ impl Upgrader<'_> {
         }
     }
 
-    fn update_trial(&self, change: impl FnOnce(&mut Trial)) -> Result<()> {
-        self.launch.releases.update(|state| {
-            state.trial.as_mut().map(change);
-            Ok(())
-        })
+    /// The launcher copes with a disk that cannot be written, so a failure is only logged.
+    fn update_trial(&self, change: impl FnOnce(&mut Trial)) {
+        if let Err(error) = self.launch.releases.update(|state| Ok(state.trial.as_mut().map(change))) {
+            tracing::warn!(error = format!("{error:#}"), "failed to save the upgrade state");
+        }
     }
 
     /// Executes an order unless it already has an outcome. Returns whether a trial is now staged.
-    async fn execute(&self, state: &State, order: Option<&Order>) -> bool {
-        let version = &state.current.version;
-        let Some(order) = order else {
-            self.set_report(version, "", Phase::Idle);
-            return false;
-        };
-        let outcome = match state.outcome(&order.id) {
-            Some(outcome) => outcome.clone(),
-            None => {
-                self.set_report(version, &order.id, Phase::Fetching);
-                let error = match self.stage(version, order).await {
-                    Ok(true) => return true,
-                    Ok(false) => None,
-                    Err(error) => Some(format!("{error:#}")),
-                };
-                let outcome = OrderOutcome { order: order.id.clone(), is_rejected: error.is_some(), error };
-                let releases = &self.launch.releases;
-                releases.prune(state);
-                // If the disk is full, the order is retried at the next start. The outcome is reported either
-                // way.
-                let _ = releases.update(|state| {
-                    state.record_outcome(outcome.clone());
-                    Ok(())
-                });
-                outcome
+    async fn execute(&self, state: &State, order: &Order) -> bool {
+        let mut backoff = Backoff::new(DISK_BACKOFF.0, DISK_BACKOFF.1);
+        match state.outcome(&order.id) {
+            Some(outcome) if outcome.result == OrderResult::Postponed => {
+                // This attempt got as far as a restart, which must not happen often.
+                backoff.saturate();
+                self.report_outcome(state, order, outcome.result, outcome.message.clone());
+                self.wait_for_disk(0, &mut backoff).await;
             }
+            Some(outcome) => {
+                self.report_outcome(state, order, outcome.result, outcome.message.clone());
+                return false;
+            }
+            None if order.step == Step::Wait => {
+                self.reporter.set(report(state, "", MachinePhase::Idle));
+                self.wait_for_step(|step| step != Step::Wait).await;
+            }
+            None => {}
+        }
+
+        let releases = &self.launch.releases;
+        let (result, message) = loop {
+            let error = match self.stage(state, order).await {
+                Ok(true) => return true,
+                Ok(false) => break (OrderResult::Done, String::new()),
+                Err(error) if disk::is_fault(&error) => error,
+                Err(error) => break (OrderResult::Rejected, format!("{error:#}")),
+            };
+            tracing::warn!(error = format!("{error:#}"), "postponing the upgrade until the disk allows it");
+            let missing = error.downcast_ref::<Shortage>().map_or(0, |shortage| shortage.required);
+            let freed = self.prune(state);
+            self.report_outcome(state, order, OrderResult::Postponed, format!("{error:#}"));
+            self.wait_for_disk(missing.saturating_add(freed), &mut backoff).await;
         };
-        let OrderOutcome { order, error, is_rejected } = outcome;
-        let phase = if error.is_some() { Phase::Failed } else { Phase::Done };
-        let message = error.unwrap_or_default();
-        self.report.send_replace(Some(Report {
-            version: version.clone(),
-            order,
-            phase,
-            message,
-            is_rejected,
-        }));
+
+        releases.prune(state, None);
+        // If the disk is full, the order is retried at the next start. The outcome is reported either way.
+        let _ = releases.update(|state| {
+            state.record_outcome(&order.id, result, message.clone());
+            Ok(())
+        });
+        self.report_outcome(state, order, result, message);
         false
     }
 
-    /// Stages the order's binary for a trial. Returns `false` if there is nothing to do.
-    async fn stage(&self, version: &str, order: &Order) -> Result<bool> {
+    /// Removes what an attempt has written, and returns its size in bytes.
+    fn prune(&self, state: &State) -> u64 {
         let releases = &self.launch.releases;
-        let request = TrialRequest { order: order.id.clone(), criteria: order.terms, is_local: false };
-        let (checksums, signature) = match &order.action {
-            Action::RollBack { from } if from != version => return Ok(false),
-            Action::RollBack { from } => {
-                self.announce_restart(version, order).await?;
-                return staging::roll_back(releases, from, request, false);
+        let measure = || DiskUsage::at(&releases.path(""), u64::MAX).map_or(0, |usage| usage.bytes);
+        let before = measure();
+        releases.prune(state, None);
+        before.saturating_sub(measure())
+    }
+
+    async fn wait_for_disk(&self, bytes: u64, backoff: &mut Backoff) {
+        let dir = self.launch.releases.data_dir();
+        if disk::can_write(dir, bytes) {
+            backoff.sleep().await;
+        }
+        while !disk::can_write(dir, bytes) {
+            tokio::time::sleep(DISK_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stages the order's binary for a trial. Returns `false` if there is nothing to do.
+    async fn stage(&self, state: &State, order: &Order) -> Result<bool> {
+        let releases = &self.launch.releases;
+        let request = TrialRequest { order: order.id.clone(), criteria: order.criteria, is_local: false };
+        if order.action == Action::RollBack {
+            if order.version != state.current.version {
+                return Ok(false);
             }
-            Action::Install { checksums, signature, .. } => (checksums, signature),
-        };
-        let checksums = transfer::fetch_checksums(&self.client, *checksums).await?;
-        let tarball =
-            release::verified_tarball(releases.data_dir(), &checksums, signature, self.launch.variant)?;
+            self.wait_for_restart(state, order).await?;
+            return staging::roll_back(releases, &order.version, request, false);
+        }
+
+        self.reporter.set(report(state, &order.id, MachinePhase::Downloading));
+        let release = order.release.as_ref().context("the order names no release")?;
+        let checksums = transfer::fetch_checksums(&self.client, release.checksums.parse()?).await?;
+        let tarball = release::verified_tarball(
+            releases.data_dir(),
+            &checksums,
+            &release.signature,
+            self.launch.variant,
+        )?;
+        // The controller has checked the version skew policy for the order's version.
+        anyhow::ensure!(
+            tarball.version == order.version,
+            "the release has version {}, not {}",
+            tarball.version,
+            order.version
+        );
         if !staging::is_needed(releases, &tarball)? {
             return Ok(false);
         }
-        let dir = releases.path(&tarball.digest.to_hex());
-        create_private_dir(&dir)?;
-        let file = dir.join("download");
-        transfer::fetch(&self.client, tarball.digest, &file).await?;
-        while !have_settled(self.pods().as_deref(), self.started_at.elapsed(), order.terms) {
+        let program = self.download(state, &tarball).await?;
+        staging::check_backup_space(releases, &program).await?;
+        while !have_settled(self.pods().as_deref(), self.started_at.elapsed(), order.criteria) {
             tokio::time::sleep(HEALTH_INTERVAL).await;
         }
-        self.announce_restart(version, order).await?;
-        let installed = staging::install(releases, &tarball, &file, request).await;
-        std::fs::remove_file(file)?;
-        installed.map(|()| true)
+
+        self.wait_for_restart(state, order).await?;
+        // The disk may have filled up while the maintenance window was closed.
+        staging::check_backup_space(releases, &program).await?;
+        staging::install(releases, program, request).map(|()| true)
     }
 
-    /// Reports that the trial begins, and checks that it still may. The response has the current order, whereas the
-    /// informer can be out of date after an outage.
-    async fn announce_restart(&self, version: &str, order: &Order) -> Result<()> {
-        let report = serde_json::to_string(&self.set_report(version, &order.id, Phase::Trying))?;
-        let mut backoff = Backoff::new(REPORT_BACKOFF.0, REPORT_BACKOFF.1);
-        let stored = loop {
-            match tokio::time::timeout(REPORT_BACKOFF.1, (self.write)(report.clone())).await {
-                Ok(Ok(meta)) => break Annotations::parse(&meta),
-                Ok(Err(_)) | Err(_) => backoff.sleep().await,
+    /// Downloads and unpacks a release. The tarball stays until the trial ends, so that a reboot does not repeat that.
+    async fn download(&self, state: &State, tarball: &Tarball) -> Result<Program> {
+        let releases = &self.launch.releases;
+        let digest = tarball.digest.to_hex();
+        releases.prune(state, Some(&digest));
+        staging::create_dir(releases, tarball)?;
+        let sizes = transfer::measure(&self.client, tarball.digest).await?;
+        let file = releases.download_path(&digest);
+        loop {
+            let is_resumed = file.try_exists()?;
+            transfer::fetch(&self.client, tarball.digest, sizes, &file).await?;
+            match staging::verify(tarball, &file).await {
+                Ok(()) => return staging::unpack(releases, tarball, &file).await,
+                // A power cut or a bad block can corrupt what an earlier attempt has written.
+                Err(error) if is_resumed => {
+                    tracing::warn!(error = format!("{error:#}"), "downloading a corrupt release again");
+                    std::fs::remove_file(&file)?;
+                }
+                Err(error) => return Err(error),
             }
-        };
-        ensure!(stored.order.is_some_and(|stored| stored.action == order.action), WITHDRAWN);
+        }
+    }
+
+    /// Waits for permission to restart, and reports that the trial begins.
+    async fn wait_for_restart(&self, state: &State, order: &Order) -> Result<()> {
+        let mut backoff = Backoff::new(PERMISSION_BACKOFF.0, PERMISSION_BACKOFF.1);
+        let waiting = report(state, &order.id, MachinePhase::Downloaded);
+        self.reporter.set(waiting.clone());
+        loop {
+            self.wait_for_step(|step| step == Step::Restart).await;
+            let stored = self.reporter.exchange(report(state, &order.id, MachinePhase::Trying)).await;
+            if stored.is_some_and(|stored| stored.id == order.id && stored.step == Step::Restart) {
+                break;
+            }
+            self.reporter.set(waiting.clone());
+            backoff.sleep().await;
+        }
         match &self.checks.quorum {
             Some(check_quorum) => check_quorum().await,
             None => Ok(()),
         }
     }
 
-    fn set_report(&self, version: &str, order: &str, phase: Phase) -> Report {
-        let report = Report { version: version.into(), order: order.into(), phase, ..Report::default() };
-        self.report.send_replace(Some(report.clone()));
-        report
+    async fn wait_for_step(&self, condition: fn(Step) -> bool) {
+        self.reporter
+            .wait_for(|observed| observed.order.as_ref().is_some_and(|order| condition(order.step)))
+            .await;
     }
 
-    /// Rewrites the report whenever the stored one differs. Runs forever.
-    async fn sync_report(&self) -> Result<()> {
-        let mut observed = self.observed.subscribe();
-        let mut desired = self.report.subscribe();
-        let mut backoff = Backoff::new(REPORT_BACKOFF.0, REPORT_BACKOFF.1);
-        loop {
-            let stored = observed.borrow_and_update().report.clone();
-            let due = desired.borrow_and_update().clone().filter(|report| Some(report) != stored.as_ref());
-            if let Some(report) = &due {
-                let written =
-                    tokio::time::timeout(REPORT_BACKOFF.1, (self.write)(serde_json::to_string(report)?))
-                        .await;
-                if let Ok(Err(error)) = written {
-                    tracing::debug!(%error, "failed to report upgrade status");
-                }
-            }
-            tokio::select! {
-                // Without the guard, two servers with the same name would overwrite each other in a tight
-                // loop.
-                _ = observed.changed(), if due.is_none() => {}
-                _ = desired.changed() => backoff.reset(),
-                () = backoff.sleep(), if due.is_some() => {}
-            }
-        }
+    fn report_outcome(&self, state: &State, order: &Order, result: OrderResult, message: String) {
+        let phase = match result {
+            OrderResult::Done => MachinePhase::Done,
+            OrderResult::Rejected => MachinePhase::Rejected,
+            OrderResult::Failed => MachinePhase::Failed,
+            OrderResult::Postponed => MachinePhase::WaitingForDisk,
+        };
+        self.reporter.set(Report { message, ..report(state, &order.id, phase) });
+    }
+}
+
+fn report(state: &State, order: &str, phase: MachinePhase) -> Report {
+    Report {
+        version: state.current.version.clone(),
+        order: order.to_owned(),
+        phase,
+        message: String::new(),
+        warning: state.corruption.clone(),
     }
 }

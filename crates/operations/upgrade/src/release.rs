@@ -11,6 +11,8 @@ use coracle_util::durable;
 use minisign_verify::{PublicKey, Signature};
 use sha2::{Digest as _, Sha256};
 
+use crate::disk;
+
 /// The file of trusted minisign public keys in the data directory, one per line.
 pub(crate) const KEYS_FILE: &str = "release.pub";
 /// A release's checksum file; its signature has `.sig` appended.
@@ -36,52 +38,6 @@ pub(crate) struct Tarball {
     pub(crate) version: String,
     pub(crate) target: String,
     pub(crate) digest: Digest,
-}
-
-/// A release version without build metadata, which does not affect precedence (SemVer 2.0.0, §10).
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Version(semver::Version);
-
-impl std::str::FromStr for Version {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> Result<Self> {
-        let version = text.parse().with_context(|| format!("invalid version {text:?}"))?;
-        Ok(Self(semver::Version { build: semver::BuildMetadata::EMPTY, ..version }))
-    }
-}
-
-impl Version {
-    /// Whether this is of a later minor or major version.
-    pub(crate) fn is_later_minor_than(&self, other: &Self) -> bool {
-        self.series() > other.series()
-    }
-
-    /// Whether this is more than one minor version ahead. `N.0` counts as one ahead of any `(N-1).x`.
-    pub(crate) fn skips_minor_from(&self, other: &Self) -> bool {
-        let [major, minor] = other.series();
-        let next = [[major, minor.saturating_add(1)], [major.saturating_add(1), 0]];
-        self.is_later_minor_than(other) && !next.contains(&self.series())
-    }
-
-    fn series(&self) -> [u64; 2] {
-        [self.0.major, self.0.minor]
-    }
-}
-
-/// Rejects a downgrade, which may have known vulnerabilities, and skipping a minor version.
-pub(crate) fn check_upgrade_path(running: &str, requested: &str) -> Result<()> {
-    let from: Version = running.parse()?;
-    let to: Version = requested.parse()?;
-    ensure!(
-        to >= from,
-        "{requested} is older than the running version {running}; use `coracle upgrade --rollback` to downgrade"
-    );
-    ensure!(
-        !to.skips_minor_from(&from),
-        "{requested} is more than one minor version ahead of the running version {running}"
-    );
-    Ok(())
 }
 
 /// Parses the tarball entries of a `SHA256SUMS` without verifying its signature.
@@ -164,9 +120,8 @@ pub(crate) fn check_digest(tarball: &Tarball, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Checks the digest of `file` and extracts its binary to `to`. Paths in the archive are never written to.
+/// Extracts the binary from `file`, whose digest has been checked, to `to`. Paths in the archive are never written to.
 pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
-    check_digest(tarball, file)?;
     let requested = format!("coracle-{}-{}/coracle", tarball.version, tarball.target);
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(File::open(file)?));
     for entry in archive.entries()? {
@@ -175,6 +130,7 @@ pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
             continue;
         }
         ensure!(entry.size() <= FILE_BYTES_MAX, "release file {requested} is too large");
+        disk::check_space(durable::parent(to), entry.size())?;
         return Ok(durable::write_with(to, 0o700, |program| io::copy(&mut entry, program).map(drop))?);
     }
     bail!("{} does not contain {requested}", tarball.name)
@@ -192,25 +148,6 @@ pub(crate) fn read_release(dir: &Path) -> Result<(Vec<u8>, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn rejects_downgrades_and_skipped_minor_versions() {
-        for (running, requested, is_allowed) in [
-            ("0.1.0", "0.1.0", true),
-            ("0.1.3", "0.2.0-rc.1", true),
-            ("0.2.0", "0.2.0-rc.1", false),
-            ("0.2.0-rc.1", "0.2.0", true),
-            ("0.2.0-rc.9", "0.2.0-rc.10", true),
-            ("0.2.0-rc.2", "0.2.0-rc.1", false),
-            ("0.9.0", "1.0.2", true),
-            ("0.1.0", "0.3.0", false),
-            ("0.9.0", "1.1.0", false),
-            ("0.2.1", "0.2.0", false),
-            ("0.1.0", "new", false),
-        ] {
-            assert_eq!(check_upgrade_path(running, requested).is_ok(), is_allowed, "{running} {requested}");
-        }
-    }
 
     #[test]
     fn parses_tarball_names() {

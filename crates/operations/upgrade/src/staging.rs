@@ -5,15 +5,19 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_util::datadir::{self, create_private_dir};
+use coracle_upgrade_types::TrialCriteria;
+use coracle_upgrade_types::version::check_upgrade_path;
+use coracle_util::{datadir, durable};
 
 use crate::pods::ReadyPods;
 use crate::release::{self, Tarball};
 use crate::state::{Program, Releases, State, Trial};
-use crate::wire::TrialCriteria;
+use crate::{backup, disk};
 
 /// Timeout for running the new binary's `version` command.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The data may grow by this fraction until the launcher backs it up.
+const BACKUP_MARGIN_DIVISOR: u64 = 10;
 
 /// The binary to switch to.
 #[derive(Debug, Clone, Copy)]
@@ -35,19 +39,32 @@ pub(crate) struct TrialRequest {
 /// Whether a tarball is still to be installed.
 pub(crate) fn is_needed(releases: &Releases, tarball: &Tarball) -> Result<bool> {
     let state = releases.load()?;
-    release::check_upgrade_path(&state.current.version, &tarball.version)?;
+    check_upgrade_path(&state.current.version, &tarball.version)?;
     Ok(state.current.digest != Some(tarball.digest.to_hex()))
 }
 
-/// Verifies `file` against `tarball`, unpacks it and stages its binary.
-pub(crate) async fn install(
-    releases: &Releases,
-    tarball: &Tarball,
-    file: &Path,
-    request: TrialRequest,
-) -> Result<()> {
+/// Creates the directory of a release, and removes a binary that an interrupted attempt has left in it.
+pub(crate) fn create_dir(releases: &Releases, tarball: &Tarball) -> Result<()> {
     let digest = tarball.digest.to_hex();
-    create_private_dir(&releases.path(&digest))?;
+    let dir = releases.path(&digest);
+    durable::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
+    if !releases.load()?.references(&digest) {
+        // If it stays, it is replaced.
+        let _ = std::fs::remove_file(releases.binary_path(&digest));
+    }
+    Ok(())
+}
+
+/// Checks that `file` is the tarball.
+pub(crate) async fn verify(tarball: &Tarball, file: &Path) -> Result<()> {
+    let tarball = tarball.clone();
+    let file = file.to_owned();
+    tokio::task::spawn_blocking(move || release::check_digest(&tarball, &file)).await?
+}
+
+/// Unpacks the binary from a verified `file`, and checks that it runs.
+pub(crate) async fn unpack(releases: &Releases, tarball: &Tarball, file: &Path) -> Result<Program> {
+    let digest = tarball.digest.to_hex();
     let path = releases.binary_path(&digest);
     let unpacked = (tarball.clone(), file.to_owned(), path.clone());
     tokio::task::spawn_blocking(move || release::unpack(&unpacked.0, &unpacked.1, &unpacked.2)).await??;
@@ -58,7 +75,25 @@ pub(crate) async fn install(
         tarball.name,
         program.version
     );
-    releases.update(|state| stage_trial(state, Program { digest: Some(digest), ..program }, request, false))
+    Ok(Program { digest: Some(digest), ..program })
+}
+
+/// Checks that the launcher will have space for its backup, if `program` needs one.
+pub(crate) async fn check_backup_space(releases: &Releases, program: &Program) -> Result<()> {
+    if !program.needs_backup_of(&releases.load()?.current) {
+        return Ok(());
+    }
+    let releases = releases.clone();
+    let check = move || {
+        let bytes = backup::size(&releases)?;
+        disk::check_space(releases.data_dir(), bytes + bytes / BACKUP_MARGIN_DIVISOR)
+    };
+    tokio::task::spawn_blocking(check).await?.context("failed to prepare the backup of the data directory")
+}
+
+/// Stages an unpacked binary.
+pub(crate) fn install(releases: &Releases, program: Program, request: TrialRequest) -> Result<()> {
+    releases.update(|state| stage_trial(state, program, request, false))
 }
 
 /// Stages the previous binary. Returns `false` unless the current one is a release of version `from`.
@@ -87,6 +122,7 @@ pub(crate) fn roll_back(
 fn stage_trial(state: &mut State, program: Program, request: TrialRequest, is_rollback: bool) -> Result<()> {
     ensure!(state.trial.as_ref().is_none_or(|trial| !trial.has_started), "another upgrade is in progress");
     let TrialRequest { order, criteria, is_local } = request;
+    state.outcomes.retain(|outcome| outcome.order != order);
     state.trial = Some(Trial {
         order,
         program,

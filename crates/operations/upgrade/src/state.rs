@@ -1,22 +1,31 @@
 //! `releases/` of a data directory: `state.json`, and `<digest of its tarball>/coracle` for each binary.
 //!
 //! The installed binary reads state written by later releases, so fields may only be added. The launcher, the
-//! running binary and the CLI modify it under a lock.
+//! running binary and the CLI modify it under a lock. It has a checksum and a second copy. If both copies are corrupt, the
+//! machine returns to the installed binary.
 
 use std::fs::{self, File};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use coracle_hint::WithHint as _;
-use coracle_util::datadir::{self, create_private_dir};
-use coracle_util::{durable, sealed};
+use coracle_upgrade_types::TrialCriteria;
+use coracle_upgrade_types::version::Version;
+use coracle_util::{datadir, durable, sealed};
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::pods::ReadyPods;
-use crate::wire::TrialCriteria;
 
+/// The state file and its copy, in the order in which they are written.
+const STATE_FILES: [&str; 2] = ["state.json", "state-copy.json"];
+/// The name of a tarball in its release's directory, until the release is staged.
+const DOWNLOAD: &str = "download";
+/// Linux's `EUCLEAN`, with which file systems report corrupt metadata.
+const STRUCTURE_NEEDS_CLEANING: i32 = 117;
 /// Number of recent outcomes kept, so that no order is executed twice.
 const OUTCOMES_MAX: usize = 16;
 /// How often an interrupted rollback is retried. The previous binary might be what stops the machine.
@@ -44,6 +53,13 @@ impl Default for Program {
     }
 }
 
+impl Program {
+    /// Whether this binary migrates the data to a format that `current` cannot read.
+    pub(crate) fn needs_backup_of(&self, current: &Self) -> bool {
+        self.oldest_reader > current.data_format
+    }
+}
+
 /// A machine's upgrade state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -57,6 +73,8 @@ pub(crate) struct State {
     pub(crate) trial: Option<Trial>,
     /// Oldest first.
     pub(crate) outcomes: Vec<OrderOutcome>,
+    /// The corruption that was found in this file since the last successful trial; empty if there was none.
+    pub(crate) corruption: String,
 }
 
 /// A staged binary, which is rolled back unless it meets the trial criteria.
@@ -100,10 +118,21 @@ impl Trial {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct OrderOutcome {
     pub(crate) order: String,
-    pub(crate) error: Option<String>,
-    /// Whether it failed before the trial.
-    #[serde(default)]
-    pub(crate) is_rejected: bool,
+    pub(crate) result: OrderResult,
+    /// The error; empty if there was none.
+    pub(crate) message: String,
+}
+
+/// How an order ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum OrderResult {
+    Done,
+    /// It failed before the trial.
+    Rejected,
+    /// The trial failed.
+    Failed,
+    /// The disk was full or read-only, so the order is executed again.
+    Postponed,
 }
 
 impl State {
@@ -111,9 +140,31 @@ impl State {
         self.outcomes.iter().find(|one| one.order == order)
     }
 
-    pub(crate) fn record_outcome(&mut self, outcome: OrderOutcome) {
-        self.outcomes.push(outcome);
+    pub(crate) fn record_outcome(&mut self, order: &str, result: OrderResult, message: String) {
+        self.outcomes.retain(|one| one.order != order);
+        self.outcomes.push(OrderOutcome { order: order.to_owned(), result, message });
         self.outcomes.drain(..self.outcomes.len().saturating_sub(OUTCOMES_MAX));
+    }
+
+    /// Whether the binary from the tarball with this digest may still run.
+    pub(crate) fn references(&self, digest: &str) -> bool {
+        let trial = self.trial.as_ref().map(|trial| &trial.program);
+        let mut programs = [Some(&self.current), self.previous.as_ref(), trial].into_iter().flatten();
+        programs.any(|program| program.digest.as_deref() == Some(digest))
+    }
+
+    /// Handles a binary newly installed by a package or by hand. It becomes current unless the current release is
+    /// newer.
+    fn adopt_installed(&mut self) -> Result<()> {
+        let own = Program::default();
+        self.installed.clone_from(&own.version);
+        if self.current.digest.is_none() || own.version.parse::<Version>()? >= self.current.version.parse()? {
+            self.current = own;
+            self.previous = None;
+        } else if let Some(previous) = self.previous.as_mut().filter(|program| program.digest.is_none()) {
+            *previous = own;
+        }
+        Ok(())
     }
 
     /// Makes the binary on trial the current one.
@@ -121,7 +172,8 @@ impl State {
         let Some(trial) = self.trial.take() else { return };
         let before = std::mem::replace(&mut self.current, trial.program);
         self.previous = (!trial.is_rollback).then_some(before);
-        self.record_outcome(OrderOutcome { order: trial.order, error: None, is_rejected: false });
+        self.corruption.clear();
+        self.record_outcome(&trial.order, OrderResult::Done, String::new());
     }
 }
 
@@ -129,11 +181,29 @@ impl State {
 #[derive(Debug, Clone)]
 pub(crate) struct Releases {
     data_dir: PathBuf,
+    /// Whether this process is the installed binary.
+    is_launcher: bool,
+    /// The order of a trial that has ended, although the disk did not allow recording that.
+    abandoned_trial: Arc<Mutex<Option<String>>>,
+}
+
+/// The content of a state file.
+#[derive(PartialEq)]
+enum Stored {
+    Valid(Box<State>),
+    Missing,
+    /// It is unusable for this reason.
+    Corrupt(String),
 }
 
 impl Releases {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        Self { data_dir: data_dir.to_owned() }
+        Self { data_dir: data_dir.to_owned(), is_launcher: false, abandoned_trial: Arc::default() }
+    }
+
+    /// For the installed binary, which takes precedence over older releases.
+    pub(crate) fn of_launcher(data_dir: &Path) -> Self {
+        Self { is_launcher: true, ..Self::new(data_dir) }
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
@@ -149,59 +219,141 @@ impl Releases {
         self.path(digest).join("coracle")
     }
 
-    /// Loads the state. Without a state file, the running binary is the current one.
+    /// The path to which the tarball with this digest is downloaded.
+    pub(crate) fn download_path(&self, digest: &str) -> PathBuf {
+        self.path(digest).join(DOWNLOAD)
+    }
+
+    /// Loads the state. Without a usable state file, the running binary is the current one.
     pub(crate) fn load(&self) -> Result<State> {
-        let path = self.path("state.json");
-        match fs::read(&path) {
-            Ok(json) => {
-                let parse = || anyhow::Ok(serde_json::from_slice(sealed::verify(&json)?)?);
-                parse().with_context(|| format!("{} is corrupt", path.display())).hint(
-                    "delete the file to return to the installed binary, then run `coracle upgrade` again",
-                )
+        let initial = || State { installed: Program::default().version, ..State::default() };
+        let mut state = match self.read_both()? {
+            [Stored::Valid(state), Stored::Corrupt(cause)]
+            | [Stored::Corrupt(cause), Stored::Valid(state)] => {
+                State { corruption: format!("{cause}; recovered it from the other copy"), ..*state }
             }
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                Ok(State { installed: Program::default().version, ..State::default() })
+            [Stored::Valid(state), _] | [_, Stored::Valid(state)] => *state,
+            [Stored::Corrupt(cause), _] | [_, Stored::Corrupt(cause)] => {
+                State { corruption: format!("{cause}; returning to the installed binary"), ..initial() }
             }
-            Err(error) => Err(error).with_context(|| path.display().to_string()),
+            [Stored::Missing, Stored::Missing] => initial(),
+        };
+
+        if self.is_launcher && state.installed != Program::default().version {
+            state.adopt_installed()?;
         }
+        let abandoned = self.abandoned_trial();
+        if let Some(trial) = state.trial.take_if(|trial| abandoned.as_ref() == Some(&trial.order)) {
+            let message = format!("failed to write {}", self.path(STATE_FILES[0]).display());
+            state.record_outcome(&trial.order, OrderResult::Postponed, message);
+        }
+        Ok(state)
+    }
+
+    /// Whether the files differ from `state`, which has just been loaded.
+    pub(crate) fn is_outdated(&self, state: &State) -> Result<bool> {
+        let stored = self.read_both()?;
+        let is_current = |one: &Stored| matches!(one, Stored::Valid(valid) if **valid == *state);
+        Ok(stored != [Stored::Missing, Stored::Missing] && !stored.iter().all(is_current))
     }
 
     /// Changes the state; it is on disk when this returns. Nothing is written if `change` fails.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
-        create_private_dir(&self.path(""))?;
-        let dir = File::open(self.path(""))?;
-        flock(&dir, FlockOperation::LockExclusive)?;
+        let dir = self.path("");
+        durable::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
+        let lock = File::open(dir)?;
+        flock(&lock, FlockOperation::LockExclusive)?;
         let mut state = self.load()?;
         let outcome = change(&mut state)?;
-        let path = self.path("state.json");
-        durable::write(&path, sealed::seal(&serde_json::to_vec_pretty(&state)?))
-            .with_context(|| path.display().to_string())?;
+
+        let json = sealed::seal(&serde_json::to_vec_pretty(&state)?);
+        let [path, copy] = STATE_FILES.map(|name| self.path(name));
+        durable::write(&path, &json).with_context(|| format!("failed to write {}", path.display()))?;
+        self.set_abandoned_trial(None);
+        if let Err(error) = durable::write(&copy, &json) {
+            tracing::warn!(%error, "failed to write {}", copy.display());
+        }
         Ok(outcome)
+    }
+
+    pub(crate) fn abandoned_trial(&self) -> Option<String> {
+        self.abandoned_trial.lock().clone()
+    }
+
+    /// Treats the trial of `order` as postponed, until the state can be written again.
+    pub(crate) fn set_abandoned_trial(&self, order: Option<String>) {
+        *self.abandoned_trial.lock() = order;
     }
 
     /// Discards a release that was staged for an order, but not started before the machine stopped. It may have been
     /// withdrawn since. Otherwise, the order is executed again.
     pub(crate) fn discard_ordered_trial(&self) -> Result<()> {
         let is_ordered = |trial: &Trial| !trial.is_local && !trial.is_rollback && !trial.has_started;
-        if self.load()?.trial.as_ref().is_some_and(is_ordered) {
-            self.update(|state| Ok(state.trial.take_if(|trial| is_ordered(trial))))?;
+        if let Some(trial) = self.load()?.trial.filter(is_ordered)
+            && let Err(error) = self.update(|state| Ok(state.trial.take_if(|trial| is_ordered(trial))))
+        {
+            tracing::warn!(error = format!("{error:#}"), "failed to discard a staged upgrade");
+            self.set_abandoned_trial(Some(trial.order));
         }
         Ok(())
     }
 
-    /// Removes releases that `state` does not reference, including partial downloads.
-    pub(crate) fn prune(&self, state: &State) {
-        let programs =
-            [Some(&state.current), state.previous.as_ref(), state.trial.as_ref().map(|trial| &trial.program)];
-        let kept: Vec<&str> = programs.into_iter().filter_map(|program| program?.digest.as_deref()).collect();
+    /// Removes all downloads, and the releases that `state` does not reference, except for the digest `kept`.
+    pub(crate) fn prune(&self, state: &State, kept: Option<&str>) {
         for entry in fs::read_dir(self.path("")).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.len() == 64 && !kept.contains(&name.as_str()) {
-                // A failure only wastes space, and the next upgrade retries.
-                let _ = fs::remove_dir_all(entry.path());
+            if name.len() == 64 && kept != Some(&name) {
+                self.discard(state, &name);
             }
         }
     }
+
+    /// Removes what is not needed of one release. A failure only wastes space until the next attempt.
+    pub(crate) fn discard(&self, state: &State, digest: &str) {
+        let _ = match state.references(digest) {
+            true => fs::remove_file(self.download_path(digest)),
+            false => fs::remove_dir_all(self.path(digest)),
+        };
+    }
+
+    fn read_both(&self) -> Result<[Stored; 2]> {
+        Ok([self.read(STATE_FILES[0])?, self.read(STATE_FILES[1])?])
+    }
+
+    fn read(&self, name: &str) -> Result<Stored> {
+        let path = self.path(name);
+        let corrupt = |cause: &dyn std::fmt::Display| {
+            Stored::Corrupt(format!("{} is corrupt: {cause}", path.display()))
+        };
+        let json = match fs::read(&path) {
+            Ok(json) => json,
+            Err(error) if is_missing(&error) => return Ok(Stored::Missing),
+            Err(error) if is_bad_block(&error) => return Ok(corrupt(&error)),
+            Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
+        };
+        let parse = || anyhow::Ok(serde_json::from_slice::<Box<State>>(sealed::verify(&json)?)?);
+        let state = match parse() {
+            Ok(state) => state,
+            Err(error) => return Ok(corrupt(&error)),
+        };
+
+        // A file system check may have removed the binary.
+        if let Some(digest) = &state.current.digest
+            && fs::metadata(self.binary_path(digest)).is_err_and(|error| is_missing(&error))
+        {
+            return Ok(corrupt(&format_args!("the binary of {} is missing", state.current.version)));
+        }
+        Ok(Stored::Valid(state))
+    }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+fn is_bad_block(error: &io::Error) -> bool {
+    let codes = [Errno::IO.raw_os_error(), Errno::BADMSG.raw_os_error(), STRUCTURE_NEEDS_CLEANING];
+    error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
 #[cfg(test)]
@@ -233,6 +385,54 @@ mod tests {
             let state = releases.load().unwrap();
             assert_eq!((state.trial.is_some(), state.outcome("a")), (is_local, None));
         }
+    }
+
+    /// Stores a state in which a release of `version` is current.
+    fn install(releases: &Releases, version: &str) {
+        fs::create_dir_all(releases.path("d")).unwrap();
+        fs::write(releases.binary_path("d"), "").unwrap();
+        let current = Program { version: version.into(), digest: Some("d".into()), ..Program::default() };
+        let new = State { installed: "0.0.0".into(), current, ..State::default() };
+        releases.update(|state| Ok(std::mem::replace(state, new))).unwrap();
+    }
+
+    #[test]
+    fn adopts_installed_binary_unless_release_is_newer() {
+        for (release, is_replaced) in [("0.0.1", true), ("999.0.0", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            install(&Releases::new(dir.path()), release);
+            let state = Releases::of_launcher(dir.path()).load().unwrap();
+            assert_eq!(state.current.digest.is_none(), is_replaced, "{release}");
+        }
+    }
+
+    #[test]
+    fn detects_and_repairs_corruption() {
+        for (corrupt, is_recovered) in
+            [(&STATE_FILES[..1], true), (&STATE_FILES[1..], true), (&STATE_FILES, false)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let releases = Releases::new(dir.path());
+            install(&releases, "999.0.0");
+            for path in corrupt.iter().map(|name| releases.path(name)) {
+                fs::write(&path, fs::read_to_string(&path).unwrap().replace("999", "998")).unwrap();
+            }
+
+            let state = releases.load().unwrap();
+            assert_eq!(state.current.version == "999.0.0", is_recovered, "{corrupt:?}");
+            assert!(state.corruption.contains("checksum mismatch") && releases.is_outdated(&state).unwrap());
+            releases.update(|_| Ok(())).unwrap();
+            assert!(releases.load().unwrap() == state && !releases.is_outdated(&state).unwrap());
+        }
+    }
+
+    #[test]
+    fn returns_to_the_installed_binary_if_the_release_is_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let releases = Releases::new(dir.path());
+        install(&releases, "999.0.0");
+        fs::remove_file(releases.binary_path("d")).unwrap();
+        assert_eq!(releases.load().unwrap().current, Program::default());
     }
 
     #[test]

@@ -7,15 +7,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_images::{Digest, media};
+use coracle_upgrade_types::SignedRelease;
 use coracle_util::backoff::Backoff;
-use http::header::{CONTENT_TYPE, LOCATION, RANGE};
+use coracle_util::durable;
+use futures::future::BoxFuture;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RANGE};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use kube::client::Body;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::release::{CHECKSUMS_BYTES_MAX, FILE_BYTES_MAX, Tarball};
+use crate::disk;
+use crate::release::{self, CHECKSUMS_BYTES_MAX, FILE_BYTES_MAX, Tarball};
 
 /// The repository; every node may read it.
 pub const REPOSITORY: &str = "kube-system/coracle-releases";
@@ -33,14 +37,41 @@ const ERROR_BYTES_MAX: usize = 4096;
 #[error("{0}")]
 struct PermanentError(String);
 
+/// The disk space that a release needs, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sizes {
+    pub(crate) tarball: u64,
+    pub(crate) unpacked: u64,
+}
+
+/// Checks the release in `dir`, except for its signature, and pushes it to the cluster's registry. Returns its version
+/// and what identifies it in an Upgrade.
+///
+/// # Errors
+/// If the release is incomplete or corrupt, or the push fails.
+pub fn publish<'a>(
+    client: &'a kube::Client,
+    dir: &'a Path,
+) -> BoxFuture<'a, Result<(String, SignedRelease)>> {
+    Box::pin(async move {
+        let (checksums, signature) = release::read_release(dir)?;
+        let mut tarballs = release::parse_tarballs(&checksums);
+        tarballs.retain(|one| dir.join(&one.name).is_file());
+        let first =
+            tarballs.first().with_context(|| format!("no release tarball found in {}", dir.display()))?;
+        tarballs.iter().try_for_each(|one| release::check_digest(one, &dir.join(&one.name)))?;
+
+        push(client, dir, &checksums, &tarballs).await.context("failed to push the release")?;
+        Ok((
+            first.version.clone(),
+            SignedRelease { checksums: Digest::of(&checksums).to_string(), signature },
+        ))
+    })
+}
+
 /// Pushes a release's checksum file and the given tarballs from `dir`. The previous release is untagged
 /// and eventually garbage-collected.
-pub(crate) async fn push(
-    client: &kube::Client,
-    dir: &Path,
-    checksums: &[u8],
-    tarballs: &[Tarball],
-) -> Result<()> {
+async fn push(client: &kube::Client, dir: &Path, checksums: &[u8], tarballs: &[Tarball]) -> Result<()> {
     let descriptor = |digest: Digest, size: u64| json!({"mediaType": "application/octet-stream", "digest": digest, "size": size});
     push_blob(client, Digest::of(checksums), checksums).await?;
     let mut layers = Vec::new();
@@ -82,13 +113,37 @@ pub(crate) async fn fetch_checksums(client: &kube::Client, digest: Digest) -> Re
     .await
 }
 
-/// Downloads a blob to `file`, resuming a partial download.
-pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) -> Result<()> {
-    let local = |error: std::io::Error| PermanentError(format!("{}: {error}", file.display()));
+/// Measures a tarball without downloading it: a gzip file ends with the size of its content (RFC 1952, §2.3.1).
+pub(crate) async fn measure(client: &kube::Client, digest: Digest) -> Result<Sizes> {
+    let attempt = || async {
+        let head = send(client, Request::head(blob_path(digest)), Vec::new()).await?;
+        let length = head.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+        let tarball: u64 = length
+            .filter(|length| (4..=FILE_BYTES_MAX).contains(length))
+            .context(PermanentError("the release tarball has an invalid size".to_owned()))?;
+
+        let request = Request::get(blob_path(digest)).header(RANGE, format!("bytes={}-", tarball - 4));
+        let trailer = read(send(client, request, Vec::new()).await?.into_body(), 4).await?;
+        let trailer = trailer.first_chunk().context("the response is incomplete")?;
+        Ok(Sizes { tarball, unpacked: u32::from_le_bytes(*trailer).into() })
+    };
+    retry(|| async { tokio::time::timeout(STALL_TIMEOUT, attempt()).await? }).await
+}
+
+/// Downloads a blob to `file`, resuming a partial download. Stops when the disk no longer has space for `sizes`.
+pub(crate) async fn fetch(client: &kube::Client, digest: Digest, sizes: Sizes, file: &Path) -> Result<()> {
+    let permanent = || PermanentError(format!("failed to download {}", file.display()));
+    let local = |error: std::io::Error| anyhow::Error::new(error).context(permanent());
+    let check_space = |length: u64| {
+        let required = sizes.tarball.saturating_sub(length) + sizes.unpacked;
+        disk::check_space(durable::parent(file), required)
+            .context(PermanentError("failed to download the release".to_owned()))
+    };
     retry(|| async {
         let mut out =
             tokio::fs::OpenOptions::new().append(true).create(true).open(file).await.map_err(local)?;
         let mut length = out.metadata().await.map_err(local)?.len();
+        check_space(length)?;
         let request = Request::get(blob_path(digest)).header(RANGE, format!("bytes={length}-"));
         let response = send(client, request, Vec::new()).await?;
         if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
@@ -97,8 +152,9 @@ pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) ->
         let mut body = response.into_body();
         while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await? {
             let Ok(chunk) = frame?.into_data() else { continue };
+            check_space(length)?;
             length += chunk.len() as u64;
-            ensure!(length <= FILE_BYTES_MAX, PermanentError("the release tarball is too large".to_owned()));
+            ensure!(length <= sizes.tarball, PermanentError("the release tarball is too large".to_owned()));
             out.write_all(&chunk).await.map_err(local)?;
             // A retry resumes from the file's length.
             out.flush().await.map_err(local)?;

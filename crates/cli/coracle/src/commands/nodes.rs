@@ -1,6 +1,7 @@
 //! `coracle agent`, `coracle kubelet` and the kubeconfigs that they run with.
 
-use std::path::PathBuf;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -12,8 +13,9 @@ use coracle_bootstrap::kubeconfig::{CurrentContext, kubeconfig_text};
 use coracle_bootstrap::token::JoinToken;
 use coracle_hint::WithHint as _;
 use coracle_pki::Pki;
-use coracle_upgrade::{Launch, NodeHealth, watch_node_upgrades};
+use coracle_upgrade::{Launch, NodeHealth, Watchdog, watch_node_upgrades};
 use coracle_util::datadir::DataDir;
+use futures::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
 use super::join_token::TokenKind;
@@ -23,33 +25,21 @@ use crate::cli;
 
 /// How often a node that must restart checks whether the trial run of a new binary has ended.
 const TRIAL_CHECK_PERIOD: Duration = Duration::from_secs(5);
+/// How long an agent may take to start, or to stop after its pods' grace period, before it counts as hung.
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
+    launch.watchdog().allow(TRANSITION_TIMEOUT);
     arguments.check_autonomy()?;
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
     let isolation = arguments.runtime.isolation(false)?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = node_name(dir.path(), arguments.node_name.clone())?;
     let pki_dir = dir.path().join(&node_name).join("pki");
-    let urls = &arguments.server;
-    let credentials = match &arguments.kubeconfig {
-        Some(kubeconfig) => NodeCredentials::from_kubeconfig(kubeconfig, &pki_dir, &node_name, urls)?,
-        None => {
-            if let Some(token) = &arguments.token {
-                let token = TokenKind::Agent.parse(token)?;
-                if !NodeCredentials::exist_in(&pki_dir)? {
-                    check_token(&arguments, &token).await?;
-                }
-            }
-            let saved = NodeCredentials::load_or_join(&pki_dir, &node_name, urls, arguments.token.as_deref());
-            let Some(credentials) = saved.await? else {
-                bail!(anyhow!("this node has not joined a cluster").hint([
-                    "pass --server and --token, or --kubeconfig",
-                    coracle_bootstrap::token::NODE_TOKEN_HINT
-                ]))
-            };
-            credentials
-        }
+    let credentials = tokio::select! {
+        credentials = load_or_join(&arguments, &pki_dir, &node_name) => credentials?,
+        // Joining can wait for a server indefinitely.
+        never = keep_allowing(launch.watchdog()) => match never {},
     };
     // An external runtime would keep its ports on the old address.
     let can_move = arguments.autonomous && endpoint.is_none();
@@ -70,6 +60,36 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
     };
     let shutdown = shutdown_or_restart(shutdown_signal(), address, config.restart.clone(), launch.clone());
     run(&dir, &credentials, config, Some(launch), shutdown).await
+}
+
+async fn load_or_join(arguments: &cli::Agent, pki_dir: &Path, node_name: &str) -> Result<NodeCredentials> {
+    let urls = &arguments.server;
+    if let Some(kubeconfig) = &arguments.kubeconfig {
+        return NodeCredentials::from_kubeconfig(kubeconfig, pki_dir, node_name, urls);
+    }
+    if let Some(token) = &arguments.token {
+        let token = TokenKind::Agent.parse(token)?;
+        if !NodeCredentials::exist_in(pki_dir)? {
+            check_token(arguments, &token).await?;
+        }
+    }
+    let saved = NodeCredentials::load_or_join(pki_dir, node_name, urls, arguments.token.as_deref());
+    let Some(credentials) = saved.await? else {
+        bail!(
+            anyhow!("this node has not joined a cluster").hint([
+                "pass --server and --token, or --kubeconfig",
+                coracle_bootstrap::token::NODE_TOKEN_HINT
+            ])
+        )
+    };
+    Ok(credentials)
+}
+
+async fn keep_allowing(watchdog: &Watchdog) -> Infallible {
+    loop {
+        watchdog.allow(TRANSITION_TIMEOUT);
+        tokio::time::sleep(TRANSITION_TIMEOUT / 10).await;
+    }
 }
 
 /// Rejects flags that the token does not allow, before joining creates a Node that would have to be deleted.
@@ -156,24 +176,48 @@ async fn run(
     shutdown: impl Future<Output = Result<()>>,
 ) -> Result<()> {
     let name = credentials.node_name();
+    let stop_timeout = TRANSITION_TIMEOUT.saturating_add(config.settings.shutdown_grace);
+    // Restarting the agent would not help an external runtime.
+    let has_external_runtime = config.runtime_endpoint.is_some();
     let start = StandaloneAgent::start(dir.path(), credentials, config);
     Foreground::until(shutdown)
         .run(start, |agent| {
             println!("node {name} is running");
-            let node = (agent.client(), agent.nodes());
+            let client = agent.client();
             let kubelet = agent.kubelet();
-            let health = NodeHealth {
-                ready: Box::pin(kubelet.clone().ready()),
-                pods: Box::new(move || kubelet.pods()),
-            };
             Ok(async move {
-                match launch {
-                    Some(launch) => watch_node_upgrades(&launch, node, name, health).await,
-                    None => std::future::pending().await,
+                let Some(launch) = launch else { return std::future::pending().await };
+                let health = NodeHealth {
+                    ready: Box::pin(kubelet.clone().ready()),
+                    pods: Box::new({
+                        let kubelet = kubelet.clone();
+                        move || kubelet.pods()
+                    }),
+                };
+                let is_alive = || {
+                    kubelet
+                        .clone()
+                        .check_liveness()
+                        .map(move |responds| responds || has_external_runtime)
+                        .boxed()
+                };
+                let _stopping = AllowOnDrop(launch.watchdog(), stop_timeout);
+                tokio::select! {
+                    result = watch_node_upgrades(&launch, client, name, health) => result,
+                    never = launch.watchdog().monitor(is_alive) => match never {},
                 }
             })
         })
         .await
+}
+
+/// Gives the agent time to stop once its liveness checks have ended.
+struct AllowOnDrop<'a>(&'a Watchdog, Duration);
+
+impl Drop for AllowOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.allow(self.1);
+    }
 }
 
 pub(super) fn run_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {

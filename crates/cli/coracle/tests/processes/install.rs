@@ -61,6 +61,7 @@ fn system_service_is_hardened_and_protects_token() {
         assert!(text.contains(part), "{part} is not in {text}");
     }
     assert!(text.contains("--heartbeat-interval=1m"), "{text}");
+    assert!(text.contains("\nWatchdogSec=") && text.contains("\nNotifyAccess=all\n"), "{text}");
     assert!(!text.contains(&token) && !text.contains("secret") && !text.contains("PrivateDevices"), "{text}");
 }
 

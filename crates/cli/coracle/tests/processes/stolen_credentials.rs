@@ -119,7 +119,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
         ("PATCH", NODE, grant.clone()),
         ("PATCH", NODE, json!({"spec": {"podCIDR": "10.200.0.0/24", "podCIDRs": ["10.200.0.0/24"]}})),
         ("PATCH", NODE, json!({"metadata": {"finalizers": ["example.com/stay"]}})),
-        ("PATCH", "/api/v1/namespaces/kube-system/configmaps/coracle-server-m", json!({})),
+        ("PATCH", "/apis/upgrade.coracle.dev/v1alpha1/machineupgrades/server-m/status", json!({})),
     ];
     for (method, path, body) in &attempts {
         for client in [&node, &proxy] {

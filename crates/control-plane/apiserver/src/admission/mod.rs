@@ -31,6 +31,7 @@ mod service_account;
 mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
 mod trust_bundle_attest;
+mod upgrades;
 mod webhook;
 
 use std::collections::HashMap;
@@ -390,6 +391,7 @@ fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
         ("HostClaims", Box::new(host_claims::HostClaims)),
         ("Devices", Box::new(devices::Devices)),
         ("Apps", Box::new(apps::Apps)),
+        ("Upgrades", Box::new(upgrades::Upgrades)),
         ("ValidatingAdmissionPolicy", Box::new(policy::Validating::default())),
         // Component policies are enabled and disabled together with validating webhooks.
         ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::components())),

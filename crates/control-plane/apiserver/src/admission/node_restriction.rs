@@ -3,6 +3,7 @@
 
 mod annotations;
 mod device;
+mod machine_upgrade;
 mod pod_certificates;
 
 use coracle_api::meta::{self, text};
@@ -44,6 +45,7 @@ impl Plugin for NodeRestriction {
             && (RESTRICTED_RESOURCES.iter().any(|plural| attributes.row.is("", plural))
                 || attributes.row.is("resource.k8s.io", "resourceslices")
                 || attributes.row.is("certificates.k8s.io", "podcertificaterequests")
+                || attributes.row.is(coracle_upgrade_types::GROUP, coracle_upgrade_types::MACHINE_UPGRADES)
                 || PER_NODE_RESOURCES.iter().any(|(group, plural, _)| attributes.row.is(group, plural)))
     }
 
@@ -76,6 +78,9 @@ impl Plugin for NodeRestriction {
                 slice_denial(node, attributes, object)
             } else if attributes.row.is("certificates.k8s.io", "podcertificaterequests") {
                 pod_certificates::denial(node, attributes, object, handles).await?
+            } else if attributes.row.is(coracle_upgrade_types::GROUP, coracle_upgrade_types::MACHINE_UPGRADES)
+            {
+                machine_upgrade::admit(node, attributes, object, handles).await?
             } else if attributes.row.is("", "nodes") {
                 admit_node(node, attributes, object)?
             } else if attributes.row.is("", "persistentvolumes") {

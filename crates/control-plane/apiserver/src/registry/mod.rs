@@ -116,7 +116,7 @@ pub struct Config {
     pub policies: Option<Arc<dyn PolicyRuntime>>,
     /// Fault injection for tests.
     pub faults: Option<Faults>,
-    /// Whether to serve `apps.coracle.dev`.
+    /// Whether to serve `apps.coracle.dev` and `upgrade.coracle.dev`.
     pub has_apps: bool,
     /// Admission plugins that do not run.
     pub disabled_admission_plugins: Vec<String>,

@@ -115,7 +115,7 @@ pub struct Config {
     pub service_ranges: ServiceRanges,
     /// Whether to create `kube-system/kube-dns`, on which Coracle nodes serve DNS.
     pub has_name_server: bool,
-    /// Whether to serve `apps.coracle.dev`.
+    /// Whether to serve `apps.coracle.dev` and `upgrade.coracle.dev`.
     pub has_apps: bool,
     /// The Kubernetes release to report, and the built-in resources and fields to serve.
     pub served_apis: ServedApis,

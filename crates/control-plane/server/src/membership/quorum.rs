@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use coracle_hint::WithHint as _;
 use coracle_store::Embedded;
-use coracle_upgrade::server_config_map;
+use coracle_upgrade_types::MachineId;
 
 /// How often the check is repeated, since the previous server might still be reconnecting.
 const RETRIES: usize = 3;
@@ -29,10 +29,12 @@ pub(crate) async fn check_restart(store: &Embedded, name: &str) -> Result<()> {
     }
 }
 
-/// Servers that share a ConfigMap receive the same order. Each would find the others healthy, and all would restart.
+/// Servers that share a MachineUpgrade receive the same order. Each would find the others healthy, and all would restart.
 fn check_unique_name(name: &str, peer_names: &[String]) -> Result<()> {
-    let own = server_config_map(name);
-    let Some(other) = peer_names.iter().find(|other| server_config_map(other) == own) else { return Ok(()) };
+    let own = MachineId::Server(name).object_name();
+    let Some(other) = peer_names.iter().find(|other| MachineId::Server(other).object_name() == own) else {
+        return Ok(());
+    };
     Err(anyhow!("another server is also named {other}, so both would restart at the same time")
         .hint("restart each of these servers with a new, unique --name"))
 }

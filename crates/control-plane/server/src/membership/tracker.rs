@@ -12,6 +12,7 @@ use coracle_key_rotation::encryption::{STATUS_PREFIX, status_key};
 use coracle_store::{
     DeleteRequest, Embedded, Error, KeyRange, Kv as _, MemberInfo, Op, RangeRequest, TxnRequest,
 };
+use coracle_upgrade_types::{MACHINE_UPGRADES, MachineId};
 use tokio_util::sync::CancellationToken;
 
 use super::address::{claim_owners, release_address};
@@ -101,7 +102,7 @@ impl MemberTracker {
 pub(super) async fn clean_up_after(store: &Embedded, removed: &MemberInfo) -> Result<(), Error> {
     release_address(store, &format!("{:x}", removed.id)).await?;
     let mut keys = vec![status_key(removed.id)];
-    // A replacement with the same name uses the same ConfigMap.
+    // A replacement with the same name uses the same MachineUpgrade.
     if store.members().iter().all(|member| member.id == removed.id || member.name != removed.name) {
         keys.push(upgrade_status_key(&removed.name));
     }
@@ -131,10 +132,10 @@ pub(crate) async fn clean_up_if_sole_member(store: &Embedded, name: &str) -> Res
     Ok(())
 }
 
-/// The store key of a server's upgrade ConfigMap.
+/// The store key of a server's MachineUpgrade.
 fn upgrade_status_key(server: &str) -> String {
-    let (namespace, name) = coracle_upgrade::server_config_map(server);
-    format!("{}{namespace}/{name}", coracle_apiserver::key_prefix("", "configmaps"))
+    let prefix = coracle_apiserver::key_prefix(coracle_upgrade_types::GROUP, MACHINE_UPGRADES);
+    format!("{prefix}{}", MachineId::Server(server).object_name())
 }
 
 async fn delete(store: &Embedded, keys: Vec<String>) -> Result<(), Error> {

@@ -57,7 +57,6 @@ pub struct StandaloneAgentConfig {
 pub struct StandaloneAgent {
     agent: Agent,
     client: kube::Client,
-    nodes: Informer<Node>,
     shutdown_grace: Duration,
     /// Completes if the node runs with the wrong address ranges, or is autonomous without being a device.
     mismatch: JoinHandle<Option<anyhow::Error>>,
@@ -220,19 +219,13 @@ impl StandaloneAgent {
             }
         };
         let mismatch = tokio::spawn(stop.clone().run_until_cancelled_owned(mismatch));
-        Ok(Self { agent, client, mismatch, nodes, shutdown_grace, stop, _renewal_metrics, _memory_dir })
+        Ok(Self { agent, client, mismatch, shutdown_grace, stop, _renewal_metrics, _memory_dir })
     }
 
     /// A client that authenticates as the node.
     #[must_use]
     pub fn client(&self) -> kube::Client {
         self.client.clone()
-    }
-
-    /// An informer that includes this node's Node object.
-    #[must_use]
-    pub fn nodes(&self) -> Informer<Node> {
-        self.nodes.clone()
     }
 
     /// The node's kubelet.

@@ -12,6 +12,15 @@ const AGENT_ORDER: &str = "After=network.target";
 /// A server determines its address when it starts.
 const SERVER_ORDER: &str = "Wants=network-online.target\nAfter=network-online.target";
 
+/// Restarts an agent that fails its liveness checks.
+const AGENT_WATCHDOG: &str = "\
+WatchdogSec=180
+# A core dump could fill the disk.
+WatchdogSignal=SIGKILL
+# After an upgrade, the agent is a child of the main process.
+NotifyAccess=all
+";
+
 /// Settings that need neither privileges nor namespaces, and so also apply to a user service.
 const COMMON_SETTINGS: &str = "\
 Restart=always
@@ -105,9 +114,12 @@ impl Unit<'_> {
             }
         }
         let lines = lines.join("\n");
+        let watchdog = if self.role == "agent" { AGENT_WATCHDOG } else { "" };
         let target = self.target();
         let head = self.head();
-        Ok(format!("{head}{mounts}\n[Service]\n{lines}\n{hardening}\n[Install]\nWantedBy={target}\n"))
+        Ok(format!(
+            "{head}{mounts}\n[Service]\n{lines}\n{watchdog}{hardening}\n[Install]\nWantedBy={target}\n"
+        ))
     }
 
     /// The beginning of the `[Unit]` section. There is no restart limit.

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::trio::Trio;
 use crate::harness::{TIMEOUT, coracle, try_client_of};
 
-const UPGRADE_STATUS: &str = "/api/v1/namespaces/kube-system/configmaps/coracle-server-m";
+const UPGRADE_STATUS: &str = "/apis/upgrade.coracle.dev/v1alpha1/machineupgrades/server-m";
 const WATCH: &str = "/api/v1/configmaps?watch=true&resourceVersion=0";
 
 #[tokio::test]

@@ -5,9 +5,8 @@ use coracle_objects::node_grant::JOIN_TOKEN;
 use coracle_objects::well_known::{MIRROR, PREFETCH};
 use serde_json::Value;
 
-/// By forging a rollback in the order that `coracle upgrade` writes, a node could stop every rollout. The token
-/// determines which joins may claim the Node.
-pub(super) const NODE: &[&str] = &["upgrade.coracle.dev/order", JOIN_TOKEN];
+/// The token determines which joins may claim the Node.
+pub(super) const NODE: &[&str] = &[JOIN_TOKEN];
 /// These determine which images the pod's node can pull.
 pub(super) const POD: &[&str] = &[PREFETCH, MIRROR];
 
@@ -24,10 +23,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_cannot_forge_upgrade_orders_or_image_requests() {
+    fn nodes_cannot_forge_join_tokens_or_image_requests() {
         for (keys, key, is_protected) in [
-            (NODE, "upgrade.coracle.dev/order", true),
-            (NODE, "upgrade.coracle.dev/report", false),
+            (NODE, JOIN_TOKEN, true),
+            (NODE, "example.com/other", false),
             (POD, PREFETCH, true),
             (POD, "kubernetes.io/config.mirror", true),
         ] {

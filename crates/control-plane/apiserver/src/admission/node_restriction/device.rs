@@ -15,7 +15,7 @@ use crate::admission::{Handles, items};
 use crate::storage::KeyScope;
 
 /// The Node annotations that an agent reports.
-const REPORTED_ANNOTATIONS: [&str; 8] = [
+const REPORTED_ANNOTATIONS: [&str; 7] = [
     CERTIFICATE_ISSUER,
     CLIENT_KEY_SHA256,
     PORTS,
@@ -23,7 +23,6 @@ const REPORTED_ANNOTATIONS: [&str; 8] = [
     UPLINK,
     "coracle.dev/workload-confinement",
     "storage.coracle.dev/local-path",
-    "upgrade.coracle.dev/report",
 ];
 
 /// The mirror pods of one device, which no quota bounds. Further static pods run without a mirror pod.

@@ -1,6 +1,10 @@
 //! Tests of `coracle upgrade`. The release binaries are scripts that report a version and then either exec
 //! the binary under test or misbehave.
 
+mod faults;
+mod object;
+mod watchdog;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,6 +18,8 @@ use serde_json::Value;
 
 use crate::harness::{Process, Testbed, coracle, coracle_binary, failure, get_ok, output};
 
+const MACHINES: &str = "/apis/upgrade.coracle.dev/v1alpha1/machineupgrades";
+const UPGRADES: &str = "/apis/upgrade.coracle.dev/v1alpha1/upgrades";
 const POD: &str = "/api/v1/namespaces/default/pods/web";
 
 /// A minisign key pair.
@@ -85,13 +91,9 @@ fn upgrade<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
     all
 }
 
-async fn reports(testbed: &Testbed, path: &str, text: &str) -> Result<()> {
-    let has = |object: &Value| {
-        object["metadata"]["annotations"]["upgrade.coracle.dev/report"]
-            .as_str()
-            .is_some_and(|report| report.contains(text))
-    };
-    testbed.until(path, has).await.map(drop)
+/// Waits until a machine, such as `node-a`, reports `phase`. Returns its MachineUpgrade.
+async fn reports(testbed: &Testbed, machine: &str, phase: &str) -> Result<Value> {
+    testbed.until(&format!("{MACHINES}/{machine}"), |object| object["status"]["phase"] == phase).await
 }
 
 #[tokio::test]
@@ -111,7 +113,7 @@ async fn up_is_upgraded_with_its_node() -> Result<()> {
             readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}";
     testbed.apply(pod).await?;
     testbed.ready(POD).await?;
-    reports(&testbed, "/api/v1/namespaces/kube-system/configmaps/coracle-server-m", "Idle").await?;
+    reports(&testbed, "server-m", "Idle").await?;
     let new = version(1);
 
     // Under this release, the server works but the pod is never ready.
@@ -135,11 +137,11 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let token = testbed.token();
     let _a = testbed.start_agent("a", 1, &token, &[]);
     let b = testbed.start_agent("b", 2, &token, &[]);
-    for node in ["/api/v1/nodes/a", "/api/v1/nodes/b"] {
-        testbed.ready(node).await?;
-        reports(&testbed, node, "Idle").await?;
+    for node in ["a", "b"] {
+        testbed.ready(&format!("/api/v1/nodes/{node}")).await?;
+        reports(&testbed, &format!("node-{node}"), "Idle").await?;
     }
-    reports(&testbed, "/api/v1/namespaces/kube-system/configmaps/coracle-server-m", "Idle").await?;
+    reports(&testbed, "server-m", "Idle").await?;
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: web},
         spec: {nodeName: a, containers: [{name: c, image: coracle.local/samples/hello,
             ports: [{containerPort: 8080, hostPort: 18080}], readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}";
@@ -181,7 +183,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     );
     output(&data, &upgrade(&["--rollback", &new, "--nodes-only"]));
     let b = testbed.start_agent("b", 2, &token, &[]);
-    reports(&testbed, "/api/v1/nodes/b", "Done").await?;
+    ensure!(reports(&testbed, "node-b", "Idle").await?["spec"]["order"].is_null());
     ensure!(fs::read_to_string(testbed.data("started"))? == "server\n");
 
     testbed.ready("/api/v1/nodes/a").await?;

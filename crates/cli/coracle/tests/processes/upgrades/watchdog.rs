@@ -1,0 +1,80 @@
+//! The agent's notifications to systemd's watchdog, with a socket in place of systemd.
+
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use coracle_test_support::{isolated, tool};
+use coracle_testkit::eventually;
+use coracle_util::datadir::FORMAT;
+use rustix::process::Signal;
+
+use super::{Signer, exec_coracle, reports, upgrade, version};
+use crate::harness::{Process, TIMEOUT, Testbed, output};
+
+/// A healthy agent sends a notification every 50 ms.
+const WATCHDOG_USEC: &str = "300000";
+
+#[tokio::test]
+async fn an_agent_notifies_the_watchdog_unless_it_hangs() -> Result<()> {
+    let Some(_) = tool("minisign") else { return Ok(()) };
+    let testbed = Testbed::new();
+    let signer = Signer::new(testbed.data("signer"))?;
+    let data = testbed.data("a");
+    signer.install_public_key(&data)?;
+    let server = testbed.start_server();
+    let token = testbed.token();
+    let manager = UnixDatagram::bind(testbed.data("notify"))?;
+
+    // It waits for a server that does not respond.
+    server.signal(Signal::STOP);
+    let agent = testbed.agent_command("a", 1);
+    let mut service = isolated("sh");
+    service
+        .args(["-c", r#"WATCHDOG_PID=$$ exec "$@""#, "sh"])
+        .arg(agent.get_program())
+        .args(agent.get_args());
+    service.envs(agent.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    service.env("NOTIFY_SOCKET", testbed.data("notify")).env("WATCHDOG_USEC", WATCHDOG_USEC);
+    let agent = Process::spawn(service.args(["--server", &testbed.url(), "--token", &token]));
+    keeps_notifying(&manager)?;
+    server.signal(Signal::CONT);
+    reports(&testbed, "node-a", "Idle").await?;
+
+    // It is offline, and then a child of the launcher.
+    drop(server);
+    keeps_notifying(&manager)?;
+    output(&data, &upgrade(&["--local", "--from", &signer.release(&version(1), FORMAT, &exec_coracle())?]));
+    keeps_notifying(&manager)?;
+
+    // The signal makes it read a file, which never ends. Its other threads and the launcher continue to run.
+    let state = data.join("releases/state.json");
+    std::fs::remove_file(&state)?;
+    ensure!(Command::new("mkfifo").arg(&state).status()?.success());
+    let child = std::fs::read_to_string(data.join("LOCK"))?.parse()?;
+    let child = rustix::process::Pid::from_raw(child).unwrap();
+    ensure!(child != agent.pid());
+    rustix::process::kill_process(child, Signal::URG)?;
+    manager.set_read_timeout(Some(Duration::from_secs(1)))?;
+    eventually("the notifications to stop", || async {
+        let is_silent = (0..20).any(|_| manager.recv(&mut [0; 16]).is_err());
+        ensure!(is_silent, "received notifications");
+        Ok(())
+    })
+    .await
+}
+
+/// Waits for more notifications than a start and a stop send.
+fn keeps_notifying(manager: &UnixDatagram) -> Result<()> {
+    let mut buffer = [0; 16];
+    manager.set_nonblocking(true)?;
+    while manager.recv(&mut buffer).is_ok() {}
+    manager.set_nonblocking(false)?;
+    manager.set_read_timeout(Some(TIMEOUT))?;
+    for _ in 0..8 {
+        let length = manager.recv(&mut buffer)?;
+        ensure!(&buffer[..length] == b"WATCHDOG=1");
+    }
+    Ok(())
+}
