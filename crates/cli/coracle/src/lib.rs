@@ -4,7 +4,8 @@
 //! and prints the results. [`process`] sets up the allocator and logging. [`terminal`] prints errors, hints and
 //! progress.
 //!
-//! The default `server` feature includes the control plane. Without it, the binary runs agents and client commands.
+//! The default `server` feature includes the control plane, the development commands and the test tools. Without it,
+//! the binary has only the commands that run and maintain an agent.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

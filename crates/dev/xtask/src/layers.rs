@@ -82,8 +82,27 @@ const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", 
 /// The only crates that may depend on clap. Libraries accept plain configuration types.
 const COMMAND_LINES: [&str; 6] = ["coracle", "bench", "cli-support", "differential", "drop-ins", "xtask"];
 /// Crates that the agent-only build must not depend on, even indirectly.
-const FULL_BUILD_ONLY: [&str; 5] =
-    ["coracle-apiserver", "coracle-drop-ins", "coracle-host-commands", "openraft", "redb"];
+const FULL_BUILD_ONLY: &[&str] = &[
+    // The control plane.
+    "coracle-apiserver",
+    "coracle-apps-api",
+    "coracle-apps-types",
+    "coracle-controllers",
+    "coracle-upgrade-controller",
+    "aide",
+    "openraft",
+    "redb",
+    // Development commands.
+    "coracle-build",
+    "coracle-console",
+    "clap_complete",
+    "clap_mangen",
+    // Test tools.
+    "coracle-drop-ins",
+    "coracle-host-commands",
+    "coracle-named-clusters",
+    "coracle-testkit",
+];
 
 /// The fields used from `cargo metadata`.
 #[derive(Deserialize)]
@@ -232,7 +251,7 @@ pub fn tree(root: &Path, arguments: &[&str]) -> Result<String> {
 
 fn check_agent_tree(tree: &str) -> Vec<String> {
     let packages: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
-    let forbidden = FULL_BUILD_ONLY.into_iter().filter(|name| packages.contains(name));
+    let forbidden = FULL_BUILD_ONLY.iter().copied().filter(|name| packages.contains(name));
     forbidden.map(|name| format!("the agent-only build must not depend on {name}")).collect()
 }
 

@@ -4,12 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::{ArgGroup, Args};
-
-#[cfg(feature = "server")]
-type Domain = coracle_controllers::Domain;
-/// The agent-only binary parses server commands only to report that they need the full binary.
-#[cfg(not(feature = "server"))]
-type Domain = String;
+use coracle_controllers::Domain;
 
 /// Flags for the cluster's domain, and for issuing certificates with ACME.
 #[derive(Debug, Clone, Default, Args)]

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand};
 
+use super::AppOutput;
 use super::app_backup::AppBackupCommand;
 use super::app_restore::AppRestoreArgs;
 use super::deploy::WaitArgs;
@@ -31,15 +32,6 @@ pub struct AppArgs {
     /// The target cluster.
     #[command(flatten)]
     pub cluster: super::ClusterArgs,
-}
-
-/// The output format of `coracle app`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum AppOutput {
-    /// Text and tables.
-    Text,
-    /// JSON.
-    Json,
 }
 
 /// The subcommands of `coracle app`.

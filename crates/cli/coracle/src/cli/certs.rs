@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{DataDirArg, KubeconfigFlag};
+use super::DataDirArg;
 
 /// `coracle certs`.
 #[derive(Debug, Args)]
@@ -25,10 +25,11 @@ pub enum CertsCommand {
     /// Restart the agent to use the new certificates. Servers renew their certificates automatically.
     Rotate,
     /// Replace the cluster's certificate authorities (CAs), with an overlap period.
+    #[cfg(feature = "server")]
     RotateCa {
         /// The target cluster.
         #[command(flatten)]
-        kubeconfig: KubeconfigFlag,
+        kubeconfig: super::KubeconfigFlag,
         /// The subcommand.
         #[command(subcommand)]
         command: RotateCaCommand,
@@ -37,6 +38,7 @@ pub enum CertsCommand {
 
 /// Subcommands of `coracle certs rotate-ca`.
 #[derive(Debug, Clone, Copy, Subcommand)]
+#[cfg(feature = "server")]
 pub enum RotateCaCommand {
     /// Generate new CAs, which servers start using when they restart.
     Start {

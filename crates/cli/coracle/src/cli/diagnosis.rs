@@ -1,9 +1,8 @@
 //! `coracle doctor` and `coracle debug`.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 
 use super::{DataDirArg, KubeconfigFlag};
 
@@ -22,7 +21,8 @@ pub struct DoctorArgs {
 }
 
 /// `coracle debug`.
-#[derive(Debug, Subcommand)]
+#[derive(Debug, clap::Subcommand)]
+#[cfg(feature = "server")]
 pub enum DebugCommand {
     /// Write a cluster's objects (except Secrets), events, logs and metrics to a directory.
     Dump {
@@ -31,7 +31,7 @@ pub enum DebugCommand {
         cluster: ClusterArgs,
         /// Output directory, which must be new or empty.
         #[arg(short, long, value_name = "DIR", default_value = "coracle-dump")]
-        output: PathBuf,
+        output: std::path::PathBuf,
     },
 }
 

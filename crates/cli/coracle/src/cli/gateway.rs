@@ -1,6 +1,6 @@
 //! Gateway flags and `coracle gateway`.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -9,6 +9,7 @@ use ipnet::IpNet;
 
 /// `coracle gateway`.
 #[derive(Debug, Args)]
+#[cfg(feature = "server")]
 pub struct StandaloneGateway {
     /// The API server connection.
     #[command(flatten)]
@@ -17,7 +18,7 @@ pub struct StandaloneGateway {
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
     /// IP address of the node.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
+    #[arg(long, default_value_t = IpAddr::from([127, 0, 0, 1]), value_name = "ADDRESS")]
     pub node_ip: IpAddr,
     /// Socket of the `coracle runtime` that provides the node's pod network.
     #[arg(long, value_name = "unix:///PATH")]

@@ -1,6 +1,8 @@
-//! Help layout: command groups, examples, and the commands and flags that `-h` shows.
+//! Help layout: command groups, examples, and the commands and flags that `-h` shows. The tables cover the full binary,
+//! and entries for commands that a binary lacks are left out.
 
 use clap::Command;
+use clap::error::{ContextKind, ErrorKind};
 
 /// The top-level commands by heading. Clap supports only one heading for subcommands.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
@@ -106,23 +108,36 @@ const ROOT_TEMPLATE: &str = "{about}\n\n{usage-heading} {usage}\n\n{before-help}
 
 /// Applies the layout to the top-level command and its subcommands.
 pub(super) fn apply(root: Command) -> Command {
-    let common = command_list(&root, "Common commands", COMMON_COMMANDS);
-    let groups: Vec<_> = GROUPS.iter().map(|(title, names)| command_list(&root, title, names)).collect();
+    let common = command_list(&root, "Common commands", COMMON_COMMANDS).unwrap_or_default();
+    let groups: Vec<_> =
+        GROUPS.iter().filter_map(|(title, names)| command_list(&root, title, names)).collect();
     let template = format!("{ROOT_TEMPLATE}{}\n{{options}}{{after-help}}", heading(&root, "Global options"));
     let root = root.help_template(template).before_help(common).before_long_help(groups.join("\n\n"));
     apply_recursively(root, "coracle")
 }
 
 /// Returns the examples of a command such as `coracle up` as a shell script; empty if it has none.
-pub(super) fn examples(path: &str) -> String {
-    let matching = EXAMPLES.iter().filter(|(command, ..)| *command == path);
+pub(super) fn examples(command: &Command, path: &str) -> String {
+    let is_available = |arguments: &str| {
+        let first = arguments.split(' ').next().unwrap_or_default();
+        !command.is_subcommand_required_set() || command.find_subcommand(first).is_some()
+    };
+    let matching = EXAMPLES.iter().filter(|(owner, _, arguments)| *owner == path && is_available(arguments));
     let scripts = matching.map(|(_, description, arguments)| format!("# {description}\n{path} {arguments}"));
     scripts.collect::<Vec<_>>().join("\n\n")
 }
 
+/// Whether `error` is about a command that only the full binary has.
+pub(super) fn needs_full_binary(root: &Command, error: &clap::Error) -> bool {
+    let name = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
+    error.kind() == ErrorKind::InvalidSubcommand
+        && root.find_subcommand(&name).is_none()
+        && GROUPS.iter().any(|(_, names)| names.contains(&name.as_str()))
+}
+
 fn apply_recursively(mut command: Command, path: &str) -> Command {
     let mut footer = Vec::new();
-    let examples = examples(path);
+    let examples = examples(&command, path);
     if !examples.is_empty() {
         let lines: Vec<_> = examples.lines().map(|line| format!("  {line}").trim_end().to_owned()).collect();
         footer.push(format!("{}\n{}", heading(&command, "Examples"), lines.join("\n")));
@@ -148,14 +163,16 @@ fn apply_recursively(mut command: Command, path: &str) -> Command {
     })
 }
 
-fn command_list(root: &Command, title: &str, names: &[&str]) -> String {
+/// Returns `None` if the binary has none of the commands.
+fn command_list(root: &Command, title: &str, names: &[&str]) -> Option<String> {
     let style = root.get_styles().get_literal();
     let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let rows = names.iter().filter_map(|name| {
         let about = root.find_subcommand(name)?.get_about()?;
         Some(format!("\n  {style}{name:width$}{style:#}  {about}"))
     });
-    format!("{}{}", heading(root, title), rows.collect::<String>())
+    let rows: String = rows.collect();
+    (!rows.is_empty()).then(|| format!("{}{rows}", heading(root, title)))
 }
 
 fn heading(command: &Command, title: &str) -> String {
@@ -177,6 +194,19 @@ mod tests {
         let help = help("coracle", "--help");
         for name in command().get_subcommands().map(Command::get_name) {
             assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}");
+        }
+    }
+
+    #[test]
+    fn help_mentions_only_the_commands_of_the_binary() {
+        let agent = command().find_subcommand("agent").unwrap().clone();
+        let mut root = apply(Command::new("coracle").subcommand_required(true).subcommand(agent));
+        let help = root.render_long_help().to_string();
+        assert!(help.contains("Cluster commands:\n  agent "), "{help}");
+        assert!(!help.contains("Testing commands") && !help.contains("coracle up"), "{help}");
+        for (name, expected) in [("deploy", true), ("unknown", false)] {
+            let error = root.clone().try_get_matches_from(["coracle", name]).unwrap_err();
+            assert_eq!(needs_full_binary(&root, &error), expected);
         }
     }
 

@@ -31,6 +31,7 @@ pub enum ImageCommand {
         login: LoginArgs,
     },
     /// Push a .wasm file, a Spin application or a local image to the cluster registry or another registry.
+    #[cfg(feature = "server")]
     Push {
         /// Path to a .wasm file, a spin.toml or an archive from `coracle build`, or the name of a local image.
         source: String,
@@ -47,10 +48,13 @@ pub enum ImageCommand {
     /// Import a .wasm file or an image archive into the local image store.
     ///
     /// Accepts archives from `coracle image save`, `docker save` and `podman save`.
-    ///
-    /// To make an image available to nodes on other machines, use `coracle image push`.
+    #[cfg_attr(
+        feature = "server",
+        doc = "\nTo make an image available to nodes on other machines, use `coracle image push`."
+    )]
     Load {
-        /// Path to a .wasm file or an image archive, or the name of an image from `coracle build --tag`.
+        /// Path to a .wasm file or an image archive
+        #[cfg_attr(feature = "server", doc = "(or the name of an image from `coracle build --tag`)")]
         file: PathBuf,
         /// Image name, e.g. `app:v1`; required for a .wasm file.
         reference: Option<String>,
@@ -79,6 +83,7 @@ pub enum ImageCommand {
         references: Vec<String>,
     },
     /// Show the imports, exports and metadata of an image or a .wasm file.
+    #[cfg(feature = "server")]
     Inspect {
         /// Image name, image ID or path to a .wasm file.
         reference: String,

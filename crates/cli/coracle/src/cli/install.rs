@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{Agent, Up};
+use super::Agent;
 
 /// `coracle agent`.
 #[derive(Debug, Args)]
@@ -40,13 +40,14 @@ pub struct AgentInstallArgs {
 
 /// `coracle up install`.
 #[derive(Debug, Args)]
+#[cfg(feature = "server")]
 pub struct UpInstallArgs {
     /// Service flags.
     #[command(flatten)]
     pub service: ServiceArgs,
     /// Cluster flags.
     #[command(flatten)]
-    pub up: Up,
+    pub up: super::Up,
 }
 
 /// How a systemd service is installed.

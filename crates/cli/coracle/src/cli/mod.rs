@@ -1,112 +1,162 @@
 //! The command line. Command and flag names are stable, since scripts rely on them. The submodules define the
 //! arguments; the implementations are in [`crate::commands`].
 
+#[cfg(feature = "server")]
 mod acme;
+#[cfg(feature = "server")]
 mod app;
+#[cfg(feature = "server")]
 mod app_backup;
+#[cfg(feature = "server")]
 mod app_restore;
+#[cfg(feature = "server")]
 mod backup;
 mod certs;
+#[cfg(feature = "server")]
 mod cluster;
 mod config_file;
+#[cfg(feature = "server")]
 mod console;
+#[cfg(feature = "server")]
 mod controls;
+#[cfg(feature = "server")]
 mod deploy;
 mod device;
 mod diagnosis;
+#[cfg(feature = "server")]
 mod docker;
 mod gateway;
 mod help;
 mod image;
 mod install;
+#[cfg(feature = "server")]
 mod join_token;
 mod kubeconfig;
+#[cfg(feature = "server")]
 mod login;
 mod nodes;
+#[cfg(feature = "server")]
 mod profile;
+#[cfg(feature = "server")]
 mod project;
 #[cfg(all(test, feature = "server"))]
 mod reference;
+#[cfg(feature = "server")]
 mod rollout;
+#[cfg(feature = "server")]
 mod run;
+#[cfg(feature = "server")]
 mod secrets;
+#[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "server")]
 mod settings;
+#[cfg(feature = "server")]
 mod standalone;
+#[cfg(feature = "server")]
 mod store;
+#[cfg(feature = "server")]
 mod token;
+#[cfg(feature = "server")]
 mod up;
 mod upgrade;
+#[cfg(feature = "server")]
 mod volume;
 
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+#[cfg(feature = "server")]
 use clap_complete::Shell;
 
 use crate::process::logs::Format;
 use crate::terminal;
 
+#[cfg(feature = "server")]
 pub use acme::AcmeArgs;
+#[cfg(feature = "server")]
 pub use app::{
-    AppArgs, AppCommand, AppName, AppOutput, EnvCommand, HostArgs, HostCommand, KvCommand, LifecycleArgs,
-    LogsArgs, SecretCommand, SqlArgs, UnsetArgs,
+    AppArgs, AppCommand, AppName, EnvCommand, HostArgs, HostCommand, KvCommand, LifecycleArgs, LogsArgs,
+    SecretCommand, SqlArgs, UnsetArgs,
 };
+#[cfg(feature = "server")]
 pub use app_backup::AppBackupCommand;
+#[cfg(feature = "server")]
 pub use app_restore::AppRestoreArgs;
+#[cfg(feature = "server")]
 pub use backup::{BackupArgs, BackupCommand, BackupScheduleArgs, ReadArchiveArgs, RestoreArgs};
-pub use certs::{CertsArgs, CertsCommand, RotateCaCommand};
+#[cfg(feature = "server")]
+pub use certs::RotateCaCommand;
+pub use certs::{CertsArgs, CertsCommand};
+#[cfg(feature = "server")]
 pub use cluster::{ClusterCommand, StartArgs};
 pub use config_file::ConfigFileArg;
+#[cfg(feature = "server")]
 pub use console::{ConsoleArgs, UiArgs};
+#[cfg(feature = "server")]
 pub use controls::{ControlCommand, FaultCommand, MatchArgs};
+#[cfg(feature = "server")]
 pub use coracle_cli_support::security::SecurityArgs;
 #[cfg(feature = "server")]
 pub use coracle_drop_ins::envtest::EnvtestArgs;
+#[cfg(feature = "server")]
 pub use deploy::{DeployArgs, DryRun, Output, WaitArgs};
 pub use device::{DeviceArgs, DeviceCommand, DeviceContainer};
-pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
+#[cfg(feature = "server")]
+pub use diagnosis::DebugCommand;
+pub use diagnosis::{ClusterArgs, DoctorArgs};
+#[cfg(feature = "server")]
 pub(crate) use docker::ignored_build_flags;
+#[cfg(feature = "server")]
 pub use docker::{BuildImageArgs, BuiltCommand};
-pub use gateway::{GatewayArgs, StandaloneGateway};
+pub use gateway::GatewayArgs;
+#[cfg(feature = "server")]
+pub use gateway::StandaloneGateway;
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
-pub use install::{AgentAction, AgentCommand, AgentInstallArgs, ServiceArgs, UpInstallArgs};
+#[cfg(feature = "server")]
+pub use install::UpInstallArgs;
+pub use install::{AgentAction, AgentCommand, AgentInstallArgs, ServiceArgs};
+#[cfg(feature = "server")]
 pub use join_token::{JoinTokenArgs, JoinTokenCommand, NodeTokenArgs};
 pub use kubeconfig::KubeconfigFlag;
+#[cfg(feature = "server")]
 pub use login::ClusterLoginArgs;
-pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, RuntimeArgs, StandaloneKubelet};
+pub use nodes::{Agent, ImageGcArgs, NodeArgs, RuntimeArgs};
+#[cfg(feature = "server")]
+pub use nodes::{KubeconfigArgs, StandaloneKubelet};
+#[cfg(feature = "server")]
 pub use profile::{ProfileArgs, ProfileFormat};
+#[cfg(feature = "server")]
 pub use project::{BuildArgs, GoArgs, Language, NewArgs};
+#[cfg(feature = "server")]
 pub use rollout::{RolloutCommand, RolloutStatusArgs};
+#[cfg(feature = "server")]
 pub use run::{RunArgs, RunLimits, RunsCommand};
+#[cfg(feature = "server")]
 pub use secrets::{SecretsArgs, SecretsCommand};
+#[cfg(feature = "server")]
 pub use server::{ControllerArgs, DatastoreArgs, MembershipArgs, NetworkArgs, RegistryArgs, Server};
+#[cfg(feature = "server")]
 pub(crate) use settings::setting_values;
+#[cfg(feature = "server")]
 pub use settings::{ScaleArgs, SettingArgs};
+#[cfg(feature = "server")]
 pub use standalone::{
     MetricsArgs, Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime, StandaloneScheduler,
 };
+#[cfg(feature = "server")]
 pub use store::{AutoCompactionMode, MemberCommand, StoreArgs, StoreCommand, StoreRun};
+#[cfg(feature = "server")]
 pub use token::{TokenArgs, TokenCommand, TokenRole};
+#[cfg(feature = "server")]
 pub use up::{NodeIp, ReadyOutput, Up, UpAction, UpCommand};
 pub use upgrade::UpgradeArgs;
+#[cfg(feature = "server")]
 pub use volume::{VolumeArgs, VolumeCommand};
 
 #[cfg(feature = "server")]
 type EtcdListen = coracle_server::etcd::EtcdListen;
-/// The agent-only binary parses server commands only to report that they need the full binary.
-#[cfg(not(feature = "server"))]
-type EtcdListen = String;
-
-/// `coracle envtest`, which the agent-only binary accepts only to report that it needs the full binary.
-#[cfg(not(feature = "server"))]
-#[derive(Debug, Args)]
-pub struct EnvtestArgs {
-    /// The subcommand and its arguments.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-    pub arguments: Vec<String>,
-}
 
 /// The exit status for usage errors, as in clap.
 const USAGE_EXIT_CODE: i32 = 2;
@@ -118,12 +168,10 @@ const USAGE_EXIT_CODE: i32 = 2;
 pub fn parse() -> (Cli, ArgMatches) {
     let command = command();
     let mut arguments: Vec<_> = std::env::args_os().collect();
+    #[cfg(feature = "server")]
+    docker::normalize(&mut arguments).unwrap_or_else(|error| exit_with_usage_error(&error));
     let file_flags =
-        docker::normalize(&mut arguments).and_then(|()| config_file::flags(&command, &arguments));
-    let file_flags = file_flags.unwrap_or_else(|error| {
-        terminal::error(&error);
-        std::process::exit(USAGE_EXIT_CODE)
-    });
+        config_file::flags(&command, &arguments).unwrap_or_else(|error| exit_with_usage_error(&error));
     arguments.extend(file_flags.iter().map(Into::into));
     let parsed = command.try_get_matches_from(arguments);
     parsed.and_then(|matches| Ok((from_matches(&matches)?, matches))).unwrap_or_else(|error| {
@@ -134,8 +182,16 @@ pub fn parse() -> (Cli, ArgMatches) {
             names.dedup();
             terminal::hint(format!("the config file sets {}", names.join(", ")));
         }
+        if help::needs_full_binary(&Cli::command(), &error) {
+            terminal::hint("this is the agent-only binary; install the full binary to use that command");
+        }
         std::process::exit(error.exit_code())
     })
+}
+
+fn exit_with_usage_error(error: &anyhow::Error) -> ! {
+    terminal::error(error);
+    std::process::exit(USAGE_EXIT_CODE)
 }
 
 /// Builds the arguments, and records whether they select a cluster by its data directory.
@@ -143,29 +199,33 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
     // The second value is whether `CORACLE_DATA_DIR` counts, as it does for commands that administer a server.
     let (flags, is_for_server) = match &mut cli.command {
+        #[cfg(feature = "server")]
         Command::JoinToken(JoinTokenArgs { cluster, .. })
         | Command::Secrets(SecretsArgs { command: SecretsCommand::RotateKeys { cluster } }) => {
             (&mut cluster.kubeconfig, true)
         }
+        #[cfg(feature = "server")]
         Command::Store(StoreArgs { command: Some(StoreCommand::Member { kubeconfig, .. }), .. })
         | Command::Certs(CertsArgs { command: Some(CertsCommand::RotateCa { kubeconfig, .. }), .. }) => {
             (kubeconfig, true)
         }
         // These also work with an agent's data directory, which has no kubeconfig.
-        Command::Image(ImageArgs { cluster, .. })
-        | Command::Built(BuiltCommand::Push { cluster, .. })
-        | Command::Doctor(DoctorArgs { cluster, .. }) => {
-            if !cluster.dir.data_dir.join("kubeconfig").exists() {
-                return Ok(cli);
-            }
+        Command::Image(ImageArgs { cluster, .. }) | Command::Doctor(DoctorArgs { cluster, .. })
+            if cluster.dir.has_kubeconfig() =>
+        {
             (&mut cluster.kubeconfig, false)
         }
+        #[cfg(feature = "server")]
+        Command::Built(BuiltCommand::Push { cluster, .. }) if cluster.dir.has_kubeconfig() => {
+            (&mut cluster.kubeconfig, false)
+        }
+        Command::Upgrade(UpgradeArgs { cluster, .. }) => (&mut cluster.kubeconfig, false),
+        #[cfg(feature = "server")]
         Command::Deploy(DeployArgs { cluster, .. })
         | Command::Run(RunArgs { cluster, .. })
         | Command::Token(TokenArgs { cluster, .. })
         | Command::App { arguments: AppArgs { cluster, .. }, .. }
         | Command::Ui(UiArgs { cluster, .. })
-        | Command::Upgrade(UpgradeArgs { cluster, .. })
         | Command::Rollout(RolloutCommand::Status(RolloutStatusArgs { cluster, .. }))
         | Command::Profile(ProfileArgs { cluster, .. })
         | Command::Debug(DebugCommand::Dump { cluster, .. })
@@ -207,6 +267,10 @@ pub(crate) fn is_explicit(matches: &ArgMatches, id: &str) -> bool {
 /// A Kubernetes cluster in one unprivileged binary, with WebAssembly containers.
 #[derive(Debug, Parser)]
 #[command(name = "coracle", version, propagate_version = true)]
+#[cfg_attr(
+    not(feature = "server"),
+    command(about = "The agent-only binary of Coracle, which runs a worker node")
+)]
 pub struct Cli {
     /// Increase log verbosity: `-v` for info, `-vv` for debug.
     ///
@@ -227,36 +291,45 @@ pub struct Cli {
 #[expect(clippy::large_enum_variant, reason = "only one value exists per process")]
 pub enum Command {
     /// Run a complete cluster in the foreground.
+    #[cfg(feature = "server")]
     Up(UpCommand),
     /// Run clusters in the background, or for the duration of a command.
     #[command(subcommand)]
+    #[cfg(feature = "server")]
     Cluster(ClusterCommand),
     /// Log in to a cluster with an access token.
     ///
     /// Verifies the token, saves a kubeconfig context, and makes it the current one.
+    #[cfg(feature = "server")]
     Login(ClusterLoginArgs),
     /// Create a web service project from a template.
+    #[cfg(feature = "server")]
     New(NewArgs),
     /// Compile a Rust, Go, JavaScript or Python project to WebAssembly.
     ///
     /// Detects the language, runs its toolchain, and prints the path of the module.
     ///
     /// With `--tag`, builds an image in place of `docker build`, and prints its ID. The Dockerfile is not run.
+    #[cfg(feature = "server")]
     Build(BuildArgs),
     /// Manage built images.
     #[command(flatten)]
+    #[cfg(feature = "server")]
     Built(BuiltCommand),
     /// Deploy a project, a static site, a .wasm file or an image.
     ///
     /// Creates a release, waits until it is serving, and prints the URLs of a service. Flags override the project's
     /// coracle.toml. An existing application keeps the settings that neither specifies.
+    #[cfg(feature = "server")]
     Deploy(DeployArgs),
     /// Run a module or a job to completion.
     ///
     /// Connects the run to stdin, stdout and stderr, and exits with its exit code. The run stops if this command does. A
     /// module gets no credentials, and no network without `--network`.
+    #[cfg(feature = "server")]
     Run(RunArgs),
     /// Inspect, configure and roll back deployed applications.
+    #[cfg(feature = "server")]
     App {
         /// The flags of all subcommands.
         #[command(flatten)]
@@ -266,10 +339,12 @@ pub enum Command {
         command: AppCommand,
     },
     /// Open the web console, signed in as the kubeconfig user.
+    #[cfg(feature = "server")]
     Ui(UiArgs),
     /// Run a server (control-plane node).
     ///
     /// A server runs the datastore, API server, controllers and scheduler.
+    #[cfg(feature = "server")]
     Server(Server),
     /// Run an agent (worker node).
     ///
@@ -279,45 +354,58 @@ pub enum Command {
     ///
     /// An archive holds the datastore, the certificate authorities, the encryption keys and the images of the cluster
     /// registry. It does not hold the contents of volumes; back those up with `coracle volume save`.
+    #[cfg(feature = "server")]
     Backup(BackupArgs),
     /// Manage or run the etcd-compatible datastore.
     ///
     /// Without a subcommand, runs a standalone datastore that serves the etcd v3 API.
+    #[cfg(feature = "server")]
     Store(StoreArgs),
     /// Run only the API server and its datastore.
     #[command(mut_args(hide_controller_flag))]
+    #[cfg(feature = "server")]
     Apiserver(Server),
     /// Run only the controllers, against any Kubernetes API server.
     #[command(mut_arg("domain", |arg| arg.hide(true)))]
+    #[cfg(feature = "server")]
     ControllerManager(StandaloneControllerManager),
     /// Run only the scheduler, against any Kubernetes API server.
+    #[cfg(feature = "server")]
     Scheduler(StandaloneScheduler),
     /// Run the kubelet, service proxy and gateway, against a separate CRI runtime.
     #[command(mut_args(hide_runtime_flag))]
+    #[cfg(feature = "server")]
     Kubelet(StandaloneKubelet),
     /// Run only the service proxy, against `coracle runtime`.
+    #[cfg(feature = "server")]
     Proxy(StandaloneProxy),
     /// Run only the gateway, against `coracle runtime`.
+    #[cfg(feature = "server")]
     Gateway(StandaloneGateway),
     /// Run only the WebAssembly container runtime (CRI).
+    #[cfg(feature = "server")]
     Runtime(StandaloneRuntime),
     /// Print the admin kubeconfig or generate a node kubeconfig.
+    #[cfg(feature = "server")]
     Kubeconfig(KubeconfigArgs),
     /// Create, list and revoke access tokens for people and CI jobs.
+    #[cfg(feature = "server")]
     Token(TokenArgs),
     /// Create, list and revoke join tokens for servers and agents.
     ///
     /// Without a subcommand, creates a server token. For worker nodes, use `create --device` or `create --agent`.
+    #[cfg(feature = "server")]
     JoinToken(JoinTokenArgs),
-    /// Check certificate expiry, or rotate node certificates or the CAs.
+    /// Check certificate expiry, or rotate certificates.
     Certs(CertsArgs),
     /// Upgrade or roll back servers and agents.
     ///
     /// Without `--from` or `--rollback`, shows the version of each server and agent.
     Upgrade(UpgradeArgs),
     /// Manage the encryption of Secrets at rest.
+    #[cfg(feature = "server")]
     Secrets(SecretsArgs),
-    /// Push, pull, load and inspect images.
+    /// Manage images.
     ///
     /// The local image store is in the data directory.
     ///
@@ -325,12 +413,15 @@ pub enum Command {
     Image(ImageArgs),
     /// Back up or restore a local-path volume.
     #[command(subcommand)]
+    #[cfg(feature = "server")]
     Volume(VolumeCommand),
     /// Follow the rollout of a DaemonSet across devices.
     #[command(subcommand)]
+    #[cfg(feature = "server")]
     Rollout(RolloutCommand),
     /// Control an ephemeral cluster.
     #[command(flatten)]
+    #[cfg(feature = "server")]
     Control(ControlCommand),
     /// Check this machine and the cluster for common problems.
     ///
@@ -344,16 +435,20 @@ pub enum Command {
     /// Record a CPU profile of a running container.
     ///
     /// Samples the container's call stacks without restarting it. Requires the same permission as `kubectl exec`.
+    #[cfg(feature = "server")]
     Profile(ProfileArgs),
     /// Collect diagnostics for a bug report.
     #[command(subcommand)]
+    #[cfg(feature = "server")]
     Debug(DebugCommand),
     /// Generate man pages.
+    #[cfg(feature = "server")]
     Man {
         /// Output directory.
         dir: PathBuf,
     },
     /// Replace etcd and kube-apiserver in controller-runtime's envtest.
+    #[cfg(feature = "server")]
     Envtest(EnvtestArgs),
     /// Print the version.
     Version {
@@ -362,6 +457,7 @@ pub enum Command {
         json: bool,
     },
     /// Generate a shell completion script.
+    #[cfg(feature = "server")]
     Completion {
         /// Shell to generate the script for.
         shell: Shell,
@@ -369,6 +465,7 @@ pub enum Command {
 }
 
 /// Hides the flags that `coracle apiserver` parses only to refer the user to `coracle controller-manager`.
+#[cfg(feature = "server")]
 fn hide_controller_flag(arg: clap::Arg) -> clap::Arg {
     let name = arg.get_long().unwrap_or_default();
     if name.starts_with("acme-") || matches!(name, "domain" | "load-balancer-range") {
@@ -379,8 +476,18 @@ fn hide_controller_flag(arg: clap::Arg) -> clap::Arg {
 }
 
 /// Hides the flag that `coracle kubelet` parses only to refer the user to `coracle runtime`.
+#[cfg(feature = "server")]
 fn hide_runtime_flag(arg: clap::Arg) -> clap::Arg {
     if arg.get_long() == Some("expose-host-ports") { arg.hide(true) } else { arg }
+}
+
+/// The output format of a command that prints objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum AppOutput {
+    /// Text and tables.
+    Text,
+    /// JSON.
+    Json,
 }
 
 /// The `--data-dir` flag.
@@ -395,6 +502,12 @@ pub struct DataDirArg {
     pub data_dir: PathBuf,
 }
 
+impl DataDirArg {
+    fn has_kubeconfig(&self) -> bool {
+        self.data_dir.join("kubeconfig").exists()
+    }
+}
+
 /// `$XDG_DATA_HOME/coracle`, `~/.local/share/coracle`, or `./coracle-data` for users without
 /// a home.
 fn default_data_dir() -> PathBuf {
@@ -404,7 +517,7 @@ fn default_data_dir() -> PathBuf {
         .map_or_else(|| PathBuf::from("coracle-data"), |base| base.join("coracle"))
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
 

@@ -1,6 +1,6 @@
 //! `coracle agent`, `coracle kubelet` and `coracle kubeconfig`, and the node flags shared with `coracle up`.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,10 +31,10 @@ pub struct Agent {
     /// Other servers are discovered automatically. List several so the agent can start while one is down.
     #[arg(long, value_name = "URL", help_heading = "Cluster")]
     pub server: Vec<String>,
-    /// Join token from `coracle join-token create` with `--agent` or `--device`.
+    /// Join token from `coracle join-token create` on a server, with `--agent` or `--device`.
     #[arg(long, env = "CORACLE_TOKEN", hide_env_values = true, help_heading = "Cluster")]
     pub token: Option<String>,
-    /// Node kubeconfig from `coracle kubeconfig --node`, instead of `--server` and `--token`.
+    /// Node kubeconfig from `coracle kubeconfig --node` on a server, instead of `--server` and `--token`.
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub kubeconfig: Option<PathBuf>,
     /// Node name [default: the name in the data directory, or else the host name].
@@ -49,7 +49,7 @@ pub struct Agent {
     pub node_ip: Option<IpAddr>,
     /// Do not evict this device's pods while it is offline.
     ///
-    /// Requires a token from `coracle join-token create --device`.
+    /// Requires a token from `coracle join-token create --device` on a server.
     ///
     /// Rollouts do not wait for the offline node, and its Service traffic prefers local pods.
     ///
@@ -80,6 +80,7 @@ pub struct Agent {
 
 /// `coracle kubelet`.
 #[derive(Debug, Args)]
+#[cfg(feature = "server")]
 pub struct StandaloneKubelet {
     /// The data directory.
     #[command(flatten)]
@@ -91,7 +92,7 @@ pub struct StandaloneKubelet {
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
     /// IP address of the node.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
+    #[arg(long, default_value_t = IpAddr::from([127, 0, 0, 1]), value_name = "ADDRESS")]
     pub node_ip: IpAddr,
     /// Socket of the CRI runtime.
     #[arg(long, value_name = "unix:///PATH")]
@@ -103,6 +104,7 @@ pub struct StandaloneKubelet {
 
 /// `coracle kubeconfig`.
 #[derive(Debug, Args)]
+#[cfg(feature = "server")]
 pub struct KubeconfigArgs {
     /// The data directory.
     #[command(flatten)]

@@ -53,7 +53,7 @@ fn render_command(command: &Command, level: &str, blocks: &mut Vec<String>) {
     blocks.push(format!("{level} {path}"));
     blocks.push(paragraph(command.get_long_about().or(command.get_about()).unwrap()));
     blocks.push(format!("```text\n{}\n```", command.clone().render_usage()));
-    let examples = help::examples(path);
+    let examples = help::examples(command, path);
     if !examples.is_empty() {
         blocks.push(format!("**Examples**\n\n```sh\n{examples}\n```"));
     }

@@ -117,7 +117,6 @@ pub struct EmulationArgs {
     pub emulated_version: Version,
 }
 
-#[cfg(feature = "server")]
 impl EmulationArgs {
     /// The server settings for this flag and those in `network`.
     pub fn overrides(self, network: NetworkArgs) -> coracle_server::Overrides {

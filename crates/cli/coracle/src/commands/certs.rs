@@ -9,14 +9,15 @@ use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_hint::WithHint as _;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::cli::{CertsArgs, CertsCommand, ClusterArgs};
+use crate::cli::{CertsArgs, CertsCommand};
 
 pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
     let dir = &arguments.dir.data_dir;
     match arguments.command.unwrap_or(CertsCommand::Ls) {
         CertsCommand::Ls => list(dir),
+        #[cfg(feature = "server")]
         CertsCommand::RotateCa { kubeconfig, command } => {
-            super::rotate_ca::run(&ClusterArgs { kubeconfig, dir: arguments.dir }, command).await
+            super::rotate_ca::run(&crate::cli::ClusterArgs { kubeconfig, dir: arguments.dir }, command).await
         }
         CertsCommand::Rotate => {
             let mut rotated_any = false;

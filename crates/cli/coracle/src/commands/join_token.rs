@@ -2,10 +2,9 @@
 
 use std::num::NonZeroUsize;
 
-use anyhow::{Context as _, Result, anyhow};
-use coracle_bootstrap::token::{AGENTS_GROUP, JoinToken, NODE_TOKEN_HINT, SECRET_TYPE, SERVERS_GROUP};
+use anyhow::{Context as _, Result};
+use coracle_bootstrap::token::{AGENTS_GROUP, JoinToken, SECRET_TYPE, SERVERS_GROUP};
 use coracle_client::Api;
-use coracle_hint::WithHint as _;
 use coracle_objects::node_grant::NodeGrant;
 use coracle_pki::tls;
 use k8s_openapi::api::core::v1::Secret;
@@ -13,6 +12,7 @@ use k8s_openapi::jiff::{Timestamp, ToSpan as _};
 use kube::api::{DeleteParams, ListParams, PostParams};
 
 use super::target::Target;
+use super::token_kind::TokenKind;
 use crate::cli::{JoinTokenArgs, JoinTokenCommand, NodeTokenArgs};
 use crate::terminal;
 
@@ -20,24 +20,6 @@ const NAMESPACE: &str = "kube-system";
 const TTL_HOURS_DEFAULT: u32 = 24;
 /// Even with the largest pod CIDRs, this many devices use less than half of the default cluster CIDR.
 const DEVICES_MAX_DEFAULT: usize = 50;
-
-/// The role in which a token allows a machine to join.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TokenKind {
-    Agent,
-    Server,
-}
-
-impl TokenKind {
-    /// Parses a `--token` value. The error explains how to create a token of this kind.
-    pub(super) fn parse(self, text: &str) -> Result<JoinToken> {
-        let hint = match self {
-            Self::Agent => NODE_TOKEN_HINT,
-            Self::Server => "run `coracle join-token create` on an existing server to create a server token",
-        };
-        text.parse().map_err(|error| anyhow!("{error}").hint(hint))
-    }
-}
 
 pub(super) async fn run(arguments: JoinTokenArgs) -> Result<()> {
     let target = Target::resolve(&arguments.cluster)?;

@@ -7,7 +7,7 @@ use coracle_hint::{Message, WithHint as _};
 use coracle_server::membership::{JoinTarget, PeerAddress, Peering, Recovery};
 use coracle_util::host::host_name;
 
-use super::join_token::TokenKind;
+use super::token_kind::TokenKind;
 use crate::cli::MembershipArgs;
 use crate::terminal;
 

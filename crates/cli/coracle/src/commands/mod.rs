@@ -1,19 +1,25 @@
 //! Implementations of the subcommands.
 
+#[cfg(feature = "server")]
 mod app;
 #[cfg(feature = "server")]
 mod backup;
+#[cfg(feature = "server")]
 mod build;
 mod certs;
 #[cfg(feature = "server")]
 mod cluster;
 #[cfg(feature = "server")]
 mod config;
+#[cfg(feature = "server")]
 mod connection;
 #[cfg(feature = "server")]
 mod control_plane;
+#[cfg(feature = "server")]
 mod controls;
+#[cfg(feature = "server")]
 mod debug;
+#[cfg(feature = "server")]
 mod deploy;
 mod device;
 mod doctor;
@@ -24,36 +30,54 @@ pub mod drop_in;
 mod failover;
 mod image;
 mod install;
+#[cfg(feature = "server")]
 mod join_token;
+#[cfg(feature = "server")]
+mod kubelet;
+#[cfg(feature = "server")]
 mod login;
 #[cfg(feature = "server")]
 mod membership;
+#[cfg(feature = "server")]
 mod metrics;
+#[cfg(feature = "server")]
 mod new;
 mod nodes;
 mod output;
+#[cfg(feature = "server")]
 mod profile;
+#[cfg(feature = "server")]
 mod project_file;
 #[cfg(feature = "server")]
 mod remote_access;
+#[cfg(feature = "server")]
 mod remote_command;
+#[cfg(feature = "server")]
 mod rollout;
+#[cfg(feature = "server")]
 mod rotate_ca;
+#[cfg(feature = "server")]
 mod run;
+#[cfg(feature = "server")]
 mod runtime;
 #[cfg(feature = "server")]
 mod secrets;
 #[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "server")]
 mod standalone;
 #[cfg(feature = "server")]
 mod store;
 mod target;
+#[cfg(feature = "server")]
 mod token;
+mod token_kind;
+#[cfg(feature = "server")]
 mod ui;
 #[cfg(feature = "server")]
 mod up;
 mod upgrade;
+#[cfg(feature = "server")]
 mod volume;
 
 use std::future::Future;
@@ -61,16 +85,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use clap::{ArgMatches, CommandFactory as _};
-use coracle_build::report::Reporter;
+use clap::ArgMatches;
+#[cfg(feature = "server")]
+use clap::CommandFactory as _;
+use coracle_cli_support::DEBUG_BUILD_NOTE;
 use coracle_cli_support::lifecycle::{self, shutdown_signal};
-use coracle_cli_support::{DEBUG_BUILD_NOTE, listener};
+#[cfg(feature = "server")]
+use coracle_cli_support::listener;
 use coracle_upgrade::{BuildVariant, Launch, Program};
 use futures::future::LocalBoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::target::Target;
-use crate::cli::{self, AgentAction, AgentCommand, Cli, ClusterArgs, Command};
+use crate::cli::{self, AgentAction, AgentCommand, ClusterArgs, Command};
 use crate::process::heap;
 
 /// Which components this binary includes.
@@ -86,25 +113,11 @@ const JOIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// # Errors
 /// A user-facing error; the process then exits with status 1.
 pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
-    Reporter { note: crate::terminal::note, warning: crate::terminal::warning }.install();
+    #[cfg(feature = "server")]
+    coracle_build::report::Reporter { note: crate::terminal::note, warning: crate::terminal::warning }
+        .install();
     let matches = cli::innermost(matches);
     match command {
-        #[cfg(not(feature = "server"))]
-        Command::Up(_)
-        | Command::Cluster(_)
-        | Command::Server(_)
-        | Command::Apiserver(_)
-        | Command::ControllerManager(_)
-        | Command::Scheduler(_)
-        | Command::Backup(_)
-        | Command::Store(_)
-        | Command::Secrets(_)
-        | Command::Envtest(_) => anyhow::bail!(coracle_hint::WithHint::hint(
-            anyhow::anyhow!(
-                "this command requires the control plane, which the agent-only binary does not include"
-            ),
-            "install the full coracle binary"
-        )),
         #[cfg(feature = "server")]
         Command::Up(cli::UpCommand { action: Some(cli::UpAction::Install(arguments)), .. }) => {
             block_on(install::server::run(&arguments, matches))
@@ -118,20 +131,29 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             }
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| up::run(arguments, Some(launch)))
         }
+        #[cfg(feature = "server")]
         Command::Login(arguments) => block_on(login::run(arguments)),
         #[cfg(feature = "server")]
         Command::Cluster(command) => cluster::run(command),
+        #[cfg(feature = "server")]
         Command::App { arguments, command } => block_on(app::run(arguments, command)),
+        #[cfg(feature = "server")]
         Command::New(arguments) => new::run(&arguments),
+        #[cfg(feature = "server")]
         Command::Build(mut arguments) => {
             arguments.go.detect_flags(matches);
             arguments.image.check(matches)?;
             block_on(build::run(arguments, &cli::ignored_build_flags(matches)))
         }
+        #[cfg(feature = "server")]
         Command::Built(command) => block_on(image::built::run(command)),
+        #[cfg(feature = "server")]
         Command::Deploy(arguments) => block_on(deploy::run(arguments)),
+        #[cfg(feature = "server")]
         Command::Run(arguments) => block_on(run::run(arguments)),
+        #[cfg(feature = "server")]
         Command::Token(arguments) => block_on(token::run(arguments)),
+        #[cfg(feature = "server")]
         Command::Ui(arguments) => block_on(ui::run(arguments)),
         #[cfg(feature = "server")]
         Command::Server(arguments) => {
@@ -148,18 +170,23 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             arguments.runtime.apply(false);
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::run_agent(arguments, launch))
         }
-        Command::Kubelet(arguments) => block_on(nodes::run_kubelet(arguments)),
+        #[cfg(feature = "server")]
+        Command::Kubelet(arguments) => block_on(kubelet::run(arguments)),
         #[cfg(feature = "server")]
         Command::ControllerManager(arguments) => block_on(control_plane::run_controller_manager(arguments)),
         #[cfg(feature = "server")]
         Command::Scheduler(arguments) => block_on(control_plane::run_scheduler(arguments)),
+        #[cfg(feature = "server")]
         Command::Proxy(arguments) => block_on(standalone::run_proxy(arguments)),
+        #[cfg(feature = "server")]
         Command::Gateway(arguments) => block_on(standalone::run_gateway(arguments)),
+        #[cfg(feature = "server")]
         Command::Runtime(arguments) => {
             arguments.runtime.apply(false);
             block_on(runtime::run(arguments))
         }
-        Command::Kubeconfig(arguments) => nodes::run_kubeconfig(&arguments),
+        #[cfg(feature = "server")]
+        Command::Kubeconfig(arguments) => kubelet::print_kubeconfig(&arguments),
         Command::Certs(arguments) => block_on(certs::run(arguments)),
         Command::Upgrade(arguments) => block_on(upgrade::run(arguments)),
         #[cfg(feature = "server")]
@@ -174,11 +201,15 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         Command::Store(arguments) => block_on(store::run(arguments)),
         #[cfg(feature = "server")]
         Command::Backup(arguments) => block_on(backup::run(arguments)),
+        #[cfg(feature = "server")]
         Command::JoinToken(arguments) => block_on(join_token::run(arguments)),
+        #[cfg(feature = "server")]
         Command::Rollout(crate::cli::RolloutCommand::Status(arguments)) => {
             block_on(rollout::status(arguments))
         }
+        #[cfg(feature = "server")]
         Command::Volume(command) => block_on(volume::run(command)),
+        #[cfg(feature = "server")]
         Command::Control(command) => block_on(controls::run(command)),
         Command::Doctor(mut arguments) => {
             infer_data_dir(&mut arguments.cluster, matches)?;
@@ -189,10 +220,13 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             device::infer_data_dir(&mut arguments.dir, matches);
             block_on(device::run(arguments))
         }
+        #[cfg(feature = "server")]
         Command::Profile(arguments) => block_on(profile::run(arguments)),
+        #[cfg(feature = "server")]
         Command::Debug(command) => block_on(debug::run(command)),
+        #[cfg(feature = "server")]
         Command::Man { dir } => std::fs::create_dir_all(&dir)
-            .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
+            .and_then(|()| clap_mangen::generate_to(cli::Cli::command(), &dir))
             .with_context(|| format!("failed to write man pages to {}", dir.display())),
         #[cfg(feature = "server")]
         Command::Envtest(arguments) => coracle_drop_ins::envtest::run(arguments, &drop_in::Commands),
@@ -204,8 +238,9 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             println!("coracle {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), coracle_api::VERSION);
             Ok(())
         }
+        #[cfg(feature = "server")]
         Command::Completion { shell } => {
-            clap_complete::generate(shell, &mut Cli::command(), "coracle", &mut std::io::stdout());
+            clap_complete::generate(shell, &mut cli::Cli::command(), "coracle", &mut std::io::stdout());
             Ok(())
         }
     }

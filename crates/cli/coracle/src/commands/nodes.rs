@@ -1,26 +1,24 @@
-//! `coracle agent`, `coracle kubelet` and the kubeconfigs that they run with.
+//! `coracle agent`, and the code that `coracle kubelet` shares with it.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use coracle_agent::Connectivity;
 use coracle_agent::standalone::{LanAddress, StandaloneAgent, StandaloneAgentConfig, node_name};
-use coracle_bootstrap::credentials::{NodeCredentials, node_credential};
+use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_bootstrap::discovery::discover_grant;
-use coracle_bootstrap::kubeconfig::{CurrentContext, kubeconfig_text};
 use coracle_bootstrap::token::JoinToken;
 use coracle_hint::WithHint as _;
-use coracle_pki::Pki;
 use coracle_upgrade::{Launch, NodeHealth, Watchdog, watch_node_upgrades};
 use coracle_util::datadir::DataDir;
 use futures::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
-use super::join_token::TokenKind;
 use super::lifecycle::Foreground;
 use super::shutdown_signal;
+use super::token_kind::TokenKind;
 use crate::cli;
 
 /// How often a node that must restart checks whether the trial run of a new binary has ended.
@@ -146,29 +144,8 @@ async fn shutdown_or_restart(
     }
 }
 
-pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()> {
-    let endpoint = unix_path(&arguments.container_runtime_endpoint)?;
-    let dir = DataDir::open(&arguments.dir.data_dir)?;
-    let node_name = node_name(dir.path(), arguments.node_name)?;
-    let pki_dir = dir.path().join(&node_name).join("pki");
-    let credentials =
-        NodeCredentials::from_kubeconfig(&arguments.remote.kubeconfig, &pki_dir, &node_name, &[])?;
-    let config = StandaloneAgentConfig {
-        connectivity: Connectivity::Port(arguments.node_ip),
-        runtime_endpoint: Some(endpoint),
-        compiles_on_server: false,
-        heartbeat: None,
-        isolation: coracle_cri_server::Isolation::default(),
-        settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
-        gateway: arguments.node.gateway.settings(),
-        telemetry: coracle_telemetry::Config::from_env()?,
-        restart: CancellationToken::new(),
-    };
-    run(&dir, &credentials, config, None, shutdown_signal()).await
-}
-
 /// Runs a node in the foreground. With `launch`, also returns when an upgrade is staged.
-async fn run(
+pub(super) async fn run(
     dir: &DataDir,
     credentials: &NodeCredentials,
     config: StandaloneAgentConfig,
@@ -218,29 +195,6 @@ impl Drop for AllowOnDrop<'_> {
     fn drop(&mut self) {
         self.0.allow(self.1);
     }
-}
-
-pub(super) fn run_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
-    let path = arguments.dir.data_dir.join("kubeconfig");
-    let text = std::fs::read_to_string(&path)
-        .with_context(|| format!("failed to read the kubeconfig in {}", arguments.dir.data_dir.display()))
-        .hint("start a cluster with `coracle up`, or select another --data-dir")?;
-    let Some(node) = &arguments.node else {
-        print!("{text}");
-        return Ok(());
-    };
-    let pki_dir = arguments.dir.data_dir.join("pki");
-    if !pki_dir.join("ca.key").is_file() {
-        bail!(
-            anyhow!("no CA key found in {}", pki_dir.display())
-                .hint("run this command on a server of a cluster that is not ephemeral")
-        );
-    }
-    let pki = Pki::load_or_create(Some(&pki_dir))?;
-    let server = CurrentContext::read(&path)?.server;
-    let credential = node_credential(&pki, node)?;
-    print!("{}", kubeconfig_text(pki.ca_pem(), &server, &credential, &format!("system:node:{node}")));
-    Ok(())
 }
 
 /// The path of a `unix://` endpoint.

@@ -17,6 +17,7 @@ pub(crate) fn print(output: AppOutput, value: &impl Serialize, text: &str) -> Re
 }
 
 /// Prints one item per line, or a JSON list.
+#[cfg(feature = "server")]
 pub(super) fn print_items(output: AppOutput, items: &[String]) -> Result<()> {
     let lines: Vec<_> = items.iter().map(|item| printable(item)).collect();
     print(output, &serde_json::json!({"items": items}), &lines.join("\n"))
@@ -49,6 +50,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 }
 
 /// Formats a time in UTC, or `-`.
+#[cfg(feature = "server")]
 pub(super) fn time(time: Option<jiff::Timestamp>) -> String {
     time.map_or_else(|| "-".to_owned(), |time| format!("{time:.0}"))
 }

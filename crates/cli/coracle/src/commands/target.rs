@@ -115,6 +115,7 @@ impl Target {
     }
 
     /// The context `name` of `entries`, which are about to be saved in the kubeconfig at `path`.
+    #[cfg(feature = "server")]
     pub(super) fn unsaved(entries: &Entries, name: &str, path: &Path) -> Result<Self> {
         let kubeconfig = Kubeconfig::from_yaml(&entries.to_yaml()?)?;
         Ok(Self {

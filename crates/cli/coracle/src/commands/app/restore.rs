@@ -96,15 +96,9 @@ fn identity(flags: &AppRestoreArgs) -> Result<&Path> {
 }
 
 /// The result has no name, so it disappears even if this process is killed.
-#[cfg(feature = "server")]
 fn decrypt(source: BufReader<File>, identity: &Path) -> Result<File> {
     let identities = coracle_backup::Identities::read(identity)?;
     let mut file = tempfile::tempfile().context("failed to create a temporary file")?;
     std::io::copy(&mut identities.decrypt(source)?, &mut file).context("failed to decrypt the backup")?;
     Ok(file)
-}
-
-#[cfg(not(feature = "server"))]
-fn decrypt(_source: BufReader<File>, _identity: &Path) -> Result<File> {
-    Err(anyhow::anyhow!("the agent-only binary cannot decrypt backups").hint("use the full binary"))
 }

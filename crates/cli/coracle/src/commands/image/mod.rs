@@ -1,7 +1,12 @@
 //! `coracle image`: manages the local image store and pushes to registries. The store's index is shared
 //! between processes, so these commands work while a cluster is running.
 
+#[cfg(feature = "server")]
 pub(super) mod built;
+#[cfg(feature = "server")]
+mod inspect;
+#[cfg(feature = "server")]
+mod push;
 
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -10,14 +15,10 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_bootstrap::registry::use_cluster_registry;
 use coracle_hint::WithHint as _;
 use coracle_images::local::{open_images, puller};
-use coracle_images::{
-    AppImage, AppKind, Bundle, CLUSTER_REGISTRY, Credentials, ImageInfo, ModuleReport, Progress, Puller,
-    Reference, Store,
-};
+use coracle_images::{CLUSTER_REGISTRY, Credentials, ImageInfo, Puller, Reference, Store};
 use coracle_kubelet::plan::credentials;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use serde_json::{Value, json};
 
 use super::target::Target;
 use crate::cli::{ClusterArgs, ImageArgs, ImageCommand, LoginArgs};
@@ -28,8 +29,11 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
     let data_dir = &cluster.dir.data_dir;
     let images = data_dir.join("images");
     // Pushing a file does not require a local image store.
-    let is_file_push =
-        matches!(&arguments.command, ImageCommand::Push { source, .. } if Path::new(source).is_file());
+    let is_file_push = match &arguments.command {
+        #[cfg(feature = "server")]
+        ImageCommand::Push { source, .. } => Path::new(source).is_file(),
+        _ => false,
+    };
     if !is_file_push {
         coracle_util::datadir::check_format(data_dir)?;
     }
@@ -42,8 +46,9 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
             report_store(&images, cluster);
             Ok(())
         }
+        #[cfg(feature = "server")]
         ImageCommand::Push { source, reference, login } => {
-            push(&puller, &source, reference, &login, cluster).await
+            push::run(&puller, &source, reference, &login, cluster).await
         }
         ImageCommand::Load { file, reference } => {
             for (name, image) in load(&puller, &file, reference).await? {
@@ -67,7 +72,8 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
             }
             Ok(())
         }
-        ImageCommand::Inspect { reference } => inspect(&puller, &reference),
+        #[cfg(feature = "server")]
+        ImageCommand::Inspect { reference } => inspect::run(&puller, &reference),
     }
 }
 
@@ -177,7 +183,9 @@ pub(super) async fn load_into(
 /// Imports a module, an archive or a built image. Returns the imported images and their names.
 async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result<Vec<(String, ImageInfo)>> {
     let _spinner = terminal::spinner(format!("Loading {}", file.display()));
+    #[cfg(feature = "server")]
     let exported = if file.is_file() { None } else { built::export(&file.to_string_lossy())? };
+    #[cfg(feature = "server")]
     let file = exported.as_ref().map_or(file, |archive| archive.path());
     let mut magic = [0; 4];
     let opened = std::fs::File::open(file).and_then(|mut file| file.read(&mut magic));
@@ -201,64 +209,8 @@ async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result
     Ok(loaded.into_iter().map(|(name, image)| (name.to_string(), image)).collect())
 }
 
-async fn push(
-    puller: &Puller,
-    source: &str,
-    reference: Option<String>,
-    login: &LoginArgs,
-    cluster: &ClusterArgs,
-) -> Result<()> {
-    let file = Path::new(source).is_file();
-    let target = match reference {
-        Some(reference) => with_default_registry(&reference),
-        None if file => bail!(
-            anyhow!("an image name is required to push {source}")
-                .hint("add a name after the file, such as team/app:v1")
-        ),
-        None => with_default_registry(source),
-    };
-    let credentials = registry_credentials(puller, &target, login, cluster, true).await?;
-    let message = format!("Pushing {target}");
-    let progress = Progress::default();
-    let digest = if file {
-        let push = puller.push_app(pack(source).await?, &target, &credentials, &progress);
-        terminal::with_progress(message, &progress, push).await
-    } else {
-        let push = puller.push(source, &target, &credentials, &progress);
-        terminal::with_progress(message, &progress, push).await
-    };
-    println!("{target} {}", digest.with_context(|| format!("failed to push {target}"))?);
-    Ok(())
-}
-
-/// Packages a module, a Spin manifest or an application archive.
-async fn pack(file: &str) -> Result<AppImage> {
-    let app = if file.ends_with(".toml") {
-        let bundle = Bundle::of_spin(Path::new(file), &[]).await;
-        bundle
-            .inspect(|bundle| bundle.warnings.iter().for_each(terminal::warning))
-            .and_then(AppImage::from_bundle)
-    } else {
-        AppImage::from_body(std::fs::read(file).with_context(|| format!("failed to read {file}"))?.into())
-    };
-    let app = app.with_context(|| format!("failed to pack {file}"))?;
-    if let AppKind::Module(_, module) = &app.kind
-        && let Err(error) = ModuleReport::of(module)
-    {
-        bail!("{file} is not a WebAssembly module: {error}");
-    }
-    Ok(app)
-}
-
 fn is_in_cluster_registry(image: &str) -> bool {
     image.starts_with(&format!("{CLUSTER_REGISTRY}/"))
-}
-
-/// Prefixes the cluster's registry to a name that has no registry host.
-fn with_default_registry(name: &str) -> String {
-    let first = name.split('/').next().unwrap_or_default();
-    let has_host = name.contains('/') && (first.contains(['.', ':']) || first == "localhost");
-    if has_host { name.to_owned() } else { format!("{CLUSTER_REGISTRY}/{name}") }
 }
 
 /// Returns the credentials for an image's registry, from the flags, the kubeconfig or a stored login.
@@ -308,65 +260,5 @@ fn stored_credentials(image: &str) -> Credentials {
         password: found.password,
         identity_token: found.identity_token,
         registry_token: found.registry_token,
-    }
-}
-
-fn inspect(puller: &Puller, reference: &str) -> Result<()> {
-    let store = puller.store();
-    let details = match store.resolve(reference) {
-        Some(found) => {
-            let image = store.image(&found)?;
-            let mut modules = Vec::new();
-            for module in &image.modules {
-                let mut report = module_report(&store.module(&module.digest)?)?;
-                report["path"] = json!(module.path);
-                report["digest"] = json!(module.digest);
-                modules.push(report);
-            }
-            json!({
-                "id": found.id,
-                "tags": found.repo_tags,
-                "digests": found.repo_digests,
-                "size": found.size,
-                "platform": image.platform,
-                "config": image.run,
-                "modules": modules,
-            })
-        }
-        None if Path::new(reference).is_file() => {
-            module_report(&std::fs::read(reference).with_context(|| format!("failed to read {reference}"))?)?
-        }
-        None => bail!("no image or file named {reference}"),
-    };
-    print_line(&serde_json::to_string_pretty(&details)?)
-}
-
-fn module_report(module: &[u8]) -> Result<Value> {
-    let report =
-        ModuleReport::of(module).map_err(|error| anyhow::anyhow!("invalid WebAssembly module: {error}"))?;
-    let unimplemented: Vec<_> =
-        report.imports.iter().filter(|name| coracle_wasi::is_unimplemented(name)).collect();
-    let mut details = serde_json::to_value(&report)?;
-    if !unimplemented.is_empty() {
-        details["unimplementedImports"] = json!(unimplemented);
-    }
-    Ok(details)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn defaults_to_cluster_registry() {
-        for (given, full) in [
-            ("team/app:v1", "coracle.local/team/app:v1"),
-            ("app:v1", "coracle.local/app:v1"),
-            ("registry.example/app:v1", "registry.example/app:v1"),
-            ("localhost/app", "localhost/app"),
-            ("host:5000/app", "host:5000/app"),
-        ] {
-            assert_eq!(with_default_registry(given), full);
-        }
     }
 }

@@ -8,7 +8,7 @@ use coracle_hint::WithHint as _;
 
 use super::{Installation, Service};
 use crate::cli::{Agent, AgentInstallArgs};
-use crate::commands::join_token::TokenKind;
+use crate::commands::token_kind::TokenKind;
 
 pub(in crate::commands) fn run(arguments: &AgentInstallArgs, matches: &ArgMatches) -> Result<()> {
     let agent = &arguments.agent;

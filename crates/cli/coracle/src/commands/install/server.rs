@@ -8,7 +8,7 @@ use coracle_hint::WithHint as _;
 
 use super::{Installation, Service};
 use crate::cli::{Up, UpInstallArgs};
-use crate::commands::join_token::TokenKind;
+use crate::commands::token_kind::TokenKind;
 use crate::commands::{domain, remote_access};
 
 pub(in crate::commands) async fn run(arguments: &UpInstallArgs, matches: &ArgMatches) -> Result<()> {
