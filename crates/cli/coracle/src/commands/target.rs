@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_bootstrap::kubeconfig::CurrentContext;
+#[cfg(feature = "server")]
 use coracle_cli_support::kubeconfig::Entries;
 use coracle_client::{api_message, connect, read_kubeconfig, user_agent};
 use coracle_hint::WithHint as _;
