@@ -1,7 +1,7 @@
 //! The built-in images from `images/` and the samples from `wasm-samples/`, embedded in every binary under
 //! `coracle.local/samples/<name>:latest`.
 
-use crate::store::{Builtin, BuiltinEntry, Module};
+use crate::store::{Builtin, BuiltinEntry, Module, StaticBytes};
 use crate::{Digest, InvalidReference, Reference, Store};
 
 /// The prefix of the built-in images' names.
@@ -36,24 +36,22 @@ pub struct EmbeddedModule {
     /// The name of its Cargo package, and the last part of the image's name.
     pub name: &'static str,
     /// The module.
-    pub module: &'static [u8],
+    pub module: StaticBytes,
 }
 
 macro_rules! embed {
-    ($($dir:literal: [$($name:literal),*],)*) => {
-        &[$($(EmbeddedModule {
+    ($($name:literal),*) => {
+        &[$(EmbeddedModule {
             name: $name,
-            module: include_bytes!(concat!("../../../../", $dir, "/prebuilt/", $name, ".wasm")),
-        },)*)*]
+            module: StaticBytes::Gzip(include_bytes!(concat!(env!("OUT_DIR"), "/", $name, ".gz"))),
+        },)*]
     };
 }
 
-/// Every embedded module.
+/// Every embedded module. The build script compresses them.
 pub const ALL: &[EmbeddedModule] = embed! {
-    "images": ["coreutils", "curl", "nginx", "pause", "toolbox"],
-    "wasm-samples": [
-        "caller", "cli", "counter", "crash", "either", "graceful", "hello", "memhog", "policy", "spin", "tcp-echo"
-    ],
+    "coreutils", "curl", "nginx", "pause", "toolbox",
+    "caller", "cli", "counter", "crash", "either", "graceful", "hello", "memhog", "policy", "spin", "tcp-echo"
 };
 
 impl EmbeddedModule {
@@ -63,8 +61,10 @@ impl EmbeddedModule {
     }
 
     fn builtin(&self) -> Builtin {
-        let alone =
-            Builtin::with_digest(self.module, digest(self.name).unwrap_or_else(|| Digest::of(self.module)));
+        let alone = Builtin::with_digest(
+            self.module,
+            digest(self.name).unwrap_or_else(|| Digest::of(&self.module.read())),
+        );
         // Entry points and commands are those of the images that these replace.
         match self.name {
             "curl" => Builtin {
@@ -135,9 +135,9 @@ mod tests {
     use std::path::Path;
 
     /// Size limit of most modules, in bytes.
-    const MODULE_BYTES_MAX: usize = 400 << 10;
+    const MODULE_BYTES_MAX: u64 = 400 << 10;
     /// Size limit of the toolbox and curl, including third-party tools.
-    const TOOLBOX_BYTES_MAX: usize = 5 << 20;
+    const TOOLBOX_BYTES_MAX: u64 = 5 << 20;
     /// A stand-in for a Kubernetes conformance test image. Its module is in `images/conformance` and is
     /// not embedded.
     const NOT_EMBEDDED: &str = "agnhost";
@@ -145,7 +145,8 @@ mod tests {
     #[test]
     fn recorded_digests_match_the_modules() {
         for embedded in ALL {
-            assert_eq!(digest(embedded.name), Some(Digest::of(embedded.module)), "{}", embedded.name);
+            assert_eq!(digest(embedded.name), Some(Digest::of(&embedded.module.read())), "{}", embedded.name);
+            assert_eq!(embedded.module.size(), embedded.module.read().len() as u64);
         }
     }
 
@@ -153,8 +154,8 @@ mod tests {
     fn modules_stay_within_their_size_limits() {
         let is_tool = |embedded: &&EmbeddedModule| ["coreutils", "curl", "toolbox"].contains(&embedded.name);
         let (tools, others): (Vec<&EmbeddedModule>, Vec<&EmbeddedModule>) = ALL.iter().partition(is_tool);
-        assert!(tools.iter().map(|embedded| embedded.module.len()).sum::<usize>() <= TOOLBOX_BYTES_MAX);
-        assert!(others.iter().all(|embedded| embedded.module.len() <= MODULE_BYTES_MAX));
+        assert!(tools.iter().map(|embedded| embedded.module.size()).sum::<u64>() <= TOOLBOX_BYTES_MAX);
+        assert!(others.iter().all(|embedded| embedded.module.size() <= MODULE_BYTES_MAX));
     }
 
     #[test]

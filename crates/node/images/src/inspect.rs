@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn reports_metadata_of_samples() {
         let of = |name: &str| {
-            ModuleReport::of(ALL.iter().find(|sample| sample.name == name).unwrap().module).unwrap()
+            ModuleReport::of(&ALL.iter().find(|sample| sample.name == name).unwrap().module.read()).unwrap()
         };
         let cli = of("cli");
         assert!(cli.wasi.starts_with("0."), "{cli:?}");

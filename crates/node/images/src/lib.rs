@@ -97,7 +97,7 @@ pub use registry::auth::Credentials;
 pub use registry::hosts::HostsError;
 pub use store::{
     Builtin, BuiltinEntry, Image, ImageInfo, LoadError, Module, PrivateImage, ReadError, RemoveError, Root,
-    SHARE_BYTES_MIN, SpaceError, Store, Usage,
+    SHARE_BYTES_MIN, SpaceError, StaticBytes, Store, Usage,
 };
 pub use unpack::UnpackError;
 

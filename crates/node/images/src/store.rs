@@ -29,7 +29,7 @@ use crate::{CodeCache, Digest, InvalidReference, Reference};
 
 pub use access::PrivateImage;
 pub(crate) use account::{DiskAccount, NAMESPACES_DIR};
-pub use builtin::{Builtin, BuiltinEntry};
+pub use builtin::{Builtin, BuiltinEntry, StaticBytes};
 pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};
 pub(crate) use integrity::{Repair, tree_checksum};
@@ -349,7 +349,7 @@ impl Store {
             image.add_name(name);
         }
         for (name, builtin) in builtins.iter().filter(|(_, builtin)| predicate(&builtin.digest)) {
-            let image = image(&mut images, builtin.digest, builtin.module.len() as u64);
+            let image = image(&mut images, builtin.digest, builtin.module.size());
             image.builtin = true;
             if !loaded.contains_key(name) {
                 image.add_name(name);
@@ -373,7 +373,7 @@ impl Store {
     pub fn module(&self, id: &Digest) -> Result<Bytes, ReadError> {
         let builtin = self.inner.builtins.read();
         if let Some(builtin) = builtin.values().find(|builtin| builtin.digest == *id) {
-            return Ok(Bytes::from_static(builtin.module));
+            return Ok(builtin.module.read());
         }
         drop(builtin);
         if let Some(module) = self.inner.loaded.lock().in_memory.get(id) {

@@ -178,7 +178,7 @@ impl AppImage {
     fn of_site(mut files: BTreeMap<String, Bytes>) -> Result<Self, PackError> {
         files.remove("coracle.toml");
         let server = builtin::ALL.iter().filter(|image| image.name == "nginx");
-        let layers = server.map(|image| hashed((media::WASM, Bytes::from_static(image.module)))).collect();
+        let layers = server.map(|image| hashed((media::WASM, image.module.read()))).collect();
         let files =
             files.into_iter().map(|(name, content)| (format!("{SITE_DIR}/{name}"), content)).collect();
         Self::new(AppKind::Site, &json!({"Entrypoint": ["nginx", "--site"]}), layers, Vec::new(), files)

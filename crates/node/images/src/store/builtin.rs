@@ -1,5 +1,10 @@
 //! Images that are embedded in the binary. They have no manifest and no files on disk.
 
+use std::io::Read as _;
+
+use bytes::Bytes;
+use flate2::bufread::GzDecoder;
+
 use super::{Image, Module, Store};
 use crate::oci::unspecified_platform;
 use crate::{Digest, RunConfig};
@@ -10,7 +15,7 @@ pub struct Builtin {
     /// The module's digest.
     pub digest: Digest,
     /// Its bytes.
-    pub module: &'static [u8],
+    pub module: StaticBytes,
     /// The image's entry point.
     pub entrypoint: &'static [&'static str],
     /// The image's default command.
@@ -19,6 +24,42 @@ pub struct Builtin {
     pub modules: Vec<Module>,
     /// The image's files and directories.
     pub entries: &'static [BuiltinEntry],
+}
+
+/// Bytes that are embedded in the binary.
+#[derive(Debug, Clone, Copy)]
+pub enum StaticBytes {
+    /// The bytes themselves.
+    Plain(&'static [u8]),
+    /// A gzip file that the build has generated.
+    Gzip(&'static [u8]),
+}
+
+impl StaticBytes {
+    /// The uncompressed size, with which a gzip file ends.
+    #[must_use]
+    pub fn size(self) -> u64 {
+        match self {
+            Self::Plain(bytes) => bytes.len() as u64,
+            Self::Gzip(file) => file.last_chunk().map_or(0, |size| u32::from_le_bytes(*size).into()),
+        }
+    }
+
+    /// The uncompressed bytes. They are not cached, because a module is read only to compile or push it.
+    ///
+    /// # Panics
+    /// If the binary is corrupt.
+    #[must_use]
+    pub fn read(self) -> Bytes {
+        match self {
+            Self::Plain(bytes) => Bytes::from_static(bytes),
+            Self::Gzip(file) => {
+                let mut bytes = Vec::with_capacity(self.size() as usize);
+                GzDecoder::new(file).read_to_end(&mut bytes).expect("embedded modules are valid gzip files");
+                bytes.into()
+            }
+        }
+    }
 }
 
 /// A file or directory of a built-in image. Parent directories are implied.
@@ -34,11 +75,11 @@ impl Builtin {
     /// An image that contains only this module.
     #[must_use]
     pub fn new(module: &'static [u8]) -> Self {
-        Self::with_digest(module, Digest::of(module))
+        Self::with_digest(StaticBytes::Plain(module), Digest::of(module))
     }
 
     /// Like [`Self::new`], for a module whose digest is known.
-    pub(crate) fn with_digest(module: &'static [u8], digest: Digest) -> Self {
+    pub(crate) fn with_digest(module: StaticBytes, digest: Digest) -> Self {
         let modules = vec![Module { path: String::new(), digest }];
         Self { digest, module, entrypoint: &[], cmd: &[], modules, entries: &[] }
     }
@@ -53,7 +94,7 @@ impl Store {
     /// Describes an image that is built in, or is a module that was loaded as it is.
     pub(super) fn image_without_manifest(&self, id: Digest) -> Image {
         let Builtin { entrypoint, cmd, modules, .. } =
-            self.builtin(&id).unwrap_or_else(|| Builtin::with_digest(&[], id));
+            self.builtin(&id).unwrap_or_else(|| Builtin::with_digest(StaticBytes::Plain(&[]), id));
         let words = |words: &[&str]| {
             (!words.is_empty()).then(|| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>())
         };
