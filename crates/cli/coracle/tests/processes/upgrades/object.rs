@@ -7,7 +7,7 @@ use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 
 use super::{MACHINES, Signer, UPGRADES, exec_coracle, reports, upgrade, version};
-use crate::harness::{Testbed, output, send_json};
+use crate::harness::{Process, Testbed, coracle, output, send_json};
 
 #[tokio::test]
 async fn an_upgrade_waits_for_its_window_and_survives_server_restarts() -> Result<()> {
@@ -42,6 +42,31 @@ async fn an_upgrade_waits_for_its_window_and_survives_server_restarts() -> Resul
     let finished = testbed.until(&path, |object| object["status"]["phase"] == "Complete").await?;
     ensure!(finished["status"]["done"] == 2, "{finished}");
     ensure!(reports(&testbed, "node-a", "Done").await?["status"]["version"] == new);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_controller_upgrades_its_own_server_and_the_others() -> Result<()> {
+    let Some(_) = tool("minisign") else { return Ok(()) };
+    let testbed = Testbed::new();
+    let signer = Signer::new(testbed.data("signer"))?;
+    let data = testbed.data("server");
+    let mut servers = vec![testbed.start_server()];
+    signer.install_public_key(&data)?;
+    let token = output(&data, &["join-token", "create"]);
+    for (index, name) in [(1, "n"), (2, "o")] {
+        let mut server =
+            coracle(&testbed.data(name), &["server", "--name", name, "--bind-address", &testbed.ip(index)]);
+        servers.push(Process::start(server.args(["--join", &testbed.url(), "--token", &token])));
+        signer.install_public_key(&testbed.data(name))?;
+    }
+    for machine in ["server-m", "server-n", "server-o"] {
+        reports(&testbed, machine, "Idle").await?;
+    }
+
+    let new = version(1);
+    let printed = output(&data, &upgrade(&["--from", &signer.release(&new, FORMAT, &exec_coracle())?]));
+    ensure!(printed == format!("server/m runs {new}\nserver/n runs {new}\nserver/o runs {new}"), "{printed}");
     Ok(())
 }
 
