@@ -231,9 +231,58 @@ jobs:
         with:
           name: dump-${{ matrix.runner }}
 
+  virtual-machine:
+    needs: package
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      # The kernel comes from this image's package sources.
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - uses: actions/download-artifact@v5
+        with:
+          name: release
+          path: target/files
+
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+
+      - uses: azure/setup-kubectl@v4
+        with:
+          version: v1.36.2
+
+      - name: Install tools and download the kernel
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends qemu-system-arm qemu-utils e2fsprogs cpio kmod \
+            minisign mosquitto mosquitto-clients python3-venv
+          python3 -m venv target/venv
+          target/venv/bin/pip install componentize-py==0.25.1 uv==0.14.0
+          target/venv/bin/pip download -d target/wheels --python-version 3.14 --only-binary :all: tzdata==2026.6 \
+            -r languages/python/template/requirements.txt
+          .ci/arm64-system target/arm64
+
+      - name: Run applications, an upgrade and power cuts on the packaged arm64 agent
+        env:
+          CORACLE_POWER_CUTS: 9
+        run: |
+          mkdir target/server
+          tar -xzf target/files/coracle-*-x86_64-unknown-linux-gnu.tar.gz -C target/server --strip-components 1
+          CORACLE_ARM64_AGENT=$(realpath target/files/coracle-*-aarch64-unknown-linux-gnu-agent.tar.gz)
+          export CORACLE_ARM64_AGENT CORACLE_ARM64_SYSTEM=$PWD/target/arm64 CORACLE_TEST_BINARY=$PWD/target/server/coracle
+          export CORACLE_WHEELS=$PWD/target/wheels CORACLE_SKIP_LOG=$PWD/target/skipped PATH=$PWD/target/venv/bin:$PATH
+          cargo test --locked -p coracle --test processes -- arm64:: --test-threads 1
+          test ! -s "$CORACLE_SKIP_LOG"
+
   publish:
     if: github.event_name == 'push'
-    needs: install
+    needs: [install, virtual-machine]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -1,6 +1,5 @@
 //! `cargo xtask`: the checks that every change must pass, and build and release tasks.
 
-mod arm64;
 mod bench;
 mod bindings;
 mod compiler;
@@ -79,8 +78,6 @@ enum Task {
     },
     /// Build release artifacts: tarballs, and Debian, Python and npm packages
     Release(release::Release),
-    /// Build the arm64 agent and run a pod on it under QEMU
-    Arm64,
     /// Generate the protobuf, merge and per-version tables in `crates/common/api/data`
     UpdateKubernetes {
         /// Fail if a table is out of date, instead of writing it
@@ -120,7 +117,6 @@ fn run_task() -> Result<()> {
         Task::Fuzz(fuzz) => fuzz.run(&root),
         Task::Dist { target } => dist::build(&root, target),
         Task::Release(release) => release.run(&root),
-        Task::Arm64 => arm64::check(&root),
         Task::UpdateKubernetes { check: true } => kubernetes::check(&root),
         Task::UpdateKubernetes { check: false } => kubernetes::update(&root),
         Task::Wasm { names, check: true } => wasm::compare(&root, &names),

@@ -34,6 +34,9 @@ pub const SLOW_TESTS: [(&str, &str); 15] = [
     ("cri", "toolchains::go_"),
 ];
 
+/// The name filter for the tests that boot a packaged agent in a virtual machine. Only qualification runs them.
+pub const ARM64_TESTS: &str = "arm64::";
+
 /// How many tests run at once for each CPU. Most end-to-end tests spend more time waiting than computing.
 const TESTS_PER_CPU: usize = 2;
 
@@ -60,9 +63,9 @@ pub struct Options {
 /// If a test fails, or if a test is skipped and `deny_skips` is set.
 pub fn run_all(root: &Path, &Options { slow, deny_skips, timeout }: &Options) -> Result<()> {
     let log = tempfile::NamedTempFile::new()?;
-    let mut arguments = vec!["test", "--workspace", "--locked", "--no-fail-fast"];
+    let mut arguments =
+        vec!["test", "--workspace", "--locked", "--no-fail-fast", "--", "--skip", ARM64_TESTS];
     if !slow {
-        arguments.push("--");
         arguments.extend(SLOW_TESTS.iter().flat_map(|(_, filter)| ["--skip", filter]));
     }
     let mut command = cargo_command(root, &arguments);

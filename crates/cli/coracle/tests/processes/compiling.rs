@@ -234,17 +234,13 @@ async fn a_persistent_cluster_uses_the_configured_code_cache() {
     assert!(!data.join("images/code").exists());
 }
 
-/// `cargo xtask arm64` runs this with a device of a different architecture.
 #[tokio::test]
 async fn a_server_compiles_for_a_device() {
     let dir = tempfile::tempdir().unwrap();
     let server_dir = dir.path().join("server");
     let log = dir.path().join("device.log");
     let _up = Process::start(&mut coracle(&server_dir, &["up", "--port", "0", "--node-ip", "auto"]));
-    let setting = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
-    let mut agent = cold(Command::new("env"));
-    agent.args(setting("CORACLE_DEVICE_RUNNER", "").split_whitespace());
-    agent.arg(setting("CORACLE_DEVICE_PROGRAM", coracle_binary()));
+    let mut agent = cold(Command::new(coracle_binary()));
     agent.args([
         "agent",
         "-v",
@@ -255,8 +251,6 @@ async fn a_server_compiles_for_a_device() {
         &url_of(&server_dir),
     ]);
     agent.args(IGNORE_DISK_USAGE);
-    // An emulated binary cannot execute itself.
-    agent.args(std::env::var_os("CORACLE_DEVICE_RUNNER").map(|_| "--workload-isolation=none"));
     agent.args(["--disable-gateway", "--token", &agent_token(&server_dir)]);
     agent.env("CORACLE_DATA_DIR", dir.path().join("device")).env_remove("RUST_LOG");
     agent.stderr(std::fs::File::create(&log).unwrap());
@@ -276,7 +270,7 @@ async fn a_server_compiles_for_a_device() {
         log.contains("downloaded compiled module from server") && !log.contains("compiling locally"),
         "{log}"
     );
-    let processor = format!("-{}", setting("CORACLE_DEVICE_PROCESSOR", std::env::consts::ARCH));
+    let processor = format!("-{}", std::env::consts::ARCH);
     let mut kept = std::fs::read_dir(server_dir.join("compiled")).unwrap();
     assert!(kept.any(|file| file.unwrap().file_name().to_string_lossy().contains(&processor)));
 }

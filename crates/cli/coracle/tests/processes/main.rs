@@ -10,6 +10,8 @@ mod app_restore;
 mod app_types;
 mod app_updates;
 mod appliance;
+#[cfg(target_os = "linux")]
+mod arm64;
 mod autonomy;
 mod background;
 mod backup;

@@ -2,6 +2,7 @@
 //!
 //! A result is saved only if the checkout was clean and at the same commit before and after the step.
 
+mod arm64;
 mod plan;
 mod state;
 
@@ -44,6 +45,9 @@ pub struct Qualify {
     /// Release binary to test
     #[arg(long, value_name = "PATH")]
     binary: PathBuf,
+    /// Release tarball of the arm64 agent-only binary, which the `arm64` steps require
+    #[arg(long, value_name = "PATH")]
+    arm64_agent: Option<PathBuf>,
     /// Print the steps and their saved results without running them
     #[arg(long)]
     list: bool,
@@ -71,6 +75,13 @@ impl Qualify {
                 println!("{:10} {}", state.load(step)?.status.label(), step.name);
             }
             return Ok(());
+        }
+        if selected.iter().any(|step| step.uses_arm64_agent()) {
+            let tarball = self
+                .arm64_agent
+                .context("the arm64 steps require the packaged agent")
+                .hint("pass its tarball with `--arm64-agent`, or select other steps")?;
+            arm64::prepare(root, &state.arm64_dir(), &tarball, &state.candidate.commit)?;
         }
         let run = Run {
             root,
@@ -171,6 +182,9 @@ impl Run<'_> {
                 command.env("CORACLE_SKIP_LOG", &skip_log).env("CORACLE_FULL_SOAK_DIR", soak_dir);
                 command.envs(variables.iter().map(|(name, value)| (name, value.to_string())));
                 command.envs(step.uses_binary().then(|| ("CORACLE_TEST_BINARY", self.state.binary())));
+                if step.uses_arm64_agent() {
+                    command.envs(arm64::variables(&self.state.arm64_dir()));
+                }
                 let (is_success, output) = run_logged(&mut command, dir)?;
                 Ok((is_success, Counts::of_cargo(&output, &fs::read_to_string(skip_log)?)))
             }

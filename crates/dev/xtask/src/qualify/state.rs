@@ -47,6 +47,11 @@ impl State {
         self.dir.join("bin/coracle")
     }
 
+    /// The directory for the files of the arm64 virtual machine.
+    pub fn arm64_dir(&self) -> PathBuf {
+        self.dir.join("bin/arm64")
+    }
+
     /// The directory for an attempt's logs. Those of failed attempts are retained.
     pub fn attempt_dir(&self, step: &Step, record: &Record) -> PathBuf {
         self.dir.join(&step.name).join(format!("attempt-{}", record.earlier_failures + 1))
@@ -73,7 +78,7 @@ impl State {
 }
 
 /// Returns the first hash in `history` that occurs in `binary`.
-fn embedded_commit(binary: &[u8], history: &str) -> Option<String> {
+pub fn embedded_commit(binary: &[u8], history: &str) -> Option<String> {
     let length = history.lines().next()?.len();
     let hex_strings = binary.split(|byte| !byte.is_ascii_hexdigit()).filter(|digits| digits.len() >= length);
     let hashes: HashSet<&[u8]> = hex_strings.flat_map(|digits| digits.windows(length)).collect();

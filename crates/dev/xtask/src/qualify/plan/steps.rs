@@ -2,6 +2,8 @@
 
 use anyhow::{Result, ensure};
 
+use crate::test::ARM64_TESTS;
+
 /// The only test target that runs the binary. The others link its libraries.
 const PROCESSES: &str = "processes";
 /// The slow test that the `soak` step runs at full length.
@@ -26,6 +28,11 @@ pub enum Suite {
 impl Step {
     pub fn uses_binary(&self) -> bool {
         matches!(self.suite, Suite::Cargo { target: PROCESSES, .. } | Suite::Conformance(_))
+    }
+
+    /// Whether the step boots the packaged arm64 agent in a virtual machine.
+    pub fn uses_arm64_agent(&self) -> bool {
+        matches!(self.suite, Suite::Cargo { filter, .. } if filter.starts_with(ARM64_TESTS))
     }
 
     /// Whether the step needs the whole machine, including fixed addresses.
@@ -70,6 +77,16 @@ pub fn all(slow_tests: &[(&'static str, &'static str)]) -> Vec<Step> {
     steps.extend((1..=3).map(|seed| {
         let variables = [("CORACLE_FLEET_SEED", seed), ("CORACLE_FLEET_RELEASES", 20)];
         processes(&format!("fleet/seed-{seed:02}"), "edge::fleet::", &variables)
+    }));
+    steps.extend([
+        processes("arm64/applications", "arm64::applications_", &[]),
+        processes("arm64/seccomp", "arm64::forbidden_", &[]),
+        processes("arm64/low-memory", "arm64::lack_of_memory_", &[]),
+        processes("arm64/disk-cache", "arm64::outages::cut_", &[]),
+    ]);
+    steps.extend((1..=3).map(|seed| {
+        let variables = [("CORACLE_SIM_SEED", seed), ("CORACLE_POWER_CUTS", 10)];
+        processes(&format!("arm64/power-cuts-{seed}"), "arm64::outages::device_", &variables)
     }));
     // A finer split would be slower: several parallel tests wait for minutes, and each part would wait for its own.
     let conformance = [
