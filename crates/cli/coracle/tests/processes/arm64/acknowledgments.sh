@@ -4,7 +4,7 @@ while :; do
     for log in $(find /disk/data -path '*sensor*' -name '*.log'); do
         case $followed in *"$log "*) continue ;; esac
         followed="$followed$log "
-        while [ -e "$log" ] && cat; do usleep 50000; done < "$log" &
+        while [ -e "$log" ] && cat; do usleep 100000; done < "$log" &
     done
     sleep 2
 done

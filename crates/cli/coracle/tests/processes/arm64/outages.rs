@@ -171,7 +171,7 @@ impl Sweep {
             Moment::OutboxWrite | Moment::OutboxDelivery => {
                 let first = self.sensor.position();
                 self.sensor.burst(1000)?;
-                self.sensor.wait_for(first + self.random.random_range(50..300_u64))?;
+                self.sensor.wait_for(first + self.random.random_range(10..100_u64))?;
                 return Ok(None);
             }
             Moment::ImageDownload | Moment::ImageUnpacking => {

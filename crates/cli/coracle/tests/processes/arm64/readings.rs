@@ -18,8 +18,8 @@ use super::machine::{HOST, Machine, STEP_TIMEOUT};
 use super::site::Site;
 use crate::harness::{Process, retry_within};
 
-/// The time between readings, except in a burst.
-const INTERVAL: Duration = Duration::from_millis(200);
+/// The time between readings, except in a burst. It must let an emulated device keep up.
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The sensor, which sends readings from each [`Sensor::connect`] until the next power cut.
 #[derive(Default)]
