@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use coracle_test_support::{Go, skip, tool};
 
 use self::site::{DEPLOY, Site, UPGRADE};
-use crate::harness::Process;
+use crate::harness::exponential_component;
 
 const HELLO: &[u8] = include_bytes!("../../../../../../wasm-samples/prebuilt/hello.wasm");
 
@@ -72,12 +72,16 @@ fn forbidden_system_call_fails_in_a_worker() -> Result<()> {
 
 #[test]
 fn lack_of_memory_to_compile_names_the_remedy() -> Result<()> {
-    let Some(mut site) = Site::new().and_then(with_python) else { return Ok(()) };
+    let Some(mut site) = Site::new() else { return Ok(()) };
     site.join("")?;
-    site.shell.try_run("coracle new python --language python")?;
-    let _deployment = Process::spawn(&mut site.shell.script(&format!("exec {DEPLOY} python python")));
+    // Under emulation, an application of realistic size would take too long to exhaust the memory.
+    std::fs::write(site.shell.path("large.wasm"), exponential_component())?;
+    site.shell.try_run(
+        r#"coracle image push large.wasm default/large:v1
+           kubectl run large --image coracle.local/default/large:v1 --overrides '{"spec": {"nodeName": "device"}}'"#,
+    )?;
 
-    site.until("kubectl get pods -o 'jsonpath={.items[*].status}'", "--compile-on-server");
+    site.until("kubectl get pod large -o 'jsonpath={.status}'", "--compile-on-server");
     let console = site.machine.console();
     ensure!(!console.contains("machine: agent exited"), "{console}");
     Ok(())

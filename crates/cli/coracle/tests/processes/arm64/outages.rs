@@ -154,11 +154,10 @@ impl Sweep {
                 ensure!(command.child.wait()?.success(), "the interrupted deployment failed");
             }
             Some(Operation::Upgrade(mut command)) => {
-                // A cut during the trial rolls the upgrade back.
-                if !command.child.wait()?.success() {
-                    self.check_device()?;
-                    self.site.shell.try_run(UPGRADE)?;
-                }
+                // A cut during the trial rolls the upgrade back, and the command may not wait for an offline device.
+                command.child.wait()?;
+                self.check_device()?;
+                self.site.shell.try_run(UPGRADE)?;
                 self.site.wait_for_build("coracle-worker", round)?;
             }
         }
