@@ -78,7 +78,8 @@ fn lack_of_memory_to_compile_names_the_remedy() -> Result<()> {
     std::fs::write(site.shell.path("large.wasm"), exponential_component())?;
     site.shell.try_run(
         r#"coracle image push large.wasm default/large:v1
-           kubectl run large --image coracle.local/default/large:v1 --overrides '{"spec": {"nodeName": "device"}}'"#,
+           kubectl run large --image coracle.local/default/large:v1 --overrides \
+             '{"spec": {"nodeName": "device", "tolerations": [{"key": "coracle.dev/device", "operator": "Exists"}]}}'"#,
     )?;
 
     site.until("kubectl get pod large -o 'jsonpath={.status}'", "--compile-on-server");
