@@ -92,7 +92,7 @@ impl Site {
         self.machine.run(&format!(
             "while :; do
                  for process in $(grep -l '{name}' /proc/[0-9]*/cmdline); do
-                     if tail -c 32 ${{process%cmdline}}exe | grep -qF 'build {build}.'; then exit 0; fi
+                     if tail -c 32 ${{process%cmdline}}exe | strings | grep -qF 'build {build}.'; then exit 0; fi
                  done
                  usleep 200000
              done"
