@@ -29,6 +29,7 @@ pub(super) async fn run(arguments: cli::StandaloneKubelet) -> Result<()> {
         settings: arguments.node.settings(&coracle_kubelet::Settings::default()),
         gateway: arguments.node.gateway.settings(),
         telemetry: coracle_telemetry::Config::from_env()?,
+        restart: tokio_util::sync::CancellationToken::new(),
     };
     nodes::run(&dir, &credentials, config, None, shutdown_signal()).await
 }
