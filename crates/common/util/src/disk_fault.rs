@@ -68,6 +68,12 @@ pub fn probe_recovery(data_dir: &Path) -> Option<DiskFault> {
     DiskFault::from_error(&inspect(data_dir, RECOVERY_FACTOR).and_then(|()| write_block(data_dir)).err()?)
 }
 
+/// Whether a small file can be written in any existing directory.
+#[must_use]
+pub fn is_writable(dir: &Path) -> bool {
+    write_block(dir).is_ok()
+}
+
 fn inspect(data_dir: &Path, factor: u64) -> io::Result<()> {
     rustix::fs::access(data_dir, Access::WRITE_OK)?;
     // After an error, ext4 can reject writes although its mount is not marked read-only.
@@ -84,6 +90,6 @@ fn inspect(data_dir: &Path, factor: u64) -> io::Result<()> {
     Ok(())
 }
 
-fn write_block(data_dir: &Path) -> io::Result<()> {
-    tempfile::tempfile_in(data_dir)?.write_all(&[0; 4096])
+fn write_block(dir: &Path) -> io::Result<()> {
+    tempfile::tempfile_in(dir)?.write_all(&[0; 4096])
 }

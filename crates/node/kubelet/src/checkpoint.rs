@@ -182,7 +182,9 @@ fn save(config: &Config, path: PathBuf, json: &[u8]) {
         _ => match disk::create(&path, durable::PRIVATE).and_then(|mut file| file.write_all(&content)) {
             Ok(()) => sync_later(config, &path),
             Err(error) => {
-                tracing::debug!(path = %path.display(), %error, "failed to save kubelet checkpoint")
+                tracing::debug!(path = %path.display(), %error, "failed to save kubelet checkpoint");
+                // An incomplete file would be reported as corrupt.
+                let _ = fs::remove_file(&path);
             }
         },
     }

@@ -23,13 +23,13 @@ use crate::volumes;
 /// Interval between checks, which write nothing while the disk works.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// The disk of an agent that can restart.
+/// The disk of an agent.
 #[derive(Debug, Clone)]
 pub struct WatchedDisk {
     /// The agent's data directory.
     pub data_dir: PathBuf,
-    /// Canceled when the agent should restart.
-    pub restart: CancellationToken,
+    /// Canceled when the agent should restart. `None` if that would not help.
+    pub restart: Option<CancellationToken>,
 }
 
 /// Publishes the disk's fault, and requests a restart when it is needed; never returns.
@@ -57,8 +57,8 @@ pub(crate) async fn run(config: &Config, node: &NodeState, events: &EventRecorde
             }
         }
         let must_move = if is_in_memory { fault.is_none() } else { fault.is_some() && has_sync_failed };
-        if must_move {
-            disk.restart.cancel();
+        if must_move && let Some(restart) = &disk.restart {
+            restart.cancel();
         }
 
         has_sync_failed = tokio::time::timeout(PERIOD, node.sync_failed.notified()).await.is_ok();

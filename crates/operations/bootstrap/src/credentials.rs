@@ -195,7 +195,10 @@ impl NodeCredentials {
         } else {
             let client = self.api_client(Some(presented))?;
             // A backup from before a CA rotation then still has the fingerprint that lets this node rejoin.
-            let key_pem = (reason != RenewalReason::Routine).then_some(presented.key_pem.as_str());
+            // A key that cannot be saved would be lost at the next start, although the Node records it.
+            let keeps_key =
+                reason != RenewalReason::Routine || !coracle_util::disk_fault::is_writable(&self.dir);
+            let key_pem = keeps_key.then_some(presented.key_pem.as_str());
             match is_client {
                 true => submit_csr(&client, &client_request(&self.node_name), key_pem).await?,
                 false => submit_csr(&client, &serving_request(&self.node_name), None).await?,

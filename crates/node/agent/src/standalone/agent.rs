@@ -96,7 +96,9 @@ impl StandaloneAgent {
         } = config;
         let node_name = credentials.node_name().to_owned();
         let dir = data_dir.join(&node_name);
-        let memory_dir = storage::prepare_memory_dir(data_dir, &dir)?;
+        // The containers of an external runtime outlive the agent, so their files cannot move.
+        let can_move = runtime_endpoint.is_none();
+        let memory_dir = if can_move { storage::prepare_memory_dir(data_dir, &dir)? } else { None };
         let _memory_dir = memory_dir.as_deref().map(coracle_util::memory_dir::hold).transpose()?;
         let shutdown_grace = settings.shutdown_grace;
         let is_autonomous = settings.autonomous;
@@ -179,7 +181,10 @@ impl StandaloneAgent {
             isolation,
             dir,
             memory_dir,
-            disk: Some(coracle_kubelet::WatchedDisk { data_dir: data_dir.to_owned(), restart }),
+            disk: Some(coracle_kubelet::WatchedDisk {
+                data_dir: data_dir.to_owned(),
+                restart: can_move.then_some(restart),
+            }),
             node_name,
             node_ip: connectivity.node_ip(),
             listens: connectivity != Connectivity::Uplink,

@@ -3,14 +3,16 @@
 //! The pod fails with the reason `UpdateDeferred`, so the rollout continues on other nodes. The controller offers a new
 //! replacement later. The node downloads that only if it has more free space by then, because its link may be metered.
 
+use std::time::Duration;
+
 use coracle_client::events::Type;
 use coracle_device_rollout::REVISION_LABEL;
 use coracle_objects::object;
 use coracle_objects::pod::reason::UPDATE_DEFERRED;
-use coracle_util::disk_fault::DiskFault;
 use coracle_util::disk_reserve::Unreserved;
 use coracle_util::lru::{self, LruCache};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::PodWorkers;
 use super::worker::PodState;
@@ -19,6 +21,8 @@ use crate::pods::PodEntry;
 
 /// How much the free space must have grown before a revision is downloaded again, in bytes.
 const GROWTH_BYTES_MIN: u64 = 1 << 20;
+/// When a revision is downloaded again in any case, since the cause may not show in the free space.
+const RETRY_DELAY: Duration = Duration::from_secs(6 * 3600);
 /// Revisions whose failure is remembered. The least recently used is evicted.
 const SHORTAGES_MAX: usize = 64;
 
@@ -28,6 +32,7 @@ pub(crate) struct Shortages(Mutex<LruCache<(String, String), Shortage>>);
 struct Shortage {
     /// The free space before the attempt.
     free_bytes: u64,
+    at: Instant,
     cause: String,
 }
 
@@ -77,8 +82,7 @@ pub(super) fn clean_up(workers: &PodWorkers, entry: &PodEntry, deferral: &mut De
 }
 
 fn find_cause(workers: &PodWorkers, state: &mut PodState) -> Option<String> {
-    let fault: Option<DiskFault> = *workers.node.disk_fault.borrow();
-    if let Some(fault) = fault {
+    if let Some(fault) = *workers.node.disk_fault.borrow() {
         return Some(fault.to_string());
     }
 
@@ -89,9 +93,10 @@ fn find_cause(workers: &PodWorkers, state: &mut PodState) -> Option<String> {
 
     let mut shortages = workers.shortages.0.lock();
     if let Some(failure) = state.memory.failures.values().find(|failure| failure.is_out_of_space) {
-        shortages.insert(revision, Shortage { free_bytes, cause: failure.message.clone() });
+        shortages
+            .insert(revision, Shortage { free_bytes, at: Instant::now(), cause: failure.message.clone() });
         return Some(failure.message.clone());
     }
-    let earlier = shortages.get(&revision)?;
+    let earlier = shortages.get(&revision).filter(|earlier| earlier.at.elapsed() < RETRY_DELAY)?;
     (free_bytes < earlier.free_bytes.saturating_add(GROWTH_BYTES_MIN)).then(|| earlier.cause.clone())
 }

@@ -198,6 +198,8 @@ fn effective_policy(
     let may_be_offline = config.settings.autonomous || node.is_standalone();
     match policy {
         PullPolicy::Always if is_restart && may_be_offline => PullPolicy::IfNotPresent,
+        // The disk cannot store a pulled image.
+        PullPolicy::Always if config.memory_state_dir.is_some() => PullPolicy::IfNotPresent,
         other => other,
     }
 }

@@ -15,11 +15,11 @@ use coracle_util::durable;
 use tokio::time::Instant;
 
 use super::deferral::{self, Deferral};
+use super::pinned_sources::Pinned;
 use super::worker::PodState;
 use super::{PodWorkers, triggers};
 use crate::checkpoint;
 use crate::plan::backoff::add_millis;
-use crate::plan::sources::Sources;
 use crate::plan::update::{CrashDetector, Phase, Trial, Triggers};
 use crate::plan::{Eviction, ExtraCondition, Hold, Plan, Volumes, containers};
 use crate::pods::{PodEntry, PodManager};
@@ -34,13 +34,15 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A worker's state of the updates that its pod takes part in.
 #[derive(Clone, Default)]
 pub(super) struct UpdateState {
-    /// The pod is the version to return to, so it must restart with the images and the environment that it had.
+    /// The pod is the version to return to, so it must restart with the images that it had.
     pub(super) is_fallback: bool,
+    /// A replacement for the pod exists on this node.
+    pub(super) has_replacement: bool,
     /// The pod is a replacement whose images have been pulled.
     pub(super) is_prepared: bool,
     pub(super) deferral: Deferral,
     /// The state of [`super::pinned_sources`]; `None` until it is loaded.
-    pub(super) pinned: Arc<tokio::sync::Mutex<Option<Box<Sources>>>>,
+    pub(super) pinned: Arc<tokio::sync::Mutex<Option<Box<Pinned>>>>,
     awaits_restore: bool,
     has_woken_predecessor: bool,
     trial: Option<Box<(Instant, Trial)>>,
@@ -71,6 +73,7 @@ pub(super) fn apply(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
         apply_own_phase(pods, entry, state);
     }
     state.update.awaits_restore = false;
+    state.update.has_replacement = false;
     for (uid, phase) in pods.updates.replacements(&entry.id.uid) {
         let is_suspended = match pods.get(&uid).map(|new| new.observed()) {
             Some(new) if !rollout::replaces(&new.pod, &state.pod) => continue,
@@ -82,6 +85,7 @@ pub(super) fn apply(pods: &PodManager, entry: &PodEntry, state: &mut PodState) {
             }
         };
         state.update.is_fallback = true;
+        state.update.has_replacement |= pods.get(&uid).is_some();
         if is_suspended {
             state.memory.hold = Some(Hold::Suspended);
             // A rollback does not wait for a backoff.

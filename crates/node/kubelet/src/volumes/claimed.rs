@@ -16,6 +16,7 @@ use coracle_client::Api;
 use coracle_local_path as local_path;
 use coracle_objects::object::annotation;
 use coracle_objects::storage::claim::{capacity_bytes, volume_claim_name};
+use coracle_util::disk_fault::DiskFault;
 use coracle_util::disk_reserve::Unreserved;
 use coracle_util::durable;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
@@ -73,9 +74,21 @@ pub(crate) async fn initialize(
 /// Durably creates a volume's directory. An existing one keeps its contents.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     durable::create_dir_all(path)?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o777))?;
+    let is_new = open_to_all(path)?;
     // Sync even what existed: a concurrent or interrupted call may not have done so.
-    path.ancestors().take(3).try_for_each(durable::sync_path)
+    match path.ancestors().take(3).try_for_each(durable::sync_path) {
+        Err(error) if !is_new && DiskFault::from_error(&error).is_some() => Ok(()),
+        synced => synced,
+    }
+}
+
+/// Lets every user write to a directory, and returns whether that changed it. A read-only disk rejects even a change to
+/// the same mode.
+fn open_to_all(path: &Path) -> io::Result<bool> {
+    if fs::metadata(path)?.permissions().mode() & 0o7777 == 0o777 {
+        return Ok(false);
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(0o777)).map(|()| true)
 }
 
 /// Prepares the PersistentVolume for the pod's `volume` and returns the target of the pod's link to it.
@@ -95,7 +108,7 @@ pub(super) fn prepare(
         // `local.path` is immutable, so it is outdated once the data directory has moved.
         let name = directory_name(claimed).map_err(io_error)?;
         let path = existing_directory(config, pod, volume, Path::new(name))?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).map_err(io_error)?;
+        open_to_all(&path).map_err(io_error)?;
         record_capacity(config, claimed).map_err(io_error)?;
         return Ok(Path::new(LINK_PREFIX).join(name));
     }

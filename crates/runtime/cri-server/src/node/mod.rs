@@ -11,6 +11,7 @@ mod sandbox;
 mod sandboxes;
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -113,6 +114,20 @@ impl NodeRuntime {
         self.fabric.set_pod_cidr(cidr);
         self.has_pod_cidr.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// The IDs of the ready sandboxes whose addresses would be invalid if the node's pod CIDR changed to `cidr`, as it
+    /// does when a node gets a new Node.
+    pub(crate) fn sandboxes_to_move(&self, cidr: IpNet) -> Vec<String> {
+        let Some(current) = self.records.pod_cidr().and_then(|text| text.parse::<IpNet>().ok()) else {
+            return Vec::new();
+        };
+        let must_move = |sandbox: &Arc<Sandbox>| {
+            let address = sandbox.status().network.and_then(|network| network.ip.parse::<IpAddr>().ok());
+            sandbox.is_ready()
+                && address.is_some_and(|address| current.contains(&address) && !cidr.contains(&address))
+        };
+        self.sandboxes().into_iter().filter(must_move).map(|sandbox| sandbox.id.clone()).collect()
     }
 
     /// Whether sandboxes can join the network.

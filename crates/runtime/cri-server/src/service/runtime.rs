@@ -129,7 +129,14 @@ impl RuntimeService for Cri {
         if let Some(cidr) = cidrs.split(',').map(str::trim).find(|cidr| !cidr.is_empty()) {
             let cidr: IpNet =
                 cidr.parse().map_err(|_| Status::invalid_argument(format!("invalid pod CIDR {cidr:?}")))?;
+            let outdated = self.node.sandboxes_to_move(cidr);
             self.node.set_pod_cidr(cidr).map_err(|error| Status::internal(super::with_causes(&error)))?;
+            // The kubelet recreates them with addresses that other nodes accept.
+            for id in outdated {
+                if let Err(error) = self.node.stop_sandbox(&id).await {
+                    tracing::warn!(sandbox = %id, %error, "failed to stop a sandbox of the previous pod CIDR");
+                }
+            }
         }
         Ok(Response::new(cri::UpdateRuntimeConfigResponse {}))
     }

@@ -54,14 +54,18 @@ fn survive(fault: DiskFault, reason: &str) {
     let node_dir = device.disk.data.join(&device.name);
     assert_eq!(memory_dir::find(&node_dir), None);
 
-    // A new pod has no place on the disk.
-    site.kubectl.run(&format!("delete pod {pod} --force")).unwrap();
-    until("a new pod", || {
-        let status =
-            site.kubectl.run("get pods -o jsonpath={.items[0].status.containerStatuses[0].ready}")?;
-        containing(status, "true")
-    });
+    // A new pod has no place on the disk, and its image cannot be pulled again.
+    let container = json!({"name": "c", "image": "coracle.local/default/web:1", "imagePullPolicy": "Always"});
+    let spec = json!({"containers": [container], "tolerations": [{"key": "coracle.dev/device", "operator": "Exists"}],
+        "nodeName": device.name, "terminationGracePeriodSeconds": 1});
+    site.kubectl
+        .apply(&[json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "extra"}, "spec": spec})]);
+    until("a new pod", || site.kubectl.run("wait --for=condition=Ready pod/extra --timeout=10s"));
     assert!(memory_dir::find(&node_dir).is_some());
+
+    // The next pod mounts the claim again.
+    site.kubectl.run(&format!("delete pod extra {pod}")).unwrap();
+    until("the next pod", || site.kubectl.run("wait --for=condition=Ready pod -l app=web --timeout=10s"));
 
     // The disk gets the new pod's checkpoint once it has recovered.
     device.disk.set_fault(None);

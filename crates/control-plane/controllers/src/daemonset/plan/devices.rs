@@ -12,6 +12,7 @@ use coracle_objects::action::{Plan, Severity};
 use coracle_objects::autonomy::{is_autonomous, is_node_away, is_serving_offline};
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
+use coracle_objects::restore;
 use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
 use serde_json::json;
 
@@ -158,6 +159,10 @@ impl<'a> Cx<'a> {
         let Some(fallback) = self.fallback.as_ref().filter(|_| is_autonomous(entry.node)) else {
             return entry.pods.is_empty().then_some(NewPod::Current);
         };
+        // After a restore, the node's data can be newer than the earlier revision.
+        if !fallback.is_stalled && object::annotation(&entry.node.metadata, restore::ACCEPTED).is_some() {
+            return Some(NewPod::Current);
+        }
         if node::check_eligibility(self.set, &node::daemon_spec(&fallback.template), entry.node).should_run {
             return Some(NewPod::Fallback);
         }

@@ -78,6 +78,17 @@ fn device_without_disk_space_does_not_use_the_budget() {
     assert!(fixture.step().is_empty(), "its next attempt needs the budget again");
 }
 
+#[test]
+fn device_that_accepts_a_restore_skips_the_earlier_revision() {
+    let mut fixture = updating();
+    let mut released = device("d", "True");
+    released.metadata.annotations =
+        Some([(coracle_objects::restore::ACCEPTED.to_owned(), "now".to_owned())].into());
+    fixture.nodes.push(released);
+    assert_eq!(fixture.step(), ["create d"]);
+    assert_eq!(hash_of(&fixture.world.pods[4]), hash_of(&fixture.world.pods[3]));
+}
+
 /// The status of a confirmed pod that has crashed and is ready again.
 fn restarted() -> Value {
     let conditions = ["Ready", CONFIRMED, CRASHED]
