@@ -53,7 +53,8 @@ pub trait Container: Send + Sync {
     /// Reads a file of at most `bytes_max` bytes. Returns `None` if it does not exist.
     fn read_file<'a>(&'a self, path: &'a str, bytes_max: u64) -> BoxFuture<'a, io::Result<Option<Vec<u8>>>>;
 
-    /// Returns the file that stands for `path`. Fails unless `path` is on a writable volume on disk. Blocking.
+    /// Returns the file that stands for `path`. Fails with [`io::ErrorKind::Unsupported`] unless `path` is on a
+    /// writable volume on disk. Blocking.
     fn private_file(&self, path: &str) -> io::Result<crate::files::PrivateFile>;
 
     /// Opens the key-value store in the directory at the absolute `path`, which is created if missing.

@@ -101,7 +101,8 @@ impl Container for FakeContainer {
 
     fn private_file(&self, path: &str) -> io::Result<crate::files::PrivateFile> {
         let path = self.host_path(path);
-        let directory = File::open(path.parent().unwrap())?;
+        let directory = File::open(path.parent().unwrap())
+            .map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))?;
         Ok(crate::files::PrivateFile { path, directory, quota: Default::default() })
     }
 

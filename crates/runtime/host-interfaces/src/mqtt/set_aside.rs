@@ -6,7 +6,7 @@
 //! path = "/data/mqtt-set-aside"
 //! ```
 //!
-//! A message that cannot be stored, such as in a container without a volume, is written to the container's log.
+//! If a message is too large or there is no volume, the message is written to the container's log instead.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::{Container, Context, config};
 /// With the delays between attempts, this takes more than a minute, in which a failed release is rolled back.
 const ATTEMPTS_DEFAULT: u32 = 10;
 const PATH_DEFAULT: &str = "/data/mqtt-set-aside";
-/// Maximum size of the stored messages. Further ones are logged instead.
+/// Maximum size of the stored messages. Further ones stay on the broker.
 const CAPACITY_BYTES: u64 = 16 << 20;
 /// How much of a payload is logged.
 const LOGGED_BYTES_MAX: usize = 8 << 10;
@@ -86,12 +86,21 @@ impl SetAside {
         self.attempts > 0 && crashes >= self.attempts
     }
 
-    /// Stores or logs a message. The caller then acknowledges it.
-    pub fn add<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, ()> {
+    /// Stores a message, or logs it if it can never be stored. The caller then acknowledges it.
+    ///
+    /// # Errors
+    /// If the store is full or cannot be written. The message must not be acknowledged.
+    pub fn add<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let Message { topic, payload, .. } = message;
             let outcome = match self.store(topic, payload).await {
                 Ok(()) => format!("stored it in {}", self.path),
+                Err(error) if !is_permanent(&error) => {
+                    let path = &self.path;
+                    return Err(Error::Other(format!(
+                        "failed to set aside an MQTT message in {path}: {error}"
+                    )));
+                }
                 Err(error) => {
                     self.logged.fetch_add(1, Ordering::Relaxed);
                     let start = Bytes::copy_from_slice(&payload[..payload.len().min(LOGGED_BYTES_MAX)]);
@@ -102,12 +111,14 @@ impl SetAside {
             let subject = format!("an MQTT message of {} bytes on topic {topic:?}", payload.len());
             self.container
                 .log(format!("set aside {subject} after {} attempts, and {outcome}\n", self.attempts));
+            Ok(())
         })
     }
 
     async fn store(&self, topic: &str, payload: &[u8]) -> Result<(), PushError> {
         if topic.len() + payload.len() > MESSAGE_BYTES_MAX {
-            return Err(io::Error::other(format!("the message exceeds {MESSAGE_BYTES_MAX} bytes")).into());
+            let reason = format!("the message exceeds {MESSAGE_BYTES_MAX} bytes");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, reason).into());
         }
         let payload = Bytes::copy_from_slice(payload);
         let record = Record { topic: topic.to_owned(), payload, stored_at: queue::now() };
@@ -159,6 +170,12 @@ impl SetAside {
     }
 }
 
+/// Whether the message is too large or there is no volume. Errors of the operating system can pass.
+fn is_permanent(error: &PushError) -> bool {
+    let PushError::Io(error) = error else { return false };
+    error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none()
+}
+
 fn to_json(record: &Record) -> String {
     let time = i64::try_from(record.stored_at).ok().and_then(|time| jiff::Timestamp::from_second(time).ok());
     let mut line = json!({"time": time.unwrap_or_default().to_string(), "topic": record.topic});
@@ -167,4 +184,20 @@ fn to_json(record: &Record) -> String {
         Err(_) => line["payloadBase64"] = BASE64_STANDARD.encode(&record.payload).into(),
     }
     line.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn full_or_failing_disk_is_not_permanent() {
+        assert!(!is_permanent(&PushError::Full));
+        for errno in [Errno::NOSPC, Errno::ROFS, Errno::IO, Errno::NOSYS] {
+            assert!(!is_permanent(&PushError::from(io::Error::from(errno))), "{errno}");
+        }
+        assert!(is_permanent(&PushError::from(io::Error::from(io::ErrorKind::Unsupported))));
+    }
 }

@@ -155,7 +155,7 @@ async fn message_that_cannot_be_stored_is_set_aside_in_the_log() {
     assert!(!store.is_due(9) && store.is_due(10));
 
     // The container has no `/data`.
-    store.add(&subscriber.receive().await).await;
+    store.add(&subscriber.receive().await).await.unwrap();
     let line = test.container.last_line.borrow().clone();
     assert!(line.contains(r#""payloadBase64":"/w==""#), "{line}");
     assert_eq!(QueueUsage::of(&context).unwrap().set_aside_messages, 1);

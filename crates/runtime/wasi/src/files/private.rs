@@ -38,7 +38,12 @@ impl ContainerFs {
     /// # Errors
     /// If the guest could not create `path`, or it is not on a volume on disk.
     pub(crate) fn private_file(&self, path: &str) -> io::Result<PrivateFile> {
-        let no_volume = || io::Error::other("its directory is not on a writable, disk-backed volume");
+        let no_volume = || {
+            io::Error::new(
+                io::ErrorKind::Unsupported,
+                "its directory is not on a writable, disk-backed volume",
+            )
+        };
         let failed = |code: ErrorCode| match code {
             ErrorCode::NoEntry | ErrorCode::ReadOnly => no_volume(),
             code => io::Error::other(code.to_string()),
@@ -54,7 +59,8 @@ impl ContainerFs {
         let (Directory::Host(parent), name) = found.into_writable_entry().map_err(failed)? else {
             return Err(no_volume());
         };
-        let directory = parent.open_private().map_err(failed)?;
+        // The volume exists, even if its disk has become read-only.
+        let directory = parent.open_private().map_err(|code| io::Error::other(code.to_string()))?;
         let path = system::path_of_open(&directory)?.join(name);
         Ok(PrivateFile { path, directory, quota: parent.quota().clone() })
     }

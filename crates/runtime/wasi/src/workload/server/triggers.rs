@@ -113,8 +113,10 @@ impl Trigger {
                 if let Ok(set_aside) = &set_aside
                     && set_aside.is_due(crashes)
                 {
-                    set_aside.add(&message).await;
-                    break;
+                    match set_aside.add(&message).await {
+                        Ok(()) => break,
+                        Err(error) => self.factory.workload.log_error(&error.to_string()),
+                    }
                 }
                 if stop.run_until_cancelled(backoff.sleep()).await.is_none() {
                     return;
@@ -124,11 +126,13 @@ impl Trigger {
         }
     }
 
-    /// Handles a message, or else a cron event. Logs the reason of a failure.
+    /// Handles a message, or else a cron event. Logs the reason of a failure. One that precedes the call of the
+    /// handler, such as a lack of memory for an instance, is returned as an overload.
     async fn handle(&self, message: Option<&Message>) -> Result<(), Kind> {
         let limit = self.factory.settings.timeout.unwrap_or(Duration::MAX);
+        let mut was_called = false;
         let Failure { kind, reason } =
-            match timeout(limit, self.factory.run(self.call(message).boxed())).await {
+            match timeout(limit, self.factory.run(self.call(message, &mut was_called).boxed())).await {
                 Ok(Ok(())) => {
                     self.status.record(Ok(()));
                     return Ok(());
@@ -140,11 +144,12 @@ impl Trigger {
         let error = format!("component {} failed to handle {event}: {reason}", self.component);
         self.factory.workload.log_error(&error);
         self.status.record(Err(error));
-        Err(kind)
+        Err(if was_called { kind } else { Kind::Overloaded })
     }
 
-    async fn call(&self, message: Option<&Message>) -> Result<(), Failure> {
+    async fn call(&self, message: Option<&Message>, was_called: &mut bool) -> Result<(), Failure> {
         let mut instance = self.factory.acquire(&self.handler, false, None, |_| None, |new| new).await?;
+        *was_called = true;
         let Instance { store, function, meter, .. } = &mut instance;
         let call = async {
             match (function, message) {
