@@ -1,4 +1,4 @@
-//! Prints the messages that a container's MQTT triggers have set aside.
+//! Prints or deletes the messages that a container's MQTT triggers have set aside.
 //!
 //! Like a profile, this is an exec session with a reserved command, so it requires the permission to exec.
 
@@ -21,7 +21,7 @@ pub fn is_requested(command: &[String]) -> bool {
     command.first().is_some_and(|name| name == COMMAND)
 }
 
-/// Starts printing the messages. Failures are reported on stderr.
+/// Starts printing or deleting the messages. Failures are reported on stderr.
 ///
 /// # Errors
 /// [`ExecError::Terminal`] if the client requested a TTY.
@@ -48,13 +48,14 @@ pub fn start(workload: &Workload, command: Vec<String>, tty: bool) -> Result<Exe
 }
 
 async fn run(context: &Context, command: &[String], output: &Pipe) -> Result<(), Error> {
-    let delete = match command {
-        [_] => false,
-        [_, flag] if flag == "--delete" => true,
-        _ => return Err(Error::Other(format!("invalid arguments: expected {COMMAND} [--delete]"))),
-    };
     let print = |line: String| {
         output.send(line.into()).map(|sent| sent.map_err(|_| io::ErrorKind::BrokenPipe.into())).boxed()
     };
-    SetAside::of(context).await?.list(delete, &print).await
+    match command {
+        [_] => SetAside::of(context).await?.list(&print).await,
+        [_, flag, ids @ ..] if flag == "--delete" && !ids.is_empty() => {
+            SetAside::of(context).await?.delete(ids).await
+        }
+        _ => Err(Error::Other(format!("invalid arguments: expected {COMMAND} [--delete ID...]"))),
+    }
 }

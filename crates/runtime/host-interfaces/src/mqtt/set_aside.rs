@@ -8,6 +8,7 @@
 //!
 //! If a message is too large or there is no volume, the message is written to the container's log instead.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -125,13 +126,12 @@ impl SetAside {
         self.queue().await?.push(record, CAPACITY_BYTES).await
     }
 
-    /// Passes each stored message to `print` as a line of JSON, oldest first. With `delete`, deletes those printed.
+    /// Passes each stored message to `print` as a line of JSON, oldest first.
     ///
     /// # Errors
     /// If the messages cannot be read, or `print` fails.
     pub fn list<'a>(
         &'a self,
-        delete: bool,
         print: &'a (dyn Fn(String) -> BoxFuture<'a, io::Result<()>> + Sync),
     ) -> BoxFuture<'a, Result<(), Error>> {
         let list = async move {
@@ -144,18 +144,52 @@ impl SetAside {
                     return io::Result::Ok(());
                 }
                 for record in &batch.records {
-                    print(to_json(record) + "\n").await?;
+                    let mut line = to_json(record);
+                    line["id"] = id_of(record).into();
+                    print(format!("{line}\n")).await?;
                 }
                 position = batch.end;
-                if delete {
-                    queue.remove(batch, position).await?;
-                }
             }
         };
         Box::pin(async move {
             let failed =
                 |error| Error::Other(format!("failed to list the messages in {}: {error}", self.path));
             list.await.map_err(failed)
+        })
+    }
+
+    /// Deletes the messages that [`Self::list`] has printed with these IDs.
+    ///
+    /// # Errors
+    /// If the messages cannot be read, or an ID is unknown. Other messages may have been deleted.
+    pub fn delete<'a>(&'a self, ids: &'a [String]) -> BoxFuture<'a, Result<(), Error>> {
+        let delete = async move {
+            let queue = self.queue().await?;
+            let _turn = queue.become_consumer().await;
+            let mut unknown: BTreeSet<String> = ids.iter().cloned().collect();
+            let wanted = Arc::new(unknown.clone());
+            let mut position = Position::default();
+            loop {
+                let wanted = Arc::clone(&wanted);
+                let select = move |record: &Record| wanted.contains(&id_of(record));
+                let batch = queue.read(position, BATCH_MESSAGES, select).await?;
+                if batch.records.is_empty() {
+                    break;
+                }
+                for record in &batch.records {
+                    unknown.remove(&id_of(record));
+                }
+                position = batch.end;
+                queue.remove(batch, position).await?;
+            }
+            match unknown.first() {
+                Some(id) => Err(io::Error::other(format!("no message has the ID {id:?}"))),
+                None => io::Result::Ok(()),
+            }
+        };
+        Box::pin(async move {
+            let failed = |error| Error::Other(format!("failed to delete messages in {}: {error}", self.path));
+            delete.await.map_err(failed)
         })
     }
 
@@ -176,14 +210,23 @@ fn is_permanent(error: &PushError) -> bool {
     error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none()
 }
 
-fn to_json(record: &Record) -> String {
+/// Identifies a message by its time and content, since its position can change.
+fn id_of(record: &Record) -> String {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(record.topic.as_bytes());
+    hasher.update(&[0]);
+    hasher.update(&record.payload);
+    format!("{:x}{:08x}", record.stored_at, hasher.finalize())
+}
+
+fn to_json(record: &Record) -> serde_json::Value {
     let time = i64::try_from(record.stored_at).ok().and_then(|time| jiff::Timestamp::from_second(time).ok());
     let mut line = json!({"time": time.unwrap_or_default().to_string(), "topic": record.topic});
     match str::from_utf8(&record.payload) {
         Ok(text) => line["payload"] = text.into(),
         Err(_) => line["payloadBase64"] = BASE64_STANDARD.encode(&record.payload).into(),
     }
-    line.to_string()
+    line
 }
 
 #[cfg(test)]

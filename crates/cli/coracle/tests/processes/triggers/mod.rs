@@ -93,10 +93,9 @@ async fn message_that_always_traps_is_set_aside_and_reported() {
     machine.until("coracle app status alarms", "messages set aside: 1; handler failures: 3").await;
 
     let list = "kubectl exec deploy/alarms -- coracle:set-aside";
-    for command in [list.to_owned(), format!("{list} --delete")] {
-        let printed = machine.run(&command);
-        assert!(printed.contains(r#""payload":"poison""#), "{printed}");
-    }
+    let printed: serde_json::Value = serde_json::from_str(&machine.run(list)).unwrap();
+    assert_eq!(printed["payload"], "poison");
+    machine.run(&format!("{list} --delete {}", printed["id"].as_str().unwrap()));
     assert_eq!(machine.run(list), "");
 }
 
