@@ -21,6 +21,8 @@ use crate::files::PrivateFile;
 /// The unit in which a disk fails to read.
 const BLOCK_BYTES: usize = 4096;
 const FILE_MODE: u32 = 0o600;
+/// How the name of the lock file ends. A corrupt file cannot be removed, so every process uses the first intact one.
+const LOCK_SUFFIXES: [&str; 4] = ["lock", "lock2", "lock3", "lock4"];
 
 /// Identifies a queue within a process: the device and inode of its directory, and its name.
 pub(super) type Identity = (u64, u64, String);
@@ -51,11 +53,13 @@ impl Directory {
         if self.lock.is_some() {
             return Ok(());
         }
-        let name = format!("{}lock", self.prefix);
-        let file = match self.open(&name, Direction::Write) {
-            Err(Errno::NOENT) => self.quota.create_file(&self.directory, &name, FILE_MODE)?,
-            opened => opened?,
-        };
+        let file = open_first_intact(|suffix| {
+            let name = format!("{}{suffix}", self.prefix);
+            Ok(match self.open(&name, Direction::Write) {
+                Err(Errno::NOENT) => self.quota.create_file(&self.directory, &name, FILE_MODE)?,
+                opened => opened?,
+            })
+        })?;
         let lock = DatabaseLock::new(Arc::new(file), true);
         if !lock.try_lock_data()? {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process is using it"));
@@ -153,6 +157,18 @@ impl Directory {
     }
 }
 
+/// Calls `open` with each of [`LOCK_SUFFIXES`] until the result is not corruption.
+fn open_first_intact<T>(open: impl Fn(&str) -> io::Result<T>) -> io::Result<T> {
+    let [others @ .., last] = LOCK_SUFFIXES;
+    for suffix in others {
+        match open(suffix) {
+            Err(error) if is_corruption(&error) => {}
+            result => return result,
+        }
+    }
+    open(last)
+}
+
 /// Whether an error is caused by a bad block or a corrupt file system, so that repeating the operation is futile.
 pub(super) fn is_corruption(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
@@ -191,6 +207,17 @@ pub(super) fn read_around_bad_blocks(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_corrupt_lock_file_is_replaced() {
+        for (errno, expected) in [(Errno::IO, Some("lock2")), (Errno::ROFS, None)] {
+            let opened =
+                open_first_intact(
+                    |suffix| if suffix == "lock" { Err(errno.into()) } else { Ok(suffix.to_owned()) },
+                );
+            assert_eq!(opened.ok().as_deref(), expected);
+        }
+    }
 
     #[test]
     fn reads_everything_except_a_bad_block() {
