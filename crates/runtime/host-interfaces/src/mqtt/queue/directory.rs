@@ -128,7 +128,20 @@ impl Directory {
 
     pub(super) fn remove_segment(&mut self, number: u64) -> io::Result<()> {
         self.lock()?;
+        // A marker that stays behind can only hide a report.
+        let _ = self.remove_file(&self.marker_name(number));
         self.remove_file(&self.name(number))
+    }
+
+    /// Records that a segment's corruption has been reported. If a power cut undoes this, it is reported again.
+    pub(super) fn mark_reported(&mut self, number: u64) -> io::Result<()> {
+        self.lock()?;
+        self.quota.create_file(&self.directory, &self.marker_name(number), FILE_MODE)?;
+        Ok(())
+    }
+
+    pub(super) fn is_reported(&self, number: u64) -> bool {
+        self.open(&self.marker_name(number), Direction::Read).is_ok()
     }
 
     fn write(&self, file: &File, offset: usize, bytes: &[u8]) -> io::Result<()> {
@@ -150,6 +163,10 @@ impl Directory {
 
     fn open(&self, name: &str, direction: Direction) -> Result<File, Errno> {
         broker::open(Location::entry(&self.directory, name), Open::File(direction))
+    }
+
+    fn marker_name(&self, number: u64) -> String {
+        format!("{}.reported", self.name(number))
     }
 
     fn name(&self, number: u64) -> String {

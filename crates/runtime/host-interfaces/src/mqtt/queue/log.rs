@@ -62,7 +62,10 @@ impl Log {
         let numbers = directory.list()?;
         let next_number = numbers.last().map_or(0, |last| last + 1);
         let segments = numbers.into_iter().map(|number| Segment::open(&directory, number, budget));
-        let segments = segments.collect::<io::Result<_>>()?;
+        let mut segments = segments.collect::<io::Result<Vec<_>>>()?;
+        for segment in &mut segments {
+            segment.mark_reported(&mut directory);
+        }
         Ok(Self { directory, segments, next_number, earlier_corrupt_bytes: 0 })
     }
 
@@ -196,6 +199,7 @@ impl Log {
         let last = self.segments.last().map(|segment| segment.number);
         let mut is_read_only = false;
         self.segments.retain_mut(|segment| {
+            segment.mark_reported(&mut self.directory);
             let is_active = Some(segment.number) == last && !segment.is_sealed;
             if segment.messages > 0 || is_active || segment.is_retained || is_read_only {
                 return true;

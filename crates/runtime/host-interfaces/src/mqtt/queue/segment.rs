@@ -31,6 +31,8 @@ pub(super) struct Segment {
     pub(super) is_sealed: bool,
     /// Whether the file must not be replaced or deleted. What failed to be read may be readable after a restart.
     pub(super) is_retained: bool,
+    /// Whether [`Self::mark_reported`] has succeeded.
+    is_reported: bool,
     /// Whether compaction has been attempted.
     pub(super) is_compacted: bool,
     /// A bitmap of the removed records that could not be marked, as on a read-only disk. See [`bit`].
@@ -49,8 +51,24 @@ impl Segment {
         Self { number, ..Self::default() }
     }
 
-    /// Checks an existing file.
+    /// Checks an existing file. Corruption does not count if it has been reported, and nothing else is left.
     pub(super) fn open(directory: &Directory, number: u64, budget: &Budget) -> io::Result<Self> {
+        let mut segment = Self::check(directory, number, budget)?;
+        if segment.corrupt_bytes > 0 && segment.messages == 0 && directory.is_reported(number) {
+            segment.corrupt_bytes = 0;
+        }
+        Ok(segment)
+    }
+
+    /// Keeps a drained file that cannot be deleted from being reported after every restart.
+    pub(super) fn mark_reported(&mut self, directory: &mut Directory) {
+        if self.is_retained && self.messages == 0 && self.corrupt_bytes > 0 && !self.is_reported {
+            self.is_reported =
+                directory.is_reported(self.number) || directory.mark_reported(self.number).is_ok();
+        }
+    }
+
+    fn check(directory: &Directory, number: u64, budget: &Budget) -> io::Result<Self> {
         let mut segment = Self::empty(number);
         match directory.open_segment(number, Direction::Read).and_then(|file| file.metadata()) {
             Ok(metadata) => segment.length = metadata.len().min(SEGMENT_BYTES_MAX as u64) as usize,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use coracle_file_quota::{Quota, VolumeLimit, VolumeQuota};
 
+use super::segment::Segment;
 use super::*;
 use crate::files::PrivateFile;
 use crate::testing::FakeContainer;
@@ -81,6 +82,32 @@ fn corruption_loses_only_the_affected_messages() {
         drop(log);
         assert_eq!(open(root.path()).stats(), Stats::default(), "corruption is reported once");
     }
+}
+
+#[test]
+fn unreadable_segment_is_reported_once_and_delivered_if_it_recovers() {
+    let root = tempfile::tempdir().unwrap();
+    fill(&mut open(root.path()), 4);
+    let path = segment(root.path(), 0);
+    let content = fs::read(&path).unwrap();
+    fs::write(&path, vec![0; content.len()]).unwrap();
+
+    let file = PrivateFile {
+        path: root.path().join("q"),
+        directory: File::open(root.path()).unwrap(),
+        quota: VolumeQuota::default(),
+    };
+    let (mut directory, _) = Directory::new(file).unwrap();
+    let mut unreadable = Segment::open(&directory, 0, &Budget::default()).unwrap();
+    assert_eq!(unreadable.corrupt_bytes, 4 * SIZE);
+    // A bad block reads as zeros, and also sets this.
+    unreadable.is_retained = true;
+    unreadable.mark_reported(&mut directory);
+    drop(directory);
+    assert_eq!(open(root.path()).stats(), Stats::default());
+
+    fs::write(&path, content).unwrap();
+    assert_eq!(drain(&mut open(root.path()), |_| true), [0, 1, 2, 3]);
 }
 
 #[test]
