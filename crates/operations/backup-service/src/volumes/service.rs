@@ -213,7 +213,7 @@ impl VolumeBackupService {
             }
         }
 
-        let archive = request_volume(&client, &volume, "", STALL_TIMEOUT).await.map_err(failed)?;
+        let archive = request_volume(&client, &volume, "").await.map_err(failed)?;
         let writer = self.start_writer(id, kind, time, None, turns);
         writer.receive(archive).await.map_err(failed)?;
         check_current(&client, id, &volume).await?;
@@ -227,8 +227,8 @@ impl VolumeBackupService {
         if !self.store.can_copy(&latest) {
             return None;
         }
-        // The node reads the whole volume before it responds.
-        let body = request_volume(client, volume, "/digest", TRANSFER_TIMEOUT).await.ok()?;
+        // The node reads the whole volume before it responds. If that takes too long, the volume is transferred.
+        let body = request_volume(client, volume, "/digest").await.ok()?;
         let digest = timeout(STALL_TIMEOUT, to_bytes(body, TEXT_BYTES_MAX)).await.ok()?.ok()?;
         if digest == latest.content_digest { Some(latest) } else { None }
     }
@@ -297,16 +297,11 @@ fn replaced() -> Status {
     Status::failure(409, "Conflict", "the volume was replaced during the backup")
 }
 
-/// Requests a volume's archive, or the resource at `suffix`, and waits for the response for up to `wait`.
-async fn request_volume(
-    client: &Client,
-    volume: &Volume,
-    suffix: &str,
-    wait: Duration,
-) -> anyhow::Result<Body> {
+/// Requests a volume's archive, or the resource at `suffix`.
+async fn request_volume(client: &Client, volume: &Volume, suffix: &str) -> anyhow::Result<Body> {
     let path = format!("/api/v1/nodes/{}/proxy/volumes/{}{suffix}", volume.node, volume.name);
     let request = http::Request::get(path).body(kube::client::Body::from(Vec::new()))?;
-    let response = timeout(wait, client.send(request)).await??;
+    let response = timeout(STALL_TIMEOUT, client.send(request)).await??;
     let code = response.status();
     let body = Body::new(response.into_body());
     if code.is_success() {
