@@ -32,8 +32,8 @@ pub(crate) enum Intent {
 #[derive(Debug)]
 pub(crate) struct ProxiedNames {
     by_address: LruCache<IpAddr, String>,
-    /// For a name that did not resolve, its placeholder and the time of the lookup.
-    by_name: LruCache<String, Option<(IpAddr, Instant)>>,
+    /// For a name that did not resolve, its placeholder and the time of the last query, if there was one.
+    by_name: LruCache<String, Option<(IpAddr, Option<Instant>)>>,
     placeholders: u32,
 }
 
@@ -50,23 +50,24 @@ impl ProxiedNames {
         }
     }
 
-    /// Records that a name did not resolve, and returns its placeholder.
-    pub(crate) fn insert_unresolved(&mut self, name: &str, now: Instant) -> IpAddr {
+    /// Records that a name did not resolve, and returns its placeholder. Only a query postpones the next one.
+    pub(crate) fn insert_unresolved(&mut self, name: &str, queried_at: Option<Instant>) -> IpAddr {
         let earlier = self.by_name.get(name).copied().flatten();
         let address = earlier.map(|(address, _)| address).unwrap_or_else(|| {
             self.placeholders = self.placeholders.wrapping_add(1);
             let [_, high, middle, low] = self.placeholders.to_be_bytes();
             Ipv4Addr::new(PLACEHOLDER_NETWORK, high, middle, low).into()
         });
-        let looked_up_at = earlier.map(|(_, time)| time).filter(|time| now - *time < RETRY_INTERVAL);
-        self.by_name.insert(name.to_owned(), Some((address, looked_up_at.unwrap_or(now))));
+        let queried_at = queried_at.or(earlier.and_then(|(_, time)| time));
+        self.by_name.insert(name.to_owned(), Some((address, queried_at)));
         self.by_address.insert(address, name.to_owned());
         address
     }
 
     /// Whether a name has failed to resolve recently.
     pub(crate) fn is_unresolved(&self, name: &str, now: Instant) -> bool {
-        self.by_name.peek(name).copied().flatten().is_some_and(|(_, time)| now - time < RETRY_INTERVAL)
+        let queried_at = self.by_name.peek(name).copied().flatten().and_then(|(_, time)| time);
+        queried_at.is_some_and(|time| now - time < RETRY_INTERVAL)
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
@@ -100,6 +101,19 @@ pub(crate) fn is_public_name(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_query_marks_a_name_as_unresolved() {
+        let mut names = ProxiedNames::new();
+        let now = Instant::now();
+        let placeholder = names.insert_unresolved("a.example", None);
+        assert!(!names.is_unresolved("a.example", now));
+        for queried_at in [Some(now), None] {
+            assert_eq!(names.insert_unresolved("a.example", queried_at), placeholder);
+            assert!(names.is_unresolved("a.example", now));
+        }
+        assert!(!names.is_unresolved("a.example", now + RETRY_INTERVAL));
+    }
 
     #[test]
     fn proxies_resolve_no_addresses_and_no_local_names() {

@@ -21,7 +21,8 @@ use crate::resolver::Resolver;
 
 /// How long a name outside of the cluster may take to resolve.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for a name that the node's proxy can resolve instead. Sites with a proxy often drop DNS queries.
+/// The same for a name that the node's proxy can resolve instead. Sites with a proxy often drop DNS queries. The
+/// name itself gets this long, and so do all of its search domains together.
 const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a DNS name, including the trailing dot.
 const NAME_BYTES_MAX: usize = 254;
@@ -32,6 +33,19 @@ static LOOKUPS: LazyLock<Turns> = LazyLock::new(|| Turns::new(128, 48));
 
 /// The addresses of a name, or `None` if it does not exist.
 type Found = Result<Option<Vec<IpAddr>>, Error>;
+
+/// One lookup of a name that may be external.
+struct Attempt {
+    timeout: Duration,
+    /// Whether the node's resolver was asked.
+    was_queried: bool,
+}
+
+impl Attempt {
+    fn new(timeout: Duration) -> Self {
+        Self { timeout, was_queried: false }
+    }
+}
 
 impl Fabric {
     pub(crate) async fn lookup_from(&self, pod: &Pod, name: &str) -> Result<Vec<IpAddr>, Error> {
@@ -67,19 +81,28 @@ impl Fabric {
             Some(resolver) => resolver.candidates(name),
             None => Resolver::for_namespace(&pod.spec.namespace, routes.names.domain()).candidates(name),
         };
-        let deadline = self.name_for_proxy(bare, &candidates).map(|name| {
-            let now = Instant::now();
-            if pod.proxied_names.lock().is_unresolved(&name, now) {
-                now
-            } else {
-                now + PROXIED_LOOKUP_TIMEOUT
-            }
+        let proxied_timeout = self.name_for_proxy(bare, &candidates).map(|name| {
+            let is_unresolved = pod.proxied_names.lock().is_unresolved(&name, Instant::now());
+            if is_unresolved { Duration::ZERO } else { PROXIED_LOOKUP_TIMEOUT }
         });
 
+        let mut search_timeout = proxied_timeout;
+        let mut queried_at = None;
         let mut failure = None;
         let mut is_forbidden = false;
         for candidate in &candidates {
-            match self.resolve(Some(pod), candidate.clone(), deadline).await {
+            let is_alias = !routes.names.resolve(candidate).aliases.is_empty();
+            let is_name_itself = is_alias || candidate.eq_ignore_ascii_case(bare);
+            let timeout = if is_name_itself { proxied_timeout } else { search_timeout };
+            let mut attempt = Attempt::new(timeout.unwrap_or(LOOKUP_TIMEOUT));
+            let start = Instant::now();
+            let found = self.resolve(Some(pod), candidate.clone(), &mut attempt).await;
+            if !is_name_itself {
+                search_timeout = search_timeout.map(|left| left.saturating_sub(start.elapsed()));
+            } else if attempt.was_queried {
+                queried_at = Some(Instant::now());
+            }
+            match found {
                 Ok(Some(addresses)) => return Ok(addresses),
                 Ok(None) => {}
                 Err(Error::NameNotFound(_)) => is_forbidden = true,
@@ -92,7 +115,7 @@ impl Fabric {
             && let Some(name) = self.name_for_proxy(bare, &candidates)
             && self.allows_external_dns(pod).await
         {
-            return Ok(vec![pod.proxied_names.lock().insert_unresolved(&name, Instant::now())]);
+            return Ok(vec![pod.proxied_names.lock().insert_unresolved(&name, queried_at)]);
         }
         Err(failure.unwrap_or_else(unknown))
     }
@@ -154,7 +177,7 @@ impl Fabric {
         let routes = self.routes();
         let bare = name.trim_end_matches('.').to_ascii_lowercase();
         let full = if bare.ends_with(".svc") { format!("{bare}.{}", routes.names.domain()) } else { bare };
-        let found = self.resolve(None, full, None).await?.unwrap_or_default();
+        let found = self.resolve(None, full, &mut Attempt::new(LOOKUP_TIMEOUT)).await?.unwrap_or_default();
         let chosen = found.into_iter().min_by_key(|address| (address.is_ipv6(), rand::random::<u32>()));
         chosen.ok_or_else(|| Error::NameNotFound(name.to_owned()))
     }
@@ -166,7 +189,8 @@ impl Fabric {
         }
         let routes = self.routes();
         for candidate in Resolver::for_namespace("default", routes.names.domain()).candidates(name) {
-            if let Some(mut addresses) = self.resolve(None, candidate, None).await? {
+            let mut attempt = Attempt::new(LOOKUP_TIMEOUT);
+            if let Some(mut addresses) = self.resolve(None, candidate, &mut attempt).await? {
                 addresses.sort_by_key(IpAddr::is_ipv6);
                 return Ok(addresses);
             }
@@ -174,9 +198,9 @@ impl Fabric {
         Err(Error::NameNotFound(name.to_owned()))
     }
 
-    /// Resolves a fully qualified name, following aliases and looking up external names. A `deadline` replaces the
-    /// timeout for those. Fails with [`Error::NameNotFound`] if a name has only addresses that pods may not reach.
-    async fn resolve(&self, pod: Option<&Pod>, name: String, deadline: Option<Instant>) -> Found {
+    /// Resolves a fully qualified name, following aliases and looking up external names. Fails with
+    /// [`Error::NameNotFound`] if a name has only addresses that pods may not reach.
+    async fn resolve(&self, pod: Option<&Pod>, name: String, attempt: &mut Attempt) -> Found {
         self.hold_while(|| self.record_lookup(&name)).await;
         let routes = self.routes();
         let Resolution { mut aliases, answer } = routes.names.resolve(&name);
@@ -187,11 +211,11 @@ impl Fabric {
                 Ok(Some(addresses.collect()).filter(|addresses: &Vec<IpAddr>| !addresses.is_empty()))
             }
             Answer::NxDomain => Ok(None),
-            Answer::External => self.lookup_external(pod, aliases.pop().unwrap_or(name), deadline).await,
+            Answer::External => self.lookup_external(pod, aliases.pop().unwrap_or(name), attempt).await,
         }
     }
 
-    async fn lookup_external(&self, pod: Option<&Pod>, name: String, deadline: Option<Instant>) -> Found {
+    async fn lookup_external(&self, pod: Option<&Pod>, name: String, attempt: &mut Attempt) -> Found {
         if !self.inner.config.egress.resolves_names() {
             return Ok(None);
         }
@@ -200,7 +224,7 @@ impl Fabric {
         {
             return Ok(None);
         }
-        let timeout = deadline.map_or(LOOKUP_TIMEOUT, |time| time.saturating_duration_since(Instant::now()));
+        let timeout = attempt.timeout;
         if timeout.is_zero() {
             return Err(Error::LookupTimedOut(name));
         }
@@ -210,6 +234,7 @@ impl Fabric {
             let own =
                 OptionFuture::from(pod.map(|pod| Arc::clone(&pod.lookup_permits).acquire_owned())).await;
             let shared = LOOKUPS.wait(pod.map_or("", |pod| &pod.spec.namespace)).await;
+            attempt.was_queried = true;
             let name = name.clone();
             let found = self.inner.runtime.spawn_blocking(move || {
                 let _permits = (own, shared);
