@@ -222,6 +222,16 @@ impl Names {
         (is_valid(namespace) && is_valid(service)).then(|| (namespace.to_owned(), service.to_owned()))
     }
 
+    /// Whether a pod in `namespace` probably means a cluster name by `name`, even if that does not exist yet.
+    pub(crate) fn is_short_name(&self, namespace: &str, name: &str) -> bool {
+        let is_namespace = |label: &str| label == namespace || self.namespaces.contains_key(label);
+        match name.split('.').collect::<Vec<_>>()[..] {
+            [_, last] => is_namespace(last) || self.has_service(namespace, last),
+            [_, _, last] => is_namespace(last),
+            _ => false,
+        }
+    }
+
     pub(crate) fn has_service(&self, namespace: &str, service: &str) -> bool {
         self.service(namespace, service).is_some()
     }
@@ -449,5 +459,22 @@ mod tests {
         }
         let endpoint = NamedEndpoint { address: ip("fd00::"), port: 1, hostname: "".into() };
         assert!(endpoint.label() == "fd00--0" && endpoint.has_label("fd00--0"));
+    }
+
+    #[test]
+    fn short_names_end_in_a_namespace_or_a_service_of_the_pod() {
+        let mut names = Names::new("cluster.local", 1);
+        names.add("prod", "web", ServiceNames::default());
+        for (namespace, name, expected) in [
+            ("test", "db.prod", true),
+            ("test", "db-0.db.prod", true),
+            ("test", "db.test", true),
+            ("prod", "web-0.web", true),
+            ("test", "web-0.web", false),
+            ("prod", "www.example.web", false),
+            ("prod", "example.com", false),
+        ] {
+            assert_eq!(names.is_short_name(namespace, name), expected, "{name} in {namespace}");
+        }
     }
 }

@@ -81,7 +81,7 @@ impl Fabric {
             Some(resolver) => resolver.candidates(name),
             None => Resolver::for_namespace(&pod.spec.namespace, routes.names.domain()).candidates(name),
         };
-        let proxied_timeout = self.name_for_proxy(bare, &candidates).map(|name| {
+        let proxied_timeout = self.name_for_proxy(pod, bare, &candidates).map(|name| {
             let is_unresolved = pod.proxied_names.lock().is_unresolved(&name, Instant::now());
             if is_unresolved { Duration::ZERO } else { PROXIED_LOOKUP_TIMEOUT }
         });
@@ -112,7 +112,7 @@ impl Fabric {
 
         // The lookups may have loaded a Service, so the name is determined again.
         if !is_forbidden
-            && let Some(name) = self.name_for_proxy(bare, &candidates)
+            && let Some(name) = self.name_for_proxy(pod, bare, &candidates)
             && self.allows_external_dns(pod).await
         {
             return Ok(vec![pod.proxied_names.lock().insert_unresolved(&name, queried_at)]);
@@ -126,7 +126,7 @@ impl Fabric {
             return None;
         }
         let name = query.address_name()?;
-        self.name_for_proxy(&name, std::slice::from_ref(&name))?;
+        self.name_for_proxy(pod, &name, std::slice::from_ref(&name))?;
 
         // A placeholder for `example.com.SEARCH_DOMAIN` would keep the client from trying `example.com`.
         let mut searches = pod.spec.resolver.iter().flat_map(|resolver| &resolver.searches);
@@ -141,13 +141,20 @@ impl Fabric {
     }
 
     /// The name that the node's proxy can resolve if the node cannot.
-    fn name_for_proxy(&self, name: &str, candidates: &[String]) -> Option<String> {
+    fn name_for_proxy(&self, pod: &Pod, name: &str, candidates: &[String]) -> Option<String> {
         if !self.inner.config.proxies.is_configured() {
             return None;
         }
-        let name = self.external_name(name, candidates)?;
-        let has_proxy = self.proxy_for(&name, false).is_some() || self.proxy_for(&name, true).is_some();
-        (has_proxy && is_public_name(&name)).then_some(name)
+        let external = self.external_name(name, candidates)?;
+        // A client would keep the placeholder after the cluster name has been created.
+        if external.eq_ignore_ascii_case(name)
+            && self.routes().names.is_short_name(&pod.spec.namespace, &external)
+        {
+            return None;
+        }
+        let has_proxy =
+            self.proxy_for(&external, false).is_some() || self.proxy_for(&external, true).is_some();
+        (has_proxy && is_public_name(&external)).then_some(external)
     }
 
     /// The name outside of the cluster that `name` stands for: the target of an ExternalName Service, or itself.
