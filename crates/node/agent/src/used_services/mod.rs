@@ -8,7 +8,7 @@ mod preload;
 mod references;
 mod routes;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+use self::endpoints::Sample;
 
 /// A Service that does not exist is forgotten after this long without a client. Until then, its clients fail without
 /// a request to the server. One that exists is never forgotten, because a single connection can last for months.
@@ -137,6 +139,7 @@ impl UsedServices {
         let mut pods = self.pods.subscribe();
         let mut slices = self.endpoint_slices.subscribe();
         let mut route_changes = fabric.route_changes();
+        let mut samples = BTreeMap::new();
         loop {
             while services.try_next().is_some()
                 || pods.try_next().is_some()
@@ -145,7 +148,7 @@ impl UsedServices {
             {}
             // Without the label, the proxy takes even local endpoints from EndpointSlices.
             let uses_kubelet = own_node.get(None, &self.node_name).is_some_and(|node| is_autonomous(&node));
-            self.update(fabric, uses_kubelet, &backends);
+            self.update(fabric, uses_kubelet, &backends, &mut samples);
             self.update_interest();
             tokio::select! {
                 change = services.next() => if change.is_none() { return },
@@ -165,7 +168,14 @@ impl UsedServices {
         }
     }
 
-    fn update(&self, fabric: &Fabric, uses_kubelet: bool, backends: &[Selection]) {
+    /// `samples` outlasts the use of a Service, so that the next use need not list all of its slices.
+    fn update(
+        &self,
+        fabric: &Fabric,
+        uses_kubelet: bool,
+        backends: &[Selection],
+        samples: &mut BTreeMap<ServiceKey, Sample>,
+    ) {
         let is_partial = |service: &Service| {
             uses_kubelet && endpoints::is_load_balanced(service) && !preload::is_always_watched(service)
         };
@@ -206,30 +216,53 @@ impl UsedServices {
             }
         }
 
+        samples.retain(|(namespace, name), _| self.services.get(Some(namespace.as_str()), name).is_some());
         let mut selections = HashSet::new();
         let mut loaded = BTreeSet::new();
         for key in wanted {
-            let selection = match self.services.get(Some(key.0.as_str()), &key.1) {
-                Some(service) if is_partial(&service) => self.sample_of(&service, &key),
-                _ => slices_of(&key),
+            let needed = match self.services.get(Some(key.0.as_str()), &key.1) {
+                Some(service) if is_partial(&service) => self.sample_of(&service, &key, samples),
+                _ => vec![slices_of(&key)],
             };
-            if self.slices.has_synced(&selection) {
+            if needed.iter().all(|selection| self.slices.has_synced(selection)) {
                 loaded.insert(key);
             }
-            selections.insert(selection);
+            selections.extend(needed);
         }
         self.slices.set(selections);
         self.usage.set_loaded(loaded);
     }
 
-    /// Selects one slice of a large Service, and all slices of any other.
-    fn sample_of(&self, service: &Service, key: &ServiceKey) -> Selection {
+    /// Selects a few slices of a large Service, preferably the same as before, and all slices of any other.
+    fn sample_of(
+        &self,
+        service: &Service,
+        key: &ServiceKey,
+        samples: &mut BTreeMap<ServiceKey, Sample>,
+    ) -> Vec<Selection> {
         let (namespace, name) = key;
-        let slices = self.endpoint_slices.by_index(SERVICE_NAME, &format!("{namespace}/{name}"));
-        match endpoints::sample(service, &slices, &self.node_name) {
-            Some(slice) => preload::named(namespace, slice),
-            None => slices_of(key),
+        let slices = || self.endpoint_slices.by_index(SERVICE_NAME, &format!("{namespace}/{name}"));
+        let select = |sample: &Sample| -> Vec<Selection> {
+            sample.names.iter().map(|slice| preload::named(namespace, slice)).collect()
+        };
+        if let Some(sample) = samples.get(key) {
+            let selections = select(sample);
+            let is_loading = !selections.iter().all(|selection| self.slices.has_synced(selection));
+            if is_loading || sample.is_sufficient(service, &slices()) {
+                return selections;
+            }
         }
+
+        samples.remove(key);
+        let all = slices_of(key);
+        if self.slices.has_synced(&all)
+            && let Some(sample) = Sample::choose(service, &slices(), &self.node_name)
+        {
+            let selections = select(&sample);
+            samples.insert(key.clone(), sample);
+            return selections;
+        }
+        vec![all]
     }
 
     /// Requests the nodes in use, and those that have endpoints, whose first use may come during an outage.
