@@ -111,6 +111,8 @@ main() {
     mkdir -p "$prefix/share/doc/coracle"
     cp "$unpacked/LICENSE" "$unpacked/THIRD-PARTY-LICENSES.txt" "$unpacked/sbom.cdx.json" "$prefix/share/doc/coracle"
     # Install files individually: directories such as /usr/local/share/man may be symlinks.
+    # A release of only agent-only binaries has none.
+    mkdir -p "$unpacked/share"
     (cd "$unpacked/share" && find . -type f) | while read -r file; do
         mkdir -p "$prefix/share/${file%/*}"
         cp "$unpacked/share/$file" "$prefix/share/$file"

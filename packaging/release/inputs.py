@@ -39,11 +39,15 @@ class Release:
         binaries = tuple(map(inspect, sorted(arguments.binary)))
         if len({binary.target for binary in binaries}) < len(binaries):
             raise ReleaseError("invalid --binary: duplicate target")
-        man_pages = files_of(arguments.share / "man")
-        if "coracle.1" not in man_pages:
-            raise ReleaseError(f"{arguments.share}/man/coracle.1 not found\nhint: run `coracle man DIR`")
+        man_pages: Files = {}
+        completions: dict[str, Path] = {}
+        if not all(binary.is_agent for binary in binaries):
+            man_pages = files_of(arguments.share / "man")
+            if "coracle.1" not in man_pages:
+                raise ReleaseError(f"{arguments.share}/man/coracle.1 not found\nhint: run `coracle man DIR`")
+            directory = arguments.share / "completions"
+            completions = {shell: _completion(directory, shell) for shell in ("bash", "zsh", "fish")}
         epoch = os.environ.get("SOURCE_DATE_EPOCH") or run("git", "log", "-1", "--format=%ct", cwd=ROOT)
-        completions = {shell: _completion(arguments.share / "completions", shell) for shell in ("bash", "zsh", "fish")}
         console = (arguments.share / "console-licenses.txt").read_text("utf-8")
         page = (arguments.share / "console.html").read_bytes()
         (work / "out").mkdir()
@@ -78,7 +82,9 @@ class Release:
         }
 
     def share(self, zsh_directory: str = "site-functions") -> Files:
-        """Completions and man pages, keyed by their standard paths under `share`."""
+        """Completions and man pages, keyed by their standard paths under `share`. Empty without a full binary."""
+        if not self.binaries:
+            return {}
         return {
             "bash-completion/completions/coracle": self.completions["bash"],
             f"zsh/{zsh_directory}/_coracle": self.completions["zsh"],

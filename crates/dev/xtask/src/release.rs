@@ -38,7 +38,7 @@ impl Release {
     /// Builds and packages the release.
     ///
     /// # Errors
-    /// If a tool is missing or fails, or none of the binaries runs on this machine.
+    /// If a tool is missing or fails, or there are full binaries but none runs on this machine.
     pub fn run(self, root: &Path) -> Result<()> {
         let Self { mut targets, agents_only, mut binaries, out, strict } = self;
         let host = compiler::host_target()?;
@@ -46,11 +46,14 @@ impl Release {
         if targets.is_empty() && binaries.is_empty() {
             targets.push(host.clone());
         }
-        let runs_here = |target: &str| target.trim_end_matches(AGENT_SUFFIX) == host;
-        let mut all = targets.iter().chain(binaries.iter().map(|(target, _)| target));
+        let mut full: Vec<&String> = binaries.iter().map(|(target, _)| target).collect();
+        full.retain(|target| !target.ends_with(AGENT_SUFFIX));
+        if !agents_only {
+            full.extend(&targets);
+        }
         ensure!(
-            all.any(|target| runs_here(target)),
-            "generating completions and man pages requires a binary for the host platform"
+            full.is_empty() || full.contains(&&host),
+            "generating completions and man pages requires a full binary for the host platform"
         );
         if strict {
             preflight(root)?;
@@ -67,8 +70,12 @@ impl Release {
 
         let target_dir = metadata(root)?.target_directory;
         let share = target_dir.join("release-share");
-        let native = binaries.iter().find(|(target, _)| runs_here(target));
-        write_share(&native.context("no binary matches the host platform")?.1, &share)?;
+        dist::remove_dir(&share)?;
+        fs::create_dir_all(&share)?;
+        // Agent-only binaries cannot generate completions or man pages.
+        if let Some((_, program)) = binaries.iter().find(|(target, _)| *target == host) {
+            write_share(program, &share)?;
+        }
         fs::copy(root.join(ui::DIST).join("licenses.txt"), share.join("console-licenses.txt"))?;
         fs::copy(root.join(ui::DIST).join("index.html"), share.join("console.html"))?;
         let mut package = Command::new(root.join("packaging/package.py"));
@@ -102,7 +109,6 @@ fn write_share(program: &Path, share: &Path) -> Result<()> {
         ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(output.stdout)
     };
-    dist::remove_dir(share)?;
     fs::create_dir_all(share.join("completions"))?;
     for shell in ["bash", "zsh", "fish"] {
         let script = printed(Command::new(program).args(["completion", shell]))?;
