@@ -135,6 +135,8 @@ fn advance(
     now: Timestamp,
 ) -> Option<Cause> {
     let closed_window = check_window(plan, spec, now);
+    let opening = spec.window.as_ref().and_then(|window| window.opening(now).ok());
+    let opens_at = opening.map(|opening| opening.start).filter(|start| *start > now);
     let mut writes = Vec::new();
     for Member { machine, order, progress } in members {
         if let Progress::Busy(deadline) = progress {
@@ -146,6 +148,12 @@ fn advance(
             writes.push(write);
         } else if is_unused && (closed_window.is_some() || machine.is_offline()) {
             writes.push(machine.set_step(Step::Download, order.since));
+        } else if machine.is_server()
+            && *progress == Progress::Downloaded
+            && let Some(start) = opens_at.filter(|start| *start != order.since)
+        {
+            // A server that reboots verifies its download again, so its timeout must not run while it waits.
+            writes.push(machine.set_step(Step::Download, start));
         }
     }
 

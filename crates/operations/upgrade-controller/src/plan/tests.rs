@@ -313,6 +313,20 @@ fn enforces_the_version_skew_policy() {
 }
 
 #[test]
+fn a_server_can_reboot_while_it_waits_for_the_window() {
+    let mut cluster = Cluster::new("m");
+    cluster.create(json!({"waitSeconds": 180, "window": {"start": "02:00", "end": "03:00"}}));
+    cluster.report("m", &[Downloaded]);
+    cluster.wait(3600);
+    cluster.report("m", &[Downloading, Downloaded, Downloading]);
+    cluster.wait(3600);
+    assert_eq!(cluster.status(0), (Phase::Progressing, None));
+
+    cluster.wait(180);
+    assert_eq!(cluster.status(0), (Phase::Failed, Some(Reason::ServerFailed)));
+}
+
+#[test]
 fn retains_a_limited_history() {
     let mut cluster = Cluster::new("a");
     (0..=HISTORY_MAX).for_each(|_| cluster.create(json!({"nodeNames": ["missing"]})));
