@@ -3,13 +3,14 @@
 use coracle_api::selector::LabelSelector;
 use coracle_hint::Message;
 use coracle_objects::action::{Plan, Write};
-use coracle_objects::{autonomy, object};
+use coracle_objects::{autonomy, device, object};
 use coracle_upgrade_types::version::{Version, check_upgrade_path};
 use coracle_upgrade_types::{
     Action, MachineId, MachinePhase, Machines, Order, Phase, Reason, Step, Upgrade, UpgradeSpec,
     UpgradeStatus,
 };
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
 
 use super::{Machine, add_note, write_all, write_status};
 
@@ -62,8 +63,8 @@ fn select<'a>(spec: &UpgradeSpec, machines: &[Machine<'a>]) -> Result<Vec<Machin
     Ok(machines.iter().copied().filter(is_selected).collect())
 }
 
-/// Rejects an upgrade after which a node would be ahead of a server, or more than one minor version behind. Offline and
-/// autonomous nodes must not block the others, so they are skipped instead. Returns the remaining machines.
+/// Rejects an upgrade after which a node would be ahead of a server, or more than one minor version behind. Returns
+/// the machines that are not skipped.
 fn check_skew<'a>(
     version: &str,
     machines: &[Machine<'a>],
@@ -84,7 +85,7 @@ fn check_skew<'a>(
         };
         match checked {
             Ok(()) => compatible.extend(is_selected.then_some(*machine)),
-            Err(message) if machine.is_offline() || machine.node.is_some_and(autonomy::is_autonomous) => {
+            Err(message) if machine.node.is_some_and(is_skippable) => {
                 add_note(&mut status.skipped, &mut status.skipped_machines, machine, &message.text);
             }
             Err(message) => {
@@ -97,6 +98,11 @@ fn check_skew<'a>(
         return Err(invalid("no matching servers or nodes to upgrade"));
     }
     Ok(compatible)
+}
+
+/// Whether a node's version must not block the others. A stolen device can report any version.
+fn is_skippable(node: &Node) -> bool {
+    autonomy::is_offline(node) || autonomy::is_autonomous(node) || device::is_device(node)
 }
 
 /// Checks a server while nodes move to `version`, or a node while servers do.

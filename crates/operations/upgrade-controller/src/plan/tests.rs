@@ -327,6 +327,17 @@ fn a_server_can_reboot_while_it_waits_for_the_window() {
 }
 
 #[test]
+fn the_version_of_a_device_does_not_block_an_upgrade() {
+    let mut cluster = Cluster::new("m a");
+    cluster.machine("a").status.version = "x".to_owned();
+    let node = Arc::make_mut(cluster.snapshot.nodes.get_mut("a").unwrap());
+    node.metadata.labels = from_value(json!({"coracle.dev/device": "true"})).unwrap();
+    cluster.create(json!({}));
+    assert_eq!(cluster.steps(), "D-");
+    assert_eq!(cluster.snapshot.upgrades[0].status.skipped, 1);
+}
+
+#[test]
 fn retains_a_limited_history() {
     let mut cluster = Cluster::new("a");
     (0..=HISTORY_MAX).for_each(|_| cluster.create(json!({"nodeNames": ["missing"]})));
