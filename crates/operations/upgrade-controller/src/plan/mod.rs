@@ -1,7 +1,7 @@
 //! The decisions of the upgrade controller.
 //!
 //! A machine belongs to the Upgrade whose order it holds. [`start`] hands out those orders, which takes machines over
-//! from earlier Upgrades. [`rollout`] then lets them proceed step by step. Every write has a resourceVersion, so that it
+//! from earlier Upgrades. [`rollout`] then lets them proceed step by step. Each step has a resourceVersion, so that it
 //! is rejected if the machine has reported something else meanwhile.
 
 mod progress;
@@ -13,7 +13,7 @@ mod tests;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use coracle_objects::action::{Action, Plan, Write};
+use coracle_objects::action::{Action, Patch, Plan, TargetObject, Write, WrittenPart};
 use coracle_objects::{autonomy, object};
 use coracle_upgrade_types::{
     MachineId, MachineNote, MachinePhase, MachineUpgrade, MachineUpgradeSpec, NOTES_MAX, Order, Phase, Step,
@@ -21,6 +21,7 @@ use coracle_upgrade_types::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
+use serde_json::json;
 
 /// How many finished Upgrades are retained. Older ones are deleted.
 const HISTORY_MAX: usize = 10;
@@ -151,6 +152,16 @@ impl<'a> Machine<'a> {
 
     fn set_order(&self, order: Option<Order>) -> Write {
         Write::update(&MachineUpgrade { spec: MachineUpgradeSpec { order }, ..self.object.clone() })
+    }
+
+    /// Conflicts only with a change of the spec, so that a device cannot prevent it by reporting continuously.
+    fn replace_order(&self, order: &Order) -> Write {
+        let generation = self.object.metadata.generation;
+        let test =
+            generation.map(|value| json!({"op": "test", "path": "/metadata/generation", "value": value}));
+        let add = json!({"op": "add", "path": "/spec", "value": {"order": order}});
+        let patch = Patch::Json(test.into_iter().chain([add]).collect());
+        Write::Patch { target: TargetObject::of(self.object), part: WrittenPart::Main, patch }
     }
 
     fn set_step(&self, step: Step, since: Timestamp) -> Write {

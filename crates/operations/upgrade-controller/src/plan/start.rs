@@ -166,7 +166,7 @@ fn assign(upgrade: &Upgrade, machine: &Machine<'_>, now: Timestamp) -> Option<Wr
             matches!(machine.object.progress(), Some(MachinePhase::Failed | MachinePhase::Rejected));
         order.release == spec.release && has_failed
     });
-    Some(machine.set_order(Some(Order {
+    Some(machine.replace_order(&Order {
         upgrade: object::name(&upgrade.metadata).to_owned(),
         id: id.to_owned(),
         action: spec.action,
@@ -176,7 +176,7 @@ fn assign(upgrade: &Upgrade, machine: &Machine<'_>, now: Timestamp) -> Option<Wr
         step: Step::Wait,
         since: now,
         has_failed_before,
-    })))
+    }))
 }
 
 fn invalid(message: impl Into<String>) -> Rejection {

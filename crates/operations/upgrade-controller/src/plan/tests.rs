@@ -1,6 +1,5 @@
 //! Runs plans against a cluster in memory. Each plan sees only the stored objects, as it does after a failover.
 
-use coracle_objects::action::WrittenPart;
 use coracle_upgrade_types::MachinePhase::{
     Done, Downloaded, Downloading, Failed, Rejected, Trying, WaitingForDisk,
 };
@@ -106,6 +105,12 @@ impl Cluster {
             Write::Update { object, .. } => {
                 let index = machines.iter().position(|one| is_target(&one.metadata)).unwrap();
                 machines[index] = Arc::new(from_value(object.clone()).unwrap());
+            }
+            Write::Patch { patch: Patch::Json(operations), .. } => {
+                let index =
+                    machines.iter().position(|one| object::name(&one.metadata) == write.name()).unwrap();
+                let add = operations.as_array().unwrap().last().unwrap();
+                Arc::make_mut(&mut machines[index]).spec = from_value(add["value"].clone()).unwrap();
             }
             _ => upgrades.retain(|one| object::name(&one.metadata) != write.name()),
         }
