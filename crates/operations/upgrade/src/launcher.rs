@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use coracle_util::datadir;
+use coracle_util::{datadir, disk_fault};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -215,6 +215,8 @@ impl Launch {
 
     /// Rolls back a failed trial. Restores the backup only if the old binary cannot read the current data.
     fn fail_trial(&self, order: &str, cause: &anyhow::Error) -> Result<()> {
+        // The exit status of a trial does not show a disk fault, and pruning can hide it.
+        let fault = disk_fault::probe(self.releases.data_dir());
         let _lock = self.lock()?;
         let mut state = self.releases.load()?;
         // The trial may have been confirmed at the last moment.
@@ -230,6 +232,8 @@ impl Launch {
         let version = &trial.program.version;
         let (result, message) = if disk::is_fault(cause) {
             (OrderResult::Postponed, format!("failed to switch to {version}: {cause:#}"))
+        } else if let Some(fault) = fault {
+            (OrderResult::Postponed, format!("failed to switch to {version}: {fault}: {cause:#}"))
         } else {
             let problem = trial.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
             let current = &state.current.version;
