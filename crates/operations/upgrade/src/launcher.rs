@@ -107,12 +107,24 @@ impl Launch {
         if self.is_supervised {
             std::process::exit(RESTART_CODE);
         }
-        let error = self.command(&self.installed).env_remove(LAUNCHER).env(RESTARTED, "1").exec();
+        let mut command = self.command(&self.installed);
+        command.env_remove(LAUNCHER).env_remove(RESTARTED);
+        // An abandoned trial is still in the file, but no longer has permission to start. `load` omits it.
+        if self.releases.load().is_ok_and(|state| state.trial.is_some()) {
+            command.env(RESTARTED, "1");
+        }
+        let error = command.exec();
         Err(error).with_context(|| format!("failed to start {}", self.installed.display()))
     }
 
     fn exec_current(&self) -> Result<()> {
         self.watchdog.allow(LAUNCH_TIMEOUT);
+        // A trial that a disk fault has ended must not count as failed once the disk has recovered.
+        let started = self.releases.load()?.trial.filter(|trial| trial.has_started && !trial.is_local);
+        let abandoned = std::env::var(ABANDONED_TRIAL).ok();
+        self.releases.set_abandoned_trial(
+            started.map(|trial| trial.order).filter(|order| abandoned.as_ref() == Some(order)),
+        );
         self.repair_state()?;
         if std::env::var_os(RESTARTED).is_none() {
             self.releases.discard_ordered_trial()?;
