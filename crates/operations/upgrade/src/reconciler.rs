@@ -228,10 +228,9 @@ impl Upgrader<'_> {
         let mut backoff = Backoff::new(DISK_BACKOFF.0, DISK_BACKOFF.1);
         match state.outcome(&order.id) {
             Some(outcome) if outcome.result == OrderResult::Postponed => {
-                // This attempt got as far as a restart, which must not happen often.
-                backoff.saturate();
+                let delay = retry_delay(outcome.age());
                 self.report_outcome(state, order, outcome.result, outcome.message.clone());
-                self.wait_for_disk(0, &mut backoff).await;
+                self.wait_for_disk(0, &mut Backoff::new(delay, delay)).await;
             }
             Some(outcome) => {
                 self.report_outcome(state, order, outcome.result, outcome.message.clone());
@@ -398,5 +397,26 @@ fn report(state: &State, order: &str, phase: MachinePhase) -> Report {
         phase,
         message: String::new(),
         warning: state.corruption.clone(),
+    }
+}
+
+/// The rest of the backoff of a trial that was postponed `age` ago. It got as far as a restart, which must not happen often.
+fn retry_delay(age: Option<Duration>) -> Duration {
+    let (min, max) = DISK_BACKOFF;
+    age.map_or(min, |age| max.saturating_sub(age).max(min))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_does_not_reset_the_backoff_of_a_postponed_trial() {
+        let (min, max) = DISK_BACKOFF;
+        for (age, expected) in
+            [(Some(Duration::ZERO), max), (Some(max / 2), max / 2), (Some(max * 2), min), (None, min)]
+        {
+            assert_eq!(retry_delay(age), expected, "{age:?}");
+        }
     }
 }

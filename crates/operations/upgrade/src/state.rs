@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use coracle_upgrade_types::TrialCriteria;
@@ -121,6 +122,16 @@ pub(crate) struct OrderOutcome {
     pub(crate) result: OrderResult,
     /// The error; empty if there was none.
     pub(crate) message: String,
+    /// When it was recorded, in seconds since the Unix epoch.
+    #[serde(default)]
+    recorded_at: u64,
+}
+
+impl OrderOutcome {
+    /// The time since it was recorded. `None` if the clock has been set back, as on a device without a battery.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        UNIX_EPOCH.elapsed().ok()?.checked_sub(Duration::from_secs(self.recorded_at))
+    }
 }
 
 /// How an order ended.
@@ -142,7 +153,8 @@ impl State {
 
     pub(crate) fn record_outcome(&mut self, order: &str, result: OrderResult, message: String) {
         self.outcomes.retain(|one| one.order != order);
-        self.outcomes.push(OrderOutcome { order: order.to_owned(), result, message });
+        let recorded_at = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        self.outcomes.push(OrderOutcome { order: order.to_owned(), result, message, recorded_at });
         self.outcomes.drain(..self.outcomes.len().saturating_sub(OUTCOMES_MAX));
     }
 
