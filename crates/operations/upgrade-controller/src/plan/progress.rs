@@ -71,6 +71,8 @@ pub(super) fn of<'a>(
         }
         (Some(MachinePhase::Downloading), _) => busy_for(spec.wait_seconds, slow()),
         (Some(MachinePhase::Downloaded), Step::Download | Step::Trial) => Progress::Downloaded,
+        // It reads this order only after the trial of an earlier one.
+        _ if machine.object.status.phase == MachinePhase::Trying => busy_for(trial_seconds(spec), slow()),
         _ => busy_for(spec.wait_seconds.min(RESPONSE_TIMEOUT_S), slow()),
     }
 }

@@ -343,6 +343,19 @@ fn the_version_of_a_device_does_not_block_an_upgrade() {
 }
 
 #[test]
+fn a_machine_can_finish_the_trial_of_an_earlier_upgrade() {
+    let mut cluster = Cluster::new("m");
+    cluster.create(json!({}));
+    cluster.report("m", &[Downloaded, Trying]);
+    cluster.create(json!({"timeoutSeconds": 600}));
+    cluster.wait(600);
+    assert_eq!(cluster.status(1), (Phase::Progressing, None));
+
+    cluster.wait(60);
+    assert_eq!(cluster.status(1), (Phase::Failed, Some(Reason::ServerFailed)));
+}
+
+#[test]
 fn retains_a_limited_history() {
     let mut cluster = Cluster::new("a");
     (0..=HISTORY_MAX).for_each(|_| cluster.create(json!({"nodeNames": ["missing"]})));
