@@ -42,6 +42,7 @@ fn applications_run_in_confined_workers_across_an_upgrade() -> Result<()> {
 
     site.write_release(1)?;
     site.shell.try_run(UPGRADE)?;
+    site.wait_for_confirmation();
     site.wait_for_build("coracle-worker", 1)?;
     check_applications(&site)
 }

@@ -158,6 +158,7 @@ impl Sweep {
                 command.child.wait()?;
                 self.check_device()?;
                 self.site.shell.try_run(UPGRADE)?;
+                self.site.wait_for_confirmation();
                 self.site.wait_for_build("coracle-worker", round)?;
             }
         }

@@ -68,6 +68,13 @@ impl Site {
         });
     }
 
+    /// Waits until the device has confirmed the trial of its current order.
+    pub(super) fn wait_for_confirmation(&self) {
+        let phase = "kubectl get machineupgrades node-device \
+                     -o 'go-template={{if eq .status.order .spec.order.id}}{{.status.phase}}{{end}}'";
+        self.until(phase, "Done");
+    }
+
     /// Writes a signed release of the same version, whose binary ends with a line that names `build`. Returns the
     /// size of its tarball in bytes.
     pub(super) fn write_release(&self, build: u64) -> Result<u64> {
