@@ -65,6 +65,7 @@ pub fn launch(data_dir: &Path, variant: BuildVariant) -> Result<Launch> {
         wants_restart: Arc::default(),
         watchdog: Watchdog::from_env()?,
     };
+    launch.releases.report_corruption()?;
     if launcher.is_none() {
         launch.exec_current()?;
     } else if !launch.is_supervised {

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use coracle_objects::pod::health::PodHealth;
 use coracle_upgrade_types::{Action, MachineId, MachinePhase, Order, Report, Step};
 use coracle_util::backoff::Backoff;
+use coracle_util::corruption;
 use coracle_util::disk_usage::DiskUsage;
 use futures::future::BoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
@@ -345,7 +346,8 @@ impl Upgrader<'_> {
                 Ok(()) => return staging::unpack(releases, tarball, &file).await,
                 // A power cut or a bad block can corrupt what an earlier attempt has written.
                 Err(error) if is_resumed => {
-                    tracing::warn!(error = format!("{error:#}"), "downloading a corrupt release again");
+                    tracing::warn!(error = format!("{error:#}"), "failed to verify a resumed download");
+                    corruption::report(&file, "downloading it again");
                     std::fs::remove_file(&file)?;
                 }
                 Err(error) => return Err(error),

@@ -13,10 +13,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context as _, Result};
 use coracle_upgrade_types::TrialCriteria;
 use coracle_upgrade_types::version::Version;
-use coracle_util::{datadir, durable, sealed};
+use coracle_util::{corruption, datadir, durable, sealed};
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::pods::ReadyPods;
@@ -25,8 +24,6 @@ use crate::pods::ReadyPods;
 const STATE_FILES: [&str; 2] = ["state.json", "state-copy.json"];
 /// The name of a tarball in its release's directory, until the release is staged.
 const DOWNLOAD: &str = "download";
-/// Linux's `EUCLEAN`, with which file systems report corrupt metadata.
-const STRUCTURE_NEEDS_CLEANING: i32 = 117;
 /// Number of recent outcomes kept, so that no order is executed twice.
 const OUTCOMES_MAX: usize = 16;
 /// How often an interrupted rollback is retried. The previous binary might be what stops the machine.
@@ -262,6 +259,19 @@ impl Releases {
         Ok(state)
     }
 
+    /// Reports the state files that are corrupt.
+    pub(crate) fn report_corruption(&self) -> Result<()> {
+        let stored = self.read_both()?;
+        let has_copy = stored.iter().any(|one| matches!(one, Stored::Valid(_)));
+        let recovery = if has_copy { "using its other copy" } else { "returning to the installed binary" };
+        for (name, one) in STATE_FILES.into_iter().zip(stored) {
+            if matches!(one, Stored::Corrupt(_)) {
+                corruption::report(&self.path(name), recovery);
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the files differ from `state`, which has just been loaded.
     pub(crate) fn is_outdated(&self, state: &State) -> Result<bool> {
         let stored = self.read_both()?;
@@ -340,7 +350,7 @@ impl Releases {
         let json = match fs::read(&path) {
             Ok(json) => json,
             Err(error) if is_missing(&error) => return Ok(Stored::Missing),
-            Err(error) if is_bad_block(&error) => return Ok(corrupt(&error)),
+            Err(error) if corruption::is_bad_block(&error) => return Ok(corrupt(&error)),
             Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
         };
         let parse = || anyhow::Ok(serde_json::from_slice::<Box<State>>(sealed::verify(&json)?)?);
@@ -361,11 +371,6 @@ impl Releases {
 
 fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
-}
-
-fn is_bad_block(error: &io::Error) -> bool {
-    let codes = [Errno::IO.raw_os_error(), Errno::BADMSG.raw_os_error(), STRUCTURE_NEEDS_CLEANING];
-    error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
 #[cfg(test)]
