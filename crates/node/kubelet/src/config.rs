@@ -18,9 +18,9 @@ use rustls::ServerConfig;
 use rustls::server::ResolvesServerCertUsingSni;
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::devices::Device;
-use crate::disk_watch::WatchedDisk;
 use crate::fake_spec::NodeGroup;
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
@@ -87,6 +87,15 @@ pub struct Config {
     pub clock: Clock,
     /// Set by [`FakeNodes`](crate::FakeNodes): the node has no machine, so no file is read or written for it.
     pub fake: Option<FakeNode>,
+}
+
+/// The disk of an agent.
+#[derive(Debug, Clone)]
+pub struct WatchedDisk {
+    /// The agent's data directory.
+    pub data_dir: PathBuf,
+    /// Canceled when the agent should restart. `None` if that would not help.
+    pub restart: Option<CancellationToken>,
 }
 
 /// Node settings chosen by the machine's administrator.

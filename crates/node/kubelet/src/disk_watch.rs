@@ -7,13 +7,12 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use coracle_client::events::Type;
 use coracle_util::disk_fault::{self, DiskFault};
 use coracle_util::fs::remove_tree;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::events::EventRecorder;
@@ -22,15 +21,6 @@ use crate::volumes;
 
 /// Interval between checks, which write nothing while the disk works.
 const PERIOD: Duration = Duration::from_secs(5);
-
-/// The disk of an agent.
-#[derive(Debug, Clone)]
-pub struct WatchedDisk {
-    /// The agent's data directory.
-    pub data_dir: PathBuf,
-    /// Canceled when the agent should restart. `None` if that would not help.
-    pub restart: Option<CancellationToken>,
-}
 
 /// Publishes the disk's fault, and requests a restart when it is needed; never returns.
 pub(crate) async fn run(config: &Config, node: &NodeState, events: &EventRecorder) {

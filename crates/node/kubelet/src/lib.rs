@@ -92,9 +92,8 @@ mod termination_message;
 mod timers;
 mod volumes;
 
-pub use self::config::{Config, FakeNode, InvalidReservation, NodeMount, Reserved, Settings};
+pub use self::config::{Config, FakeNode, InvalidReservation, NodeMount, Reserved, Settings, WatchedDisk};
 pub use self::devices::{Device, InvalidDevice};
-pub use self::disk_watch::WatchedDisk;
 pub use self::error::Error;
 pub use self::fake::{FAKE_NODES_MAX, FakeNodes};
 pub use self::fake_spec::{FakeSpec, InvalidSpec, NodeGroup};
