@@ -30,7 +30,13 @@ export function StatusCard({ status }: { status: AppStatus }) {
         <DescriptionList
           entries={[
             ["Type", type],
-            ["Nodes", nodes && NODE_STATES.filter((state) => state !== "deferred" || nodes.deferred).map((state) => `${formatCount(nodes[state])} ${state}`).join(", ")],
+            [
+              "Nodes",
+              nodes &&
+                NODE_STATES.filter((state) => state !== "deferred" || nodes.deferred)
+                  .map((state) => `${formatCount(nodes[state])} ${state}`)
+                  .join(", "),
+            ],
             ["Restarts", !isJob && restarts],
             ["Last crash", lastCrash && <CrashSummary key="crash" crash={lastCrash} />],
             ["Last run", isJob && <RunResult key="run" run={lastRun} />],
