@@ -42,7 +42,7 @@ async fn bad_release_stops_at_one_device_and_offline_ones_get_the_good_one() -> 
     testbed.until("/api/v1/nodes", |list| count_ready(list) == 8).await?;
 
     let (code, app) = deploy(&testbed, HELLO).await?;
-    let nodes = json!({"updated": 8, "pending": 0, "failed": 0, "offline": 2});
+    let nodes = json!({"updated": 8, "pending": 0, "failed": 0, "offline": 2, "deferred": 0});
     ensure!(code == 201 && app["status"]["nodes"] == nodes, "{app}");
 
     let watch = Request::get(format!(
