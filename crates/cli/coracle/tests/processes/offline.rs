@@ -62,6 +62,8 @@ async fn offline_device_restarts_evicted_pod_when_the_disk_has_space_again() -> 
     eventually("the pod to respond", responds).await?;
 
     drop(server);
+    // A device does not evict a pod that uses less than 1 MiB.
+    fs::write(format!("{prepared}.data"), vec![1; 2 << 20])?;
     fs::write(format!("{disk}/filler"), vec![1; DISK_BYTES / 2])?;
     eventually("the eviction to free the emptyDir", || async {
         ensure!(!fs::exists(&prepared)? && responds().await.is_err());
