@@ -215,6 +215,6 @@ mod tests {
         let check = |agents| {
             ClusterConfig { agents, ..ClusterConfig::default() }.check_pod_range(AddressRanges::default())
         };
-        assert!(check(128).is_ok() && check(129).is_err());
+        assert!(check(256).is_ok() && check(257).is_err());
     }
 }

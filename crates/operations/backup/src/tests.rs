@@ -63,7 +63,7 @@ async fn restores_keys_store_and_intact_blobs() {
     let dir = tempfile::tempdir().unwrap();
     let Restored { summary, replaced } = restore(&archive().await, dir.path(), false).unwrap();
     assert_eq!((summary.blobs, summary.missing_blobs, replaced), (1, 2, None));
-    assert_eq!(names(dir.path()), ["pki", "registry", "store"]);
+    assert_eq!(names(dir.path()), ["RESTORED", "pki", "registry", "store"]);
     assert_eq!(fs::read(blob_path(dir.path(), BLOB)).unwrap(), BLOB);
     assert_eq!(dir.path().join("pki/ca.key").metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let store = Embedded::open(EmbeddedConfig::new(dir.path().join("store"))).await.unwrap();
@@ -128,7 +128,7 @@ async fn restores_a_bare_snapshot_and_retains_the_keys() {
     block_in_place(|| snapshot.into_reader().read_to_end(&mut bytes)).unwrap();
     write(&dir.path().join("pki/ca.key"), b"key");
     assert_eq!(restore(&bytes, dir.path(), false).unwrap().summary.header, None);
-    assert_eq!(names(dir.path()), ["pki", "store"]);
+    assert_eq!(names(dir.path()), ["RESTORED", "pki", "store"]);
 }
 
 #[test]
