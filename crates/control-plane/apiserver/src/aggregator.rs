@@ -115,6 +115,8 @@ impl Aggregation {
         let stop = stop.clone();
         tokio::spawn(async move {
             tokio::select! {
+                // After a stop, the store may be closed already.
+                biased;
                 () = stop.cancelled() => {}
                 () = this.run(&registry) => {}
                 () = local::run(&registry) => {}
