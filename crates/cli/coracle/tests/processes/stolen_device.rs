@@ -4,11 +4,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use coracle_client::node_lease;
 use coracle_pki::{Credential, tls};
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::harness::{
     Process, Testbed, client_of, coracle, device_token, expect_exit, output, ready_condition, send_json,
@@ -23,6 +26,7 @@ const OWN: &str = "stolen-site";
 const VICTIM: &str = "stolen-victim";
 const ATTACKER_ADDRESS: &str = "203.0.113.66";
 const NO_GATEWAY_PORTS: [&str; 2] = ["--gateway-http-port=0", "--gateway-https-port=0"];
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An attacker who has the key of a device.
 pub(crate) struct StolenDevice {
@@ -30,6 +34,7 @@ pub(crate) struct StolenDevice {
     node: kube::Client,
     /// The same key, impersonating `system:kube-proxy` as every node may.
     proxy: kube::Client,
+    _heartbeats: AbortOnDropHandle<()>,
 }
 
 impl StolenDevice {
@@ -42,16 +47,19 @@ impl StolenDevice {
         let token = device_token(server_data, &["--namespaces", OWN, "--node-label=site=a"]);
         let join = ["agent", "--autonomous", "--node-name", NAME, "--server", &url, "--token", &token];
         let agent = Process::try_start(coracle(dir.path(), &join).args(NO_GATEWAY_PORTS))?;
-        until(&admin, NODE, |node| ready_condition(node)["status"] == "True").await?;
+        let ready = until(&admin, NODE, |node| ready_condition(node)["status"] == "True").await?;
         drop(agent);
 
         let read = |file: &str| fs::read_to_string(dir.path().join(NAME).join("pki").join(file));
         let key = Credential { cert_pem: read("client.crt")?, key_pem: read("client.key")? };
         let tls = tls::client(Some(&key), &read("ca.crt")?)?;
         let servers = coracle_client::ApiServers::new(&[url])?;
+        let node = coracle_client::remote_with_tls(&servers, tls.clone(), None, "test")?;
+        let uid = ready["metadata"]["uid"].as_str().context("the Node has no UID")?.to_owned();
         Ok(Self {
             admin,
-            node: coracle_client::remote_with_tls(&servers, tls.clone(), None, "test")?,
+            _heartbeats: AbortOnDropHandle::new(tokio::spawn(send_heartbeats(node.clone(), uid))),
+            node,
             proxy: coracle_client::remote_impersonating(&servers, tls, "system:kube-proxy", "test")?,
         })
     }
@@ -212,6 +220,16 @@ impl StolenDevice {
 
     async fn create(&self, collection: &str, object: Value) -> Result<()> {
         expect(201, &self.admin, "POST", collection, object).await.map(drop)
+    }
+}
+
+/// Keeps the Node Ready, as an attacker would. The scheduler ignores an unreachable node.
+async fn send_heartbeats(node: kube::Client, uid: String) {
+    loop {
+        if let Err(error) = node_lease::renew(&node, NAME, &uid, jiff::Timestamp::now()).await {
+            eprintln!("failed to renew the stolen device's Lease: {error}");
+        }
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 
