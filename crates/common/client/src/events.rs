@@ -53,7 +53,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum back-off between attempts to drain the spool.
 const SPOOL_RETRY_MAX: Duration = Duration::from_secs(10);
 /// The API's limit on an Event's message; longer ones are truncated.
-const MESSAGE_BYTES_MAX: usize = 1024;
+pub const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// The type of an Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

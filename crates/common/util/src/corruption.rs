@@ -3,7 +3,6 @@
 //! The code that owns a file verifies and repairs it, and calls [`report`]. Reports wait in a process-wide queue,
 //! because most files are read before a kubelet exists that could record an event.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +16,7 @@ pub const NEEDS_SERVER: &str = "connect the node to a server to rebuild it";
 /// Maximum queued reports. Further ones are only logged.
 const QUEUED_MAX: usize = 64;
 
-static QUEUE: Mutex<VecDeque<Report>> = Mutex::new(VecDeque::new());
+static QUEUE: Mutex<Vec<Report>> = Mutex::new(Vec::new());
 static HAS_REPORT: Notify = Notify::const_new();
 
 /// A corrupt file.
@@ -36,19 +35,19 @@ pub fn report(path: &Path, recovery: &'static str) {
     let report = Report { path: path.to_owned(), recovery };
     let mut queue = QUEUE.lock();
     if queue.len() < QUEUED_MAX && !queue.contains(&report) {
-        queue.push_back(report);
+        queue.push(report);
         HAS_REPORT.notify_one();
     }
 }
 
-/// Removes the oldest report from the queue, and waits if there is none. Cancel safe.
-pub async fn next_report() -> Report {
+/// Removes all reports from the queue, oldest first, and waits if there are none. Cancel safe.
+pub async fn next_reports() -> Vec<Report> {
     loop {
-        let oldest = QUEUE.lock().pop_front();
-        match oldest {
-            Some(report) => return report,
-            None => HAS_REPORT.notified().await,
+        let reports = std::mem::take(&mut *QUEUE.lock());
+        if !reports.is_empty() {
+            return reports;
         }
+        HAS_REPORT.notified().await;
     }
 }
 
