@@ -3,7 +3,6 @@
 //! It is replaced as a whole, only when it would differ, and at a bounded rate: devices have flash that wears
 //! out.
 
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -38,19 +37,7 @@ impl Checkpoint {
 
     /// Reads the file with `decode`. Returns `None` if it is missing, and also logs if it is unusable.
     pub fn load<T>(&self, decode: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
-        let bytes = match corruption::read(&self.path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == ErrorKind::NotFound => return None,
-            Err(error) => {
-                tracing::warn!(path = %self.path.display(), %error, "failed to read checkpoint");
-                return None;
-            }
-        };
-        let decoded = decode(&bytes);
-        if decoded.is_none() {
-            corruption::report(&self.path, corruption::NEEDS_SERVER);
-        }
-        decoded
+        corruption::load(&self.path, corruption::NEEDS_SERVER, decode)
     }
 
     /// Sets the content to save.

@@ -51,6 +51,25 @@ pub async fn next_reports() -> Vec<Report> {
     }
 }
 
+/// Reads a file that the caller can do without. Returns `None` if it is missing or unusable. If `decode` rejects it, it
+/// is [reported](report) with `recovery`.
+pub fn load<T>(path: &Path, recovery: &'static str, decode: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+    let bytes = match read(path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "failed to read file; {recovery}");
+            return None;
+        }
+    };
+
+    let decoded = decode(&bytes);
+    if decoded.is_none() {
+        report(path, recovery);
+    }
+    decoded
+}
+
 /// Reads a file that the caller verifies. A file with a bad block reads as empty, so that it fails verification.
 ///
 /// # Errors

@@ -3,7 +3,6 @@
 //! The object starts with `{"crc32":"<8 hex digits>",`, the CRC-32 of all bytes after that comma. Text has those
 //! digits on its first line.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::corruption;
@@ -45,23 +44,11 @@ pub fn seal_text(text: &str) -> String {
 /// unusable. A corrupt file is [reported](corruption::report) with `recovery`.
 #[must_use]
 pub fn read_text(path: &Path, recovery: &'static str) -> Option<String> {
-    let bytes = match corruption::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == ErrorKind::NotFound => return None,
-        Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "failed to read file; {recovery}");
-            return None;
-        }
-    };
-
-    let content = String::from_utf8_lossy(&bytes);
-    match content.split_once('\n') {
-        Some((_, text)) if seal_text(text) == content => Some(text.to_owned()),
-        _ => {
-            corruption::report(path, recovery);
-            None
-        }
-    }
+    corruption::load(path, recovery, |bytes| {
+        let content = str::from_utf8(bytes).ok()?;
+        let (_, text) = content.split_once('\n')?;
+        (seal_text(text) == content).then(|| text.to_owned())
+    })
 }
 
 fn header(fields: &[u8]) -> Vec<u8> {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use coracle_file_broker::{self as broker, DatabaseLock, Direction, Location, Open};
 use coracle_file_quota::VolumeQuota;
+use coracle_util::corruption::is_bad_block;
 use coracle_util::durable;
 use rustix::fs::Dir;
 use rustix::io::Errno;
@@ -179,21 +180,11 @@ fn open_first_intact<T>(open: impl Fn(&str) -> io::Result<T>) -> io::Result<T> {
     let [others @ .., last] = LOCK_SUFFIXES;
     for suffix in others {
         match open(suffix) {
-            Err(error) if is_corruption(&error) => {}
+            Err(error) if is_bad_block(&error) => {}
             result => return result,
         }
     }
     open(last)
-}
-
-/// Whether an error is caused by a bad block or a corrupt file system, so that repeating the operation is futile.
-pub(super) fn is_corruption(error: &io::Error) -> bool {
-    let errno = Errno::from_io_error(error);
-    #[cfg(target_os = "linux")]
-    if errno == Some(Errno::UCLEAN) {
-        return true;
-    }
-    matches!(errno, Some(Errno::IO | Errno::BADMSG))
 }
 
 /// Fills a zeroed `buffer` with `read_at`, except for bad blocks and what lies beyond the end of the file. Returns
@@ -212,7 +203,7 @@ pub(super) fn read_around_bad_blocks(
             Ok(0) => break,
             Ok(count) => done += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if !is_corruption(&error) => return Err(error),
+            Err(error) if !is_bad_block(&error) => return Err(error),
             Err(_) if has_bad_blocks => done = block_end,
             // Continue block by block, to find out which have failed.
             Err(_) => has_bad_blocks = true,

@@ -5,8 +5,9 @@ use std::os::unix::fs::FileExt as _;
 
 use coracle_file_broker::Direction;
 use coracle_util::budget::{Budget, Reservation, Resource};
+use coracle_util::corruption::is_bad_block;
 
-use super::directory::{Directory, is_corruption, read_around_bad_blocks};
+use super::directory::{Directory, read_around_bad_blocks};
 use super::record::{HEADER_BYTES, Record, Scanner};
 use crate::mqtt::MESSAGE_BYTES_MAX;
 
@@ -72,7 +73,7 @@ impl Segment {
         let mut segment = Self::empty(number);
         match directory.open_segment(number, Direction::Read).and_then(|file| file.metadata()) {
             Ok(metadata) => segment.length = metadata.len().min(SEGMENT_BYTES_MAX as u64) as usize,
-            Err(error) if is_corruption(&error) => {
+            Err(error) if is_bad_block(&error) => {
                 // The size is unknown.
                 return Ok(Self {
                     corrupt_bytes: SEGMENT_BYTES,
@@ -108,7 +109,7 @@ impl Segment {
                     let read_at = |buffer: &mut [u8], offset| file.read_at(buffer, offset);
                     self.is_retained |= read_around_bad_blocks(read_at, &mut bytes, offset)?;
                 }
-                Err(error) if is_corruption(&error) => self.is_retained = true,
+                Err(error) if is_bad_block(&error) => self.is_retained = true,
                 // The file has been deleted. Its records are reported like corrupt ones.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
