@@ -25,6 +25,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::convert::{POD_NAMESPACE, image_spec};
 use crate::fake_runtime::FakeRuntime;
 use crate::metrics::KubeletMetrics;
+use crate::plan::backoff::ImageFault;
 use crate::pull_queue::PullQueue;
 
 /// Timeout of queries and other quick calls.
@@ -74,22 +75,18 @@ impl CallError {
         matches!(self, Self::Rpc { code: COMPILING, .. })
     }
 
-    /// Whether a pull or a compilation failed because of the image or the credentials, so that a retry cannot help.
-    pub(crate) fn is_invalid_image(&self) -> bool {
-        let Self::Rpc { code, .. } = self else { return false };
-        matches!(
-            code,
+    /// Why a pull or a compilation failed, unless the cause is transient.
+    pub(crate) fn image_fault(&self) -> Option<ImageFault> {
+        let Self::Rpc { code, .. } = self else { return None };
+        match code {
             Code::InvalidArgument
-                | Code::NotFound
-                | Code::PermissionDenied
-                | Code::Unauthenticated
-                | Code::FailedPrecondition
-        )
-    }
-
-    /// Whether a pull or a compilation failed for lack of disk space.
-    pub(crate) fn is_out_of_space(&self) -> bool {
-        matches!(self, Self::Rpc { code: Code::ResourceExhausted, .. })
+            | Code::NotFound
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::FailedPrecondition => Some(ImageFault::Invalid),
+            Code::ResourceExhausted => Some(ImageFault::OutOfSpace),
+            _ => None,
+        }
     }
 
     /// Whether the runtime returned `NotFound`.
@@ -460,7 +457,7 @@ impl Runtime {
             || self.call("PullImage", PULL_TIMEOUT, self.images.pull_image(Request::new(request.clone())));
         let is_unfinished = |error: &CallError| matches!(error, CallError::Timeout { .. });
         let pulled = self.pulls.run(&namespace, &name, pull, is_unfinished).await;
-        if pulled.as_ref().is_err_and(CallError::is_out_of_space) {
+        if pulled.as_ref().is_err_and(|error| error.image_fault() == Some(ImageFault::OutOfSpace)) {
             self.pulls.report_out_of_space(namespace);
         }
         let (reply, took) = pulled?;

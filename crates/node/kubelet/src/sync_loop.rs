@@ -11,6 +11,7 @@ use std::time::Duration;
 use coracle_client::informer::Subscription;
 use coracle_client::{Delta, Informer};
 use coracle_device_rollout as rollout;
+use coracle_objects::object;
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
@@ -81,7 +82,8 @@ impl SyncLoop {
         mut initial_list: HashMap<String, RuntimePod>,
     ) {
         pods.synced().await;
-        let mut known: Known = known.into_iter().map(|pod| (uid_of(&pod), pod)).collect();
+        let mut known: Known =
+            known.into_iter().map(|pod| (object::uid(&pod.metadata).to_owned(), pod)).collect();
         let (mut changes, mut list) = Box::pin(self.reconcile(pods, &mut known, &mut initial_list)).await;
         let feed = async {
             while let Some(change) = changes.next().await {
@@ -121,7 +123,7 @@ impl SyncLoop {
         let mut vanished = std::mem::take(known);
         let mut listed = Vec::new();
         while let Some(change) = changes.try_next() {
-            listed.push(match (vanished.remove(&uid_of(change.object())), change) {
+            listed.push(match (vanished.remove(object::uid(&change.object().metadata)), change) {
                 (Some(old), Delta::Added(new)) => Delta::Updated { old, new },
                 (_, change) => change,
             });
@@ -139,9 +141,9 @@ impl SyncLoop {
         match change {
             _ if self.hold.is_none() => {}
             Delta::Added(pod) | Delta::Updated { new: pod, .. } => {
-                drop(known.insert(uid_of(pod), Arc::clone(pod)))
+                drop(known.insert(object::uid(&pod.metadata).to_owned(), Arc::clone(pod)))
             }
-            Delta::Deleted(pod) => drop(known.remove(&uid_of(pod))),
+            Delta::Deleted(pod) => drop(known.remove(object::uid(&pod.metadata))),
         }
     }
 
@@ -209,8 +211,4 @@ impl SyncLoop {
         // Fails only on a panic or at shutdown.
         let _ = task.await;
     }
-}
-
-fn uid_of(pod: &Pod) -> String {
-    pod.metadata.uid.clone().unwrap_or_default()
 }

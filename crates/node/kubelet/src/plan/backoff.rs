@@ -63,6 +63,15 @@ impl BackoffPolicy {
     }
 }
 
+/// A cause of a failed pull or compilation that is not transient.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImageFault {
+    /// The image or the credentials are invalid, so a retry cannot help.
+    Invalid,
+    /// The disk has no space for the image or its compiled code.
+    OutOfSpace,
+}
+
 /// An attempt that failed, why, and when the next one is due.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Failure {
@@ -72,10 +81,8 @@ pub struct Failure {
     pub message: String,
     /// The image that could not be pulled, if it belongs to an image volume.
     pub volume_image: Option<String>,
-    /// Whether the image cannot be pulled or compiled, however often that is retried.
-    pub is_invalid_image: bool,
-    /// Whether the disk has no space for the image or its compiled code.
-    pub is_out_of_space: bool,
+    /// What prevents the pull or the compilation, if that is known.
+    pub image_fault: Option<ImageFault>,
     /// When it failed.
     pub failed_at: Timestamp,
     /// The delay before the next attempt, in seconds.
@@ -98,16 +105,7 @@ impl Failure {
             _ => policy.initial_s,
         };
         let retry_at = add_seconds(at, delay_s);
-        Self {
-            reason,
-            message,
-            volume_image: None,
-            is_invalid_image: false,
-            is_out_of_space: false,
-            failed_at: at,
-            delay_s,
-            retry_at,
-        }
+        Self { reason, message, volume_image: None, image_fault: None, failed_at: at, delay_s, retry_at }
     }
 
     /// The image that failed: the volume's, or else `container`'s.

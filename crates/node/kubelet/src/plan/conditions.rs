@@ -7,6 +7,7 @@ use coracle_objects::pod::reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodStatus};
 
+use super::backoff::ImageFault;
 use super::decide::Cx;
 use super::restart::may_restart_all;
 use super::status::{Statuses, to_api_time};
@@ -136,10 +137,12 @@ fn image_pull_failing(cx: &Cx<'_>, statuses: &Statuses) -> Option<PodCondition> 
             _ => None,
         }
     });
-    let worst = failures.max_by_key(|failure| failure.is_invalid_image)?;
+    let worst = failures.max_by_key(|failure| failure.image_fault == Some(ImageFault::Invalid))?;
 
-    let reason =
-        if worst.is_invalid_image { FailureReason::InvalidImage } else { FailureReason::RegistryUnavailable };
+    let reason = match worst.image_fault {
+        Some(ImageFault::Invalid) => FailureReason::InvalidImage,
+        Some(ImageFault::OutOfSpace) | None => FailureReason::RegistryUnavailable,
+    };
     Some(true_condition(cx, IMAGE_PULL_FAILING, Some(reason.as_str()), Some(worst.message.clone())))
 }
 

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodStatus, Res
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-use super::backoff::{Failure, MOUNT, add_millis, add_seconds};
+use super::backoff::{Failure, ImageFault, MOUNT, add_millis, add_seconds};
 use super::probe::{ContainerProbes, ProbeKind};
 use super::*;
 
@@ -684,7 +684,7 @@ fn status_reports_the_kind_of_a_pull_error_while_it_lasts() {
         world.run();
         assert_eq!(failure(&world), Some(FailureReason::RegistryUnavailable), "{hold:?}");
 
-        world.memory.failures.get_mut("web").unwrap().is_invalid_image = true;
+        world.memory.failures.get_mut("web").unwrap().image_fault = Some(ImageFault::Invalid);
         world.run();
         assert_eq!(failure(&world), Some(FailureReason::InvalidImage), "{hold:?}");
 

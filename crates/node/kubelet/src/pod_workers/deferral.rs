@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::PodWorkers;
 use super::worker::PodState;
 use crate::plan::Eviction;
+use crate::plan::backoff::ImageFault;
 use crate::pods::PodEntry;
 
 /// How much the free space must have grown before a revision is downloaded again, in bytes.
@@ -92,7 +93,9 @@ fn find_cause(workers: &PodWorkers, state: &mut PodState) -> Option<String> {
     let free_bytes = *state.update.deferral.free_bytes.get_or_insert_with(measure);
 
     let mut shortages = workers.shortages.0.lock();
-    if let Some(failure) = state.memory.failures.values().find(|failure| failure.is_out_of_space) {
+    if let Some(failure) =
+        state.memory.failures.values().find(|failure| failure.image_fault == Some(ImageFault::OutOfSpace))
+    {
         shortages
             .insert(revision, Shortage { free_bytes, at: Instant::now(), cause: failure.message.clone() });
         return Some(failure.message.clone());

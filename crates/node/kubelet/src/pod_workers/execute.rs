@@ -323,7 +323,7 @@ fn record_start_failure(
     error: StartError,
 ) {
     let path = state.field_path(container);
-    let StartError { reason, message, volume_image, is_invalid_image, is_out_of_space } = error;
+    let StartError { reason, message, volume_image, image_fault } = error;
     let text = match reason {
         reason::ERR_IMAGE_PULL | reason::ERR_IMAGE_NEVER_PULL => format!("Error: {reason}"),
         reason::INVALID_IMAGE_NAME => format!("Error: {reason}: {message}"),
@@ -338,7 +338,6 @@ fn record_start_failure(
     state.memory.record_start_failure(container, reason, message, state.clock.now());
     if let Some(failure) = state.memory.failures.get_mut(container) {
         failure.volume_image = volume_image;
-        failure.is_invalid_image = is_invalid_image;
-        failure.is_out_of_space = is_out_of_space;
+        failure.image_fault = image_fault;
     }
 }

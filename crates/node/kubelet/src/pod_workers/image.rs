@@ -22,6 +22,7 @@ use crate::cri::{CallError, Runtime};
 use crate::events::EventRecorder;
 use crate::node_state::NodeState;
 use crate::objects::ObjectFetcher;
+use crate::plan::backoff::ImageFault;
 use crate::plan::credentials::Login;
 use crate::plan::image::{ImageStep, PullPolicy};
 use crate::plan::image_pulls::HashedCredential;
@@ -89,8 +90,7 @@ pub(super) async fn compile(
     let Some(image) = sync_context.images.get(name) else { return Ok(()) };
     let compiled = workers.runtime.compile_image(image, &entry.id.namespace).await;
     compiled.map_err(|error| StartError {
-        is_invalid_image: error.is_invalid_image(),
-        is_out_of_space: error.is_out_of_space(),
+        image_fault: error.image_fault(),
         ..StartError::new(reason::CREATE_CONTAINER_ERROR, error.to_string())
     })
 }
@@ -239,7 +239,7 @@ async fn pull_with_events(
             let may_be_linux = workers.node.facts().runtime_name == BUILTIN_RUNTIME
                 && state.rules.of(name).is_none()
                 && !image.starts_with(CLUSTER_REGISTRY_PREFIX)
-                && !error.is_out_of_space()
+                && error.image_fault() != Some(ImageFault::OutOfSpace)
                 && !requested.annotations.contains_key(IMAGE_VOLUME);
             let cause = match may_be_linux {
                 true => format!("{error}; if this is a Linux image, see {GUIDE}"),
@@ -247,13 +247,12 @@ async fn pull_with_events(
             };
             event(Type::Warning, "Failed", format!("Failed to pull image \"{image}\": {cause}"));
 
-            // The registry may accept the pull secrets that could not be fetched.
-            let is_invalid_image = error.is_invalid_image() && secrets.unavailable.is_empty();
-            Err(StartError {
-                is_invalid_image,
-                is_out_of_space: error.is_out_of_space(),
-                ..StartError::new(reason::ERR_IMAGE_PULL, cause)
-            })
+            let image_fault = match error.image_fault() {
+                // The registry may accept the pull secrets that could not be fetched.
+                Some(ImageFault::Invalid) if !secrets.unavailable.is_empty() => None,
+                fault => fault,
+            };
+            Err(StartError { image_fault, ..StartError::new(reason::ERR_IMAGE_PULL, cause) })
         }
     }
 }

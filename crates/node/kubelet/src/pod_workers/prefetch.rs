@@ -19,7 +19,7 @@ use super::update::UpdateState;
 use super::worker::PodState;
 use super::{PodWorkers, image};
 use crate::plan::ExtraCondition;
-use crate::plan::backoff::IMAGE_PULL;
+use crate::plan::backoff::{IMAGE_PULL, ImageFault};
 use crate::pods::PodEntry;
 
 /// The task for one request.
@@ -87,7 +87,7 @@ async fn run(
                 failed => failed,
             };
             let Err(error) = result else { break };
-            let reason = if error.is_invalid_image { invalid } else { error.reason };
+            let reason = if error.image_fault == Some(ImageFault::Invalid) { invalid } else { error.reason };
             report(pending(reason, error.message));
             tokio::time::sleep(Duration::from_secs(delay_s.unsigned_abs())).await;
             delay_s = IMAGE_PULL.max_s.min(delay_s * 2);

@@ -22,6 +22,7 @@ use crate::config::Config;
 use crate::convert::{self, ContainerInput};
 use crate::cri::{CallError, Runtime};
 use crate::objects::FetchError;
+use crate::plan::backoff::ImageFault;
 use crate::plan::env::{EnvInput, environment, expand_all, visible_services};
 use crate::plan::field::Addresses;
 use crate::plan::service_env;
@@ -48,25 +49,17 @@ pub(super) struct StartError {
     pub(super) message: String,
     /// The unavailable image, if it belongs to an image volume.
     pub(super) volume_image: Option<String>,
-    /// Whether the image cannot be pulled or compiled, however often that is retried.
-    pub(super) is_invalid_image: bool,
-    /// Whether the disk has no space for the image or its compiled code.
-    pub(super) is_out_of_space: bool,
+    /// What prevents the pull or the compilation, if that is known.
+    pub(super) image_fault: Option<ImageFault>,
 }
 
 impl StartError {
     pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self {
-            reason,
-            message: message.into(),
-            volume_image: None,
-            is_invalid_image: false,
-            is_out_of_space: false,
-        }
+        Self { reason, message: message.into(), volume_image: None, image_fault: None }
     }
 
     pub(super) fn invalid_image(reason: &'static str, message: String) -> Self {
-        Self { is_invalid_image: true, ..Self::new(reason, message) }
+        Self { image_fault: Some(ImageFault::Invalid), ..Self::new(reason, message) }
     }
 }
 
