@@ -12,7 +12,6 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use kube::Resource;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::worker::PodState;
 use super::{PodWorkers, image};
@@ -27,10 +26,15 @@ type Objects<K> = BTreeMap<String, Option<Arc<K>>>;
 
 /// The objects that one pod runs with.
 pub(super) struct Pinned {
-    config_maps: Objects<ConfigMap>,
-    secrets: Objects<Secret>,
-    /// When a pinned object was first found to be deleted, which the API does not record.
-    deleted_at: Option<Instant>,
+    config_maps: PinnedKind<ConfigMap>,
+    secrets: PinnedKind<Secret>,
+}
+
+/// The pinned objects of one kind.
+struct PinnedKind<K> {
+    objects: Objects<K>,
+    /// When each of them was first found to be deleted, which the API does not record.
+    deleted_at: BTreeMap<String, Timestamp>,
 }
 
 /// The checkpoint, which has each object as JSON.
@@ -47,7 +51,6 @@ enum Adoption {
     /// Those that have settled at `now`.
     Settled {
         now: Timestamp,
-        includes_deletions: bool,
     },
     Nothing,
 }
@@ -71,27 +74,24 @@ pub(super) async fn apply(
     let mut pinned = state.update.pinned.lock().await;
     let pinned = pinned.get_or_insert_with(|| Box::new(load(workers, entry)));
     let has_changed =
-        differs(&pinned.config_maps, &fetched.config_maps) || differs(&pinned.secrets, &fetched.secrets);
+        pinned.config_maps.differs(&fetched.config_maps) || pinned.secrets.differs(&fetched.secrets);
     let adoption = if !has_changed || !has_run(state) {
         Adoption::All
     } else if is_superseded || is_superseded_on_server(workers, entry).await? {
         Adoption::Nothing
     } else {
-        let now = workers.config.server_time().unwrap_or_else(Timestamp::now);
-        let has_deletion = is_any_deleted(&pinned.config_maps, &fetched.config_maps)
-            || is_any_deleted(&pinned.secrets, &fetched.secrets);
-        let includes_deletions = has_deletion
-            && pinned.deleted_at.get_or_insert_with(Instant::now).elapsed() >= SETTLING_TIME.unsigned_abs();
-        Adoption::Settled { now, includes_deletions }
+        Adoption::Settled { now: workers.config.server_time().unwrap_or_else(Timestamp::now) }
     };
 
     let root_ca = fetched.config_maps.remove_entry(ROOT_CA);
-    let has_new_config_maps = merge(&mut pinned.config_maps, &mut fetched.config_maps, adoption);
-    let has_new_secrets = merge(&mut pinned.secrets, &mut fetched.secrets, adoption);
+    let has_new_config_maps = pinned.config_maps.merge(&mut fetched.config_maps, adoption);
+    let has_new_secrets = pinned.secrets.merge(&mut fetched.secrets, adoption);
     fetched.config_maps.extend(root_ca);
     if has_new_config_maps || has_new_secrets {
-        pinned.deleted_at = None;
-        let saved = Saved { config_maps: encode(&pinned.config_maps), secrets: encode(&pinned.secrets) };
+        let saved = Saved {
+            config_maps: encode(&pinned.config_maps.objects),
+            secrets: encode(&pinned.secrets.objects),
+        };
         checkpoint::save_sources(&workers.config, &entry.id.uid, &saved);
     }
     Ok(())
@@ -109,48 +109,58 @@ async fn is_superseded_on_server(workers: &PodWorkers, entry: &PodEntry) -> Resu
     Ok(pod.is_none_or(|pod| configuration::is_superseded(&pod)))
 }
 
-fn differs<K: Resource>(pinned: &Objects<K>, fetched: &Objects<K>) -> bool {
-    fetched
-        .iter()
-        .any(|(name, new)| pinned.get(name).is_some_and(|old| !is_same(old.as_deref(), new.as_deref())))
-}
+impl<K: Resource> PinnedKind<K> {
+    fn new(objects: Objects<K>) -> Self {
+        Self { objects, deleted_at: BTreeMap::new() }
+    }
 
-fn is_any_deleted<K>(pinned: &Objects<K>, fetched: &Objects<K>) -> bool {
-    fetched.iter().any(|(name, new)| new.is_none() && pinned.get(name).is_some_and(Option::is_some))
+    fn differs(&self, fetched: &Objects<K>) -> bool {
+        fetched.iter().any(|(name, new)| {
+            self.objects.get(name).is_some_and(|old| !is_same(old.as_deref(), new.as_deref()))
+        })
+    }
+
+    /// Makes the pinned objects agree with those in `fetched`. Returns whether they have changed.
+    fn merge(&mut self, fetched: &mut Objects<K>, adoption: Adoption) -> bool {
+        let mut has_changed = false;
+        for (name, new) in fetched {
+            if new.is_some() {
+                self.deleted_at.remove(name);
+            }
+            let is_adopted = match (adoption, &new) {
+                (Adoption::All, _) => true,
+                (Adoption::Settled { now }, Some(new)) => configuration::has_settled(new.meta(), now),
+                (Adoption::Settled { now }, None) => {
+                    let deleted_at = *self.deleted_at.entry(name.clone()).or_insert(now);
+                    now.duration_since(deleted_at) >= SETTLING_TIME
+                }
+                (Adoption::Nothing, _) => false,
+            };
+            match self.objects.get(name) {
+                // A missing object protects nothing, and can keep the pod from starting.
+                Some(old) if (!is_adopted && old.is_some()) || is_same(old.as_deref(), new.as_deref()) => {
+                    new.clone_from(old)
+                }
+                _ => {
+                    self.objects.insert(name.clone(), new.clone());
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
+    }
 }
 
 fn is_same<K: Resource>(old: Option<&K>, new: Option<&K>) -> bool {
     old.map(|old| &old.meta().resource_version) == new.map(|new| &new.meta().resource_version)
 }
 
-/// Makes both maps agree on the objects in `fetched`. Returns whether `pinned` has changed.
-fn merge<K: Resource>(pinned: &mut Objects<K>, fetched: &mut Objects<K>, adoption: Adoption) -> bool {
-    let mut has_changed = false;
-    for (name, new) in fetched {
-        let is_adopted = match adoption {
-            Adoption::All => true,
-            Adoption::Settled { now, includes_deletions } => {
-                new.as_ref().map_or(includes_deletions, |new| configuration::has_settled(new.meta(), now))
-            }
-            Adoption::Nothing => false,
-        };
-        match pinned.get(name) {
-            // A missing object protects nothing, and can keep the pod from starting.
-            Some(old) if (!is_adopted && old.is_some()) || is_same(old.as_deref(), new.as_deref()) => {
-                new.clone_from(old)
-            }
-            _ => {
-                pinned.insert(name.clone(), new.clone());
-                has_changed = true;
-            }
-        }
-    }
-    has_changed
-}
-
 fn load(workers: &PodWorkers, entry: &PodEntry) -> Pinned {
     let saved: Saved = checkpoint::load_sources(&workers.config, &entry.id.uid).unwrap_or_default();
-    Pinned { config_maps: decode(saved.config_maps), secrets: decode(saved.secrets), deleted_at: None }
+    Pinned {
+        config_maps: PinnedKind::new(decode(saved.config_maps)),
+        secrets: PinnedKind::new(decode(saved.secrets)),
+    }
 }
 
 fn encode<K: ToJson>(objects: &Objects<K>) -> BTreeMap<String, Option<String>> {
@@ -182,22 +192,45 @@ mod tests {
         [("a".to_owned(), secret)].into()
     }
 
+    fn settled(second: i64) -> Adoption {
+        Adoption::Settled { now: Timestamp::from_second(second).unwrap() }
+    }
+
     #[test]
     fn pod_runs_with_what_it_has_adopted() {
-        let settled =
-            |includes_deletions| Adoption::Settled { now: Timestamp::UNIX_EPOCH, includes_deletions };
         for (old, new, adoption, expected) in [
             (Some("1"), Some("2"), Adoption::Nothing, Some("1")),
-            (Some("1"), Some("2"), settled(false), Some("2")),
+            (Some("1"), Some("2"), settled(0), Some("2")),
             (Some("1"), None, Adoption::Nothing, Some("1")),
-            (Some("1"), None, settled(false), Some("1")),
-            (Some("1"), None, settled(true), None),
+            (Some("1"), None, settled(0), Some("1")),
+            (Some("1"), None, Adoption::All, None),
             (None, Some("2"), Adoption::Nothing, Some("2")),
         ] {
-            let mut pinned = objects(old);
+            let mut pinned = PinnedKind::new(objects(old));
             let mut fetched = objects(new);
-            assert_eq!(merge(&mut pinned, &mut fetched, adoption), expected != old);
-            assert_eq!([pinned, fetched], [objects(expected), objects(expected)], "{old:?} {new:?}");
+            assert_eq!(pinned.merge(&mut fetched, adoption), expected != old);
+            assert_eq!([pinned.objects, fetched], [objects(expected), objects(expected)], "{old:?} {new:?}");
+        }
+    }
+
+    #[test]
+    fn each_deletion_settles_separately() {
+        let existing = |names: &str| -> Objects<Secret> {
+            let entry = |name: &str| (name.to_owned(), names.contains(name).then(Arc::default));
+            ["a", "b"].map(entry).into()
+        };
+        let mut pinned = PinnedKind::new(existing("ab"));
+        for (second, on_server, expected) in [
+            (0, "b", "ab"),
+            (29, "", "ab"),
+            (30, "", "b"),
+            // An object that is created and deleted again waits again.
+            (40, "b", "b"),
+            (59, "", "b"),
+            (89, "", ""),
+        ] {
+            pinned.merge(&mut existing(on_server), settled(second));
+            assert_eq!(pinned.objects, existing(expected), "after {second} s");
         }
     }
 }
