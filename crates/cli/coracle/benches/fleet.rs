@@ -2,7 +2,7 @@
 //! the time until all agents reconnect and the API latency meanwhile.
 //!
 //! `CORACLE_BENCH_AGENTS` (5,000) simulated devices run in this process. Each loads the servers like an autonomous
-//! one, with its own certificate and uplink, the node directory, two clients and 12 watches. None has a kubelet.
+//! one, with its own certificate and uplink, the node directory, two clients and 13 watches. None has a kubelet.
 //! With `CORACLE_BENCH_SERVERS=1` (default 3), there is no failover.
 #![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
 
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use coracle_client::{ApiServers, Informers, Selection};
 use coracle_objects::cluster_defaults::CLUSTER_CIDR;
 use coracle_pki::{Pki, tls};
+use coracle_upgrade_types::MachineUpgrade;
 use coracle_uplink::{Interest, Port, Uplink};
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, Service};
@@ -180,12 +181,13 @@ async fn agent(pki: &Pki, name: String, servers: Vec<String>) -> (Uplink, kube::
     let routing = Informers::quiet(proxy, never);
     let object = own.get_filtered::<Node>(None, Some(&format!("metadata.name={name}")));
     let pods = own.get_filtered::<Pod>(None, Some(&format!("spec.nodeName={name}")));
+    let upgrade = own.get_filtered::<MachineUpgrade>(None, Some(&format!("metadata.name=node-{name}")));
     let routed_node = routing.get_filtered::<Node>(None, Some(&format!("metadata.name={name}")));
     let exposed = routing.get_filtered::<Service>(None, Some("coracle.dev/audience=all"));
     let namespaces = routing.get::<Namespace>();
     let policies = routing.get::<NetworkPolicy>();
     let ingresses = routing.get::<Ingress>();
-    tokio::join!(object.synced(), pods.synced(), routed_node.synced(), exposed.synced());
+    tokio::join!(object.synced(), pods.synced(), upgrade.synced(), routed_node.synced(), exposed.synced());
     tokio::join!(namespaces.synced(), policies.synced(), ingresses.synced());
     routing.get_in::<Service>("default").synced().await;
     for (namespace, service) in [("default", "kubernetes"), ("kube-system", "kube-dns")] {
