@@ -162,8 +162,8 @@ jobs:
           coracle=target/binaries/binary-x86_64-unknown-linux-gnu/coracle
           chmod +x "$coracle"
           mkdir -p target/share/completions target/share/man
-          for shell in bash zsh fish; do "$coracle" completion $shell > target/share/completions/coracle.$shell; done
-          "$coracle" man target/share/man
+          for shell in bash zsh fish; do "$coracle" admin completion $shell > target/share/completions/coracle.$shell; done
+          "$coracle" admin man target/share/man
           cp ui/dist/licenses.txt target/share/console-licenses.txt
           cp ui/dist/index.html target/share/console.html
 

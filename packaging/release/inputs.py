@@ -44,7 +44,7 @@ class Release:
         if not all(binary.is_agent for binary in binaries):
             man_pages = files_of(arguments.share / "man")
             if "coracle.1" not in man_pages:
-                raise ReleaseError(f"{arguments.share}/man/coracle.1 not found\nhint: run `coracle man DIR`")
+                raise ReleaseError(f"{arguments.share}/man/coracle.1 not found\nhint: run `coracle admin man DIR`")
             directory = arguments.share / "completions"
             completions = {shell: _completion(directory, shell) for shell in ("bash", "zsh", "fish")}
         epoch = os.environ.get("SOURCE_DATE_EPOCH") or run("git", "log", "-1", "--format=%ct", cwd=ROOT)
@@ -97,4 +97,4 @@ def _completion(directory: Path, shell: str) -> Path:
     for name in [f"coracle.{shell}", *(["_coracle"] if shell == "zsh" else [])]:
         if (directory / name).is_file():
             return directory / name
-    raise ReleaseError(f"{directory}/coracle.{shell} not found\nhint: run `coracle completion {shell}`")
+    raise ReleaseError(f"{directory}/coracle.{shell} not found\nhint: run `coracle admin completion {shell}`")

@@ -46,11 +46,11 @@ def inputs(tmp_path_factory):
     directory = tmp_path_factory.mktemp("inputs")
     (directory / "share/completions").mkdir(parents=True)
     for shell in ("bash", "zsh", "fish"):
-        (directory / f"share/completions/coracle.{shell}").write_text(run(CORACLE, "completion", shell))
+        (directory / f"share/completions/coracle.{shell}").write_text(run(CORACLE, "admin", "completion", shell))
     (directory / "share/console-licenses.txt").write_text("## @ui/list - 2.0.0 (MIT)\n\nCopyright list\n")
     (directory / "share/console.html").write_text(CONSOLE)
     (directory / "share/man").mkdir()
-    run(CORACLE, "man", directory / "share/man")
+    run(CORACLE, "admin", "man", directory / "share/man")
     run("minisign", "-G", "-W", "-p", "key.pub", "-s", "key", cwd=directory)
     write_metadata(directory)
     return directory

@@ -63,7 +63,7 @@ def cluster():
         with background(up) as process:
             kubeconfig = read_until(process, "kubeconfig: ")
             [url] = re.findall(r"server: (\S+)", Path(kubeconfig).read_text())
-            create = ["token", "create", "tests", "--role", "admin", "--kubeconfig", kubeconfig]
+            create = ["admin", "token", "create", "tests", "--role", "admin", "--kubeconfig", kubeconfig]
             token = run(CORACLE, *create, stderr=None).strip()
 
             ca = str(data / "pki/ca.crt")

@@ -30,7 +30,7 @@ test("shows a healthy cluster, then its faults, and retains them when the server
     await route.fulfill({ json: { servers: [{ ...own, name: "own", backups, connectedNodes: ["node-1"] }] } });
   });
   await expect(page.getByRole("alert").first()).toContainText("No quorum: 1 of 2 servers are reachable");
-  await expect(page.getByRole("alert").filter({ hasText: "lost" }).last()).toContainText("member rm ff");
+  await expect(page.getByRole("alert").filter({ hasText: "lost" }).last()).toContainText("member remove ff");
   await expect(backups).toContainText(/Last success\s*2h ago\s*Last failure.*the disk is full/);
   await expect(backups).toContainText("The state of backups on lost is unknown.");
   await backups.getByText("Recent backups").click();

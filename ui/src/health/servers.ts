@@ -125,7 +125,7 @@ function diagnoseQuorum(servers: readonly Server[]): Problem | undefined {
 
 function diagnoseStore({ name, member, status }: Server): Problem | undefined {
   if (member?.health === "unreachable") {
-    const advice = `Start it, or remove it with coracle store member rm ${member.memberId}.`;
+    const advice = `Start it, or remove it with coracle admin store member remove ${member.memberId}.`;
     return { tone: "error", title: `Server ${name} is unreachable at ${member.peerAddress}`, advice };
   }
   const advice = "Check that server's log, disk space and network.";
@@ -147,7 +147,7 @@ function diagnoseExpiry({ name, status }: Server, now: number): Problem | undefi
     tone: time <= now ? "error" : "warn",
     title: `Certificate ${certificate} of server ${name} ${time <= now ? "has expired" : "expires soon"}`,
     advice: /(^|-)ca$/.test(certificate)
-      ? "Restart each server. If the CA is not renewed, rotate it with coracle certs rotate-ca."
+      ? "Restart each server. If the CA is not renewed, rotate it with coracle admin pki rotate-ca."
       : "Automatic renewal has failed. Check that server's log and clock, and restart it.",
   };
 }

@@ -22,7 +22,7 @@ const CHANNEL = { stdout: 1, stderr: 2, status: 3 };
 const MAX_BYTES = 32 << 20;
 /** A generic message, because browsers do not expose WebSocket handshake errors. */
 const HANDSHAKE_ERROR =
-  "The request was rejected. The container may be simulated, or run on a fake node or another container runtime. Run coracle profile to see the reason.";
+  "The request was rejected. The container may be simulated, or run on a fake node or another container runtime. Run coracle debug profile to see the reason.";
 
 /** Starts a recording. Returns a function that cancels it. */
 export function record(target: ProfileTarget, onEnd: (result: ProfileResult) => void): () => void {
@@ -45,7 +45,7 @@ export function record(target: ProfileTarget, onEnd: (result: ProfileResult) => 
     const message = new Uint8Array(data);
     const bytes = message.subarray(1);
     received += bytes.length;
-    if (received > MAX_BYTES) end({ message: "The profile is too large for the console. Use coracle profile." });
+    if (received > MAX_BYTES) end({ message: "The profile is too large for the console. Use coracle debug profile." });
     else if (message[0] === CHANNEL.stdout) folded += decoder.decode(bytes, { stream: true });
     else if (message[0] === CHANNEL.stderr) summary += new TextDecoder().decode(bytes);
     else if (message[0] === CHANNEL.status && bytes.length > 0)

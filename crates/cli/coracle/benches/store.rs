@@ -137,7 +137,7 @@ struct Server {
 impl Server {
     fn coracle(data: &Path) -> Self {
         let mut child = up::program()
-            .args(["store", "--etcd-listen", "127.0.0.1:0", "--data-dir"])
+            .args(["server", "store", "--etcd-listen", "127.0.0.1:0", "--data-dir"])
             .arg(data)
             .stdout(Stdio::piped())
             .spawn()

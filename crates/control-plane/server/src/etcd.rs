@@ -2,7 +2,7 @@
 //!
 //! Access to this API exposes every Secret. Plaintext is allowed only on loopback, where the user running
 //! Coracle is trusted. Elsewhere it requires a client certificate from the servers' peer CA, which no user,
-//! node or component holds. `coracle store credential` issues one.
+//! node or component holds. `coracle admin store credential` issues one.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -162,7 +162,7 @@ fn check_membership(store: &Embedded, dir: &Path) -> Result<()> {
         )
         .hint(format!(
             "if this is the only server, start it once with --cluster-reset. \
-             Otherwise run `coracle store member rm` on another server, delete {}, \
+             Otherwise run `coracle admin store member remove` on another server, delete {}, \
              and start this server with --join and --token",
             dir.display()
         ))

@@ -56,8 +56,11 @@ impl ControlPlane {
     /// If it does not become ready.
     pub async fn coracle(binary: &Path, components: Components, version: &str) -> Result<Self> {
         let build = Build { subject: Subject::Coracle, path: std::path::absolute(binary)? };
-        let mut arguments =
-            if components == Components::All { vec!["server"] } else { vec!["apiserver", "--controllers="] };
+        let mut arguments = if components == Components::All {
+            vec!["server"]
+        } else {
+            vec!["server", "apiserver", "--controllers="]
+        };
         arguments.extend(["--emulated-version", version, "--service-cidr", SERVICE_RANGE]);
         let server = Server::coracle(System::new()?, &build, &arguments).await?;
         Ok(Self { api: server.admin().await?, server })

@@ -74,7 +74,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts `coracle server`, `coracle apiserver`, or `coracle up`.
+    /// Starts `coracle server`, `coracle server apiserver`, or `coracle up`.
     pub async fn coracle(system: System, build: &Build, arguments: &[impl AsRef<str>]) -> Result<Self> {
         Self::coracle_with(system, build, arguments, &[]).await
     }

@@ -111,10 +111,10 @@ fn write_share(program: &Path, share: &Path) -> Result<()> {
     };
     fs::create_dir_all(share.join("completions"))?;
     for shell in ["bash", "zsh", "fish"] {
-        let script = printed(Command::new(program).args(["completion", shell]))?;
+        let script = printed(Command::new(program).args(["admin", "completion", shell]))?;
         fs::write(share.join(format!("completions/coracle.{shell}")), script)?;
     }
-    printed(Command::new(program).arg("man").arg(share.join("man"))).map(drop)
+    printed(Command::new(program).args(["admin", "man"]).arg(share.join("man"))).map(drop)
 }
 
 fn binary(text: &str) -> Result<(String, PathBuf)> {

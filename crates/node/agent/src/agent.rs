@@ -159,7 +159,7 @@ impl Agent {
             Some(_) if !config.settings.exposed_host_ports.listed.is_empty() => {
                 anyhow::bail!(
                     anyhow!("--expose-host-ports cannot be used with an external runtime")
-                        .hint("pass the flag to `coracle runtime`")
+                        .hint("pass the flag to `coracle agent runtime`")
                 )
             }
             Some(endpoint) => (endpoint.clone(), None, None),

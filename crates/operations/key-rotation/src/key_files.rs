@@ -15,7 +15,7 @@ use coracle_util::durable;
 
 /// The remedy for a server file that cannot be rebuilt.
 pub const RESTORE_HINT: &str = "run `coracle backup restore`, or if other servers are running, \
-    remove this one with `coracle store member rm` and join it again with an empty data directory";
+    remove this one with `coracle admin store member remove` and join it again with an empty data directory";
 
 const COPY_HINT: &str = "copy the file from another server of this cluster";
 

@@ -1,5 +1,5 @@
 //! The commands of `docker` with which tests stop and start the nodes of a kind cluster. They inject the faults of
-//! `coracle fault node-down` and `node-up`. Scripts also set up a builder before they build, which has no effect.
+//! `coracle cluster fault node-down` and `node-up`. Scripts also set up a builder before they build, which has no effect.
 
 use std::ffi::OsString;
 

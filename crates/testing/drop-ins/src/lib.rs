@@ -1,6 +1,6 @@
 //! Drop-in replacements selected by the program name: `etcd` and `kube-apiserver` for envtest; `k3s` and
 //! `ctr` for Testcontainers; and `kind`, with the `docker` commands for its nodes. Each accepts the original's command line. [`envtest`] implements
-//! `coracle envtest`, which provides the binary under the first two names.
+//! `coracle cluster envtest`, which provides the binary under the first two names.
 //!
 //! The `coracle` binary calls [`run`], and provides the commands that it shares with the drop-ins as a [`Cli`].
 

@@ -38,7 +38,6 @@ pub struct AppArgs {
 #[derive(Debug, Subcommand)]
 pub enum AppCommand {
     /// List the applications in a namespace.
-    #[command(visible_alias = "ls")]
     List,
     /// Show an application's state, hosts, schedules and settings.
     Status(AppName),
@@ -95,7 +94,6 @@ pub enum AppCommand {
     /// List an application's previews.
     Previews(AppName),
     /// Delete an application and its releases, but not its data.
-    #[command(visible_alias = "rm")]
     Delete {
         /// The application.
         #[command(flatten)]
@@ -197,7 +195,6 @@ pub struct LogsArgs {
 #[derive(Debug, Subcommand)]
 pub enum EnvCommand {
     /// List environment variables.
-    #[command(visible_alias = "ls")]
     List,
     /// Set environment variables in a new release.
     Set {
@@ -216,7 +213,6 @@ pub enum EnvCommand {
 #[derive(Debug, Subcommand)]
 pub enum SecretCommand {
     /// List the names of secrets.
-    #[command(visible_alias = "ls")]
     List,
     /// Set secrets in a new release.
     Set {
@@ -257,14 +253,12 @@ pub struct UnsetArgs {
 #[derive(Debug, Subcommand)]
 pub enum HostCommand {
     /// List host names.
-    #[command(visible_alias = "ls")]
     List,
     /// Add host names, without creating a release or restarting pods.
     Add(HostArgs),
     /// Remove host names, without creating a release or restarting pods.
     ///
     /// An application without host names gets a default one, such as NAME.localhost.
-    #[command(visible_alias = "rm")]
     Remove(HostArgs),
 }
 
@@ -283,7 +277,6 @@ pub struct HostArgs {
 #[derive(Debug, Subcommand)]
 pub enum KvCommand {
     /// List the keys in a store.
-    #[command(visible_alias = "ls")]
     List {
         /// List the application's stores instead of keys.
         #[arg(long)]
@@ -308,7 +301,6 @@ pub enum KvCommand {
         from_file: Option<PathBuf>,
     },
     /// Delete a key.
-    #[command(visible_alias = "rm")]
     Delete {
         /// Key to delete.
         #[arg(value_parser = NonEmptyStringValueParser::new())]

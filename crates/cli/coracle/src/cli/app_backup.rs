@@ -10,7 +10,6 @@ pub enum AppBackupCommand {
     /// Back up an application's volume now, and print the backup's name.
     Create,
     /// List the backups of an application's volume, newest first.
-    #[command(visible_alias = "ls")]
     List,
     /// Download a backup as a .tar.gz archive, which is encrypted if the server encrypts backups.
     Download {

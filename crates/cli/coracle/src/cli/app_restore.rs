@@ -16,7 +16,7 @@ pub struct AppRestoreArgs {
     /// Name of the backup to restore [default: the latest].
     #[arg(long, value_name = "NAME")]
     pub backup: Option<String>,
-    /// Restore a local .tar.gz archive, such as one from `coracle volume save`.
+    /// Restore a local .tar.gz archive, such as one from `coracle backup volume create`.
     #[arg(long, value_name = "FILE", conflicts_with = "backup")]
     pub file: Option<PathBuf>,
     /// File with the age private key that decrypts the backup. The key is not sent to the cluster.

@@ -36,7 +36,6 @@ pub enum BackupCommand {
         recipient: Vec<String>,
     },
     /// List the archives in a directory or S3 bucket, oldest first.
-    #[command(visible_alias = "ls")]
     List {
         /// Directory or `s3://BUCKET/PATH` to list [default: `backups` in the data directory].
         #[arg(long, value_name = "LOCATION")]
@@ -51,6 +50,9 @@ pub enum BackupCommand {
     ///
     /// Stop all servers first. Nothing changes unless the whole archive is intact.
     Restore(RestoreArgs),
+    /// Back up a local-path volume to a file, or restore it.
+    #[command(subcommand)]
+    Volume(super::VolumeCommand),
 }
 
 /// Selects an archive to read.

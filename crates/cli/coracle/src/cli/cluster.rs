@@ -1,4 +1,4 @@
-//! `coracle cluster`: clusters in the background.
+//! `coracle cluster`: clusters for development and tests.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -30,7 +30,6 @@ pub enum ClusterCommand {
         start: StartArgs,
     },
     /// List the named clusters.
-    #[command(visible_alias = "ls")]
     List,
     /// Stop named clusters, and delete their state and their kubeconfig contexts.
     Delete {
@@ -70,6 +69,11 @@ pub enum ClusterCommand {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
+    /// Control an ephemeral cluster.
+    #[command(flatten)]
+    Control(super::ControlCommand),
+    /// Replace etcd and kube-apiserver in controller-runtime's envtest.
+    Envtest(super::EnvtestArgs),
 }
 
 /// The settings of a cluster that `coracle cluster` starts.

@@ -1,4 +1,4 @@
-//! `coracle fault`, `clock`, `reset` and `snapshot`: test controls for an ephemeral cluster.
+//! `coracle cluster fault`, `clock`, `reset` and `snapshot`: test controls for an ephemeral cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub enum ControlCommand {
     },
 }
 
-/// `coracle fault`.
+/// `coracle cluster fault`.
 #[derive(Debug, Subcommand)]
 pub enum FaultCommand {
     /// Simulate a power failure on a node.
@@ -92,7 +92,7 @@ pub enum FaultCommand {
         name: String,
     },
     /// List the active faults as JSON.
-    Ls,
+    List,
     /// Remove all faults and restart stopped nodes.
     Clear,
 }

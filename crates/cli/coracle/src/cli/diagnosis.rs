@@ -33,6 +33,10 @@ pub enum DebugCommand {
         #[arg(short, long, value_name = "DIR", default_value = "coracle-dump")]
         output: std::path::PathBuf,
     },
+    /// Record a CPU profile of a running container.
+    ///
+    /// Samples the container's call stacks without restarting it. Requires the same permission as `kubectl exec`.
+    Profile(super::ProfileArgs),
 }
 
 /// Selects a running cluster.

@@ -3,15 +3,22 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand};
 use coracle_images::Reference;
 
-use super::{ClusterArgs, LoginArgs};
+use super::LoginArgs;
 
-/// The commands that mean the same as Docker's.
-const COMMANDS: [&str; 6] = ["build", "images", "push", "rmi", "save", "tag"];
+/// The commands of the `docker` stand-in, and their equivalents.
+const COMMANDS: [(&str, &str); 6] = [
+    ("build", "build"),
+    ("images", "image built ls"),
+    ("push", "image built push"),
+    ("rmi", "image built rm"),
+    ("save", "image built save"),
+    ("tag", "image built tag"),
+];
 
 /// The flags of `docker build` that have no effect: the long name, the short name, and whether there is a value.
 const IGNORED_FLAGS: [(&str, Option<char>, bool); 18] = [
@@ -39,7 +46,7 @@ const IGNORED_FLAGS: [(&str, Option<char>, bool); 18] = [
 #[derive(Debug, Args)]
 #[command(args(ignored_flags()))]
 pub struct BuildImageArgs {
-    /// Build an image with this name, for `kind load docker-image` or `coracle push`. Repeatable.
+    /// Build an image with this name, for `kind load docker-image` or `coracle image built push`. Repeatable.
     #[arg(long, short, value_name = "IMAGE", value_parser = tagged, conflicts_with = "output")]
     pub tag: Vec<Reference>,
     /// Dockerfile of a Go image, for its user, entry point and program paths [default: DIR/Dockerfile].
@@ -69,11 +76,11 @@ impl BuildImageArgs {
     }
 }
 
-/// The commands for the images from `coracle build --tag`.
+/// Subcommands of `coracle image built`.
 #[derive(Debug, Subcommand)]
 pub enum BuiltCommand {
     /// List the images from `coracle build --tag`.
-    Images,
+    Ls,
     /// Push a built image to the registry in its name.
     ///
     /// As in Docker, the default registry is Docker Hub. Names in the cluster registry start with `coracle.local/`.
@@ -83,9 +90,6 @@ pub enum BuiltCommand {
         /// Registry credentials.
         #[command(flatten)]
         login: LoginArgs,
-        /// The cluster whose registry is `coracle.local`.
-        #[command(flatten)]
-        cluster: ClusterArgs,
     },
     /// Export built images to a tar archive.
     Save {
@@ -105,7 +109,7 @@ pub enum BuiltCommand {
         target: Reference,
     },
     /// Remove built images.
-    Rmi {
+    Rm {
         /// Succeed even if an image does not exist.
         #[arg(short, long)]
         force: bool,
@@ -121,24 +125,36 @@ pub(crate) fn ignored_build_flags(matches: &ArgMatches) -> Vec<String> {
     given.map(|(name, ..)| format!("--{name}")).collect()
 }
 
-/// Shortens `buildx build`, and Docker's `image COMMAND`. If the binary is linked as `docker`, rejects other commands,
-/// since `docker run` must not deploy an application.
+/// Translates Docker's command line if the binary is linked as `docker`. Rejects other commands, since `docker run` must
+/// not run a module.
 pub(super) fn normalize(arguments: &mut Vec<OsString>) -> Result<()> {
-    let is_docker = arguments.first().is_some_and(|program| Path::new(program).ends_with("docker"));
-    if let [_, group, command, ..] = &arguments[..]
-        && ((group == "buildx" && command == "build") || (is_docker && group == "image"))
-    {
-        arguments.remove(1);
+    if arguments.first().is_some_and(|program| Path::new(program).ends_with("docker")) {
+        translate(arguments)?;
     }
     if arguments.get(1).is_some_and(|command| command == "build") {
         remove_image_output(arguments)?;
     }
+    Ok(())
+}
+
+fn translate(arguments: &mut Vec<OsString>) -> Result<()> {
+    if let [_, group, command, ..] = &arguments[..]
+        && ((group == "buildx" && command == "build") || group == "image")
+    {
+        arguments.remove(1);
+    }
+
     let command = arguments.get(1).and_then(|argument| argument.to_str()).unwrap_or_default();
-    ensure!(
-        !is_docker || COMMANDS.contains(&command) || matches!(command, "version" | "--version"),
-        "unsupported command {command:?}: docker is a link to Coracle, which supports only {}, and stopping and starting kind's nodes",
-        COMMANDS.join(", ")
-    );
+    if matches!(command, "version" | "--version") {
+        return Ok(());
+    }
+    let Some((_, equivalent)) = COMMANDS.iter().find(|(name, _)| *name == command) else {
+        bail!(
+            "unsupported command {command:?}: docker is a link to Coracle, which supports only {}, and stopping and starting kind's nodes",
+            COMMANDS.map(|(name, _)| name).join(", ")
+        );
+    };
+    arguments.splice(1..2, equivalent.split(' ').map(OsString::from));
     Ok(())
 }
 
@@ -190,12 +206,14 @@ mod tests {
     fn accepts_only_harmless_docker_command_lines() {
         for (line, is_valid) in [
             ("coracle build --build-arg A=b --build-arg C -t a -t b:v1 -f Dockerfile .", true),
-            ("coracle buildx build --platform=linux/amd64 --pull=false -t a --load .", true),
+            ("docker buildx build --platform=linux/amd64 --pull=false -t a --load .", true),
             ("coracle build --ldflags -s --tags a,b --package ./cmd", true),
             ("bin/docker image save a -o a.tar", true),
             ("docker buildx build --provenance=false --sbom false --ssh default -t a .", true),
             ("docker push a", true),
+            ("docker rmi -f a b", true),
             ("docker run a", false),
+            ("coracle buildx build -t a .", false),
             ("coracle build -t a --push .", false),
             ("coracle build -t a -o a.wasm", false),
             ("coracle build -f Dockerfile", false),

@@ -1,4 +1,4 @@
-//! Gateway flags and `coracle gateway`.
+//! Gateway flags and `coracle agent gateway`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use clap::Args;
 use coracle_gateway::Settings;
 use ipnet::IpNet;
 
-/// `coracle gateway`.
+/// `coracle agent gateway`.
 #[derive(Debug, Args)]
 #[cfg(feature = "server")]
 pub struct StandaloneGateway {
@@ -20,7 +20,7 @@ pub struct StandaloneGateway {
     /// IP address of the node.
     #[arg(long, default_value_t = IpAddr::from([127, 0, 0, 1]), value_name = "ADDRESS")]
     pub node_ip: IpAddr,
-    /// Socket of the `coracle runtime` that provides the node's pod network.
+    /// Socket of the `coracle agent runtime` that provides the node's pod network.
     #[arg(long, value_name = "unix:///PATH")]
     pub network_endpoint: String,
     /// The metrics endpoint.

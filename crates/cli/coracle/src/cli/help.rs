@@ -1,4 +1,4 @@
-//! Help layout: command groups, examples, and the commands and flags that `-h` shows. The tables cover the full binary,
+//! Help layout: command groups, examples, and the flags that `-h` shows. The tables cover the full binary,
 //! and entries for commands that a binary lacks are left out.
 
 use clap::Command;
@@ -6,35 +6,20 @@ use clap::error::{ContextKind, ErrorKind};
 
 /// The top-level commands by heading. Clap supports only one heading for subcommands.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
-    ("Cluster commands", &["up", "cluster", "server", "agent", "login"]),
-    ("Application commands", &["new", "build", "deploy", "run", "app", "ui", "image", "volume", "rollout"]),
-    ("Docker-compatible commands", &["images", "push", "save", "tag", "rmi"]),
-    (
-        "Administration commands",
-        &["kubeconfig", "token", "join-token", "backup", "certs", "secrets", "store", "upgrade"],
-    ),
-    ("Troubleshooting commands", &["doctor", "device", "profile", "debug"]),
-    ("Testing commands", &["fault", "clock", "reset", "snapshot", "envtest"]),
-    (
-        "Standalone components",
-        &["apiserver", "controller-manager", "scheduler", "kubelet", "runtime", "proxy", "gateway"],
-    ),
-    ("Other commands", &["version", "completion", "man"]),
+    ("Application commands", &["up", "new", "build", "deploy", "run", "app", "ui", "login", "image"]),
+    ("Cluster commands", &["cluster", "server", "agent", "join-token", "backup", "upgrade", "admin"]),
+    ("Troubleshooting commands", &["doctor", "device", "debug", "version"]),
 ];
-
-/// The commands that `coracle -h` shows.
-const COMMON_COMMANDS: &[&str] =
-    &["up", "login", "new", "deploy", "run", "app", "ui", "image", "server", "agent", "join-token", "doctor"];
 
 /// The flags that `-h` shows, for commands that have too many for one screen.
 const COMMON_FLAGS: &[(&str, &str)] = &[
     ("coracle up", "config data-dir filename servers agents ephemeral port bind-address domain"),
     ("coracle up install", "config user system domain acme-email bind-address join token"),
     ("coracle server", "config data-dir port bind-address advertise-address tls-san join token"),
-    ("coracle apiserver", "config data-dir port bind-address datastore-endpoints"),
+    ("coracle server apiserver", "config data-dir port bind-address datastore-endpoints"),
     ("coracle agent", "config data-dir server token node-name node-ip autonomous"),
     ("coracle agent install", "config user system server token node-name node-ip autonomous"),
-    ("coracle kubelet", "data-dir kubeconfig node-name node-ip container-runtime-endpoint"),
+    ("coracle agent kubelet", "data-dir kubeconfig node-name node-ip container-runtime-endpoint"),
 ];
 
 /// Each example's command, description and arguments.
@@ -80,39 +65,42 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("coracle app", "Set the secrets in a .env file", "secret import .env"),
     ("coracle run", "Run a module with an argument", "filter.wasm -- --verbose"),
     ("coracle run", "Run the job named report", "--app report"),
-    ("coracle token", "Allow a CI job to deploy one application", "create ci --role deploy --app shop"),
+    ("coracle admin token", "Allow a CI job to deploy one application", "create ci --role deploy --app shop"),
     ("coracle image", "Publish a module as coracle.local/team/app:v1", "push app.wasm team/app:v1"),
-    ("coracle volume", "Back up the claim named data", "save data backup.tar.gz"),
+    ("coracle backup volume", "Back up the claim named data", "create data backup.tar.gz"),
     (
-        "coracle rollout",
+        "coracle admin rollout",
         "Wait until the online devices run the new version",
         "status daemonset/sensor --wait",
     ),
     ("coracle device", "Follow the log of a pod on this machine", "logs sensor --follow"),
-    ("coracle profile", "Profile the pod named shop for 30 seconds", "shop --duration 30s -o shop.pb.gz"),
+    (
+        "coracle debug profile",
+        "Profile the pod named shop for 30 seconds",
+        "shop --duration 30s -o shop.pb.gz",
+    ),
     ("coracle join-token", "Create an agent token that expires in one hour", "create --agent --ttl 1"),
     ("coracle join-token", "Create a token for devices", "create --device --node-label fleet=sensors"),
     ("coracle backup", "Back up the cluster to a file", "create --output backup.tar"),
     ("coracle backup", "Restore it on a new machine", "restore backup.tar"),
-    ("coracle store", "List the servers", "member ls"),
+    ("coracle admin store", "List the servers", "member list"),
     ("coracle upgrade", "Upgrade the servers, then the agents", "--from ./release"),
     (
-        "coracle fault",
+        "coracle cluster fault",
         "Fail the next three pod creations",
         "api --resource pods --verb create --status 503 --times 3",
     ),
 ];
 
-/// The command list goes in `before-help`, which can differ between `-h` and `--help`.
+/// The command list goes in `before-help`.
 const ROOT_TEMPLATE: &str = "{about}\n\n{usage-heading} {usage}\n\n{before-help}";
 
 /// Applies the layout to the top-level command and its subcommands.
 pub(super) fn apply(root: Command) -> Command {
-    let common = command_list(&root, "Common commands", COMMON_COMMANDS).unwrap_or_default();
     let groups: Vec<_> =
         GROUPS.iter().filter_map(|(title, names)| command_list(&root, title, names)).collect();
     let template = format!("{ROOT_TEMPLATE}{}\n{{options}}{{after-help}}", heading(&root, "Global options"));
-    let root = root.help_template(template).before_help(common).before_long_help(groups.join("\n\n"));
+    let root = root.help_template(template).before_help(groups.join("\n\n"));
     apply_recursively(root, "coracle")
 }
 
@@ -150,9 +138,7 @@ fn apply_recursively(mut command: Command, path: &str) -> Command {
         });
         footer.push(format!("Use `{path} --help` to list all options."));
     } else if path == "coracle" {
-        footer.push(
-            "Use `coracle --help` to list all commands, or `coracle COMMAND -h` for details.".to_owned(),
-        );
+        footer.push("Use `coracle COMMAND -h` for details.".to_owned());
     }
     if !footer.is_empty() {
         command = command.after_help(footer.join("\n\n")).after_long_help(long_footer);
@@ -192,6 +178,7 @@ mod tests {
     #[test]
     fn long_help_lists_every_command_once() {
         let help = help("coracle", "--help");
+        assert!(command().get_subcommands().count() <= 20, "the commands must fit one screen");
         for name in command().get_subcommands().map(Command::get_name) {
             assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}");
         }
@@ -203,7 +190,7 @@ mod tests {
         let mut root = apply(Command::new("coracle").subcommand_required(true).subcommand(agent));
         let help = root.render_long_help().to_string();
         assert!(help.contains("Cluster commands:\n  agent "), "{help}");
-        assert!(!help.contains("Testing commands") && !help.contains("coracle up"), "{help}");
+        assert!(!help.contains("Application commands") && !help.contains("coracle up"), "{help}");
         for (name, expected) in [("deploy", true), ("unknown", false)] {
             let error = root.clone().try_get_matches_from(["coracle", name]).unwrap_err();
             assert_eq!(needs_full_binary(&root, &error), expected);
@@ -227,9 +214,9 @@ mod tests {
     #[test]
     fn help_omits_flags_that_a_command_always_rejects() {
         for (flag, accepting, rejecting) in [
-            ("--acme-directory", "coracle server", "coracle apiserver"),
-            ("--load-balancer-range", "coracle server", "coracle apiserver"),
-            ("--expose-host-ports", "coracle agent", "coracle kubelet"),
+            ("--acme-directory", "coracle server", "coracle server apiserver"),
+            ("--load-balancer-range", "coracle server", "coracle server apiserver"),
+            ("--expose-host-ports", "coracle agent", "coracle agent kubelet"),
         ] {
             assert!(help(accepting, "--help").contains(flag), "{accepting} {flag}");
             assert!(!help(rejecting, "--help").contains(flag), "{rejecting} {flag}");

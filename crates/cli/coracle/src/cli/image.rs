@@ -88,6 +88,10 @@ pub enum ImageCommand {
         /// Image name, image ID or path to a .wasm file.
         reference: String,
     },
+    /// Manage the images from `coracle build --tag`, which belong to no cluster.
+    #[command(subcommand)]
+    #[cfg(feature = "server")]
+    Built(super::BuiltCommand),
 }
 
 /// Registry credentials. Defaults to those stored by `docker login` or `podman login`.

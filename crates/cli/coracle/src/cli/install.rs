@@ -25,6 +25,25 @@ pub enum AgentAction {
     ///
     /// Agent flags and `--config` settings are copied into the unit. To change them, install again.
     Install(Box<AgentInstallArgs>),
+    /// Run the kubelet, service proxy and gateway, against a separate CRI runtime.
+    #[command(mut_args(hide_runtime_flag))]
+    #[cfg(feature = "server")]
+    Kubelet(Box<super::StandaloneKubelet>),
+    /// Run only the WebAssembly container runtime (CRI).
+    #[cfg(feature = "server")]
+    Runtime(Box<super::StandaloneRuntime>),
+    /// Run only the service proxy, against `coracle agent runtime`.
+    #[cfg(feature = "server")]
+    Proxy(Box<super::StandaloneProxy>),
+    /// Run only the gateway, against `coracle agent runtime`.
+    #[cfg(feature = "server")]
+    Gateway(Box<super::StandaloneGateway>),
+}
+
+/// Hides the flag that `coracle agent kubelet` parses only to refer the user to `coracle agent runtime`.
+#[cfg(feature = "server")]
+fn hide_runtime_flag(arg: clap::Arg) -> clap::Arg {
+    if arg.get_long() == Some("expose-host-ports") { arg.hide(true) } else { arg }
 }
 
 /// `coracle agent install`.

@@ -31,10 +31,10 @@ pub enum JoinTokenCommand {
         node: NodeTokenArgs,
     },
     /// List tokens, without their secrets.
-    Ls,
+    List,
     /// Revoke a token.
-    Rm {
-        /// Token ID from `coracle join-token ls`.
+    Revoke {
+        /// Token ID from `coracle join-token list`.
         id: String,
     },
 }

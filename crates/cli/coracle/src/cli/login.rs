@@ -13,7 +13,7 @@ pub struct ClusterLoginArgs {
     /// URL of the cluster, such as `https://coracle.example.com` or `https://192.0.2.1:6443`.
     #[arg(value_parser = server_url)]
     pub url: Uri,
-    /// Access token from `coracle token create` [default: read from stdin].
+    /// Access token from `coracle admin token create` [default: read from stdin].
     #[arg(long, env = "CORACLE_ACCESS_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     /// Trust the cluster CA whose public key has this hash, which `coracle up` prints.

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "server")]
 mod acme;
+mod admin;
 #[cfg(feature = "server")]
 mod app;
 #[cfg(feature = "server")]
@@ -11,7 +12,6 @@ mod app_backup;
 mod app_restore;
 #[cfg(feature = "server")]
 mod backup;
-mod certs;
 #[cfg(feature = "server")]
 mod cluster;
 mod config_file;
@@ -25,6 +25,8 @@ mod device;
 mod diagnosis;
 #[cfg(feature = "server")]
 mod docker;
+#[cfg(feature = "server")]
+mod encryption;
 mod gateway;
 mod help;
 mod image;
@@ -35,6 +37,7 @@ mod kubeconfig;
 #[cfg(feature = "server")]
 mod login;
 mod nodes;
+mod pki;
 #[cfg(feature = "server")]
 mod profile;
 #[cfg(feature = "server")]
@@ -45,8 +48,6 @@ mod reference;
 mod rollout;
 #[cfg(feature = "server")]
 mod run;
-#[cfg(feature = "server")]
-mod secrets;
 #[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "server")]
@@ -67,14 +68,13 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-#[cfg(feature = "server")]
-use clap_complete::Shell;
 
 use crate::process::logs::Format;
 use crate::terminal;
 
 #[cfg(feature = "server")]
 pub use acme::AcmeArgs;
+pub use admin::AdminCommand;
 #[cfg(feature = "server")]
 pub use app::{
     AppArgs, AppCommand, AppName, EnvCommand, HostArgs, HostCommand, KvCommand, LifecycleArgs, LogsArgs,
@@ -86,9 +86,6 @@ pub use app_backup::AppBackupCommand;
 pub use app_restore::AppRestoreArgs;
 #[cfg(feature = "server")]
 pub use backup::{BackupArgs, BackupCommand, BackupScheduleArgs, ReadArchiveArgs, RestoreArgs};
-#[cfg(feature = "server")]
-pub use certs::RotateCaCommand;
-pub use certs::{CertsArgs, CertsCommand};
 #[cfg(feature = "server")]
 pub use cluster::{ClusterCommand, StartArgs};
 pub use config_file::ConfigFileArg;
@@ -110,6 +107,8 @@ pub use diagnosis::{ClusterArgs, DoctorArgs};
 pub(crate) use docker::ignored_build_flags;
 #[cfg(feature = "server")]
 pub use docker::{BuildImageArgs, BuiltCommand};
+#[cfg(feature = "server")]
+pub use encryption::EncryptionCommand;
 pub use gateway::GatewayArgs;
 #[cfg(feature = "server")]
 pub use gateway::StandaloneGateway;
@@ -126,6 +125,9 @@ pub use nodes::{Agent, ImageGcArgs, NodeArgs, RuntimeArgs};
 #[cfg(feature = "server")]
 pub use nodes::{KubeconfigArgs, StandaloneKubelet};
 #[cfg(feature = "server")]
+pub use pki::RotateCaCommand;
+pub use pki::{PkiArgs, PkiCommand};
+#[cfg(feature = "server")]
 pub use profile::{ProfileArgs, ProfileFormat};
 #[cfg(feature = "server")]
 pub use project::{BuildArgs, GoArgs, Language, NewArgs};
@@ -134,8 +136,6 @@ pub use rollout::{RolloutCommand, RolloutStatusArgs};
 #[cfg(feature = "server")]
 pub use run::{RunArgs, RunLimits, RunsCommand};
 #[cfg(feature = "server")]
-pub use secrets::{SecretsArgs, SecretsCommand};
-#[cfg(feature = "server")]
 pub use server::{ControllerArgs, DatastoreArgs, MembershipArgs, NetworkArgs, RegistryArgs, Server};
 #[cfg(feature = "server")]
 pub(crate) use settings::setting_values;
@@ -143,7 +143,8 @@ pub(crate) use settings::setting_values;
 pub use settings::{ScaleArgs, SettingArgs};
 #[cfg(feature = "server")]
 pub use standalone::{
-    MetricsArgs, Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime, StandaloneScheduler,
+    MetricsArgs, Remote, ServerCommand, ServerComponent, StandaloneControllerManager, StandaloneProxy,
+    StandaloneRuntime, StandaloneScheduler,
 };
 #[cfg(feature = "server")]
 pub use store::{AutoCompactionMode, MemberCommand, StoreArgs, StoreCommand, StoreRun};
@@ -201,44 +202,47 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     let (flags, is_for_server) = match &mut cli.command {
         #[cfg(feature = "server")]
         Command::JoinToken(JoinTokenArgs { cluster, .. })
-        | Command::Secrets(SecretsArgs { command: SecretsCommand::RotateKeys { cluster } }) => {
+        | Command::Admin(AdminCommand::Encryption(EncryptionCommand::RotateKeys { cluster })) => {
             (&mut cluster.kubeconfig, true)
         }
         #[cfg(feature = "server")]
-        Command::Store(StoreArgs { command: Some(StoreCommand::Member { kubeconfig, .. }), .. })
-        | Command::Certs(CertsArgs { command: Some(CertsCommand::RotateCa { kubeconfig, .. }), .. }) => {
-            (kubeconfig, true)
-        }
+        Command::Admin(
+            AdminCommand::Store(StoreArgs { command: StoreCommand::Member { kubeconfig, .. }, .. })
+            | AdminCommand::Pki(PkiArgs { command: Some(PkiCommand::RotateCa { kubeconfig, .. }), .. }),
+        ) => (kubeconfig, true),
         // These also work with an agent's data directory, which has no kubeconfig.
         Command::Image(ImageArgs { cluster, .. }) | Command::Doctor(DoctorArgs { cluster, .. })
             if cluster.dir.has_kubeconfig() =>
         {
             (&mut cluster.kubeconfig, false)
         }
-        #[cfg(feature = "server")]
-        Command::Built(BuiltCommand::Push { cluster, .. }) if cluster.dir.has_kubeconfig() => {
-            (&mut cluster.kubeconfig, false)
-        }
         Command::Upgrade(UpgradeArgs { cluster, .. }) => (&mut cluster.kubeconfig, false),
         #[cfg(feature = "server")]
         Command::Deploy(DeployArgs { cluster, .. })
         | Command::Run(RunArgs { cluster, .. })
-        | Command::Token(TokenArgs { cluster, .. })
+        | Command::Admin(
+            AdminCommand::Token(TokenArgs { cluster, .. })
+            | AdminCommand::Rollout(RolloutCommand::Status(RolloutStatusArgs { cluster, .. })),
+        )
         | Command::App { arguments: AppArgs { cluster, .. }, .. }
         | Command::Ui(UiArgs { cluster, .. })
-        | Command::Rollout(RolloutCommand::Status(RolloutStatusArgs { cluster, .. }))
-        | Command::Profile(ProfileArgs { cluster, .. })
-        | Command::Debug(DebugCommand::Dump { cluster, .. })
-        | Command::Volume(
-            VolumeCommand::Save(VolumeArgs { cluster, .. })
-            | VolumeCommand::Restore { volume: VolumeArgs { cluster, .. }, .. },
+        | Command::Debug(
+            DebugCommand::Dump { cluster, .. } | DebugCommand::Profile(ProfileArgs { cluster, .. }),
         )
-        | Command::Control(
+        | Command::Backup(BackupArgs {
+            command:
+                BackupCommand::Volume(
+                    VolumeCommand::Create(VolumeArgs { cluster, .. })
+                    | VolumeCommand::Restore { volume: VolumeArgs { cluster, .. }, .. },
+                ),
+            ..
+        })
+        | Command::Cluster(ClusterCommand::Control(
             ControlCommand::Fault { cluster, .. }
             | ControlCommand::Clock { cluster, .. }
             | ControlCommand::Reset { cluster, .. }
             | ControlCommand::Snapshot { cluster, .. },
-        ) => (&mut cluster.kubeconfig, false),
+        )) => (&mut cluster.kubeconfig, false),
         _ => return Ok(cli),
     };
     flags.prefers_data_dir = match innermost(matches).value_source("data_dir") {
@@ -293,15 +297,6 @@ pub enum Command {
     /// Run a complete cluster in the foreground.
     #[cfg(feature = "server")]
     Up(UpCommand),
-    /// Run clusters in the background, or for the duration of a command.
-    #[command(subcommand)]
-    #[cfg(feature = "server")]
-    Cluster(ClusterCommand),
-    /// Log in to a cluster with an access token.
-    ///
-    /// Verifies the token, saves a kubeconfig context, and makes it the current one.
-    #[cfg(feature = "server")]
-    Login(ClusterLoginArgs),
     /// Create a web service project from a template.
     #[cfg(feature = "server")]
     New(NewArgs),
@@ -312,10 +307,6 @@ pub enum Command {
     /// With `--tag`, builds an image in place of `docker build`, and prints its ID. The Dockerfile is not run.
     #[cfg(feature = "server")]
     Build(BuildArgs),
-    /// Manage built images.
-    #[command(flatten)]
-    #[cfg(feature = "server")]
-    Built(BuiltCommand),
     /// Deploy a project, a static site, a .wasm file or an image.
     ///
     /// Creates a release, waits until it is serving, and prints the URLs of a service. Flags override the project's
@@ -341,144 +332,68 @@ pub enum Command {
     /// Open the web console, signed in as the kubeconfig user.
     #[cfg(feature = "server")]
     Ui(UiArgs),
-    /// Run a server (control-plane node).
+    /// Log in to a cluster with an access token.
     ///
-    /// A server runs the datastore, API server, controllers and scheduler.
+    /// Verifies the token, saves a kubeconfig context, and makes it the current one.
     #[cfg(feature = "server")]
-    Server(Server),
-    /// Run an agent (worker node).
-    ///
-    /// An agent runs the kubelet, container runtime, service proxy and gateway.
-    Agent(AgentCommand),
-    /// Back up and restore the cluster.
-    ///
-    /// An archive holds the datastore, the certificate authorities, the encryption keys and the images of the cluster
-    /// registry. It does not hold the contents of volumes; back those up with `coracle volume save`.
-    #[cfg(feature = "server")]
-    Backup(BackupArgs),
-    /// Manage or run the etcd-compatible datastore.
-    ///
-    /// Without a subcommand, runs a standalone datastore that serves the etcd v3 API.
-    #[cfg(feature = "server")]
-    Store(StoreArgs),
-    /// Run only the API server and its datastore.
-    #[command(mut_args(hide_controller_flag))]
-    #[cfg(feature = "server")]
-    Apiserver(Server),
-    /// Run only the controllers, against any Kubernetes API server.
-    #[command(mut_arg("domain", |arg| arg.hide(true)))]
-    #[cfg(feature = "server")]
-    ControllerManager(StandaloneControllerManager),
-    /// Run only the scheduler, against any Kubernetes API server.
-    #[cfg(feature = "server")]
-    Scheduler(StandaloneScheduler),
-    /// Run the kubelet, service proxy and gateway, against a separate CRI runtime.
-    #[command(mut_args(hide_runtime_flag))]
-    #[cfg(feature = "server")]
-    Kubelet(StandaloneKubelet),
-    /// Run only the service proxy, against `coracle runtime`.
-    #[cfg(feature = "server")]
-    Proxy(StandaloneProxy),
-    /// Run only the gateway, against `coracle runtime`.
-    #[cfg(feature = "server")]
-    Gateway(StandaloneGateway),
-    /// Run only the WebAssembly container runtime (CRI).
-    #[cfg(feature = "server")]
-    Runtime(StandaloneRuntime),
-    /// Print the admin kubeconfig or generate a node kubeconfig.
-    #[cfg(feature = "server")]
-    Kubeconfig(KubeconfigArgs),
-    /// Create, list and revoke access tokens for people and CI jobs.
-    #[cfg(feature = "server")]
-    Token(TokenArgs),
-    /// Create, list and revoke join tokens for servers and agents.
-    ///
-    /// Without a subcommand, creates a server token. For worker nodes, use `create --device` or `create --agent`.
-    #[cfg(feature = "server")]
-    JoinToken(JoinTokenArgs),
-    /// Check certificate expiry, or rotate certificates.
-    Certs(CertsArgs),
-    /// Upgrade or roll back servers and agents.
-    ///
-    /// Without `--from` or `--rollback`, shows the version of each server and agent.
-    Upgrade(UpgradeArgs),
-    /// Manage the encryption of Secrets at rest.
-    #[cfg(feature = "server")]
-    Secrets(SecretsArgs),
+    Login(ClusterLoginArgs),
     /// Manage images.
     ///
     /// The local image store is in the data directory.
     ///
     /// Unless `--data-dir` is set, Coracle prefers the data directory of the selected cluster.
     Image(ImageArgs),
-    /// Back up or restore a local-path volume.
+    /// Create and control clusters for development and tests.
     #[command(subcommand)]
     #[cfg(feature = "server")]
-    Volume(VolumeCommand),
-    /// Follow the rollout of a DaemonSet across devices.
+    Cluster(ClusterCommand),
+    /// Run a server (control-plane node).
+    ///
+    /// A server runs the datastore, API server, controllers and scheduler. A subcommand runs only one of them.
+    #[cfg(feature = "server")]
+    Server(ServerCommand),
+    /// Run an agent (worker node).
+    ///
+    /// An agent runs the kubelet, container runtime, service proxy and gateway.
+    Agent(AgentCommand),
+    /// Create, list and revoke join tokens for servers and agents.
+    ///
+    /// Without a subcommand, creates a server token. For worker nodes, use `create --device` or `create --agent`.
+    #[cfg(feature = "server")]
+    JoinToken(JoinTokenArgs),
+    /// Inspect and restart the containers on this machine, without a server.
+    ///
+    /// Run it as root or as the agent's user.
+    Device(DeviceArgs),
+    /// Back up and restore the cluster or a volume.
+    ///
+    /// A cluster's archive holds the datastore, the certificate authorities, the encryption keys and the images of the
+    /// cluster registry. It does not hold the contents of volumes; back those up with `coracle backup volume`.
+    #[cfg(feature = "server")]
+    Backup(BackupArgs),
+    /// Upgrade or roll back servers and agents.
+    ///
+    /// Without `--from` or `--rollback`, shows the version of each server and agent.
+    Upgrade(UpgradeArgs),
+    /// Manage credentials, keys and other rarely changed parts of a cluster.
     #[command(subcommand)]
-    #[cfg(feature = "server")]
-    Rollout(RolloutCommand),
-    /// Control an ephemeral cluster.
-    #[command(flatten)]
-    #[cfg(feature = "server")]
-    Control(ControlCommand),
+    #[cfg_attr(not(feature = "server"), command(about = "Manage the node's certificates"))]
+    Admin(AdminCommand),
     /// Check this machine and the cluster for common problems.
     ///
     /// Checks ports, disk space, resource limits, proxies, certificates, the agent's connection, node conditions and
     /// the clock.
     Doctor(DoctorArgs),
-    /// Inspect and restart the containers on this machine, without a server.
-    ///
-    /// Run it as root or as the agent's user.
-    Device(DeviceArgs),
-    /// Record a CPU profile of a running container.
-    ///
-    /// Samples the container's call stacks without restarting it. Requires the same permission as `kubectl exec`.
-    #[cfg(feature = "server")]
-    Profile(ProfileArgs),
-    /// Collect diagnostics for a bug report.
+    /// Collect diagnostics or a CPU profile.
     #[command(subcommand)]
     #[cfg(feature = "server")]
     Debug(DebugCommand),
-    /// Generate man pages.
-    #[cfg(feature = "server")]
-    Man {
-        /// Output directory.
-        dir: PathBuf,
-    },
-    /// Replace etcd and kube-apiserver in controller-runtime's envtest.
-    #[cfg(feature = "server")]
-    Envtest(EnvtestArgs),
     /// Print the version.
     Version {
         /// Print JSON that includes the data directory format version.
         #[arg(long)]
         json: bool,
     },
-    /// Generate a shell completion script.
-    #[cfg(feature = "server")]
-    Completion {
-        /// Shell to generate the script for.
-        shell: Shell,
-    },
-}
-
-/// Hides the flags that `coracle apiserver` parses only to refer the user to `coracle controller-manager`.
-#[cfg(feature = "server")]
-fn hide_controller_flag(arg: clap::Arg) -> clap::Arg {
-    let name = arg.get_long().unwrap_or_default();
-    if name.starts_with("acme-") || matches!(name, "domain" | "load-balancer-range") {
-        arg.hide(true)
-    } else {
-        arg
-    }
-}
-
-/// Hides the flag that `coracle kubelet` parses only to refer the user to `coracle runtime`.
-#[cfg(feature = "server")]
-fn hide_runtime_flag(arg: clap::Arg) -> clap::Arg {
-    if arg.get_long() == Some("expose-host-ports") { arg.hide(true) } else { arg }
 }
 
 /// The output format of a command that prints objects.
@@ -537,7 +452,7 @@ mod tests {
             "coracle up --data-dir /tmp/x --port 0 --servers 1 --agents 2 -f a.yaml -f b.yaml --ephemeral",
             "coracle server --data-dir /tmp/x --port 1 --join https://a:6443 --token t",
             "coracle server --data-dir /tmp/x --datastore-endpoints http://a:2379,http://b:2379",
-            "coracle apiserver --datastore-endpoints https://a:2379 --datastore-cafile ca --datastore-certfile c --datastore-keyfile k",
+            "coracle server apiserver --datastore-endpoints https://a:2379 --datastore-cafile ca --datastore-certfile c --datastore-keyfile k",
             "coracle up --datastore-endpoints http://a:2379",
             "coracle agent --server https://a:6443 --token t --data-dir /x --node-name n --container-runtime-endpoint unix:///run/x.sock",
             "coracle image load x.wasm name:tag",
@@ -550,15 +465,15 @@ mod tests {
             "coracle image inspect a:v1",
             "coracle server --registry-port 5000 --registry-quota-bytes 1000000",
             "coracle deploy app.wasm --host a.localhost --dry-run=client -o yaml -e A=b -- --verbose",
-            "coracle kubeconfig",
+            "coracle admin kubeconfig",
             "coracle join-token",
-            "coracle store --etcd-listen 127.0.0.1:0 --auto-compaction-mode revision --auto-compaction-retention 1000",
+            "coracle server store --etcd-listen 127.0.0.1:0 --auto-compaction-mode revision --auto-compaction-retention 1000",
             "coracle backup restore s.db",
-            "coracle store member ls",
+            "coracle admin store member list",
             "coracle backup create --destination s3://bucket/path --recipient age1a --recipient age1b",
             "coracle backup restore a.tar.age --identity key --force --data-dir /x",
             "coracle server --backup-interval 1h --backup-retention 24 --backup-destination /x",
-            "coracle store credential --out /x",
+            "coracle admin store credential --out /x",
             "coracle server --etcd-listen https://127.0.0.1:2379 --quota-backend-bytes 1000000",
             "coracle join-token --data-dir /x create --ttl 1",
             "coracle server --peer-port 0 --advertise-address 192.0.2.1 --name m1",
@@ -568,7 +483,7 @@ mod tests {
             "coracle agent --compile-on-server",
             "coracle version --json",
             "coracle version",
-            "coracle completion bash",
+            "coracle admin completion bash",
         ] {
             Cli::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{line}: {e}"));
         }

@@ -1,4 +1,4 @@
-//! `coracle agent`, `coracle kubelet` and `coracle kubeconfig`, and the node flags shared with `coracle up`.
+//! `coracle agent`, `coracle agent kubelet` and `coracle admin kubeconfig`, and the node flags shared with `coracle up`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ pub struct Agent {
     /// Join token from `coracle join-token create` on a server, with `--agent` or `--device`.
     #[arg(long, env = "CORACLE_TOKEN", hide_env_values = true, help_heading = "Cluster")]
     pub token: Option<String>,
-    /// Node kubeconfig from `coracle kubeconfig --node` on a server, instead of `--server` and `--token`.
+    /// Node kubeconfig from `coracle admin kubeconfig --node` on a server, instead of `--server` and `--token`.
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub kubeconfig: Option<PathBuf>,
     /// Node name [default: the name in the data directory, or else the host name].
@@ -78,7 +78,7 @@ pub struct Agent {
     pub runtime: RuntimeArgs,
 }
 
-/// `coracle kubelet`.
+/// `coracle agent kubelet`.
 #[derive(Debug, Args)]
 #[cfg(feature = "server")]
 pub struct StandaloneKubelet {
@@ -102,7 +102,7 @@ pub struct StandaloneKubelet {
     pub node: NodeArgs,
 }
 
-/// `coracle kubeconfig`.
+/// `coracle admin kubeconfig`.
 #[derive(Debug, Args)]
 #[cfg(feature = "server")]
 pub struct KubeconfigArgs {

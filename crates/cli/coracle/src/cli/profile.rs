@@ -1,4 +1,4 @@
-//! `coracle profile`.
+//! `coracle debug profile`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use super::ClusterArgs;
 use super::nodes::parse_duration;
 
-/// `coracle profile`.
+/// `coracle debug profile`.
 #[derive(Debug, Args)]
 pub struct ProfileArgs {
     /// The pod, as `NAME` or `pod/NAME`.

@@ -1,4 +1,4 @@
-//! `coracle rollout`.
+//! `coracle admin rollout`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::nodes::parse_duration;
 use super::{AppOutput, ClusterArgs};
 
-/// Subcommands of `coracle rollout`.
+/// Subcommands of `coracle admin rollout`.
 #[derive(Debug, Subcommand)]
 pub enum RolloutCommand {
     /// Show which nodes of a DaemonSet are updated, pending, offline or failed.
@@ -16,7 +16,7 @@ pub enum RolloutCommand {
     Status(RolloutStatusArgs),
 }
 
-/// `coracle rollout status`.
+/// `coracle admin rollout status`.
 #[derive(Debug, Args)]
 pub struct RolloutStatusArgs {
     /// The DaemonSet, as `NAME` or `daemonset/NAME`.

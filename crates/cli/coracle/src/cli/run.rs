@@ -66,7 +66,6 @@ pub struct RunLimits {
 #[derive(Debug, Subcommand)]
 pub enum RunsCommand {
     /// List runs that have not expired, newest first.
-    #[command(visible_alias = "ls")]
     List,
     /// Wait for a run to finish, print its output, and exit with its exit code.
     ///

@@ -1,4 +1,4 @@
-//! `coracle server` and `coracle apiserver`, and the flags that they share with `coracle up`.
+//! `coracle server` and `coracle server apiserver`, and the flags that they share with `coracle up`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use ipnet::Ipv4Net;
 
 use super::{AcmeArgs, BackupScheduleArgs, ConfigFileArg, DataDirArg, EtcdListen, SecurityArgs};
 
-/// `coracle server` and `coracle apiserver`.
+/// `coracle server` and `coracle server apiserver`.
 #[derive(Debug, Args)]
 pub struct Server {
     /// The config file.

@@ -1,12 +1,49 @@
-//! Standalone components: `coracle controller-manager`, `scheduler`, `proxy` and `runtime`.
+//! Standalone components: `coracle server controller-manager`, `scheduler`, `proxy` and `runtime`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use ipnet::IpNet;
 
 use super::DataDirArg;
+
+/// `coracle server`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct ServerCommand {
+    /// The subcommand. Without one, all components run.
+    #[command(subcommand)]
+    pub component: Option<ServerComponent>,
+    /// Server flags.
+    #[command(flatten)]
+    pub server: super::Server,
+}
+
+/// Subcommands of `coracle server`.
+#[derive(Debug, Subcommand)]
+pub enum ServerComponent {
+    /// Run only the API server and its datastore.
+    #[command(mut_args(hide_controller_flag))]
+    Apiserver(Box<super::Server>),
+    /// Run only the controllers, against any Kubernetes API server.
+    #[command(mut_arg("domain", |arg| arg.hide(true)))]
+    ControllerManager(Box<StandaloneControllerManager>),
+    /// Run only the scheduler, against any Kubernetes API server.
+    Scheduler(StandaloneScheduler),
+    /// Run only the datastore, which serves the etcd v3 API.
+    Store(super::StoreRun),
+}
+
+/// Hides the flags that `coracle server apiserver` parses only to refer the user to `coracle server controller-manager`.
+fn hide_controller_flag(arg: clap::Arg) -> clap::Arg {
+    let name = arg.get_long().unwrap_or_default();
+    if name.starts_with("acme-") || matches!(name, "domain" | "load-balancer-range") {
+        arg.hide(true)
+    } else {
+        arg
+    }
+}
 
 /// A component that needs only an API server.
 #[derive(Debug, Args)]
@@ -24,7 +61,7 @@ pub struct MetricsArgs {
     pub metrics_bind_address: Option<SocketAddr>,
 }
 
-/// `coracle scheduler`.
+/// `coracle server scheduler`.
 #[derive(Debug, Args)]
 pub struct StandaloneScheduler {
     /// The API server connection.
@@ -35,7 +72,7 @@ pub struct StandaloneScheduler {
     pub metrics: MetricsArgs,
 }
 
-/// `coracle controller-manager`.
+/// `coracle server controller-manager`.
 #[derive(Debug, Args)]
 pub struct StandaloneControllerManager {
     /// The API server connection.
@@ -57,7 +94,7 @@ pub struct StandaloneControllerManager {
     pub acme: super::AcmeArgs,
 }
 
-/// `coracle proxy`.
+/// `coracle agent proxy`.
 #[derive(Debug, Args)]
 pub struct StandaloneProxy {
     /// The API server connection.
@@ -66,7 +103,7 @@ pub struct StandaloneProxy {
     /// Node name [default: the host name].
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Socket of the `coracle runtime` that provides the node's pod network.
+    /// Socket of the `coracle agent runtime` that provides the node's pod network.
     #[arg(long, value_name = "unix:///PATH")]
     pub network_endpoint: String,
     /// The metrics endpoint.
@@ -74,7 +111,7 @@ pub struct StandaloneProxy {
     pub metrics: MetricsArgs,
 }
 
-/// `coracle runtime`.
+/// `coracle agent runtime`.
 #[derive(Debug, Args)]
 pub struct StandaloneRuntime {
     /// The data directory.
@@ -86,7 +123,7 @@ pub struct StandaloneRuntime {
     /// IP address that node ports listen on.
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_name = "ADDRESS")]
     pub node_ip: IpAddr,
-    /// Node kubeconfig from `coracle kubeconfig --node`.
+    /// Node kubeconfig from `coracle admin kubeconfig --node`.
     ///
     /// Required for pod traffic between nodes and for pulling from the cluster registry.
     #[arg(long, value_name = "FILE")]

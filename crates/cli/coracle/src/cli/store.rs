@@ -1,4 +1,4 @@
-//! `coracle store`: the standalone store and its members.
+//! `coracle admin store` and `coracle server store`.
 
 use std::path::PathBuf;
 
@@ -6,23 +6,23 @@ use clap::{Args, Subcommand};
 
 use super::{DataDirArg, EtcdListen, KubeconfigFlag, MetricsArgs};
 
-/// `coracle store`.
+/// `coracle admin store`.
 #[derive(Debug, Args)]
 pub struct StoreArgs {
     /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// Flags for the standalone datastore.
-    #[command(flatten)]
-    pub run: StoreRun,
-    /// The subcommand. Without one, the datastore runs in the foreground.
+    /// The subcommand.
     #[command(subcommand)]
-    pub command: Option<StoreCommand>,
+    pub command: StoreCommand,
 }
 
 /// Flags for the standalone datastore.
 #[derive(Debug, Args)]
 pub struct StoreRun {
+    /// The data directory.
+    #[command(flatten)]
+    pub dir: DataDirArg,
     /// Address to serve the etcd v3 API on.
     ///
     /// Non-loopback and `https://` addresses require TLS client certificates.
@@ -53,7 +53,7 @@ pub enum AutoCompactionMode {
     Revision,
 }
 
-/// Subcommands of `coracle store`.
+/// Subcommands of `coracle admin store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
     /// List or remove datastore members; requires a running server.
@@ -73,14 +73,14 @@ pub enum StoreCommand {
     },
 }
 
-/// Subcommands of `coracle store member`.
+/// Subcommands of `coracle admin store member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
     /// List the servers that are datastore members, with their health and replication lag.
-    Ls,
+    List,
     /// Permanently remove a server from the cluster.
-    Rm {
-        /// Member ID from `coracle store member ls`.
+    Remove {
+        /// Member ID from `coracle admin store member list`.
         id: String,
     },
 }

@@ -1,10 +1,10 @@
-//! `coracle token`.
+//! `coracle admin token`.
 
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::{AppOutput, ClusterArgs};
 
-/// `coracle token`.
+/// `coracle admin token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
     /// Namespace of the tokens [default: from the kubeconfig].
@@ -21,7 +21,7 @@ pub struct TokenArgs {
     pub command: TokenCommand,
 }
 
-/// The subcommands of `coracle token`.
+/// The subcommands of `coracle admin token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create an access token, and print it.
@@ -41,10 +41,8 @@ pub enum TokenCommand {
         expires_in: Option<String>,
     },
     /// List access tokens.
-    #[command(visible_alias = "ls")]
     List,
     /// Revoke an access token.
-    #[command(visible_alias = "rm")]
     Revoke {
         /// Name of the token.
         name: String,

@@ -87,7 +87,7 @@ pub struct Up {
     /// Its URL, which includes a random password, is printed when the cluster is ready.
     #[arg(long, value_name = "PORT", help_heading = "Testing")]
     pub proxy_port: Option<u16>,
-    /// Start from a snapshot saved by `coracle snapshot`; requires `--ephemeral`.
+    /// Start from a snapshot saved by `coracle cluster snapshot`; requires `--ephemeral`.
     #[arg(long, value_name = "SNAPSHOT", requires = "ephemeral", help_heading = "Testing")]
     pub from: Option<PathBuf>,
     /// Manifest to apply once the cluster is ready (repeatable).

@@ -1,4 +1,4 @@
-//! `coracle volume`.
+//! `coracle backup volume`.
 
 use std::path::PathBuf;
 
@@ -6,11 +6,11 @@ use clap::{Args, Subcommand};
 
 use super::ClusterArgs;
 
-/// Subcommands of `coracle volume`.
+/// Subcommands of `coracle backup volume`.
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
     /// Back up the contents of a PersistentVolumeClaim to a .tar.gz file.
-    Save(VolumeArgs),
+    Create(VolumeArgs),
     /// Restore a PersistentVolumeClaim from a .tar.gz file.
     ///
     /// The claim must not be in use by a pod. Pods that wait for a missing volume start after the restore.

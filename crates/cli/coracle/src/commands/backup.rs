@@ -46,6 +46,7 @@ pub(super) async fn run(arguments: BackupArgs) -> Result<()> {
         }
         BackupCommand::Verify(archive) => block_in_place(|| verify(&archive)),
         BackupCommand::Restore(arguments) => block_in_place(|| restore(data_dir, &arguments)),
+        BackupCommand::Volume(command) => super::volume::run(command).await,
     }
 }
 
@@ -59,7 +60,7 @@ async fn create(data_dir: &Path, destination: &Destination) -> Result<()> {
     };
     warn_if_incomplete(&summary);
     terminal::note("the archive does not include volumes");
-    terminal::hint("back up volumes with `coracle app backup create` or `coracle volume save`");
+    terminal::hint("back up volumes with `coracle app backup create` or `coracle backup volume create`");
     println!("{}", destination.location());
     Ok(())
 }
@@ -197,7 +198,7 @@ fn restore(data_dir: &Path, arguments: &RestoreArgs) -> Result<()> {
     }
     terminal::hint("start the server at one of the cluster's previous addresses, without --join");
     terminal::note("the archive does not include volumes, and pods whose volume is lost do not start");
-    terminal::hint("restore lost volumes with `coracle app restore` or `coracle volume restore`");
+    terminal::hint("restore lost volumes with `coracle app restore` or `coracle backup volume restore`");
     // Each file is named after its flag.
     for key in std::fs::read_dir(dir.path().join(EXTERNAL_KEYS_DIR)).into_iter().flatten().flatten() {
         terminal::hint(format!(

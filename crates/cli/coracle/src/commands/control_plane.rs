@@ -1,4 +1,4 @@
-//! `coracle controller-manager` and `coracle scheduler`: standalone control-plane components.
+//! `coracle server controller-manager` and `coracle server scheduler`: standalone control-plane components.
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_bootstrap::address_ranges;

@@ -1,4 +1,4 @@
-//! `coracle fault`, `clock`, `reset` and `snapshot`.
+//! `coracle cluster fault`, `clock`, `reset` and `snapshot`.
 
 use anyhow::Result;
 use coracle_client::controls::{Controls, Fault, RequestFault, RequestMatch};
@@ -9,7 +9,7 @@ use crate::cli::{ClusterArgs, ControlCommand, FaultCommand, MatchArgs};
 pub(super) async fn run(command: ControlCommand) -> Result<()> {
     match command {
         ControlCommand::Fault { cluster, command } => {
-            let is_change = !matches!(command, FaultCommand::Ls);
+            let is_change = !matches!(command, FaultCommand::List);
             fault(&connect(&cluster, is_change).await?, command).await
         }
         ControlCommand::Reset { cluster, namespace } => {
@@ -58,7 +58,7 @@ async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {
             println!("watches expired: {}", injected.expired_watches);
             return Ok(());
         }
-        FaultCommand::Ls => {
+        FaultCommand::List => {
             println!("{}", serde_json::to_string_pretty(&controls.faults().await?)?);
             return Ok(());
         }

@@ -31,10 +31,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RAW_ENDPOINTS: [(&str, &str); 3] =
     [("/version", "version.json"), ("/readyz?verbose", "readyz.txt"), ("/metrics", "metrics.txt")];
 
-pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) -> Result<()> {
-    dump(Target::resolve(&cluster)?.check("debug").await?, output.clone()).await?;
-    println!("{}", output.display());
-    Ok(())
+pub(super) async fn run(command: DebugCommand) -> Result<()> {
+    match command {
+        DebugCommand::Dump { cluster, output } => {
+            dump(Target::resolve(&cluster)?.check("debug").await?, output.clone()).await?;
+            println!("{}", output.display());
+            Ok(())
+        }
+        DebugCommand::Profile(arguments) => super::profile::run(arguments).await,
+    }
 }
 
 /// Writes the dump to `output`, which must be new or empty.

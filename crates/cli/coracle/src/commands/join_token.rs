@@ -24,15 +24,15 @@ const DEVICES_MAX_DEFAULT: usize = 50;
 pub(super) async fn run(arguments: JoinTokenArgs) -> Result<()> {
     let target = Target::resolve(&arguments.cluster)?;
     let client = match arguments.command {
-        Some(JoinTokenCommand::Ls) => target.check("join-token").await?,
+        Some(JoinTokenCommand::List) => target.check("join-token").await?,
         _ => target.announce("join-token").await?,
     };
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     let default = JoinTokenCommand::Create { ttl: TTL_HOURS_DEFAULT, node: NodeTokenArgs::default() };
     match arguments.command.unwrap_or(default) {
         JoinTokenCommand::Create { ttl, node } => create(&secrets, &target, ttl, node).await,
-        JoinTokenCommand::Ls => list(&secrets).await,
-        JoinTokenCommand::Rm { id } => {
+        JoinTokenCommand::List => list(&secrets).await,
+        JoinTokenCommand::Revoke { id } => {
             let name = format!("bootstrap-token-{id}");
             secrets
                 .delete(&name, &DeleteParams::default())

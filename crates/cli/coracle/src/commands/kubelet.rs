@@ -1,4 +1,4 @@
-//! `coracle kubelet`, and `coracle kubeconfig`, which prints the kubeconfig that it runs with.
+//! `coracle agent kubelet`, and `coracle admin kubeconfig`, which prints the kubeconfig that it runs with.
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_agent::Connectivity;

@@ -22,7 +22,7 @@ use crate::terminal;
 /// How long each request to the server may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-const TOKEN_HINT: &str = "ask an administrator for a new token from `coracle token create`";
+const TOKEN_HINT: &str = "ask an administrator for a new token from `coracle admin token create`";
 
 pub(super) async fn run(arguments: ClusterLoginArgs) -> Result<()> {
     let path = path_to_update(arguments.kubeconfig.as_deref())?;

@@ -6,7 +6,6 @@ mod app;
 mod backup;
 #[cfg(feature = "server")]
 mod build;
-mod certs;
 #[cfg(feature = "server")]
 mod cluster;
 #[cfg(feature = "server")]
@@ -27,6 +26,8 @@ mod doctor;
 mod domain;
 #[cfg(feature = "server")]
 pub mod drop_in;
+#[cfg(feature = "server")]
+mod encryption;
 mod failover;
 mod image;
 mod install;
@@ -44,6 +45,7 @@ mod metrics;
 mod new;
 mod nodes;
 mod output;
+mod pki;
 #[cfg(feature = "server")]
 mod profile;
 #[cfg(feature = "server")]
@@ -60,8 +62,6 @@ mod rotate_ca;
 mod run;
 #[cfg(feature = "server")]
 mod runtime;
-#[cfg(feature = "server")]
-mod secrets;
 #[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "server")]
@@ -97,7 +97,7 @@ use futures::future::LocalBoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::target::Target;
-use crate::cli::{self, AgentAction, AgentCommand, ClusterArgs, Command};
+use crate::cli::{self, AdminCommand, AgentAction, AgentCommand, ClusterArgs, Command};
 use crate::process::heap;
 
 /// Which components this binary includes.
@@ -146,51 +146,16 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             block_on(build::run(arguments, &cli::ignored_build_flags(matches)))
         }
         #[cfg(feature = "server")]
-        Command::Built(command) => block_on(image::built::run(command)),
-        #[cfg(feature = "server")]
         Command::Deploy(arguments) => block_on(deploy::run(arguments)),
         #[cfg(feature = "server")]
         Command::Run(arguments) => block_on(run::run(arguments)),
         #[cfg(feature = "server")]
-        Command::Token(arguments) => block_on(token::run(arguments)),
-        #[cfg(feature = "server")]
         Command::Ui(arguments) => block_on(ui::run(arguments)),
         #[cfg(feature = "server")]
-        Command::Server(arguments) => {
-            run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, true, launch))
-        }
-        #[cfg(feature = "server")]
-        Command::Apiserver(arguments) => {
-            run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, false, launch))
-        }
-        Command::Agent(AgentCommand { action: Some(AgentAction::Install(arguments)), .. }) => {
-            install::agent::run(&arguments, matches)
-        }
-        Command::Agent(AgentCommand { agent: arguments, .. }) => {
-            arguments.runtime.apply(false);
-            run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::run_agent(arguments, launch))
-        }
-        #[cfg(feature = "server")]
-        Command::Kubelet(arguments) => block_on(kubelet::run(arguments)),
-        #[cfg(feature = "server")]
-        Command::ControllerManager(arguments) => block_on(control_plane::run_controller_manager(arguments)),
-        #[cfg(feature = "server")]
-        Command::Scheduler(arguments) => block_on(control_plane::run_scheduler(arguments)),
-        #[cfg(feature = "server")]
-        Command::Proxy(arguments) => block_on(standalone::run_proxy(arguments)),
-        #[cfg(feature = "server")]
-        Command::Gateway(arguments) => block_on(standalone::run_gateway(arguments)),
-        #[cfg(feature = "server")]
-        Command::Runtime(arguments) => {
-            arguments.runtime.apply(false);
-            block_on(runtime::run(arguments))
-        }
-        #[cfg(feature = "server")]
-        Command::Kubeconfig(arguments) => kubelet::print_kubeconfig(&arguments),
-        Command::Certs(arguments) => block_on(certs::run(arguments)),
+        Command::Server(command) => run_server(command),
+        Command::Agent(command) => run_agent(command, matches),
+        Command::Admin(command) => run_admin(command),
         Command::Upgrade(arguments) => block_on(upgrade::run(arguments)),
-        #[cfg(feature = "server")]
-        Command::Secrets(arguments) => block_on(secrets::run(arguments)),
         Command::Image(mut arguments) => {
             // Each node enforces its own limit when it pulls an image.
             coracle_images::set_module_bytes_max(usize::MAX);
@@ -198,19 +163,9 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             block_on(image::run(arguments))
         }
         #[cfg(feature = "server")]
-        Command::Store(arguments) => block_on(store::run(arguments)),
-        #[cfg(feature = "server")]
         Command::Backup(arguments) => block_on(backup::run(arguments)),
         #[cfg(feature = "server")]
         Command::JoinToken(arguments) => block_on(join_token::run(arguments)),
-        #[cfg(feature = "server")]
-        Command::Rollout(crate::cli::RolloutCommand::Status(arguments)) => {
-            block_on(rollout::status(arguments))
-        }
-        #[cfg(feature = "server")]
-        Command::Volume(command) => block_on(volume::run(command)),
-        #[cfg(feature = "server")]
-        Command::Control(command) => block_on(controls::run(command)),
         Command::Doctor(mut arguments) => {
             infer_data_dir(&mut arguments.cluster, matches)?;
             device::infer_data_dir(&mut arguments.cluster.dir, matches);
@@ -221,15 +176,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             block_on(device::run(arguments))
         }
         #[cfg(feature = "server")]
-        Command::Profile(arguments) => block_on(profile::run(arguments)),
-        #[cfg(feature = "server")]
         Command::Debug(command) => block_on(debug::run(command)),
-        #[cfg(feature = "server")]
-        Command::Man { dir } => std::fs::create_dir_all(&dir)
-            .and_then(|()| clap_mangen::generate_to(cli::Cli::command(), &dir))
-            .with_context(|| format!("failed to write man pages to {}", dir.display())),
-        #[cfg(feature = "server")]
-        Command::Envtest(arguments) => coracle_drop_ins::envtest::run(arguments, &drop_in::Commands),
         Command::Version { json: true } => {
             println!("{}", serde_json::to_string(&Program::default())?);
             Ok(())
@@ -238,11 +185,71 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
             println!("coracle {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), coracle_api::VERSION);
             Ok(())
         }
+    }
+}
+
+#[cfg(feature = "server")]
+fn run_server(command: cli::ServerCommand) -> Result<()> {
+    use cli::ServerComponent;
+
+    let (arguments, has_controllers) = match command.component {
+        None => (command.server, true),
+        Some(ServerComponent::Apiserver(arguments)) => (*arguments, false),
+        Some(ServerComponent::ControllerManager(arguments)) => {
+            return block_on(control_plane::run_controller_manager(*arguments));
+        }
+        Some(ServerComponent::Scheduler(arguments)) => {
+            return block_on(control_plane::run_scheduler(arguments));
+        }
+        Some(ServerComponent::Store(arguments)) => return block_on(store::serve(arguments)),
+    };
+    run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, has_controllers, launch))
+}
+
+fn run_agent(command: AgentCommand, matches: &ArgMatches) -> Result<()> {
+    match command.action {
+        None => {
+            let arguments = command.agent;
+            arguments.runtime.apply(false);
+            run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::run_agent(arguments, launch))
+        }
+        Some(AgentAction::Install(arguments)) => install::agent::run(&arguments, matches),
         #[cfg(feature = "server")]
-        Command::Completion { shell } => {
+        Some(AgentAction::Kubelet(arguments)) => block_on(kubelet::run(*arguments)),
+        #[cfg(feature = "server")]
+        Some(AgentAction::Runtime(arguments)) => {
+            arguments.runtime.apply(false);
+            block_on(runtime::run(*arguments))
+        }
+        #[cfg(feature = "server")]
+        Some(AgentAction::Proxy(arguments)) => block_on(standalone::run_proxy(*arguments)),
+        #[cfg(feature = "server")]
+        Some(AgentAction::Gateway(arguments)) => block_on(standalone::run_gateway(*arguments)),
+    }
+}
+
+fn run_admin(command: AdminCommand) -> Result<()> {
+    match command {
+        #[cfg(feature = "server")]
+        AdminCommand::Token(arguments) => block_on(token::run(arguments)),
+        #[cfg(feature = "server")]
+        AdminCommand::Kubeconfig(arguments) => kubelet::print_kubeconfig(&arguments),
+        AdminCommand::Pki(arguments) => block_on(pki::run(arguments)),
+        #[cfg(feature = "server")]
+        AdminCommand::Encryption(command) => block_on(encryption::run(command)),
+        #[cfg(feature = "server")]
+        AdminCommand::Store(arguments) => block_on(store::run(arguments)),
+        #[cfg(feature = "server")]
+        AdminCommand::Rollout(cli::RolloutCommand::Status(arguments)) => block_on(rollout::status(arguments)),
+        #[cfg(feature = "server")]
+        AdminCommand::Completion { shell } => {
             clap_complete::generate(shell, &mut cli::Cli::command(), "coracle", &mut std::io::stdout());
             Ok(())
         }
+        #[cfg(feature = "server")]
+        AdminCommand::Man { dir } => std::fs::create_dir_all(&dir)
+            .and_then(|()| clap_mangen::generate_to(cli::Cli::command(), &dir))
+            .with_context(|| format!("failed to write man pages to {}", dir.display())),
     }
 }
 

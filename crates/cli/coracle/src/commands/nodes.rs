@@ -1,4 +1,4 @@
-//! `coracle agent`, and the code that `coracle kubelet` shares with it.
+//! `coracle agent`, and the code that `coracle agent kubelet` shares with it.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};

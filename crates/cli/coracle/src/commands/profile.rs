@@ -1,4 +1,4 @@
-//! `coracle profile`. The profile is the output of an exec session, so this works wherever `kubectl exec` does.
+//! `coracle debug profile`. The profile is the output of an exec session, so this works wherever `kubectl exec` does.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -86,7 +86,7 @@ pub(super) fn login_instructions(cluster: &Cluster, advertise: Option<IpAddr>) -
         (None, _) => return Ok(None),
     };
     let create =
-        format!("coracle token create NAME --role deploy --data-dir {}", cluster.data_dir().display());
+        format!("coracle admin token create NAME --role deploy --data-dir {}", cluster.data_dir().display());
     Ok(Some(login_steps(&create, &target)))
 }
 

@@ -1,4 +1,4 @@
-//! `coracle rollout status`.
+//! `coracle admin rollout status`.
 
 use std::time::{Duration, Instant};
 

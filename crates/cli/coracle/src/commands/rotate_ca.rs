@@ -1,4 +1,4 @@
-//! `coracle certs rotate-ca`: starts, inspects and finishes a rotation of the cluster's CAs.
+//! `coracle admin pki rotate-ca`: starts, inspects and finishes a rotation of the cluster's CAs.
 
 use anyhow::{Result, anyhow, bail};
 use coracle_bootstrap::ca_rotation::{PATH, RotationRequest, RotationStatus};
@@ -20,8 +20,8 @@ const RESTART_HINT: &str = "restart each server, one at a time";
 pub(super) async fn run(cluster: &ClusterArgs, command: RotateCaCommand) -> Result<()> {
     let target = Target::resolve(cluster)?;
     let client = match command {
-        RotateCaCommand::Status => target.check("certs").await?,
-        _ => target.announce("certs").await?,
+        RotateCaCommand::Status => target.check("pki").await?,
+        _ => target.announce("pki").await?,
     };
     let status = match command {
         RotateCaCommand::Start { force } => {
@@ -90,7 +90,9 @@ fn print(status: &RotationStatus, nodes: &[String]) {
     if !status.pending_servers.is_empty() {
         terminal::hint(RESTART_HINT);
     } else if status.is_overlapping && nodes.is_empty() {
-        terminal::hint("replace all copies of the kubeconfig, and then run `coracle certs rotate-ca finish`");
+        terminal::hint(
+            "replace all copies of the kubeconfig, and then run `coracle admin pki rotate-ca finish`",
+        );
     }
 }
 

@@ -1,4 +1,4 @@
-//! `coracle runtime`: the container runtime and the network of one node, for a kubelet in another process.
+//! `coracle agent runtime`: the container runtime and the network of one node, for a kubelet in another process.
 
 use anyhow::Result;
 use coracle_agent::standalone::{StandaloneRuntimeConfig, node_name, start_runtime};

@@ -1,4 +1,4 @@
-//! `coracle server` and `coracle apiserver`: a server in the foreground.
+//! `coracle server` and `coracle server apiserver`: a server in the foreground.
 
 use std::net::SocketAddr;
 
@@ -16,8 +16,8 @@ use crate::{cli, terminal};
 pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launch) -> Result<()> {
     anyhow::ensure!(
         controllers || arguments.controllers.load_balancer_range.is_none(),
-        anyhow!("`coracle apiserver` does not support --load-balancer-range")
-            .hint("pass the flag to `coracle controller-manager`")
+        anyhow!("`coracle server apiserver` does not support --load-balancer-range")
+            .hint("pass the flag to `coracle server controller-manager`")
     );
     anyhow::ensure!(
         controllers || arguments.acme.domain.is_none(),
@@ -26,8 +26,8 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     // The other ACME flags require one of these two.
     anyhow::ensure!(
         controllers || arguments.acme.acme_directory.is_none(),
-        anyhow!("`coracle apiserver` does not support --acme-directory")
-            .hint("pass the flag to `coracle controller-manager`")
+        anyhow!("`coracle server apiserver` does not support --acme-directory")
+            .hint("pass the flag to `coracle server controller-manager`")
     );
     let membership = &arguments.membership;
     let advertise = membership.advertise(arguments.bind_address)?;

@@ -1,4 +1,4 @@
-//! `coracle proxy` and `coracle gateway`: standalone node components.
+//! `coracle agent proxy` and `coracle agent gateway`: standalone node components.
 
 use anyhow::Result;
 use coracle_client::Informers;

@@ -1,4 +1,4 @@
-//! `coracle store`: the standalone store and its members.
+//! `coracle server store`, the standalone store, and `coracle admin store`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -27,17 +27,16 @@ use crate::terminal;
 pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
     let data_dir = &arguments.dir.data_dir;
     match arguments.command {
-        None => serve(data_dir, arguments.run).await,
-        Some(StoreCommand::Member { kubeconfig, command }) => {
+        StoreCommand::Member { kubeconfig, command } => {
             members(&ClusterArgs { kubeconfig, dir: arguments.dir }, command).await
         }
-        Some(StoreCommand::Credential { out }) => write_credential(data_dir, &out),
+        StoreCommand::Credential { out } => write_credential(data_dir, &out),
     }
 }
 
 /// The store and its etcd API, in the foreground.
-async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
-    let dir = DataDir::open(data_dir)?;
+pub(super) async fn serve(arguments: StoreRun) -> Result<()> {
+    let dir = DataDir::open(&arguments.dir.data_dir)?;
     coracle_backup::check_not_restoring(dir.path())?;
     let pki = Arc::new(Pki::load_or_create(Some(&dir.path().join("pki")))?);
     let mut config = member_config(dir.path())?;
@@ -100,11 +99,11 @@ fn period(text: &str) -> Result<std::time::Duration> {
 async fn members(cluster: &ClusterArgs, command: MemberCommand) -> Result<()> {
     let target = Target::resolve(cluster)?;
     let client = match command {
-        MemberCommand::Ls => target.check("store").await?,
-        MemberCommand::Rm { .. } => target.announce("store").await?,
+        MemberCommand::List => target.check("store").await?,
+        MemberCommand::Remove { .. } => target.announce("store").await?,
     };
     match command {
-        MemberCommand::Ls => {
+        MemberCommand::List => {
             let response: Value = client.request(http::Request::get(PATH).body(Vec::new())?).await?;
             println!("{:<18} {:<8} {:<20} {:<22} {:<12} LAG", "ID", "ROLE", "NAME", "PEER ADDRESS", "HEALTH");
             for member in response["members"].as_array().into_iter().flatten() {
@@ -122,7 +121,7 @@ async fn members(cluster: &ClusterArgs, command: MemberCommand) -> Result<()> {
             }
             Ok(())
         }
-        MemberCommand::Rm { id } => {
+        MemberCommand::Remove { id } => {
             let body = serde_json::to_vec(&json!({ "memberId": id }))?;
             let request = http::Request::delete(PATH)
                 .header(http::header::CONTENT_TYPE, "application/json")

@@ -1,4 +1,4 @@
-//! `coracle token`: access tokens, through the applications API.
+//! `coracle admin token`: access tokens, through the applications API.
 
 use anyhow::{Context as _, Result};
 use coracle_apps_api::{Role, Token, TokenRequest};

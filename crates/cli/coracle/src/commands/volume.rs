@@ -1,4 +1,4 @@
-//! `coracle volume save|restore`. The archive goes through the API server's proxy to the volume's node, so this works
+//! `coracle backup volume create|restore`. The archive goes through the API server's proxy to the volume's node, so this works
 //! from anywhere, and for nodes that only dial out.
 
 use std::io::{BufReader, Write as _};
@@ -31,7 +31,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(command: VolumeCommand) -> Result<()> {
     let done = match &command {
-        VolumeCommand::Save(volume) => Claim::open(volume, false).await?.save(&volume.file).await,
+        VolumeCommand::Create(volume) => Claim::open(volume, false).await?.save(&volume.file).await,
         VolumeCommand::Restore { volume, node, overwrite } => {
             Claim::open(volume, true).await?.restore(&volume.file, node.as_deref(), *overwrite).await
         }

@@ -59,10 +59,11 @@ async fn tokens_have_only_their_role() {
     }
     shop.expect(403, "DELETE apps/shop", "");
 
-    let listed = cluster.run("coracle token list");
+    let listed = cluster.run("coracle admin token list");
     assert!(listed.contains("application shop") && !listed.contains(&shop.token), "{listed}");
     let error =
-        expect_exit(1, &mut cluster.script("coracle token create long --role view --expires-in 3650d")).1;
+        expect_exit(1, &mut cluster.script("coracle admin token create long --role view --expires-in 3650d"))
+            .1;
     assert!(error.contains("10m to 365d"), "{error}");
 
     // A new token with the same name inherits nothing, and does not revive the old one.
@@ -70,7 +71,7 @@ async fn tokens_have_only_their_role() {
     let follow = format!("exec {}", shop.curl("GET apps/shop/logs?follow=true", "-N"));
     let mut follower = Process::spawn(&mut cluster.script(&follow));
     follower.wait_for_output("logged").unwrap();
-    cluster.run("coracle token revoke shop; coracle token revoke token-4");
+    cluster.run("coracle admin token revoke shop; coracle admin token revoke token-4");
     assert!(follower.wait().success());
     shop.expect(401, "GET apps/shop", "");
     cluster.rest("token-4 --role view --app shop").expect(403, "GET apps/other", "");

@@ -34,7 +34,7 @@ fn agent_needs_token_only_for_first_join() {
     let started = k8s_openapi::jiff::Timestamp::now();
     let agent = spawn_agent(&worker, "edge", "127.0.0.9", &["--server", url, "--token", &token]);
     wait_until_ready(&server_dir, started);
-    let listed = output(&worker, &["certs"]);
+    let listed = output(&worker, &["admin", "pki"]);
     assert!(listed.contains("serving.crt") && listed.contains("client.crt"), "{listed}");
 
     drop(agent);

@@ -38,7 +38,7 @@ async fn data_moves_to_another_node_and_the_stale_copy_is_retained() {
     machines.run(SERVER, "coracle deploy web.wasm --volume 10Mi");
     machines.run(SERVER, TENANT);
     assert_eq!(machines.run(SERVER, &via_old), "1");
-    machines.run(SERVER, "coracle volume save web-data good.tgz");
+    machines.run(SERVER, "coracle backup volume create web-data good.tgz");
     let stale = machines.run(SERVER, VOLUME);
 
     machines.run(SERVER, "head -c 100 good.tgz > cut.tgz; head -c 40000000 /dev/zero | gzip > huge.tgz");

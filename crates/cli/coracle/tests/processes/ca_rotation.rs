@@ -18,7 +18,7 @@ fn restart(machines: &mut Machines, servers: &[&str]) {
 
 /// Waits until the status contains `line`.
 async fn wait_for_status(machines: &Machines, line: &str) {
-    machines.retry("server-1", &format!("coracle certs rotate-ca status | grep -xE '{line}'")).await;
+    machines.retry("server-1", &format!("coracle admin pki rotate-ca status | grep -xE '{line}'")).await;
 }
 
 /// A script that succeeds if the API server can connect to the node, and the node's serving certificate is valid.
@@ -30,7 +30,7 @@ fn reaches(node: &str) -> String {
 async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     let Some(mut machines) = Machines::cluster().await else { return };
     machines.retry("server-1", &Machines::run_pod("web", "coracle.local/samples/hello", "agent-1")).await;
-    machines.run("server-1", "kubectl expose pod web --port 8080; coracle kubeconfig > old.kubeconfig");
+    machines.run("server-1", "kubectl expose pod web --port 8080; coracle admin kubeconfig > old.kubeconfig");
     machines.retry("server-1", "kubectl get node agent-2 -o yaml | grep client-key-sha256").await;
     let old_pki = Pki::load_or_create(Some(&machines.data("server-1").join("pki"))).unwrap();
     let client_key = "cat .local/share/coracle/agent-1/pki/client.key";
@@ -40,7 +40,7 @@ async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
 
     let mut steps = Steps::read(PAGE, "Rotate the CAs");
     let start = steps.next();
-    machines.retry("server-1", "coracle certs rotate-ca status").await;
+    machines.retry("server-1", "coracle admin pki rotate-ca status").await;
     machines.run("server-1", &start);
     assert!(machines.failure("server-1", &start).contains("already in progress"));
     let force = Steps::read(PAGE, "Devices that are offline").next();
@@ -146,8 +146,8 @@ async fn rotates_cas_of_a_cluster_in_one_process() {
         let _cluster = Process::start(&mut command);
         machines.run("server-1", then)
     };
-    up("coracle certs rotate-ca start");
-    up("coracle certs rotate-ca finish");
-    let status = up(&format!("{} && coracle certs rotate-ca status", reaches("node-1")));
+    up("coracle admin pki rotate-ca start");
+    up("coracle admin pki rotate-ca finish");
+    let status = up(&format!("{} && coracle admin pki rotate-ca status", reaches("node-1")));
     assert!(status.contains("finished") && status.matches("none").count() == 2, "{status}");
 }

@@ -174,14 +174,14 @@ fn commands_only_read_the_version_of_another_kind_of_cluster() {
         "deploy app.wasm",
         "app delete shop",
         "image push app.wasm app:v1",
-        "volume restore data data.tar.gz",
+        "backup volume restore data data.tar.gz",
         "upgrade --rollback 0.1.0",
         "join-token create",
-        "secrets rotate-keys",
-        "store member rm 1",
-        "certs rotate-ca start",
-        "reset default",
-        "profile shop",
+        "admin encryption rotate-keys",
+        "admin store member remove 1",
+        "admin pki rotate-ca start",
+        "cluster reset default",
+        "debug profile shop",
         "ui --no-open",
         "debug dump",
     ] {
@@ -203,7 +203,7 @@ fn commands_only_read_the_version_of_another_kind_of_cluster() {
     let local = home.join("kubeconfig");
     fs::write(&local, "").unwrap();
     let mut command = coracle(home, &[]);
-    command.args(["reset", "default", "--context", "coracle"]).env("HOME", home);
+    command.args(["cluster", "reset", "default", "--context", "coracle"]).env("HOME", home);
     let output = command.env("CORACLE_DATA_DIR", home).env_remove("KUBECONFIG").output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(stderr.contains(&format!("`export KUBECONFIG={}`", local.display())), "{stderr}");

@@ -113,7 +113,7 @@ async fn agent_restarts_after_its_kubeconfig_has_expired() -> Result<()> {
     let testbed = Testbed::new();
     let Some(clock) = FakeClock::new(&testbed, "site", -YEAR_S - 120 * HOUR_S) else { return Ok(()) };
     let _server = Process::try_start(&mut clock.apply(testbed.server_command()))?;
-    let generate = coracle(&testbed.data("server"), &["kubeconfig", "--node", "edge"]);
+    let generate = coracle(&testbed.data("server"), &["admin", "kubeconfig", "--node", "edge"]);
     let kubeconfig = testbed.data("edge.kubeconfig");
     fs::write(&kubeconfig, clock.apply(generate).output()?.stdout)?;
     let start = || {

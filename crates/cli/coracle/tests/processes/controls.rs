@@ -78,18 +78,21 @@ async fn clusters_start_from_a_snapshot_with_its_objects_images_and_code() {
     let module = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../wasm-samples/prebuilt/hello.wasm");
     output(&data, &["image", "load", module, "example.com/app:v1"]);
     // Skip the pull back-off: the pod was created before its image was loaded.
-    output(&data, &["clock", "--advance", "240h", &kubeconfig(&data)]);
+    output(&data, &["cluster", "clock", "--advance", "240h", &kubeconfig(&data)]);
     let pod = running_pod(&data).await;
-    output(&data, &["snapshot", &at("snapshot"), &kubeconfig(&data)]);
-    assert!(failure(&data, &["snapshot", &at("snapshot"), &kubeconfig(&data)]).contains("already exists"));
-    let time = output(&data, &["clock", &kubeconfig(&data)]);
+    output(&data, &["cluster", "snapshot", &at("snapshot"), &kubeconfig(&data)]);
+    assert!(
+        failure(&data, &["cluster", "snapshot", &at("snapshot"), &kubeconfig(&data)])
+            .contains("already exists")
+    );
+    let time = output(&data, &["cluster", "clock", &kubeconfig(&data)]);
     drop(first);
 
     // Without a node nothing is compiled, so the code must come from the snapshot.
     let (_second, data) = up(&temp.path().join("b"), &["--from", &at("snapshot"), "--agents", "0"]);
     assert!(compiled(&temp.path().join("b")) > 0);
-    assert!(output(&data, &["clock", &kubeconfig(&data)]) >= time);
-    output(&data, &["reset", "default", &kubeconfig(&data)]);
+    assert!(output(&data, &["cluster", "clock", &kubeconfig(&data)]) >= time);
+    output(&data, &["cluster", "reset", "default", &kubeconfig(&data)]);
     assert!(get(&data, "/apis/example.com/v1/namespaces/default/things/one").await.is_err());
 
     let (_third, data) = up(&temp.path().join("b"), &["--from", &at("snapshot")]);
@@ -116,13 +119,14 @@ async fn cli_injects_and_clears_faults() {
         nodes["items"].as_array().unwrap().iter().map(|node| &node["metadata"]["labels"]["pool"]).collect();
     assert_eq!(pools, ["blue", "blue"]);
 
-    let fault = |arguments: &[&str]| output(&data, &[&["fault", &kubeconfig(&data)], arguments].concat());
+    let fault =
+        |arguments: &[&str]| output(&data, &[&["cluster", "fault", &kubeconfig(&data)], arguments].concat());
     fault(&["node-down", "fake-2"]);
     fault(&["api", "--status", "503", "--verb", "list", "--resource", "nodes"]);
     assert!(get(&data, "/api/v1/nodes").await.unwrap_err().to_string().contains("injected fault"));
     get(&data, "/api/v1/nodes/fake-1").await.unwrap();
-    assert!(fault(&["ls"]).contains("fake-2"));
+    assert!(fault(&["list"]).contains("fake-2"));
     fault(&["clear"]);
-    assert!(!fault(&["ls"]).contains("fake-2"));
+    assert!(!fault(&["list"]).contains("fake-2"));
     get(&data, "/api/v1/nodes").await.unwrap();
 }

@@ -31,7 +31,8 @@ fn backups_during_writes_are_consistent_and_complete() {
     let committed = &committed;
     let back_up = move || {
         let before = committed.load(Ordering::SeqCst);
-        let files = shell.run("coracle volume save web-data data.tgz >&2; tar xzf data.tgz; ls .coracle-db");
+        let files =
+            shell.run("coracle backup volume create web-data data.tgz >&2; tar xzf data.tgz; ls .coracle-db");
         assert_eq!(files, "default.db.sqlite");
         let copy = rusqlite::Connection::open(shell.path(".coracle-db/default.db.sqlite")).unwrap();
         let check: String = copy.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();

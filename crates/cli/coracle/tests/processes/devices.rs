@@ -159,12 +159,12 @@ async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
     };
     let write = "mkdir /v/d; head -c 300000 /dev/urandom > /v/d/f; ln -s d/f /v/l; sha256sum /v/l";
     let written = run(&cluster, with(pod("writer", write), "old", "node-1")).await?;
-    output(data, &["volume", "save", "old", file]);
+    output(data, &["backup", "volume", "create", "old", file]);
 
-    ensure!(failure(data, &["volume", "restore", "old", file]).contains("--overwrite"));
-    ensure!(failure(data, &["volume", "restore", "new", file]).contains("--node"));
-    output(data, &["volume", "restore", "old", file, "--overwrite"]);
-    output(data, &["volume", "restore", "new", file, "--node", "node-2"]);
+    ensure!(failure(data, &["backup", "volume", "restore", "old", file]).contains("--overwrite"));
+    ensure!(failure(data, &["backup", "volume", "restore", "new", file]).contains("--node"));
+    output(data, &["backup", "volume", "restore", "old", file, "--overwrite"]);
+    output(data, &["backup", "volume", "restore", "new", file, "--node", "node-2"]);
     ensure!(run(&cluster, with(pod("reader", "sha256sum /v/l"), "new", "node-2")).await? == written);
 
     // A lost directory cannot be saved, and blocks pods until it is restored.
@@ -172,14 +172,17 @@ async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
     let name = claim.spec.and_then(|spec| spec.volume_name).context("no volume")?;
     let volume = Api::<PersistentVolume>::all(cluster.client()).get(&name).await?;
     std::fs::remove_dir_all(volume.spec.and_then(|spec| spec.local).context("no directory")?.path)?;
-    ensure!(failure(data, &["volume", "save", "old", file]).contains("is missing"));
+    ensure!(failure(data, &["backup", "volume", "create", "old", file]).contains("is missing"));
     create(&cluster, with(pod("blocked", "sha256sum /v/l"), "old", "node-1")).await?;
     wait_for_status(&cluster, "blocked", "VolumeMissing").await?;
-    output(data, &["volume", "restore", "old", file]);
+    output(data, &["backup", "volume", "restore", "old", file]);
     wait_for_status(&cluster, "blocked", "\"phase\":\"Succeeded\"").await?;
 
     create(&cluster, with(pod("user", "sleep 600"), "new", "node-2")).await?;
     wait_for_status(&cluster, "user", "\"running\"").await?;
-    ensure!(failure(data, &["volume", "restore", "new", file, "--overwrite"]).contains("in use by pod user"));
+    ensure!(
+        failure(data, &["backup", "volume", "restore", "new", file, "--overwrite"])
+            .contains("in use by pod user")
+    );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `coracle doctor`, `coracle debug dump` and `coracle man`.
+//! `coracle doctor`, `coracle debug dump` and `coracle admin man`.
 
 use std::fs::read_to_string;
 use std::net::TcpListener;
@@ -88,6 +88,6 @@ async fn a_broken_cluster_is_dumped_without_its_secrets() {
 #[test]
 fn every_command_has_a_man_page() {
     let dir = tempfile::tempdir().unwrap();
-    output(dir.path(), &["man", dir.path().join("man").to_str().unwrap()]);
+    output(dir.path(), &["admin", "man", dir.path().join("man").to_str().unwrap()]);
     assert!(read_to_string(dir.path().join("man/coracle-image-push.1")).unwrap().contains("kubeconfig"));
 }

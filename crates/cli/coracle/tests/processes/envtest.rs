@@ -53,7 +53,8 @@ impl Environment {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let assets =
-            output(dir.path(), &["envtest", "assets", dir.path().join("bin").to_str().unwrap()]).into();
+            output(dir.path(), &["cluster", "envtest", "assets", dir.path().join("bin").to_str().unwrap()])
+                .into();
         let [serving, clients, accounts] = [(); 3].map(|()| Pki::load_or_create(None).unwrap());
         let sans = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let shown = serving
@@ -340,7 +341,8 @@ fn assets_replace_links_and_never_files() {
     let bin = dir.path().join("bin");
     let kubectl = dir.path().join("my-kubectl");
     fs::write(&kubectl, "mine").unwrap();
-    let arguments = ["envtest", "assets", bin.to_str().unwrap(), "--kubectl", kubectl.to_str().unwrap()];
+    let arguments =
+        ["cluster", "envtest", "assets", bin.to_str().unwrap(), "--kubectl", kubectl.to_str().unwrap()];
     output(dir.path(), &arguments[..3]);
     output(dir.path(), &arguments);
     assert_eq!(fs::read_link(bin.join("kubectl")).unwrap(), kubectl);
@@ -355,7 +357,7 @@ fn assets_replace_links_and_never_files() {
 fn assets_are_complete_without_kubectl() {
     let dir = tempfile::tempdir().unwrap();
     let kubectl = dir.path().join("kubectl");
-    let mut assets = coracle(dir.path(), &["envtest", "assets", dir.path().to_str().unwrap()]);
+    let mut assets = coracle(dir.path(), &["cluster", "envtest", "assets", dir.path().to_str().unwrap()]);
     expect_exit(0, assets.env("PATH", dir.path()));
     assert!(expect_exit(1, &mut isolated(&kubectl)).1.contains("install kubectl"));
     fs::remove_file(&kubectl).unwrap();
@@ -372,7 +374,7 @@ fn index_references_valid_archive_and_hash() {
         |url: &str| Command::new(&curl).args(["-fsS", "--noproxy", "*", url]).output().unwrap().stdout;
     let serve = coracle(
         dir.path(),
-        &["envtest", "serve", "--as-version", "1.33", "--kubectl", curl.to_str().unwrap()],
+        &["cluster", "envtest", "serve", "--as-version", "1.33", "--kubectl", curl.to_str().unwrap()],
     );
     let (_server, url) = spawn_until_line(serve, "");
     assert_sheds_idle_connections(&url);

@@ -80,20 +80,20 @@ fn replaces_dead_connections() {
     let dir = tempfile::tempdir().unwrap();
     let server_dir = dir.path().join("server");
     let worker = dir.path().join("worker");
-    let mut command = coracle(&server_dir, &["apiserver", "--port", "0", "--peer-port", "0"]);
+    let mut command = coracle(&server_dir, &["server", "apiserver", "--port", "0", "--peer-port", "0"]);
     let _server = Process::start(&mut command);
     let kubeconfig = server_dir.join("kubeconfig");
-    let start = |component: &str, flags: &[&str]| {
+    let start = |role: &str, component: &str, flags: &[&str]| {
         let mut command =
-            coracle(&dir.path().join(component), &[component, "--metrics-bind-address=127.0.0.1:0"]);
+            coracle(&dir.path().join(component), &[role, component, "--metrics-bind-address=127.0.0.1:0"]);
         command.args(flags);
         spawn_until_line(command, "metrics: http://")
     };
     let remote = ["--kubeconfig", kubeconfig.to_str().unwrap()];
-    let (_controllers, controllers_url) = start("controller-manager", &remote);
-    let (_scheduler, scheduler_url) = start("scheduler", &remote);
+    let (_controllers, controllers_url) = start("server", "controller-manager", &remote);
+    let (_scheduler, scheduler_url) = start("server", "scheduler", &remote);
     let credential = dir.path().join("edge.kubeconfig");
-    std::fs::write(&credential, output(&server_dir, &["kubeconfig", "--node", "edge"])).unwrap();
+    std::fs::write(&credential, output(&server_dir, &["admin", "kubeconfig", "--node", "edge"])).unwrap();
     let agent = ["agent", "--node-name", "edge", "--kubeconfig", credential.to_str().unwrap()];
     let _agent = Process::spawn(&mut coracle(&worker, &agent));
 
@@ -129,7 +129,7 @@ fn replaces_dead_connections() {
         ("gateway", &node[..], "\nrest_client_requests_total{"),
         ("runtime", &["--node-name=n"][..], "\ncoracle_runtime_"),
     ] {
-        let (_process, url) = start(component, flags);
+        let (_process, url) = start("agent", component, flags);
         runtime.block_on(wait_for_metric(&url, expected));
     }
 }

@@ -44,8 +44,10 @@ async fn servers_renew_expiring_cas_without_invalidating_credentials() {
     for server in SERVERS {
         machines.run(server, &format!("{FOR_EACH_CA}; do {shorten}; done"));
     }
-    machines
-        .run("server-1", "coracle kubeconfig > old.kubeconfig; coracle backup create --output backup.tar");
+    machines.run(
+        "server-1",
+        "coracle admin kubeconfig > old.kubeconfig; coracle backup create --output backup.tar",
+    );
 
     restart(&mut machines, &SERVERS, "");
     // Fails if a CA expires within nine years.

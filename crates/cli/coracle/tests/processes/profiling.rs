@@ -43,15 +43,17 @@ async fn profile_names_the_hot_function_and_requires_exec_permission() {
     assert!(folded.lines().any(|line| line.starts_with("main;shop::checkout ")), "{folded}");
 
     let error = |command: &str| machines.failure(SERVER, command);
-    assert!(error("coracle profile shop --duration 1h").contains("at most 300 seconds"));
-    assert!(error("coracle profile shop -c other").contains("container other is not valid"));
-    assert!(error("coracle profile pod/shop -c other").contains("container other is not valid"));
-    assert!(error("coracle profile shop -c other -o missing/file").contains("failed to write missing/file"));
+    assert!(error("coracle debug profile shop --duration 1h").contains("at most 300 seconds"));
+    assert!(error("coracle debug profile shop -c other").contains("container other is not valid"));
+    assert!(error("coracle debug profile pod/shop -c other").contains("container other is not valid"));
+    assert!(
+        error("coracle debug profile shop -c other -o missing/file").contains("failed to write missing/file")
+    );
     machines.run(SERVER, "gzip --test shop.pb.gz");
 
     machines.run(SERVER, CREATE_DEVELOPER);
     machines.retry(SERVER, "kubectl --kubeconfig developer.kubeconfig logs shop").await;
-    let as_developer = "coracle profile shop --duration 200ms --kubeconfig developer.kubeconfig";
+    let as_developer = "coracle debug profile shop --duration 200ms --kubeconfig developer.kubeconfig";
     let denied = error(as_developer);
     assert!(denied.contains(r#"cannot create resource "pods/exec""#), "{denied}");
     // Without the reader role, the developer has only the permission that the guide grants.

@@ -19,7 +19,7 @@ fn eventually(data: &Path, arguments: &[&str]) -> String {
 
 /// Returns the IDs and names of the members with this role.
 fn members_with_names(data: &Path, role: &str) -> Vec<(String, String)> {
-    let listed = eventually(data, &["store", "member", "ls"]);
+    let listed = eventually(data, &["admin", "store", "member", "list"]);
     let rows = listed.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
     rows.filter(|row| row[1] == role).map(|row| (row[0].to_owned(), row[2].to_owned())).collect()
 }
@@ -73,24 +73,24 @@ fn three_servers_survive_member_loss_and_replacement() {
 
     // A write to one server is visible on another.
     eventually(&at(2), &["join-token", "create", "--ttl", "7"]);
-    assert_eq!(eventually(&at(3), &["join-token", "ls"]).lines().count(), 3);
+    assert_eq!(eventually(&at(3), &["join-token", "list"]).lines().count(), 3);
 
     // Kill the leader; the others keep serving.
     let dead = members(&at(2), "leader").remove(0);
     first.stop_with(Signal::KILL);
     eventually(&at(2), &["join-token"]);
-    assert_eq!(eventually(&at(3), &["join-token", "ls"]).lines().count(), 4);
+    assert_eq!(eventually(&at(3), &["join-token", "list"]).lines().count(), 4);
     assert_controllers_run(&at(3));
 
     // It can rejoin, or be removed and replaced.
     drop(first);
     let (mut back, _) = start_server(&at(1), &[]);
-    assert_eq!(eventually(&at(1), &["join-token", "ls"]).lines().count(), 4);
+    assert_eq!(eventually(&at(1), &["join-token", "list"]).lines().count(), 4);
     assert!(back.stop_with(Signal::TERM).success());
-    eventually(&at(2), &["store", "member", "rm", &dead]);
+    eventually(&at(2), &["admin", "store", "member", "remove", &dead]);
     let (fourth, _) = join(4, &third_url);
     assert_eq!(members(&at(4), "voter").len(), 2);
-    let all = eventually(&at(4), &["store", "member", "ls"]);
+    let all = eventually(&at(4), &["admin", "store", "member", "list"]);
     assert!(!all.contains(&dead), "{all}");
 
     // Stopping the leader cleanly fails no write.
@@ -99,7 +99,7 @@ fn three_servers_survive_member_loss_and_replacement() {
     let other = if leader_name == "m4" { 3 } else { 4 };
     let leader = servers.iter_mut().find(|(name, _)| *name == leader_name).unwrap();
     stop_cleanly(&mut leader.1, &at(other));
-    let tokens = eventually(&at(other), &["join-token", "ls"]).lines().count();
+    let tokens = eventually(&at(other), &["join-token", "list"]).lines().count();
     drop(servers);
 
     // All servers restart together with their data intact.
@@ -111,7 +111,7 @@ fn three_servers_survive_member_loss_and_replacement() {
         .into_iter()
         .map(|starting| starting.join().unwrap())
         .collect();
-    assert_eq!(eventually(&at(3), &["join-token", "ls"]).lines().count(), tokens);
+    assert_eq!(eventually(&at(3), &["join-token", "list"]).lines().count(), tokens);
     drop(again);
 }
 
@@ -134,7 +134,7 @@ fn rejected_join_reports_reason() {
     assert!(with(&server_url, &foreign).contains("CA pinned by the join token"));
     let id = token.split('.').nth(2).unwrap().to_owned();
     assert!(with(&server_url, &token.replace(&id, "aaaaaa")).contains("Unauthorized"));
-    eventually(&one, &["join-token", "rm", &id]);
+    eventually(&one, &["join-token", "revoke", &id]);
     assert!(with(&server_url, &token).contains("Unauthorized"));
     assert!(!new.join("store").exists(), "a failed join should leave no files");
     drop((server, stranger));
@@ -156,7 +156,7 @@ fn backup_of_a_stopped_server_is_complete() {
     eventually(&new, &["backup", "restore", file]);
     // Tokens are Secrets, encrypted with the old cluster's keys.
     let restored = start_server(&new, &[]);
-    assert_eq!(eventually(&new, &["join-token", "ls"]).lines().count(), 2);
+    assert_eq!(eventually(&new, &["join-token", "list"]).lines().count(), 2);
     drop(restored);
 
     std::fs::write(file, "no archive").unwrap();

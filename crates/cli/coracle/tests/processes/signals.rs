@@ -17,11 +17,14 @@ fn assert_stops_cleanly(command: impl Fn() -> Command, ready: &str) {
 #[test]
 fn the_store_handles_sigterm_once_it_is_ready() {
     let dir = tempfile::tempdir().unwrap();
-    assert_stops_cleanly(|| coracle(dir.path(), &["store", "--etcd-listen", "127.0.0.1:0"]), "etcd API: ");
+    assert_stops_cleanly(
+        || coracle(dir.path(), &["server", "store", "--etcd-listen", "127.0.0.1:0"]),
+        "etcd API: ",
+    );
 }
 
 #[test]
 fn the_runtime_handles_sigterm_once_it_is_ready() {
     let dir = tempfile::tempdir().unwrap();
-    assert_stops_cleanly(|| coracle(dir.path(), &["runtime", "--node-name", "n"]), "CRI: ");
+    assert_stops_cleanly(|| coracle(dir.path(), &["agent", "runtime", "--node-name", "n"]), "CRI: ");
 }

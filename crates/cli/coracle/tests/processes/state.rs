@@ -161,7 +161,7 @@ async fn acknowledged_increments_survive_the_loss_of_the_leader() {
         });
         tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(progress))
     };
-    let members = machines.run(SERVERS[0], "coracle store member ls");
+    let members = machines.run(SERVERS[0], "coracle admin store member list");
     let leader =
         members.lines().find(|row| row.contains(" leader ")).unwrap().split_whitespace().nth(2).unwrap();
     std::thread::scope(|scope| {

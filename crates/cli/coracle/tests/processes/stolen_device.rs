@@ -329,7 +329,7 @@ async fn the_token_determines_what_a_node_becomes() -> Result<()> {
     let agent_token = output(&server_data, &["join-token", "create", "--agent", "--node-label=tier=cloud"]);
     let device_token = testbed.device_token(&["--node-label=site=a", "--namespaces=a,b", "--max-nodes=1"]);
     ensure!(
-        output(&server_data, &["join-token", "ls"])
+        output(&server_data, &["join-token", "list"])
             .contains("device labels:site=a namespaces:a,b max-nodes:1")
     );
     let fails = |token: &str, flag: &str| {

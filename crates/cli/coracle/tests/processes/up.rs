@@ -224,7 +224,7 @@ fn reports_unusable_external_etcd() {
     let secure = "https://127.0.0.1:1";
     for (arguments, wanted) in [
         (&["server", "--datastore-endpoints", plain][..], plain),
-        (&["apiserver", "--datastore-endpoints", plain], "refused"),
+        (&["server", "apiserver", "--datastore-endpoints", plain], "refused"),
         (&["up", "--datastore-endpoints", "127.0.0.1:1"], "http://"),
         (&["up", "--datastore-endpoints", secure], "--datastore-cafile"),
         (&["up", "--datastore-endpoints", secure, "--datastore-cafile", missing], missing),
@@ -255,8 +255,10 @@ fn apiserver_rejects_acme_flags() {
     let dir = tempfile::tempdir().unwrap();
     // The invalid endpoint ends the process even if the flag is accepted.
     let acme = "--acme-directory=https://acme.test/directory";
-    let printed =
-        failure(dir.path(), &["apiserver", "--port", "0", "--datastore-endpoints", "127.0.0.1:1", acme]);
+    let printed = failure(
+        dir.path(),
+        &["server", "apiserver", "--port", "0", "--datastore-endpoints", "127.0.0.1:1", acme],
+    );
     assert!(printed.contains("does not support --acme-directory"), "{printed}");
 }
 

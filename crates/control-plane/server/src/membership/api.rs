@@ -105,7 +105,7 @@ impl MembershipApi {
             Some(member) => {
                 let message = format!(
                     "peer address {} is already used by server {:?}; to replace it, first run \
-                     `coracle store member rm {:x}`",
+                     `coracle admin store member remove {:x}`",
                     member.peer_address, member.name, member.id
                 );
                 return Err(Status::failure(409, "AlreadyExists", message));

@@ -75,7 +75,10 @@ impl Snapshot {
             version: u32,
         }
         let not_a_snapshot = || {
-            format!("invalid snapshot {}: expected a directory created by `coracle snapshot`", dir.display())
+            format!(
+                "invalid snapshot {}: expected a directory created by `coracle cluster snapshot`",
+                dir.display()
+            )
         };
         let text = fs::read_to_string(dir.join(SNAPSHOT_STATE_FILE)).with_context(not_a_snapshot)?;
         let state = serde_json::from_str::<State>(&text);
@@ -86,7 +89,7 @@ impl Snapshot {
         ensure!(
             version == VERSION,
             anyhow!("snapshot {} was created by another version of Coracle", dir.display())
-                .hint("recreate it with `coracle snapshot`")
+                .hint("recreate it with `coracle cluster snapshot`")
         );
         Ok(Self { dir: dir.to_owned(), state: state.with_context(not_a_snapshot)? })
     }

@@ -143,7 +143,7 @@ async fn create_pods(
     Ok(())
 }
 
-/// Measures pod creation on `coracle apiserver`, which runs the same components as its peer.
+/// Measures pod creation on `coracle server apiserver`, which runs the same components as its peer.
 async fn without_controllers(round: &Round<'_>, results: &mut Comparison) -> Result<()> {
     let name = "Pod creation CPU without controllers, JSON";
     let mut targets = Vec::new();

@@ -1,4 +1,4 @@
-//! A node that connects to its servers over the network: `coracle agent` and `coracle kubelet`.
+//! A node that connects to its servers over the network: `coracle agent` and `coracle agent kubelet`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A node's container runtime and network, for a kubelet in another process: `coracle runtime`.
+//! A node's container runtime and network, for a kubelet in another process: `coracle agent runtime`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};

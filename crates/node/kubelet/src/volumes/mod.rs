@@ -80,7 +80,7 @@ pub(crate) enum MountError {
     Corrupt { volume: String, dir: PathBuf, source: io::Error },
     #[error(
         "MountVolume.SetUp failed for volume \"{volume}\" : directory {} is missing; to restore the data, run \
-         `coracle volume restore {restore_args}`; to reset the volume and start empty, run \
+         `coracle backup volume restore {restore_args}`; to reset the volume and start empty, run \
          `kubectl annotate pv {name} {}=true`", dir.display(), local_path::CREATE_DIRECTORY
     )]
     Missing { volume: String, restore_args: String, name: String, dir: PathBuf },
@@ -435,7 +435,7 @@ mod tests {
             let path = local_path_dir(&config).join("pv");
             let sources = claimed(json!({"local": {"path": path}}), Some("localhost"));
             let error = run_with(&config, &pod, &sources).unwrap_err().to_string();
-            assert!(error.contains(&format!("`coracle volume restore {name} FILE -n ns`")), "{error}");
+            assert!(error.contains(&format!("`coracle backup volume restore {name} FILE -n ns`")), "{error}");
             assert!(error.contains("annotate pv pv storage.coracle.dev/create-directory=true"), "{error}");
 
             fs::create_dir_all(&path).unwrap();

@@ -1,10 +1,10 @@
-//! `coracle envtest`: replaces the binaries that controller-runtime's envtest starts.
+//! `coracle cluster envtest`: replaces the binaries that controller-runtime's envtest starts.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// `coracle envtest`.
+/// `coracle cluster envtest`.
 #[derive(Debug, Args)]
 pub struct EnvtestArgs {
     /// kubectl binary to include in the assets [default: the one on PATH].
@@ -15,7 +15,7 @@ pub struct EnvtestArgs {
     pub command: EnvtestCommand,
 }
 
-/// Subcommands of `coracle envtest`.
+/// Subcommands of `coracle cluster envtest`.
 #[derive(Debug, Subcommand)]
 pub enum EnvtestCommand {
     /// Create a directory for `KUBEBUILDER_ASSETS` and print its path.

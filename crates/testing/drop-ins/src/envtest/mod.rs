@@ -1,4 +1,4 @@
-//! `coracle envtest`: provides this binary under the names of envtest's servers, which [`crate::run`]
+//! `coracle cluster envtest`: provides this binary under the names of envtest's servers, which [`crate::run`]
 //! implements.
 
 mod args;
@@ -16,7 +16,7 @@ pub use args::{EnvtestArgs, EnvtestCommand};
 /// A file name that envtest expects, and the binary that provides it.
 type Asset = (&'static str, PathBuf);
 
-/// Runs `coracle envtest`.
+/// Runs `coracle cluster envtest`.
 pub fn run(arguments: EnvtestArgs, cli: &dyn Cli) -> Result<()> {
     match arguments.command {
         EnvtestCommand::Assets { dir } => {
@@ -40,7 +40,7 @@ pub fn run(arguments: EnvtestArgs, cli: &dyn Cli) -> Result<()> {
 pub(crate) fn missing_kubectl() -> Result<()> {
     bail!(
         anyhow!("kubectl was not found when the envtest assets were created")
-            .hint("install kubectl, and run `coracle envtest assets` again")
+            .hint("install kubectl, and run `coracle cluster envtest assets` again")
     )
 }
 

@@ -32,6 +32,10 @@ pub(super) fn run(command: ClusterCommand) -> Result<()> {
         ClusterCommand::Run { start, dump, command } => {
             std::process::exit(run::run(&start, &dump, &command)?)
         }
+        ClusterCommand::Control(command) => super::block_on(super::controls::run(command)),
+        ClusterCommand::Envtest(arguments) => {
+            coracle_drop_ins::envtest::run(arguments, &super::drop_in::Commands)
+        }
     }
 }
 

@@ -13,7 +13,7 @@ const HINTS: &[(&[&str], &str)] = &[
     ),
     (
         &["expired", "not valid yet", "notvalidyet"],
-        "Check the clock on this machine and on the server, and run `coracle certs`.",
+        "Check the clock on this machine and on the server, and run `coracle admin pki`.",
     ),
     (&["not valid for name"], "Add the address to the server's --tls-san, or change --server."),
     (

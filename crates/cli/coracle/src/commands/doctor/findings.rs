@@ -222,7 +222,8 @@ pub(super) fn check_confinement(support: Support) -> Finding {
 pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
     let check = |Certificate { path, not_before, not_after }: &Certificate| {
         let is_ca = path.to_string_lossy().ends_with("ca.crt");
-        let for_ca = "Restart each server. If the CA is not renewed, run `coracle certs rotate-ca start`.";
+        let for_ca =
+            "Restart each server. If the CA is not renewed, run `coracle admin pki rotate-ca start`.";
         let remedy = |for_node| if is_ca { for_ca } else { for_node };
         let path = path.display();
         let date = |time: &Timestamp| time.strftime("%F %T UTC");
@@ -235,7 +236,7 @@ pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -
             (
                 Level::Warning,
                 format!("{path} expires at {}", date(not_after)),
-                remedy("On a node, run `coracle certs rotate`."),
+                remedy("On a node, run `coracle admin pki rotate`."),
             )
         } else {
             return None;

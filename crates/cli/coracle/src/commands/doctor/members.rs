@@ -32,7 +32,10 @@ fn check_member(member: &Value) -> Finding {
         ("unreachable", _) => (
             Level::Problem,
             format!("is unreachable at {}", text(member, "peerAddress")),
-            format!("Start it, or remove it with `coracle store member rm {}`.", text(member, "memberId")),
+            format!(
+                "Start it, or remove it with `coracle admin store member remove {}`.",
+                text(member, "memberId")
+            ),
         ),
         ("unhealthy", _) => (
             Level::Problem,

@@ -1,4 +1,4 @@
-//! The images from `coracle build --tag`, in `~/.cache/coracle/images`, and Docker's commands for them.
+//! The images from `coracle build --tag`, in `~/.cache/coracle/images`, and `coracle image built`.
 
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
@@ -9,21 +9,21 @@ use coracle_images::local::{cache_dir, puller};
 use coracle_images::{AppImage, BuiltImages, ImageInfo, Progress, Reference};
 use tempfile::NamedTempFile;
 
-use crate::cli::BuiltCommand;
+use crate::cli::{BuiltCommand, ClusterArgs};
 use crate::terminal;
 
-pub(in crate::commands) async fn run(command: BuiltCommand) -> Result<()> {
+pub(super) async fn run(command: BuiltCommand, cluster: &ClusterArgs) -> Result<()> {
     let built = match command {
-        BuiltCommand::Tag { .. } | BuiltCommand::Rmi { .. } => BuiltImages::write(&dir()?)?,
+        BuiltCommand::Tag { .. } | BuiltCommand::Rm { .. } => BuiltImages::write(&dir()?)?,
         _ => BuiltImages::read(&dir()?)?,
     };
     match command {
-        BuiltCommand::Images => super::list(built.store())?,
-        BuiltCommand::Push { image, login, cluster } => {
+        BuiltCommand::Ls => super::list(built.store())?,
+        BuiltCommand::Push { image, login } => {
             find(&built, &image)?;
             let puller = puller(built.store().clone(), &cluster.dir.data_dir);
             let progress = Progress::default();
-            let credentials = super::registry_credentials(&puller, &image, &login, &cluster, true).await?;
+            let credentials = super::registry_credentials(&puller, &image, &login, cluster, true).await?;
             let push = puller.push(&image, &image, &credentials, &progress);
             let digest = terminal::with_progress(format!("Pushing {image}"), &progress, push).await;
             println!("{image} {}", digest.with_context(|| format!("failed to push {image}"))?);
@@ -37,7 +37,7 @@ pub(in crate::commands) async fn run(command: BuiltCommand) -> Result<()> {
                 .context("failed to write the archive")?;
         }
         BuiltCommand::Tag { source, target } => built.tag(&find(&built, &source)?, target)?,
-        BuiltCommand::Rmi { force, mut images } => {
+        BuiltCommand::Rm { force, mut images } => {
             images.retain(|image| !force || built.store().resolve(image).is_some());
             super::remove(built.store(), &images)?;
         }
@@ -79,7 +79,7 @@ fn save(built: &BuiltImages, images: &[String], output: &Path) -> Result<()> {
 
 fn find(built: &BuiltImages, name: &str) -> Result<ImageInfo> {
     let image = built.store().resolve(name).with_context(|| format!("image {name} not found"));
-    image.hint("build it with `coracle build --tag`; `coracle images` lists the built images")
+    image.hint("build it with `coracle build --tag`; `coracle image built ls` lists the built images")
 }
 
 fn dir() -> Result<PathBuf> {

@@ -28,16 +28,17 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
     let cluster = &arguments.cluster;
     let data_dir = &cluster.dir.data_dir;
     let images = data_dir.join("images");
-    // Pushing a file does not require a local image store.
-    let is_file_push = match &arguments.command {
+    let uses_store = match &arguments.command {
         #[cfg(feature = "server")]
-        ImageCommand::Push { source, .. } => Path::new(source).is_file(),
-        _ => false,
+        ImageCommand::Push { source, .. } => !Path::new(source).is_file(),
+        #[cfg(feature = "server")]
+        ImageCommand::Built(_) => false,
+        _ => true,
     };
-    if !is_file_push {
+    if uses_store {
         coracle_util::datadir::check_format(data_dir)?;
     }
-    let puller = puller(open_images((!is_file_push).then_some(images.as_path()))?, data_dir);
+    let puller = puller(open_images(uses_store.then_some(images.as_path()))?, data_dir);
     match arguments.command {
         ImageCommand::Ls => list(puller.store()),
         ImageCommand::Pull { reference, login } => {
@@ -74,6 +75,8 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
         }
         #[cfg(feature = "server")]
         ImageCommand::Inspect { reference } => inspect::run(&puller, &reference),
+        #[cfg(feature = "server")]
+        ImageCommand::Built(command) => built::run(command, cluster).await,
     }
 }
 

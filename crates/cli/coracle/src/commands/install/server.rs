@@ -44,7 +44,7 @@ pub(in crate::commands) async fn run(arguments: &UpInstallArgs, matches: &ArgMat
 
     let sudo = if installation.is_system { "sudo " } else { "" };
     let data_dir = installation.data_dir.display();
-    let create = format!("{sudo}coracle token create NAME --role deploy --data-dir {data_dir}");
+    let create = format!("{sudo}coracle admin token create NAME --role deploy --data-dir {data_dir}");
     println!("{}", remote_access::login_steps(&create, &format!("https://{}", domain.api_host())));
     Ok(())
 }

@@ -61,7 +61,7 @@ async fn proxy_reaches_names_cluster_ips_and_pod_ips() {
     let output = cluster.run(&format!("env {} python3 -c \"{python}\"", variables.join(" ")));
     assert!(output.contains("Hello from web"), "{output}");
     cluster.run(&format!(
-        "env {} sh -ec 'kubectl get nodes; coracle fault node-down node-1'",
+        "env {} sh -ec 'kubectl get nodes; coracle cluster fault node-down node-1'",
         variables.join(" ")
     ));
     cluster.until("curl -sSf -x $PROXY http://web/", "Hello from web").await;

@@ -65,9 +65,9 @@ fn loads_webassembly_images_and_skips_those_with_rules() {
     let (_, notes) = user.expect(0, &format!("mkdir site; cd site; touch index.html{}", &commands[2..]));
     assert!(notes.contains("does not run the Dockerfile") && notes.contains("app:v1\" loaded"), "{notes}");
     let built = user.run(
-        "(coracle tag example.com/app:v1 coracle.local/default/c; coracle rmi example.com/app:v1
-        coracle push coracle.local/default/c; coracle image load coracle.local/default/c
-        coracle save coracle.local/default/c | kind load image-archive /dev/stdin) >&2; coracle images",
+        "ln -sf coracle bin/docker; (docker tag example.com/app:v1 coracle.local/default/c; docker rmi example.com/app:v1
+        docker push coracle.local/default/c; coracle image load coracle.local/default/c
+        docker save coracle.local/default/c | kind load image-archive /dev/stdin) >&2; coracle image built ls",
     );
     assert!(built.contains("default/c:latest") && !built.contains("app:v1"), "{built}");
 }
@@ -249,9 +249,9 @@ fn pods_see_what_they_see_in_kind() {
     assert_eq!(ready.trim(), "ok");
 
     assert_eq!(user.run("docker stop -t 1 kind-control-plane"), "kind-control-plane\n");
-    assert!(user.run("coracle fault ls").contains("kind-control-plane"));
+    assert!(user.run("coracle cluster fault list").contains("kind-control-plane"));
     user.run("docker container start kind-control-plane");
-    assert!(!user.run("coracle fault ls").contains("kind-control-plane"));
+    assert!(!user.run("coracle cluster fault list").contains("kind-control-plane"));
     assert!(user.expect(1, "docker stop other").1.contains("No such container"));
     let (_, errors) = user.expect(
         1,

@@ -117,7 +117,7 @@ fn update_that_does_not_fit_waits_for_space() {
     let before = files_below(&images);
 
     site.kubectl.apply(&[daemon_set("second", "2")]);
-    let status = site.coracle(&["rollout", "status", "daemonset/web", "--wait", "--timeout=2m"]);
+    let status = site.coracle(&["admin", "rollout", "status", "daemonset/web", "--wait", "--timeout=2m"]);
     containing(status, "1 updated, 0 pending, 0 offline, 0 failed, 1 deferred").unwrap();
     large.wait_for_version("second");
     containing(small.get().unwrap(), "first").unwrap();

@@ -30,7 +30,7 @@ const FAULTS_PER_RELEASE: usize = 5;
 const PAUSE_MS_MAX: u64 = 4000;
 const DISK_MEBIBYTES: u64 = 128;
 const SERVER: &str = "192.0.2.1";
-const ROLLOUT_STATUS: [&str; 3] = ["rollout", "status", "daemonset/web"];
+const ROLLOUT_STATUS: [&str; 4] = ["admin", "rollout", "status", "daemonset/web"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Release {

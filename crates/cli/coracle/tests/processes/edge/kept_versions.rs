@@ -74,7 +74,7 @@ fn previous_version_keeps_its_configuration() {
     let mut fixed = configured_daemon_set("fixed");
     fixed["metadata"]["annotations"]["coracle.dev/update-deadline-seconds"] = json!("60");
     site.kubectl.apply(&[fixed]);
-    site.coracle(&["rollout", "status", "daemonset/web", "--wait", "--timeout=2m"]);
+    site.coracle(&["admin", "rollout", "status", "daemonset/web", "--wait", "--timeout=2m"]);
     for device in &devices {
         device.wait_for_version("fixed");
         assert_configured(&site, device, "fixed");
@@ -96,7 +96,7 @@ fn devices_keep_newer_applications_after_a_restore() {
 
     site.kubectl.apply(&[daemon_set("newer", "1")]);
     early.wait_for_version("newer");
-    site.coracle(&["rollout", "status", "daemonset/web", "--wait", "--timeout=2m"]);
+    site.coracle(&["admin", "rollout", "status", "daemonset/web", "--wait", "--timeout=2m"]);
     let late = site.join(2);
     late.wait_for_version("newer");
     site.server.take().unwrap().stop();

@@ -288,7 +288,8 @@ fn device_reconnects_after_an_hour_offline() {
     let pods = kubectl.pods();
 
     home.set_loss(100);
-    let advance = |time| output(&kubectl.0, &["clock", "--advance", time, "--kubeconfig", &kubeconfig]);
+    let advance =
+        |time| output(&kubectl.0, &["cluster", "clock", "--advance", time, "--kubeconfig", &kubeconfig]);
     until("the node to become NotReady", || {
         advance("5m");
         containing(kubectl.run("get node a -o jsonpath={.spec.taints}")?, "unreachable")

@@ -17,8 +17,9 @@ pub(crate) fn spawn_agent(data: &Path, name: &str, ip: &str, flags: &[&str]) -> 
 /// Starts a runtime for the node `edge`, with its files in `dir`. Returns it with its CRI endpoint.
 pub(crate) fn start_runtime(dir: &Path, server_dir: &Path, ip: &str) -> (Process, String) {
     let kubeconfig = dir.join("edge.kubeconfig");
-    std::fs::write(&kubeconfig, output(server_dir, &["kubeconfig", "--node", "edge"])).unwrap();
-    let mut command = coracle(&dir.join("runtime"), &["runtime", "--node-name", "edge", "--node-ip", ip]);
+    std::fs::write(&kubeconfig, output(server_dir, &["admin", "kubeconfig", "--node", "edge"])).unwrap();
+    let mut command =
+        coracle(&dir.join("runtime"), &["agent", "runtime", "--node-name", "edge", "--node-ip", ip]);
     command.arg("--kubeconfig").arg(kubeconfig);
     spawn_until_line(command, "CRI: ")
 }

@@ -11,9 +11,9 @@ pub(crate) struct Rest<'a> {
 }
 
 impl Cluster {
-    /// Creates a token with these arguments of `coracle token create`.
+    /// Creates a token with these arguments of `coracle admin token create`.
     pub(crate) fn rest(&self, arguments: &str) -> Rest<'_> {
-        Rest { cluster: self, token: self.run(&format!("coracle token create {arguments}")) }
+        Rest { cluster: self, token: self.run(&format!("coracle admin token create {arguments}")) }
     }
 }
 

@@ -102,7 +102,7 @@ fn builds_an_image_from_vendored_modules_without_a_cluster() -> Result<()> {
     let id = run("build -t app:v1 --build-arg A=b app");
     assert_eq!(run("build -t app:v2 --package app/cmd ."), id);
     assert_ne!(run("build -t app:v3 --ldflags=-X=main.v=3 app"), id);
-    assert_eq!(run("images").matches("/app:v").count(), 3);
+    assert_eq!(run("image built ls").matches("/app:v").count(), 3);
 
     assert_eq!(app.read_dir()?.count(), 3);
     for (name, content) in files {

@@ -82,7 +82,7 @@ fn command(project: &Project, action: &str) -> Command {
 pub(super) fn back_up(project: &Project) -> i64 {
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("data.tgz");
-    stdout(project.coracle(&["volume", "save", "hello-data"]).arg(&archive));
+    stdout(project.coracle(&["backup", "volume", "create", "hello-data"]).arg(&archive));
     tar::Archive::new(GzDecoder::new(File::open(archive).unwrap())).unpack(dir.path()).unwrap();
     let copy = rusqlite::Connection::open(dir.path().join("locks.db")).unwrap();
     let check: String = copy.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();

@@ -46,11 +46,11 @@ async fn keys_are_rotated_while_servers_leave_and_join() -> Result<()> {
     trio.kill(3);
     trio.until(2, ("POST", PATH, &resume), &[200]).await?;
     assert_secrets_work(&trio, &[1, 2, 4], &mut count).await?;
-    let resumed = trio.run(4, &["secrets", "rotate-keys"]);
+    let resumed = trio.run(4, &["admin", "encryption", "rotate-keys"]);
     assert!(!resumed.contains("distributed") && resumed.contains("server m3 is offline"), "{resumed}");
 
     // The server that is down misses a whole rotation as well.
-    assert!(trio.run(1, &["secrets", "rotate-keys"]).contains("distributed"));
+    assert!(trio.run(1, &["admin", "encryption", "rotate-keys"]).contains("distributed"));
     let rotated = keys(&trio, 1)?;
     assert!(
         rotated.len() == 1 && rotated[0]["name"] == "key3" && rotated[0]["secret"] != original[0]["secret"]

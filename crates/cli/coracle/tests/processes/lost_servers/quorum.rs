@@ -94,7 +94,7 @@ async fn a_leader_is_removed_right_after_it_dies() -> Result<()> {
     trio.until(other, ("GET", &status, &Value::Null), &[200]).await?;
     let id = trio.member(other, leader)?.remove(0);
     trio.kill(leader);
-    trio.run(other, &["store", "member", "rm", &id]);
+    trio.run(other, &["admin", "store", "member", "remove", &id]);
     assert_eq!(trio.members(other).len(), 2);
     assert_eq!(trio.send(other, "GET", &status, &Value::Null).await?.0, 404);
     trio.launch(leader, &[]);

@@ -147,9 +147,9 @@ impl Trio {
         Ok(serde_json::from_str::<Value>(&text)?["data"]["value"].as_str().context(text)?.to_owned())
     }
 
-    /// The rows of `coracle store member ls` on server `n`: ID, role, name, address, health and lag.
+    /// The rows of `coracle admin store member list` on server `n`: ID, role, name, address, health and lag.
     pub(super) fn members(&self, n: usize) -> Vec<Vec<String>> {
-        let listed = coracle(&self.data(n), &["store", "member", "ls"]).output().unwrap().stdout;
+        let listed = coracle(&self.data(n), &["admin", "store", "member", "list"]).output().unwrap().stdout;
         let row = |line: &str| line.split_whitespace().map(str::to_owned).collect();
         String::from_utf8_lossy(&listed).lines().skip(1).map(row).collect()
     }

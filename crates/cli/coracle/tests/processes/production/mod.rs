@@ -90,7 +90,10 @@ fn guide_leads_from_one_server_to_three() {
     internet.unplug(1);
     drop(first_service);
     laptop.until("coracle app status guestbook", "guestbook.example.com");
-    laptop.until("coracle token create failover-$$ --role view >/dev/null; coracle token list", "failover");
+    laptop.until(
+        "coracle admin token create failover-$$ --role view >/dev/null; coracle admin token list",
+        "failover",
+    );
 
     internet.plug_in();
     let _first_service = first.start_service(&unit);
@@ -99,10 +102,12 @@ fn guide_leads_from_one_server_to_three() {
     // A removed server returns with its node, and so with its volumes.
     let (service, machine, unit) = &mut others[1];
     service.stop_with(Signal::KILL);
-    let list = "coracle store member ls --data-dir /var/lib/coracle";
+    let list = "coracle admin store member list --data-dir /var/lib/coracle";
     let id = first.run(&format!("{list} | awk '$3 == \"server-3\" {{ print $1 }}'"));
-    first
-        .until(&format!("coracle store member rm {id} --data-dir /var/lib/coracle; echo removed"), "removed");
+    first.until(
+        &format!("coracle admin store member remove {id} --data-dir /var/lib/coracle; echo removed"),
+        "removed",
+    );
     machine.run("rm -r /var/lib/coracle/store");
     *service = machine.start_service(unit);
     first.until(&healthy, "3");
@@ -222,7 +227,7 @@ fn only_servers_serve_the_api_host() {
     }
 
     // An application's page is on the same site as the console, but can neither use nor read its session.
-    let token = server.run(&kubectl("coracle token create alice --role admin"));
+    let token = server.run(&kubectl("coracle admin token create alice --role admin"));
     let sign_in =
         format!("-X POST -H 'Authorization: Bearer {token}' https://coracle.example.com/ui/api/codes");
     let from_application = "-H 'Origin: https://hello.example.com' -H 'Sec-Fetch-Site: same-site'";
@@ -246,9 +251,9 @@ fn server_without_a_domain_works_from_other_machines() {
     let mut steps = Steps::read(GUIDE, "Run without a domain");
     let up = format!("exec {} {}", steps.next(), IGNORE_DISK_USAGE.join(" "));
     let mut first = Process::start(&mut server.command(&up));
-    let create = first.wait_for_line("  coracle token create NAME");
+    let create = first.wait_for_line("  coracle admin token create NAME");
     let hash = first.wait_for_line("  coracle login https://192.0.2.1:6443 --ca-cert-hash ");
-    let token = server.run(&format!("coracle token create alice {create} -n kube-public"));
+    let token = server.run(&format!("coracle admin token create alice {create} -n kube-public"));
 
     fs::create_dir(laptop.shell.path(".kube")).unwrap();
     laptop

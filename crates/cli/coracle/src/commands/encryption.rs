@@ -1,4 +1,4 @@
-//! `coracle secrets`: the keys that Secrets are encrypted with.
+//! `coracle admin encryption`: the keys that Secrets are encrypted with.
 
 use std::time::Duration;
 
@@ -7,15 +7,14 @@ use coracle_hint::WithHint as _;
 use coracle_key_rotation::encryption::{PATH, Phase, StepRequest, StepResponse};
 
 use super::target::Target;
-use crate::cli::{SecretsArgs, SecretsCommand};
+use crate::cli::EncryptionCommand;
 
 /// Attempts per step. A step fails temporarily during an election, or if re-encryption outlasts the request.
 const ATTEMPTS_MAX: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(arguments: SecretsArgs) -> Result<()> {
-    let SecretsCommand::RotateKeys { cluster } = arguments.command;
-    let client = Target::resolve(&cluster)?.announce("secrets").await?;
+pub(super) async fn run(EncryptionCommand::RotateKeys { cluster }: EncryptionCommand) -> Result<()> {
+    let client = Target::resolve(&cluster)?.announce("encryption").await?;
     let mut request = StepRequest { start: true };
     loop {
         let StepResponse { phase, offline } = step(&client, request).await?;

@@ -1,25 +1,25 @@
-//! `coracle certs`.
+//! `coracle admin pki`.
 
 use clap::{Args, Subcommand};
 
 use super::DataDirArg;
 
-/// `coracle certs`.
+/// `coracle admin pki`.
 #[derive(Debug, Args)]
-pub struct CertsArgs {
+pub struct PkiArgs {
     /// The data directory.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// The subcommand; defaults to `ls`.
+    /// The subcommand; defaults to `list`.
     #[command(subcommand)]
-    pub command: Option<CertsCommand>,
+    pub command: Option<PkiCommand>,
 }
 
-/// Subcommands of `coracle certs`.
+/// Subcommands of `coracle admin pki`.
 #[derive(Debug, Subcommand)]
-pub enum CertsCommand {
+pub enum PkiCommand {
     /// List certificates and their expiry dates (default).
-    Ls,
+    List,
     /// Rotate the node certificates in the data directory.
     ///
     /// Restart the agent to use the new certificates. Servers renew their certificates automatically.
@@ -36,7 +36,7 @@ pub enum CertsCommand {
     },
 }
 
-/// Subcommands of `coracle certs rotate-ca`.
+/// Subcommands of `coracle admin pki rotate-ca`.
 #[derive(Debug, Clone, Copy, Subcommand)]
 #[cfg(feature = "server")]
 pub enum RotateCaCommand {

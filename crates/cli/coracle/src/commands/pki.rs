@@ -1,4 +1,4 @@
-//! `coracle certs`: lists expiry dates and rotates node certificates. Servers issue their own at startup and
+//! `coracle admin pki`: lists expiry dates and rotates node certificates. Servers issue their own at startup and
 //! renew them while running.
 
 use std::path::Path;
@@ -9,17 +9,17 @@ use coracle_bootstrap::credentials::NodeCredentials;
 use coracle_hint::WithHint as _;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::cli::{CertsArgs, CertsCommand};
+use crate::cli::{PkiArgs, PkiCommand};
 
-pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
+pub(super) async fn run(arguments: PkiArgs) -> Result<()> {
     let dir = &arguments.dir.data_dir;
-    match arguments.command.unwrap_or(CertsCommand::Ls) {
-        CertsCommand::Ls => list(dir),
+    match arguments.command.unwrap_or(PkiCommand::List) {
+        PkiCommand::List => list(dir),
         #[cfg(feature = "server")]
-        CertsCommand::RotateCa { kubeconfig, command } => {
+        PkiCommand::RotateCa { kubeconfig, command } => {
             super::rotate_ca::run(&crate::cli::ClusterArgs { kubeconfig, dir: arguments.dir }, command).await
         }
-        CertsCommand::Rotate => {
+        PkiCommand::Rotate => {
             let mut rotated_any = false;
             for keys in pki_dirs(dir)? {
                 let node = keys.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();

@@ -1,20 +1,12 @@
-//! `coracle secrets`.
+//! `coracle admin encryption`.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use super::ClusterArgs;
 
-/// `coracle secrets`.
-#[derive(Debug, Args)]
-pub struct SecretsArgs {
-    /// The subcommand.
-    #[command(subcommand)]
-    pub command: SecretsCommand,
-}
-
-/// Subcommands of `coracle secrets`.
+/// Subcommands of `coracle admin encryption`.
 #[derive(Debug, Subcommand)]
-pub enum SecretsCommand {
+pub enum EncryptionCommand {
     /// Replace the key that encrypts Secrets, on all servers and without downtime.
     ///
     /// Distributes a new key, switches to it, re-encrypts all Secrets, and retires the old key. Requires a running
