@@ -40,7 +40,6 @@ mod object_metrics;
 mod operator;
 mod parsing;
 mod pod_identity;
-mod policies;
 mod pressure;
 mod protobuf;
 mod python;

@@ -577,7 +577,6 @@ async fn start_servers(
     };
     let server = |index: u16, peering: Peering| ServerConfig {
         dir: server_dir(dir.path(), index),
-        images_dir: dir.path().join("images"),
         ephemeral: config.ephemeral,
         listen: SocketAddr::new(config.bind, if index == 0 { config.port } else { 0 }),
         advertise: config.advertise,

@@ -31,7 +31,6 @@ use crate::config::ServerConfig;
 use crate::console::Console;
 use crate::controllers::legacy_token_signer;
 use crate::membership::{FABRIC_CLAIMS_PREFIX, MemberIdentity, MembershipApi, claim_fabric_ip};
-use crate::policies::Policies;
 use crate::server_discovery::ServerDiscoveryApi;
 use crate::status::ServerStatus;
 use crate::store::Store;
@@ -226,7 +225,6 @@ fn api_config(
         mount_listen: config.registry.port.map(|port| SocketAddr::new(config.listen.ip(), port)),
         frontend: None,
         metrics: config.metrics.clone(),
-        policies: Some(Arc::new(Policies::new(config.policy_images()))),
         authentication: Authentication::default(),
         authorization_webhook: None,
         encryption: Encryption::default(),

@@ -13,7 +13,6 @@ use crate::datastore::Datastore;
 use crate::etcd::EtcdListen;
 use crate::membership::{Peering, Recovery};
 use crate::overrides::Overrides;
-use crate::policies::PolicyImages;
 use crate::test_controls::{Snapshot, TestControls};
 
 /// Configuration of a server.
@@ -21,8 +20,6 @@ use crate::test_controls::{Snapshot, TestControls};
 pub struct ServerConfig {
     /// The data directory, locked by the caller.
     pub dir: PathBuf,
-    /// The image store that holds admission policies. The servers of `coracle up` share it with its nodes.
-    pub images_dir: PathBuf,
     /// Keep the store in memory and the keys off the disk.
     pub ephemeral: bool,
     /// Where the API server listens; port 0 chooses one.
@@ -74,14 +71,6 @@ impl ServerConfig {
     /// The snapshot to restore. `None` for a joining server, which replicates the state from its peers.
     pub(crate) fn origin(&self) -> Option<&Snapshot> {
         self.test_controls.as_ref()?.origin.as_deref().filter(|_| !matches!(self.peering, Peering::Join(..)))
-    }
-
-    /// Where this server finds the images of admission policies.
-    pub(crate) fn policy_images(&self) -> PolicyImages {
-        match &self.test_controls {
-            Some(controls) => PolicyImages::Shared(controls.files.images.clone()),
-            None => PolicyImages::Directory(self.images_dir.clone()),
-        }
     }
 
     /// The address advertised to nodes and other servers.

@@ -1,7 +1,7 @@
 //! Assembles a control-plane node from the store, API server, controllers and scheduler.
 //!
 //! [`Server::start`] shows the startup order. The other modules configure those components and connect the
-//! console, image registry, admission policies and [`membership`] API to the API server.
+//! console, image registry and [`membership`] API to the API server.
 //!
 //! Architecture invariant: no module depends on `server`, and nothing here parses command-line flags.
 
@@ -24,7 +24,6 @@ pub mod membership;
 mod node_leases;
 mod node_routes;
 mod overrides;
-mod policies;
 mod progress;
 mod registry;
 mod security;

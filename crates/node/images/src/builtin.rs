@@ -51,7 +51,7 @@ macro_rules! embed {
 /// Every embedded module. The build script compresses them.
 pub const ALL: &[EmbeddedModule] = embed! {
     "coreutils", "curl", "nginx", "pause", "toolbox",
-    "caller", "cli", "counter", "crash", "either", "graceful", "hello", "memhog", "policy", "spin", "tcp-echo"
+    "caller", "cli", "counter", "crash", "either", "graceful", "hello", "memhog", "spin", "tcp-echo"
 };
 
 impl EmbeddedModule {

@@ -14,11 +14,14 @@ use coracle_pod_network::PodNet;
 use futures::future::BoxFuture;
 use wasmtime_wasi::{I32Exit, WasiCtx};
 
+use crate::account::{Account, PodAccount};
+use crate::capabilities::ContainerAccess;
 use crate::exit;
 use crate::files::{ContainerFs, Layout, MountPoint, MountSource, Ownership};
-use crate::functions;
 use crate::guest::{Capabilities, Guest};
 use crate::host::Host;
+use crate::http::{HttpClient, OutgoingHttp, TrustStore};
+use crate::process::{MAIN_PID, Process, Signals};
 use crate::program::{Program, ProgramSource};
 
 /// A build tool failed to load, or trapped.
@@ -65,7 +68,7 @@ impl BuildTool {
                 program.command.as_ref().ok_or_else(|| failed("the module is not a WASI command"))?;
             let capabilities = Capabilities {
                 files: Some(file_system(root, mounts)?),
-                ..functions::capabilities(host, PodNet::isolated().map_err(failed)?, 0)
+                ..capabilities(host, PodNet::isolated().map_err(failed)?)
             };
             let process = Arc::clone(&capabilities.process);
             let wasi = WasiCtx::builder().args(arguments).inherit_stderr().build();
@@ -105,6 +108,32 @@ impl CodeSource for ToolCode {
         Box::pin(async move {
             instance_size::estimate(&self.wasm).map_err(|error| ProgramError::Invalid(error.to_string()))
         })
+    }
+}
+
+/// The capabilities of a guest outside any pod, without a memory limit.
+fn capabilities(host: &Host, net: PodNet) -> Capabilities {
+    let account = Arc::new(Account::new(0, Arc::new(PodAccount::unlimited("", host.account()))));
+    let process = Process::new(MAIN_PID, 0, Vec::new(), Signals::default(), Arc::clone(&account));
+    let http_client = HttpClient::new(net.clone(), TrustStore::new(None, &[]), Arc::clone(&account));
+    let outgoing = OutgoingHttp { client: Arc::clone(&http_client), spin: None, tracer: None };
+    let access = ContainerAccess {
+        account: Arc::clone(&account),
+        http_client,
+        files: None,
+        console: None,
+        logger: None,
+        cluster: None,
+    };
+    Capabilities {
+        files: None,
+        net,
+        outgoing,
+        context: coracle_host_interfaces::Context::new(Arc::new(access)),
+        grants: Arc::default(),
+        stores_dropped_blobs: false,
+        process,
+        spawner: None,
     }
 }
 

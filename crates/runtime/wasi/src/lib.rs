@@ -17,7 +17,7 @@
 //! - [`cpu`] schedules guests, and [`account`] tracks their usage and limits. `footprint` and `stacks` measure what
 //!   wasmtime holds for an instance.
 //! - [`inspection`] examines a module without running it.
-//! - [`Functions`] and [`BuildTool`] run commands outside of pods.
+//! - [`BuildTool`] runs a command outside of pods.
 //!
 //! # Invariants
 //!
@@ -41,7 +41,6 @@ pub mod exec;
 pub mod exit;
 pub mod files;
 mod footprint;
-mod functions;
 mod guest;
 mod handler;
 mod handles;
@@ -74,5 +73,4 @@ pub mod usage;
 pub mod workload;
 
 pub use build_tool::{BuildTool, BuildToolError};
-pub use functions::{FunctionError, Functions, Limits};
 pub use imports::is_unimplemented;

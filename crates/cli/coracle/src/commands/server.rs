@@ -48,7 +48,6 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     let mut config = ServerConfig {
         test_controls: None,
         dir: dir.path().to_owned(),
-        images_dir: dir.path().join("images"),
         ephemeral: false,
         listen: SocketAddr::new(arguments.bind_address, arguments.port),
         advertise: Some(advertise),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coracle_api::meta::text;
 use coracle_metrics::{Histogram, metrics};
 
-use crate::admission::{COMPONENT_POLICIES, GROUP, Operation, items};
+use crate::admission::{GROUP, Operation, items};
 use crate::resources::Lister;
 
 const PLUGIN_BUCKETS_S: [f64; 6] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5];
@@ -32,7 +32,7 @@ metrics! {
             ["name", "operation", "rejected", "type"],
             &PLUGIN_BUCKETS_S,
         ),
-        /// Time in seconds for one call of an admission webhook or WasmAdmissionPolicy.
+        /// Time in seconds for one call of an admission webhook.
         webhook_duration: Histogram(
             "apiserver_admission_webhook_admission_duration_seconds",
             ["name", "operation", "rejected", "type"],
@@ -154,7 +154,7 @@ impl AdmissionMetrics {
         let names = |(group, plural): (&str, &str)| -> HashSet<String> {
             lister.list_loaded(group, plural).iter().map(|object| object.name().to_owned()).collect()
         };
-        let mut webhooks = names(COMPONENT_POLICIES);
+        let mut webhooks = HashSet::new();
         for plural in ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"] {
             for configuration in lister.list_loaded(GROUP, plural).iter().filter_map(|object| object.value())
             {

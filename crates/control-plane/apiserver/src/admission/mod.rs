@@ -23,7 +23,6 @@ pub(crate) mod plan;
 mod pod_security;
 mod pod_topology_labels;
 mod policy;
-mod policy_runtime;
 mod priority;
 mod review;
 mod runtime_class;
@@ -55,12 +54,9 @@ use crate::resources::{Lister, ResourceRow};
 use metrics::{Run, RunSeries};
 
 pub(crate) use metrics::AdmissionMetrics;
-pub use policy_runtime::{PolicyRuntime, PolicyRuntimeError};
 
 /// The API group of policies and webhook configurations.
 const GROUP: &str = "admissionregistration.k8s.io";
-/// The group and plural of component policies.
-const COMPONENT_POLICIES: (&str, &str) = ("admission.coracle.dev", "wasmadmissionpolicies");
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// The operation being admitted.
@@ -288,8 +284,6 @@ pub(crate) struct Handles {
     pub(crate) authorizer: Authorizer,
     /// Calls webhooks.
     pub(crate) outbound: Outbound,
-    /// Runs policies that are WebAssembly components; `None` if unavailable.
-    pub(crate) policies: Option<Arc<dyn PolicyRuntime>>,
     /// Fault injection, with which tests make webhooks hang.
     pub(crate) faults: Option<crate::faults::WebhookFaults>,
     /// Where webhook calls and policy checks are recorded.
@@ -300,11 +294,6 @@ pub(crate) struct Handles {
 pub(crate) trait Plugin: Send + Sync {
     /// Whether the plugin applies to this request.
     fn handles(&self, attributes: &Attributes<'_>) -> bool;
-
-    /// Its name in metrics, if that is not the name that enables it.
-    fn metrics_name(&self) -> Option<&'static str> {
-        None
-    }
 
     /// Mutates or rejects the object. On delete, `object` is the stored object.
     ///
@@ -393,9 +382,7 @@ fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
         ("Apps", Box::new(apps::Apps)),
         ("Upgrades", Box::new(upgrades::Upgrades)),
         ("ValidatingAdmissionPolicy", Box::new(policy::Validating::default())),
-        // Component policies are enabled and disabled together with validating webhooks.
-        ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::components())),
-        ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::webhooks())),
+        ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::default())),
     ]
 }
 
@@ -416,11 +403,8 @@ impl Admission {
     /// Builds the default chain, without the plugins named in `disabled`.
     pub(crate) fn standard(handles: Handles, disabled: &[String]) -> Self {
         let enabled = plugins().into_iter().filter(|(name, _)| !disabled.iter().any(|one| one == name));
-        let plugins = enabled.map(|(name, plugin)| EnabledPlugin {
-            name: plugin.metrics_name().unwrap_or(name),
-            plugin,
-            series: RunSeries::default(),
-        });
+        let plugins =
+            enabled.map(|(name, plugin)| EnabledPlugin { name, plugin, series: RunSeries::default() });
         Self { plugins: plugins.collect(), handles, series: RunSeries::default() }
     }
 

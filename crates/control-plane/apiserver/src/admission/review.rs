@@ -1,4 +1,4 @@
-//! Builds the AdmissionRequest (`admission.k8s.io/v1`) passed to CEL expressions, webhooks and components.
+//! Builds the AdmissionRequest (`admission.k8s.io/v1`) passed to CEL expressions and webhooks.
 
 use serde_json::{Value, json};
 

@@ -67,7 +67,6 @@ pub(super) static KINDS: &[KindSettings] = &[
         .created_on_update()
         .returned_when_deleted()
         .with(|config| Box::new(services::ServiceStrategy::new(config))),
-    kind("admission.coracle.dev", "wasmadmissionpolicies").read_by_admission(),
     kind(ADMISSION, "mutatingadmissionpolicies")
         .updated_conditionally()
         .read_by_admission()

@@ -79,7 +79,7 @@ pub use self::store_shares::StoreShares;
 use self::strategy::{ObjectPart, Strategy};
 pub(crate) use self::unstored::{admit_connection, admit_posted};
 pub(crate) use self::watcher::{FrameEncoder, Frames};
-use crate::admission::{Admission, AdmissionMetrics, Handles, PolicyRuntime, RESOURCE_QUOTA};
+use crate::admission::{Admission, AdmissionMetrics, Handles, RESOURCE_QUOTA};
 use crate::authorization::{Authorizer, NodeRelations, WebhookAuthorizer};
 use crate::faults::Faults;
 use crate::metrics::RequestMetrics;
@@ -112,8 +112,6 @@ pub struct Config {
     pub front_proxy: Option<Arc<Identity>>,
     /// Which kinds are encrypted in the store.
     pub encryption: Encryption,
-    /// Runs admission policies that are components.
-    pub policies: Option<Arc<dyn PolicyRuntime>>,
     /// Fault injection for tests.
     pub faults: Option<Faults>,
     /// Whether to serve `apps.coracle.dev` and `upgrade.coracle.dev`.
@@ -151,7 +149,6 @@ impl Default for Config {
             kubelets: None,
             front_proxy: None,
             encryption: Encryption::default(),
-            policies: None,
             faults: None,
             disabled_admission_plugins: crate::admission::opt_in_admission_plugins(),
             has_apps: false,
@@ -241,7 +238,6 @@ impl Registry {
             lister: lister.clone(),
             authorizer: authorizer.clone(),
             outbound: outbound.clone(),
-            policies: config.policies,
             faults: config.faults.as_ref().map(Faults::webhook_faults),
             metrics: AdmissionMetrics::default(),
         };

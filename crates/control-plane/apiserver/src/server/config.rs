@@ -16,7 +16,7 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use serde_json::Value;
 
-pub use crate::admission::{PolicyRuntime, PolicyRuntimeError, admission_plugins, opt_in_admission_plugins};
+pub use crate::admission::{admission_plugins, opt_in_admission_plugins};
 pub use crate::audit::{AuditConfig, LogConfig, Policy as AuditPolicy};
 pub use crate::authentication::{
     Authentication, Configuration as AuthenticationConfiguration, IssuerConfig, TokenAuthenticator,
@@ -141,8 +141,6 @@ pub struct Config {
     pub authentication: Authentication,
     /// The kubeconfig of the authorization webhook, consulted when no role allows a request.
     pub authorization_webhook: Option<ConfigFile>,
-    /// Runs admission policies that are WebAssembly components; `None` where none can be run.
-    pub policies: Option<Arc<dyn PolicyRuntime>>,
     /// Which kinds are encrypted in the store, and with what.
     pub encryption: Encryption,
     /// The audit settings; `None` disables auditing.

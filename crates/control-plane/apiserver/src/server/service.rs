@@ -61,7 +61,6 @@ impl Service {
                 kubelets: Some(config.kubelets.clone()),
                 front_proxy: Some(config.front_proxy.identity.clone()),
                 encryption: config.encryption.clone(),
-                policies: config.policies.clone(),
                 faults: config.faults.clone(),
                 authorization_webhook: webhook,
                 served_apis: config.served_apis.clone(),

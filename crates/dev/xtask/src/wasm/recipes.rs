@@ -66,7 +66,6 @@ fn samples() -> Vec<Recipe> {
         sample("examples/counter", WASIP2),
         sample("examples/graceful", WASIP2),
         sample("examples/hello", WASIP2),
-        sample("examples/policy", WASIP2),
         sample("examples/tcp-echo", WASIP2),
         sample("test-guests/cli", WASIP1),
         sample("test-guests/crash", WASIP1),

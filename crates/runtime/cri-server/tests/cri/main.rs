@@ -10,7 +10,6 @@ mod commands;
 mod components;
 mod exec;
 mod files;
-mod functions;
 mod fuzz;
 mod http;
 mod images;

@@ -1,7 +1,6 @@
 //! One webhook call: builds the AdmissionReview and validates the response.
 
 use std::fmt::Display;
-use std::time::Duration;
 
 use coracle_api::encoding::decode_base64;
 use coracle_api::meta::text;
@@ -10,9 +9,9 @@ use coracle_api_semantics::decode;
 use coracle_api_semantics::go_json_type;
 use serde_json::{Value, json};
 
-use super::{Backend, Webhook, mutation};
+use super::{Webhook, mutation};
 use crate::admission::policy::PolicyInvocation;
-use crate::admission::{Attributes, Handles, Operation, PolicyRuntimeError, items, review};
+use crate::admission::{Attributes, Handles, Operation, items, review};
 use crate::audit;
 use crate::outbound::ReviewKind;
 
@@ -25,18 +24,6 @@ pub(super) enum CallError {
     Denied(Box<Status>),
     /// The call failed or the response was invalid.
     Failed(String),
-}
-
-/// A failure to get a response from a component.
-#[derive(Debug, thiserror::Error)]
-enum ComponentError {
-    #[error("WebAssembly admission components are not enabled on this API server")]
-    NoRuntime,
-    /// The component runtime's error.
-    #[error(transparent)]
-    Run(#[from] PolicyRuntimeError),
-    #[error("response is not valid JSON: {0}")]
-    Json(#[from] serde_json::Error),
 }
 
 /// Why a response's `patch` or `patchType` is invalid.
@@ -63,15 +50,14 @@ pub(super) async fn call(
     handles: &Handles,
     is_mutating: bool,
 ) -> Result<Option<Vec<u8>>, CallError> {
-    let failed =
-        |message: &dyn Display| CallError::Failed(format!("failed to call {}: {message}", hook.noun()));
+    let failed = |message: &dyn Display| CallError::Failed(format!("failed to call webhook: {message}"));
     let version = hook.review_version().ok_or_else(|| failed(&"no supported AdmissionReview version"))?;
     let uid = uuid::Uuid::new_v4().to_string();
     let mut request = review::request(attributes, &invocation.matched);
     request["uid"] = json!(uid);
     request["object"] = mutation::presented(invocation, attributes, object);
     request["oldObject"] = invocation.old_object(attributes);
-    let mut body = json!({
+    let body = json!({
         "kind": "AdmissionReview",
         "apiVersion": format!("admission.k8s.io/{version}"),
         "request": request,
@@ -82,30 +68,21 @@ pub(super) async fn call(
     {
         return Err(failed(&"injected fault: context deadline exceeded"));
     }
-    let mut reply = match &hook.backend {
-        Backend::Server(Ok((server, path))) => {
-            let reply = handles.outbound.post_json(server, path, &body, timeout).await;
-            reply.map_err(|error| failed(&error))?
-        }
-        Backend::Server(Err(error)) => return Err(failed(error)),
-        Backend::Component(image, settings) => {
-            body["settings"] = settings.clone();
-            let reply = run_component(image, &body, timeout, &hook.policy.spec, handles).await;
-            reply.map_err(|error| failed(&error))?
-        }
-    };
+    let (server, path) = hook.endpoint.as_ref().map_err(|error| failed(error))?;
+    let mut reply =
+        handles.outbound.post_json(server, path, &body, timeout).await.map_err(|error| failed(&error))?;
     ReviewKind::ADMISSION.check(&reply, version).map_err(|error| failed(&error))?;
     let invalid =
-        |message: String| CallError::Failed(format!("received invalid {} response: {message}", hook.noun()));
+        |message: String| CallError::Failed(format!("received invalid webhook response: {message}"));
     let response = reply["response"].take();
     if response.is_null() {
-        return Err(invalid(format!("{} response was absent", hook.noun())));
+        return Err(invalid("webhook response was absent".to_owned()));
     }
     if version == "v1" && text(&response, "uid") != uid {
         return Err(invalid(format!("expected response.uid={uid:?}, got {:?}", text(&response, "uid"))));
     }
     if let Some((expected, found)) = ReviewKind::ADMISSION.undeclared_type(&reply, version) {
-        return Err(invalid(format!("expected {} response of {expected}, got {found}", hook.noun())));
+        return Err(invalid(format!("expected webhook response of {expected}, got {found}")));
     }
     check_patch(&response, version == "v1", is_mutating).map_err(|error| invalid(error.to_string()))?;
     record_warnings_and_annotations(hook, attributes, &response);
@@ -118,15 +95,7 @@ pub(super) async fn call(
             Ok(None)
         };
     }
-    let mut status = denial_status(hook, response.get("status"));
-    let is_plain = status.reason.is_empty() && response.pointer("/status/code").is_none();
-    if is_plain && matches!(hook.backend, Backend::Component(..)) {
-        let forbidden = attributes.forbidden("");
-        status.code = forbidden.code;
-        status.reason = forbidden.reason;
-        status.details = status.details.or(forbidden.details);
-    }
-    Err(CallError::Denied(Box::new(status)))
+    Err(CallError::Denied(Box::new(denial_status(hook, response.get("status")))))
 }
 
 /// Passes a response's warnings to the client and its annotations to the audit log.
@@ -139,20 +108,6 @@ fn record_warnings_and_annotations(hook: &Webhook, attributes: &Attributes<'_>, 
         let value = value.as_str().unwrap_or_default();
         audit::annotate(format!("{}/{key}", hook.policy.name), || value.to_owned());
     }
-}
-
-/// Runs a policy component on a review.
-async fn run_component(
-    image: &str,
-    review: &Value,
-    timeout: Duration,
-    spec: &Value,
-    handles: &Handles,
-) -> Result<Value, ComponentError> {
-    let runtime = handles.policies.as_deref().ok_or(ComponentError::NoRuntime)?;
-    let memory = spec.get("memoryMebibytes").and_then(Value::as_u64).unwrap_or(64);
-    let reply = runtime.review(image.to_owned(), review.to_string().into(), timeout, memory << 20).await?;
-    Ok(decode::stored(&reply)?)
 }
 
 /// The bytes in a response's `patch`, whose type has been checked.
@@ -212,7 +167,7 @@ fn check_patch(response: &Value, is_v1: bool, is_mutating: bool) -> Result<(), R
 fn denial_status(hook: &Webhook, result: Option<&Value>) -> Status {
     let result = result.unwrap_or(&Value::Null);
     let code = result.get("code").and_then(Value::as_u64).and_then(|code| u16::try_from(code).ok());
-    let by = format!("admission {} {:?} denied the request", hook.noun(), hook.policy.name);
+    let by = format!("admission webhook {:?} denied the request", hook.policy.name);
     let reason = text(result, "reason");
     let detail = text(result, "message");
     let message = match (detail, reason) {

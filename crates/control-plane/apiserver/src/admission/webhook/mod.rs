@@ -1,5 +1,4 @@
 //! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: external servers that mutate or reject writes.
-//! `admission.coracle.dev` policies use the same protocol but run in process, as WebAssembly components.
 
 mod call;
 mod mutation;
@@ -15,7 +14,7 @@ use serde_json::{Value, json};
 use super::compiled::CompileCache;
 use super::metrics::WebhookOutcome;
 use super::policy::{Policy, PolicyInvocation, Scope, match_resource, namespace_of};
-use super::{Attributes, COMPONENT_POLICIES, GROUP, Operation, Plugin, items};
+use super::{Attributes, GROUP, Operation, Plugin, items};
 use crate::admission::Handles;
 use crate::metrics::Observed;
 use crate::outbound::{self, AddressError, Server};
@@ -28,15 +27,8 @@ struct Webhook {
     policy: Arc<Policy>,
     /// The requests it applies to, as a `MatchResources`.
     criteria: Value,
-    backend: Backend,
-}
-
-/// Where an AdmissionReview is sent.
-enum Backend {
-    /// A remote server and path, or the error in its `clientConfig`.
-    Server(Result<(Server, String), AddressError>),
-    /// An in-process component: its image and settings.
-    Component(String, Value),
+    /// The server and path, or the error in its `clientConfig`.
+    endpoint: Result<(Server, String), AddressError>,
 }
 
 impl Webhook {
@@ -51,7 +43,7 @@ impl Webhook {
                     "objectSelector": field("objectSelector"),
                     "matchPolicy": field("matchPolicy"),
                 }),
-                backend: Backend::Server(outbound::parse_client_config(&field("clientConfig"))),
+                endpoint: outbound::parse_client_config(&field("clientConfig")),
                 policy: Arc::new(Policy::new(
                     &json!({"metadata": {"name": text(webhook, "name")}, "spec": webhook}),
                 )),
@@ -59,26 +51,6 @@ impl Webhook {
         });
         // A webhook without rules is never called.
         each.filter(|hook| !items(&hook.criteria, "resourceRules").is_empty()).collect()
-    }
-
-    /// Builds the webhook for a component policy.
-    fn from_component(policy: &Value) -> Vec<Self> {
-        let spec = policy.get("spec").unwrap_or(&Value::Null);
-        let settings = spec.get("settings").cloned().unwrap_or_default();
-        vec![Self {
-            configuration: meta::name(policy).to_owned(),
-            criteria: spec.get("matchConstraints").cloned().unwrap_or_default(),
-            backend: Backend::Component(text(spec, "image").to_owned(), settings),
-            policy: Arc::new(Policy::new(policy)),
-        }]
-    }
-
-    /// The noun for it in messages.
-    fn noun(&self) -> &'static str {
-        match self.backend {
-            Backend::Server(_) => "webhook",
-            Backend::Component(..) => "component",
-        }
     }
 
     fn is_reinvocable(&self) -> bool {
@@ -127,13 +99,11 @@ impl Webhook {
                 Err(_) => return Ok(None),
             }
         }
-        if matches!(&self.backend, Backend::Server(Ok((server, _))) if handles.outbound.skips(server).webhooks)
-        {
+        if matches!(&self.endpoint, Ok((server, _)) if handles.outbound.skips(server).webhooks) {
             attributes.output.warn(format!("skipped admission webhook {name:?}, whose pods are simulated"));
             return Ok(None);
         }
-        let has_effects = matches!(self.backend, Backend::Server(_))
-            && !matches!(text(&self.policy.spec, "sideEffects"), "None" | "NoneOnDryRun");
+        let has_effects = !matches!(text(&self.policy.spec, "sideEffects"), "None" | "NoneOnDryRun");
         if attributes.dry_run && has_effects {
             return Err(Status::bad_request(format!("admission webhook {name:?} does not support dry run")));
         }
@@ -146,10 +116,10 @@ impl Webhook {
             Ok(patch) => Ok(Some((invocation, patch))),
             Err(call::CallError::Denied(status)) => Err(*status),
             Err(call::CallError::Failed(why)) if self.policy.fails_closed() => {
-                Err(Status::internal(format_args!("failed calling {} {name:?}: {why}", self.noun())))
+                Err(Status::internal(format_args!("failed calling webhook {name:?}: {why}")))
             }
             Err(call::CallError::Failed(why)) => {
-                tracing::warn!(%name, reason = %why, "failed to call admission {}, failing open", self.noun());
+                tracing::warn!(%name, reason = %why, "failed to call admission webhook, failing open");
                 Ok(Some((invocation, None)))
             }
         }
@@ -158,16 +128,15 @@ impl Webhook {
 
 /// Returns the webhooks of all configurations of one kind, ordered by configuration name.
 async fn load_webhooks(
-    (group, plural): (&str, &str),
+    plural: &str,
     compiled: &CompileCache<Vec<Webhook>>,
-    compile: fn(&Value) -> Vec<Webhook>,
     handles: &Handles,
 ) -> Result<Vec<Arc<Vec<Webhook>>>, Status> {
-    let stored = handles.lister.list(group, plural).await?;
+    let stored = handles.lister.list(GROUP, plural).await?;
     if stored.is_empty() {
         return Ok(Vec::new());
     }
-    Ok(compiled.get_or_compile(&stored, compile))
+    Ok(compiled.get_or_compile(&stored, Webhook::from_configuration))
 }
 
 /// Whether webhooks apply to a request. Their own API group is exempt, so a broken one can be fixed.
@@ -187,13 +156,7 @@ impl Mutating {
         handles: &Handles,
         is_reinvocation: bool,
     ) -> Result<(), Status> {
-        let configurations = load_webhooks(
-            (GROUP, "mutatingwebhookconfigurations"),
-            &self.0,
-            Webhook::from_configuration,
-            handles,
-        )
-        .await?;
+        let configurations = load_webhooks("mutatingwebhookconfigurations", &self.0, handles).await?;
         if configurations.is_empty() {
             return Ok(());
         }
@@ -260,33 +223,13 @@ impl Plugin for Mutating {
     }
 }
 
-/// The validating plugin, for webhooks or for component policies.
-pub(super) struct Validating {
-    kind: (&'static str, &'static str),
-    compile: fn(&Value) -> Vec<Webhook>,
-    compiled: CompileCache<Vec<Webhook>>,
-}
-
-impl Validating {
-    /// ValidatingAdmissionWebhook.
-    pub(super) fn webhooks() -> Self {
-        let kind = (GROUP, "validatingwebhookconfigurations");
-        Self { kind, compile: Webhook::from_configuration, compiled: CompileCache::default() }
-    }
-
-    /// Component policies; there are none until their CRD is installed.
-    pub(super) fn components() -> Self {
-        Self { kind: COMPONENT_POLICIES, compile: Webhook::from_component, compiled: CompileCache::default() }
-    }
-}
+/// ValidatingAdmissionWebhook.
+#[derive(Default)]
+pub(super) struct Validating(CompileCache<Vec<Webhook>>);
 
 impl Plugin for Validating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
-        webhooks_apply(attributes) && !attributes.row.is(self.kind.0, self.kind.1)
-    }
-
-    fn metrics_name(&self) -> Option<&'static str> {
-        (self.kind == COMPONENT_POLICIES).then_some("WasmAdmissionPolicy")
+        webhooks_apply(attributes)
     }
 
     fn validate<'a>(
@@ -297,7 +240,7 @@ impl Plugin for Validating {
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             mutation::check_kind(attributes)?;
-            let configurations = load_webhooks(self.kind, &self.compiled, self.compile, handles).await?;
+            let configurations = load_webhooks("validatingwebhookconfigurations", &self.0, handles).await?;
             if configurations.is_empty() {
                 return Ok(());
             }
@@ -314,18 +257,11 @@ impl Plugin for Validating {
 
 impl Webhook {
     fn timeout(&self) -> Duration {
-        let field = |key: &str| self.policy.spec.get(key).and_then(Value::as_u64);
-        match self.backend {
-            Backend::Server(_) => Duration::from_secs(field("timeoutSeconds").unwrap_or(10)),
-            Backend::Component(..) => Duration::from_millis(field("timeoutMilliseconds").unwrap_or(1000)),
-        }
+        Duration::from_secs(self.policy.spec.get("timeoutSeconds").and_then(Value::as_u64).unwrap_or(10))
     }
 
     /// The preferred AdmissionReview version; `None` if it accepts no supported one.
     fn review_version(&self) -> Option<&str> {
-        if matches!(self.backend, Backend::Component(..)) {
-            return Some("v1");
-        }
         let versions = items(&self.policy.spec, "admissionReviewVersions").iter().filter_map(Value::as_str);
         versions.into_iter().find(|version| matches!(*version, "v1" | "v1beta1"))
     }
