@@ -8,13 +8,22 @@ use std::sync::Arc;
 use coracle_cri::Channel;
 use coracle_cri::network::v1::DialOpen;
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
-use coracle_pod_network::{Fabric, Peer};
+use coracle_pod_network::{DENIED_BY_POLICY, Error, Fabric, IngressVerdict, Peer};
 
 use crate::io::BoxIo;
 
 /// How a gateway reaches endpoints.
 #[derive(Debug, Clone)]
 pub struct Network(Transport);
+
+/// Why a connection to an endpoint was not opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectError {
+    #[error("a NetworkPolicy denies the client")]
+    DeniedByPolicy,
+    #[error(transparent)]
+    Failed(#[from] io::Error),
+}
 
 #[derive(Debug, Clone)]
 enum Transport {
@@ -38,7 +47,9 @@ impl Network {
         let network = self.clone();
         Arc::new(move |host, port| {
             let network = network.clone();
-            Box::pin(async move { network.connect(&host, port, node_ip, false).await })
+            Box::pin(
+                async move { network.connect(&host, port, node_ip, false).await.map_err(io::Error::other) },
+            )
         })
     }
 
@@ -64,6 +75,16 @@ impl Network {
         }
     }
 
+    /// See [`Fabric::ingress_verdict`]. A network in another process gives its verdict only for a connection.
+    pub(crate) fn ingress_verdict(&self, client: IpAddr, host: &str, port: u16) -> IngressVerdict {
+        match (&self.0, host.parse()) {
+            (Transport::InProcess(fabric), Ok(address)) => {
+                fabric.ingress_verdict(client, SocketAddr::new(address, port))
+            }
+            _ => IngressVerdict::Unknown,
+        }
+    }
+
     /// Connects to an address or name on behalf of `client`, whose address NetworkPolicies see.
     /// `is_http` is false if the client's bytes are passed through.
     pub(crate) async fn connect(
@@ -72,12 +93,15 @@ impl Network {
         port: u16,
         client: IpAddr,
         is_http: bool,
-    ) -> io::Result<BoxIo> {
+    ) -> Result<BoxIo, ConnectError> {
         match &self.0 {
             Transport::InProcess(fabric) => {
                 let peer = if is_http { Peer::Gateway } else { Peer::Other };
-                let stream = fabric.dial_as(peer, client, host, port).await.map_err(io::Error::other)?;
-                Ok(Box::new(stream))
+                match fabric.dial_as(peer, client, host, port).await {
+                    Ok(stream) => Ok(Box::new(stream)),
+                    Err(Error::DeniedByPolicy(_)) => Err(ConnectError::DeniedByPolicy),
+                    Err(error) => Err(io::Error::other(error).into()),
+                }
             }
             Transport::Socket(channel) => {
                 let address = host.to_owned();
@@ -93,7 +117,8 @@ impl Network {
                     Ok(Some(stream)) => Ok(Box::new(stream)),
                     // Other runtimes' pod addresses are routable from the host.
                     Ok(None) => Ok(Box::new(coracle_pod_network::connect_untrusted(host, port).await?)),
-                    Err(status) => Err(io::Error::other(status.message().to_owned())),
+                    Err(status) if status.code() == DENIED_BY_POLICY => Err(ConnectError::DeniedByPolicy),
+                    Err(status) => Err(io::Error::other(status.message().to_owned()).into()),
                 }
             }
         }

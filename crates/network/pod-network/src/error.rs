@@ -98,6 +98,9 @@ pub enum Error {
     /// The fabric was created outside of a Tokio runtime, or its runtime has shut down.
     #[error("the node network requires a running Tokio runtime")]
     NoRuntime,
+    /// A NetworkPolicy denies the connection. To a guest, this looks like a closed port (`connection-refused`).
+    #[error("connect to {0}: connection refused by a NetworkPolicy")]
+    DeniedByPolicy(SocketAddr),
     // Workers never get the remaining errors. They come last, because skipping shifts the numbers of later variants.
     /// Every address of the node's pod range is taken.
     #[serde(skip)]
@@ -141,7 +144,7 @@ impl Error {
     /// The closest `io::ErrorKind`, for callers that use `std::io`.
     pub fn io_kind(&self) -> io::ErrorKind {
         match self {
-            Self::ConnectionRefused(_) => io::ErrorKind::ConnectionRefused,
+            Self::ConnectionRefused(_) | Self::DeniedByPolicy(_) => io::ErrorKind::ConnectionRefused,
             Self::TimedOut(_) | Self::LookupTimedOut(_) => io::ErrorKind::TimedOut,
             Self::Unreachable { .. } => io::ErrorKind::HostUnreachable,
             Self::AccessDenied { .. } | Self::HostNetwork => io::ErrorKind::PermissionDenied,

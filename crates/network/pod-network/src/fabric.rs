@@ -38,6 +38,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+pub use self::admission::IngressVerdict;
 use crate::address::IpAllocator;
 use crate::dns::Upstream;
 use crate::egress::Egress;

@@ -27,6 +27,8 @@ use crate::stream::Stream;
 /// Maximum size of a sync request: about 100,000 endpoints. A larger one is rejected with OUT_OF_RANGE, and
 /// the routes stay unchanged.
 pub const SYNC_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The status code of a dial that a NetworkPolicy denies. No other error of a dial has it.
+pub const DENIED_BY_POLICY: Code = Code::Unauthenticated;
 /// Maximum size of a `data` frame sent to a client.
 const FRAME_BYTES: usize = 16 * 1024;
 /// Frames buffered for a slow client before backpressure applies.
@@ -208,6 +210,7 @@ fn io_status(error: &std::io::Error) -> Status {
 fn status(error: &Error) -> Status {
     let code = match error {
         Error::ConnectionRefused(_) | Error::Unreachable { .. } => Code::Unavailable,
+        Error::DeniedByPolicy(_) => DENIED_BY_POLICY,
         Error::TimedOut(_) | Error::LookupTimedOut(_) => Code::DeadlineExceeded,
         Error::AccessDenied { .. } | Error::HostNetwork => Code::PermissionDenied,
         Error::StaleGeneration { .. } | Error::NoPodCidr | Error::Detached => Code::FailedPrecondition,

@@ -80,9 +80,9 @@ pub use egress::Egress;
 pub use error::Error;
 #[cfg(any(test, feature = "fuzz"))]
 pub use fabric::fuzz;
-pub use fabric::{Config, Fabric, NodePortStates};
+pub use fabric::{Config, Fabric, IngressVerdict, NodePortStates};
 pub use filter::DestinationFilter;
-pub use grpc::{SYNC_BYTES_MAX, node_network_routes};
+pub use grpc::{DENIED_BY_POLICY, SYNC_BYTES_MAX, node_network_routes};
 pub use load::LoadWatch;
 pub use peer::Peer;
 pub use pod::{AttachSpec, HostPort};

@@ -231,7 +231,7 @@ impl PodNet {
     /// Connects to a pod, a Service, the pod itself, or beyond the cluster.
     ///
     /// # Errors
-    /// [`Error::ConnectionRefused`], [`Error::TimedOut`], [`Error::Unreachable`],
+    /// [`Error::ConnectionRefused`], [`Error::DeniedByPolicy`], [`Error::TimedOut`], [`Error::Unreachable`],
     /// [`Error::AccessDenied`], [`Error::PortsExhausted`], [`Error::Detached`].
     pub async fn connect(&self, to: SocketAddr) -> Result<Stream, Error> {
         self.open_stream(to, socket_intent(self.filter.as_ref())).await

@@ -22,7 +22,7 @@ use crate::network::Network;
 use crate::routing::Router;
 use crate::settings::Settings;
 use crate::telemetry::Telemetry;
-use crate::upstream::Pool;
+use crate::upstream::{Endpoint, Endpoints, Pool, Verdicts};
 
 /// Maximum recorded size of a request head. hyper does not read more than this either.
 const RECORDED_BYTES_MAX: usize = 128 << 10;
@@ -35,6 +35,7 @@ pub(crate) struct GatewayState {
     pub(crate) certificates: Certificates,
     pub(crate) challenges: Challenges,
     pub(crate) api_hosts: ApiHosts,
+    pub(crate) verdicts: Verdicts,
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) passwords: PasswordChecker,
     pub(crate) telemetry: Arc<Telemetry>,
@@ -100,6 +101,11 @@ pub(crate) struct Activity {
 pub(super) struct InFlight(Arc<Connection>);
 
 impl Connection {
+    /// Whether this client may use a connection to `endpoint`, or a response from it, that was meant for another client.
+    pub(super) fn may_share(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> bool {
+        !endpoints.is_isolated || self.gateway.verdicts.allows(&self.gateway.network, endpoint, self.client)
+    }
+
     pub(crate) fn new(
         gateway: Arc<GatewayState>,
         port: Arc<Port>,

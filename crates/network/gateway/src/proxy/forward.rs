@@ -24,6 +24,7 @@ use super::connection::Connection;
 use super::headers::{self, user_agent};
 use crate::body::{RequestBody, Upload, UploadState};
 use crate::io::BoxIo;
+use crate::network::ConnectError;
 use crate::refusal::Refusal;
 use crate::telemetry::ColdStart;
 use crate::upstream::{AffinityKey, Endpoint, Endpoints, Failures, InUse, Pool, PoolKey, Sender, Upstream};
@@ -32,8 +33,6 @@ use crate::upstream::{AffinityKey, Endpoint, Endpoints, Failures, InUse, Pool, P
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The default timeout for connecting to an endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A slower refusal is a NetworkPolicy denial: the network waits three seconds for a policy that allows it.
-const POLICY_REFUSAL_MIN: Duration = Duration::from_secs(2);
 /// Maximum connection attempts per request, spread across nodes where possible.
 const CONNECTS_MAX: usize = 6;
 /// How long a request that every endpoint has refused waits for others. A pod can stop before its replacement is known.
@@ -183,11 +182,13 @@ impl<'a> Forwarder<'a> {
                 endpoint.begin_request(endpoints.concurrency().map(|_| Arc::clone(&self.upstream.released))),
                 address.map(|address| gateway.reporter.track_endpoint(address)),
             );
-            let mut pool_key =
-                (!endpoints.is_isolated).then(|| self.upstream.pool_key(&endpoint, &gateway.certificates));
+            let key = self.upstream.pool_key(&endpoint, &gateway.certificates);
+            let may_share = self.connection.may_share(&endpoint, &endpoints);
+            // Otherwise, each client without a verdict would add a connection to the pool.
+            let mut pool_key = (may_share || !pool.has_ready(key)).then_some(key);
 
             // An endpoint may close several idle connections at once, so the only replay gets a new connection.
-            let pooled = if attempts.is_replay { None } else { pool_key.and_then(|key| pool.take(key)) };
+            let pooled = if may_share && !attempts.is_replay { pool.take(key) } else { None };
             let sender = match pooled {
                 Some(sender) => sender,
                 None => {
@@ -343,13 +344,18 @@ impl<'a> Forwarder<'a> {
         let error = match timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), connect).await {
             Ok(Ok(io)) => {
                 endpoint.record_success();
+                if endpoints.is_isolated {
+                    gateway.verdicts.record_accepted(
+                        endpoint.id,
+                        self.connection.client,
+                        started_at.into_std(),
+                    );
+                }
                 return Ok(Some(io));
             }
             // A policy denial says nothing about this endpoint's health, and applies to the others too.
-            Ok(Err(_)) if endpoints.is_isolated && started_at.elapsed() > POLICY_REFUSAL_MIN => {
-                return Err(unreachable());
-            }
-            Ok(Err(error)) => error,
+            Ok(Err(ConnectError::DeniedByPolicy)) => return Err(unreachable()),
+            Ok(Err(ConnectError::Failed(error))) => error,
             Err(elapsed) => elapsed.into(),
         };
         debug!(endpoint = endpoint.host, port = endpoint.port, %error, "failed to connect to endpoint");

@@ -29,7 +29,7 @@ pub(crate) struct Endpoints {
     pub(crate) usable: Vec<Arc<Endpoint>>,
     /// `sessionAffinity: ClientIP`.
     pub(super) has_client_affinity: bool,
-    /// The namespace has NetworkPolicies. They are evaluated per client, so connections are not reused.
+    /// The namespace has NetworkPolicies. A client then needs a [verdict](super::Verdicts) to share a connection.
     pub(crate) is_isolated: bool,
     /// Set if the Service scales to zero.
     pub(crate) activation: Option<Activation>,

@@ -5,9 +5,9 @@
 mod endpoints;
 mod pool;
 mod tls;
+mod verdicts;
 
 use std::collections::HashMap;
-use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -20,9 +20,10 @@ use tokio::sync::{Notify, Semaphore};
 
 pub(crate) use self::endpoints::{Endpoint, Endpoints, Failures, InUse};
 pub(crate) use self::pool::{Pool, PoolKey, Sender};
+pub(crate) use self::verdicts::Verdicts;
 use crate::certificates::Certificates;
 use crate::io::BoxIo;
-use crate::network::Network;
+use crate::network::{ConnectError, Network};
 
 /// Maximum send attempts to a session's endpoint, which may have closed several idle connections at once.
 const STICKY_SENDS_MAX: usize = 3;
@@ -181,10 +182,10 @@ impl Upstream {
         is_http: bool,
         network: &Network,
         certificates: &Certificates,
-    ) -> io::Result<BoxIo> {
+    ) -> Result<BoxIo, ConnectError> {
         let io = network.connect(&endpoint.host, endpoint.port, client, is_http).await?;
         match &self.port.tls {
-            Some(tls) => self.tls.connect(io, tls, self.port.is_http2, certificates).await,
+            Some(tls) => Ok(self.tls.connect(io, tls, self.port.is_http2, certificates).await?),
             None => Ok(io),
         }
     }

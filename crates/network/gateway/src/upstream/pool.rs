@@ -77,6 +77,12 @@ impl Pool {
         Some(idle.remove(index).sender)
     }
 
+    /// Whether [`Self::take`] would return a connection.
+    pub(crate) fn has_ready(&self, key: PoolKey) -> bool {
+        let state = self.state.lock();
+        state.idle.get(&key).is_some_and(|idle| idle.iter().any(|connection| connection.sender.is_ready()))
+    }
+
     /// Adds a connection. One whose exchange was aborted never becomes ready again, and is swept.
     pub(crate) fn put(self: &Arc<Self>, key: PoolKey, sender: Sender) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };

@@ -90,7 +90,10 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
         let (Some((_, deadline)), Some(since)) = (&self.activation, self.trying_since) else {
             return Err(error);
         };
-        let is_transient = matches!(error, Error::ConnectionRefused(_) | Error::Unreachable { .. });
+        let is_transient = matches!(
+            error,
+            Error::ConnectionRefused(_) | Error::DeniedByPolicy(_) | Error::Unreachable { .. }
+        );
         let is_in_time = Instant::now() < (since + RETRY_WINDOW).min(*deadline);
         let Some(_permits) = self.hold().filter(|_| is_transient && is_in_time) else { return Err(error) };
         let delay = (since.elapsed() / 4).max(RETRY_DELAY_MIN);

@@ -34,6 +34,17 @@ struct VerdictTimeouts {
     undecided: Duration,
 }
 
+/// What a node knows about the NetworkPolicies for an external client's connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IngressVerdict {
+    /// The destination is a pod of this node, and its policies allow the client now.
+    Allowed,
+    /// The destination is a pod of another node, which evaluates the policies for each new connection.
+    Remote,
+    /// The client is not allowed yet, or the destination can stand for several pods. Only connecting gives a result.
+    Unknown,
+}
+
 /// The original source of a connection or datagram.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Originator<'a> {
@@ -78,10 +89,29 @@ impl<'a> Originator<'a> {
 }
 
 impl Fabric {
+    /// Evaluates the policies for a TCP connection from `client` to `to`, without connecting or waiting.
+    #[must_use]
+    pub fn ingress_verdict(&self, client: IpAddr, to: SocketAddr) -> IngressVerdict {
+        let routes = self.inner.routes.load();
+        if routes.is_service_ip(&to.ip()) || routes.service(&to).is_some() || routes.host_route(&to).is_some()
+        {
+            return IngressVerdict::Unknown;
+        }
+        let Some(pod) = self.local_pod(to.ip()) else {
+            let node = routes.node_by_pod_ip(&to.ip());
+            let is_remote = node.is_some_and(|node| node.name != self.inner.config.node_name);
+            return if is_remote { IngressVerdict::Remote } else { IngressVerdict::Unknown };
+        };
+        match routes.policies.evaluate(&pod.spec, &ingress(client, to, Protocol::Tcp)) {
+            Verdict::Allowed => IngressVerdict::Allowed,
+            Verdict::Denied | Verdict::Undecided => IngressVerdict::Unknown,
+        }
+    }
+
     /// Waits until NetworkPolicies allow a connection from a pod of this node.
     ///
     /// # Errors
-    /// [`Error::ConnectionRefused`] if denied; [`Error::TimedOut`] if no sync covers the pod in time.
+    /// [`Error::DeniedByPolicy`] if denied; [`Error::TimedOut`] if no sync covers the pod in time.
     pub(super) async fn authorize_egress(
         &self,
         originator: Originator<'_>,
@@ -135,7 +165,7 @@ impl Fabric {
         let timeouts = VerdictTimeouts { denied: REFUSAL_GRACE, undecided: CONNECT_TIMEOUT };
         match self.await_verdict(evaluate, timeouts).await {
             Verdict::Allowed => Ok(()),
-            Verdict::Denied => Err(Error::ConnectionRefused(to)),
+            Verdict::Denied => Err(Error::DeniedByPolicy(to)),
             Verdict::Undecided => Err(Error::TimedOut(to)),
         }
     }

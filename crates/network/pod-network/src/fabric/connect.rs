@@ -27,7 +27,7 @@ use crate::stream::{Io, Stream};
 use crate::tunnel::{Header, splice};
 
 /// How long a connection waits for the node that owns its destination. Endpoints on a new node can be known first:
-/// kube-proxy pauses for up to a second between syncs. Gateways treat a failure after two seconds as a policy denial.
+/// kube-proxy pauses for up to a second between syncs.
 const UNKNOWN_NODE_GRACE: Duration = Duration::from_millis(1500);
 
 /// The destination of a connection from the host network.

@@ -42,6 +42,7 @@ pub(super) async fn serve_peer_stream(fabric: Weak<Inner>, peer: Arc<Identity>, 
     let verdict = match &outcome {
         Ok(_) => Verdict::Connected,
         Err(Error::ConnectionRefused(_)) => Verdict::Refused,
+        Err(Error::DeniedByPolicy(_)) => Verdict::DeniedByPolicy,
         Err(Error::TimedOut(_)) => Verdict::TimedOut,
         Err(Error::AccessDenied { .. }) => Verdict::Denied,
         Err(_) => Verdict::Unreachable,

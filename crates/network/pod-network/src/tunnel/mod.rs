@@ -225,6 +225,7 @@ impl Tunnels {
         match verdict {
             Verdict::Connected => Ok(stream),
             Verdict::Refused => Err(Error::ConnectionRefused(to)),
+            Verdict::DeniedByPolicy => Err(Error::DeniedByPolicy(to)),
             Verdict::TimedOut => Err(Error::TimedOut(to)),
             Verdict::Unreachable => Err(unreachable(format!("no such pod on node {}", node.name))),
             Verdict::Denied => {

@@ -54,6 +54,7 @@ pub(crate) enum Verdict {
     Unreachable = 2,
     TimedOut = 3,
     Denied = 4,
+    DeniedByPolicy = 5,
 }
 
 impl Header {
@@ -129,6 +130,7 @@ impl Verdict {
             2 => Ok(Self::Unreachable),
             3 => Ok(Self::TimedOut),
             4 => Ok(Self::Denied),
+            5 => Ok(Self::DeniedByPolicy),
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
     }

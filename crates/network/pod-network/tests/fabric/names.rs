@@ -196,7 +196,7 @@ async fn policies_are_evaluated_by_pod_address() {
     let refused = socket(&silent).send(question(1, web).into(), SERVER.parse().unwrap());
     assert!(matches!(refused, Err(Error::ConnectionRefused(_))));
     assert!(free.connect(SERVER.parse().unwrap()).await.is_ok());
-    assert!(matches!(silent.connect(SERVER.parse().unwrap()).await, Err(Error::ConnectionRefused(_))));
+    assert!(matches!(silent.connect(SERVER.parse().unwrap()).await, Err(Error::DeniedByPolicy(_))));
     // The same applies to lookups, except for cluster names.
     assert_eq!(silent.lookup("web").await.unwrap(), [ip("10.0.0.9")]);
     assert!(matches!(silent.lookup("example.org").await, Err(Error::NameNotFound(_))));

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use coracle_cri::network::v1::{Policies, Protocol, SyncRequest};
-use coracle_pod_network::{Error, Fabric};
+use coracle_pod_network::{Error, Fabric, IngressVerdict};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::fixtures::{self, attach, endpoint, fabric, policies};
@@ -15,7 +15,7 @@ fn sync(fabric: &Fabric, generation: u64, addresses: &[IpAddr], pods: &[(&str, O
 }
 
 fn is_refused<T>(outcome: &Result<T, Error>) -> bool {
-    matches!(outcome, Err(Error::ConnectionRefused(_)))
+    outcome.as_ref().is_err_and(|error| error.io_kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
 #[tokio::test(start_paused = true)]
@@ -48,6 +48,25 @@ async fn enforces_latest_ingress_and_egress_policies() {
     let none = Some(Policies::default());
     fabric.sync(&SyncRequest { generation: 4, policies: none, ..SyncRequest::default() }).unwrap();
     assert!(friend.connect(to).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_for_a_client_agrees_with_its_connection() {
+    let fabric = fabric();
+    let web = attach(&fabric, "web");
+    let host = web.ip().to_string();
+    let _listener = web.listen(None, 80).unwrap();
+    let clients: [IpAddr; 2] = [[192, 0, 2, 1].into(), [192, 0, 2, 2].into()];
+
+    for (generation, allowed, denied) in [(1, clients[0], clients[1]), (2, clients[1], clients[0])] {
+        sync(&fabric, generation, &[allowed], &[("web", Some(1), None)]);
+        assert_eq!(fabric.ingress_verdict(allowed, (web.ip(), 80).into()), IngressVerdict::Allowed);
+        assert_eq!(fabric.ingress_verdict(denied, (web.ip(), 80).into()), IngressVerdict::Unknown);
+        assert!(fabric.dial_for_client(allowed, &host, 80).await.is_ok());
+        assert!(matches!(fabric.dial_for_client(denied, &host, 80).await, Err(Error::DeniedByPolicy(_))));
+        assert!(matches!(fabric.dial_for_client(allowed, &host, 81).await, Err(Error::ConnectionRefused(_))));
+    }
+    assert_eq!(fabric.ingress_verdict(clients[0], (clients[1], 80).into()), IngressVerdict::Unknown);
 }
 
 #[tokio::test(start_paused = true)]

@@ -108,8 +108,8 @@ async fn network_policies_apply_to_the_destination_behind_the_proxy() {
 
     let (by_name, by_address) =
         tokio::join!(pod.connect((placeholder, 443).into()), pod.connect((ip("192.0.2.2"), 443).into()));
-    assert!(matches!(by_name, Err(Error::ConnectionRefused(_))));
-    assert!(matches!(by_address, Err(Error::ConnectionRefused(_))));
+    assert!(matches!(by_name, Err(Error::DeniedByPolicy(_))));
+    assert!(matches!(by_address, Err(Error::DeniedByPolicy(_))));
     pod.connect((allowed, 443).into()).await.unwrap();
     assert_eq!(requests.recv().await.unwrap(), "CONNECT 192.0.2.1:443");
 }

@@ -122,7 +122,7 @@ impl From<&ConnectError> for Error {
 
 fn to_http_error(error: &NetworkError) -> Error {
     match error {
-        NetworkError::ConnectionRefused(_) => Error::ConnectionRefused,
+        NetworkError::ConnectionRefused(_) | NetworkError::DeniedByPolicy(_) => Error::ConnectionRefused,
         NetworkError::TimedOut(_) => Error::ConnectionTimeout,
         NetworkError::Unreachable { .. } => Error::DestinationIpUnroutable,
         NetworkError::AccessDenied { .. } => Error::DestinationIpProhibited,

@@ -59,7 +59,7 @@ pub(crate) enum Errno {
 impl From<&Error> for Errno {
     fn from(error: &Error) -> Self {
         match error {
-            Error::ConnectionRefused(_) => Self::Connrefused,
+            Error::ConnectionRefused(_) | Error::DeniedByPolicy(_) => Self::Connrefused,
             Error::TimedOut(_) => Self::Timedout,
             Error::Unreachable { .. } | Error::Detached => Self::Hostunreach,
             Error::AccessDenied { .. } => Self::Acces,

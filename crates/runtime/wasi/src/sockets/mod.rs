@@ -73,7 +73,7 @@ impl HostNetwork for Sockets<'_> {
 
 fn error_code(error: &Error) -> ErrorCode {
     match error {
-        Error::ConnectionRefused(_) => ErrorCode::ConnectionRefused,
+        Error::ConnectionRefused(_) | Error::DeniedByPolicy(_) => ErrorCode::ConnectionRefused,
         Error::TimedOut(_) => ErrorCode::Timeout,
         Error::Unreachable { .. } | Error::Detached => ErrorCode::RemoteUnreachable,
         Error::AccessDenied { .. } => ErrorCode::AccessDenied,

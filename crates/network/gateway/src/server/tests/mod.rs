@@ -126,6 +126,7 @@ impl Gateway {
             certificates: Certificates::default(),
             challenges: crate::challenges::Challenges::default(),
             api_hosts: crate::api_host::ApiHosts::default(),
+            verdicts: Default::default(),
             rate_limiter: crate::access::RateLimiter::default(),
             passwords: crate::access::PasswordChecker::default(),
             open_ports: ArcSwap::default(),
