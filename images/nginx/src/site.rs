@@ -16,6 +16,8 @@ const ROOT: &str = "/usr/share/nginx/html";
 const COMPRESSED_BYTES: RangeInclusive<u64> = 256..=8 << 20;
 /// Content codings and the extensions of files that were compressed in advance, best first.
 const PRECOMPRESSED: [(&str, &str); 2] = [("br", "br"), ("gzip", "gz")];
+/// Lets the gateway serve a site's files. They change only with the image, and so with the pod, unless they are in a volume.
+const GATEWAY_CACHING: &str = "public, max-age=10";
 
 pub struct Site {
     /// Whether a missing file is treated as by nginx, instead of as by static hosting services.
@@ -69,12 +71,20 @@ impl Site {
     fn missing(&mut self, file: &str, headers: &Headers) -> io::Result<Response> {
         let page = (!self.is_nginx).then(|| format!("{file}.html"));
         // A missing script or image must not get a page with status 200.
-        let is_route = file.rsplit('/').next().is_some_and(|name| !name.contains('.'))
-            || headers.get("accept").is_some_and(|types| types.contains("text/html"));
-        for page in page.into_iter().chain(self.fallback.clone().filter(|_| is_route)) {
-            if is_file(&page)? {
-                return self.file(&page, headers);
-            }
+        let has_extension = file.rsplit('/').next().is_some_and(|name| name.contains('.'));
+        let is_route =
+            !has_extension || headers.get("accept").is_some_and(|types| types.contains("text/html"));
+        if let Some(page) = page
+            && is_file(&page)?
+        {
+            return self.file(&page, headers);
+        }
+        if let Some(page) = self.fallback.clone()
+            && is_route
+            && is_file(&page)?
+        {
+            let response = self.file(&page, headers)?;
+            return Ok(if has_extension { response.header("Vary", "Accept") } else { response });
         }
         let page = format!("{ROOT}/404.html");
         if self.is_nginx || !is_file(&page)? {
@@ -124,6 +134,9 @@ impl Site {
             };
         if let Some(coding) = coding.filter(|_| response.status == 200) {
             response = response.header("Content-Encoding", coding);
+        }
+        if !self.is_nginx {
+            response = response.header("Coracle-Cache-Control", GATEWAY_CACHING);
         }
         Ok(response
             .header("Content-Type", media_type)

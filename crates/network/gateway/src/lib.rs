@@ -1,7 +1,7 @@
 //! The gateway: a node's HTTP and TLS proxy. It serves the routing table that `coracle_routing` builds from
 //! Ingresses and Gateway API objects, and reaches endpoints through the node's network.
 //!
-//! State owned: the open ports, their connections, and idle connections to endpoints. While the table is
+//! State owned: the open ports, their connections, idle connections to endpoints, and cached responses. While the table is
 //! empty it has no threads or ports. It does not interpret API objects itself, and writes only a Node
 //! annotation, events, and the load of scale-to-zero Services.
 //!
@@ -14,6 +14,7 @@
 //! | proxying one request | `proxy` |
 //! | rule matching and filters | `routing` |
 //! | rate limits and password checks | `access` |
+//! | cached responses | `cache` |
 //! | endpoints and connections to them | `upstream` |
 //! | metrics, traffic history, access log, spans | `telemetry` |
 //! | shared by all layers | `api_host`, `body`, `certificates`, `challenges`, `io`, `network`, `refusal`, `settings` |
@@ -22,6 +23,7 @@
 mod access;
 mod api_host;
 mod body;
+mod cache;
 mod certificates;
 mod challenges;
 mod io;

@@ -15,6 +15,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::access::{PasswordChecker, RateLimiter};
 use crate::api_host::ApiHosts;
+use crate::cache::Cache;
 use crate::certificates::Certificates;
 use crate::challenges::Challenges;
 use crate::io::Observer;
@@ -35,6 +36,7 @@ pub(crate) struct GatewayState {
     pub(crate) certificates: Certificates,
     pub(crate) challenges: Challenges,
     pub(crate) api_hosts: ApiHosts,
+    pub(crate) cache: Arc<Cache>,
     pub(crate) verdicts: Verdicts,
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) passwords: PasswordChecker,

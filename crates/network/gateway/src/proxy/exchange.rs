@@ -21,6 +21,7 @@ use super::forward::{IDLE_TIMEOUT, Lease};
 use super::is_last_hop;
 use crate::access::RequestSlot;
 use crate::body::{BodyError, IncomingBody, RequestBody, Upload};
+use crate::cache::Fill;
 use crate::io::splice;
 use crate::refusal::Refusal;
 use crate::routing::{Backend, Rule};
@@ -40,6 +41,8 @@ pub(super) struct Exchange {
     pub(super) load: Option<coracle_load_reports::InFlight>,
     /// Set if the rule has access control.
     pub(super) admission: Option<Box<Admission>>,
+    /// Set while the response is copied into the cache.
+    pub(super) fill: Option<Box<Fill>>,
     started_at: Instant,
     summary: Option<Box<RequestSummary>>,
     /// Set if the request counts as traffic of its route.
@@ -111,6 +114,7 @@ impl Exchange {
             deadline: None,
             load: None,
             admission: None,
+            fill: None,
             started_at: Instant::now(),
             summary,
             line: None,
@@ -300,7 +304,12 @@ impl Body for ResponseBody {
         };
         exchange.connection.activity.mark_progress();
         match &frame {
-            Some(Ok(frame)) => exchange.bytes_sent += frame.data_ref().map_or(0, |data| data.len() as u64),
+            Some(Ok(frame)) => {
+                if let Some(data) = frame.data_ref() {
+                    exchange.bytes_sent += data.len() as u64;
+                    exchange.fill = exchange.fill.take().and_then(|fill| fill.append(data));
+                }
+            }
             Some(Err(error)) => exchange.failure = Some(format!("response interrupted: {error}")),
             None => {}
         }

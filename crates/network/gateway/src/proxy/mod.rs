@@ -1,6 +1,7 @@
 //! Request handling: validation, routing, filters and access control, after which `forward` sends the request to
-//! an endpoint. Bodies are never buffered.
+//! an endpoint. Bodies are streamed, even while they are copied into the cache.
 
+mod caching;
 mod connection;
 mod exchange;
 mod external_auth;
@@ -18,6 +19,7 @@ use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body::Body as _;
 
+use self::caching::Lookup;
 pub(crate) use self::connection::{Connection, GatewayState, Port, TlsSession};
 use self::exchange::{Content, Exchange};
 pub(crate) use self::exchange::{ResponseBody, TUNNEL_IDLE_TIMEOUT};
@@ -151,6 +153,12 @@ async fn serve(
         forward::mirror(&connection, mirror, copy);
     }
 
+    let cache_key = match caching::look_up(&connection, &rule, upstream, &head, &body) {
+        Lookup::Hit(response) => return Ok(response.map(Content::Local)),
+        Lookup::Miss(key) => Some(key),
+        Lookup::Bypass => None,
+    };
+
     let forward = Forwarder {
         connection: &connection,
         upstream,
@@ -168,9 +176,10 @@ async fn serve(
     {
         headers::set_affinity_cookie(response.headers_mut(), cookie, lease.endpoint.id);
     }
-    exchange.set_lease(lease);
     let version = response.version();
     headers::prepare_response(&mut response);
+    exchange.fill = caching::offer(&connection, upstream, cache_key, &lease.endpoint, &mut response);
+    exchange.set_lease(lease);
 
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = upgrade.ok_or(Refusal::new(

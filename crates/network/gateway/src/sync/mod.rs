@@ -90,6 +90,7 @@ pub(crate) async fn run(
         certificates: Certificates::default(),
         challenges: Challenges::default(),
         api_hosts: ApiHosts::default(),
+        cache: Arc::default(),
         verdicts: Default::default(),
         rate_limiter: RateLimiter::default(),
         passwords: PasswordChecker::default(),

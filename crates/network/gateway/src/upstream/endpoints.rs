@@ -26,9 +26,11 @@ const COMPARED_MAX: usize = 16;
 /// The endpoints of one Service port.
 #[derive(Debug, Default)]
 pub(crate) struct Endpoints {
+    /// Unique within this process once an upstream holds them.
+    pub(crate) version: u64,
     pub(crate) usable: Vec<Arc<Endpoint>>,
     /// `sessionAffinity: ClientIP`.
-    pub(super) has_client_affinity: bool,
+    pub(crate) has_client_affinity: bool,
     /// The namespace has NetworkPolicies. A client then needs a [verdict](super::Verdicts) to share a connection.
     pub(crate) is_isolated: bool,
     /// Set if the Service scales to zero.
@@ -74,7 +76,7 @@ impl Endpoints {
                 .collect(),
             name => vec![Endpoint::new(name.to_owned(), number, "")],
         };
-        Self { usable, has_client_affinity: service.affinity_timeout_s > 0, is_isolated, activation: None }
+        Self { usable, has_client_affinity: service.affinity_timeout_s > 0, is_isolated, ..Self::default() }
     }
 
     /// The single endpoint of a host that is not a Service. The node's network resolves it.

@@ -9,7 +9,7 @@ mod verdicts;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
@@ -38,6 +38,8 @@ pub(crate) struct Upstream {
     /// Unique within this process.
     id: u64,
     endpoints: ArcSwap<Endpoints>,
+    /// Whether a response has asked to be cached. Until then, requests skip the cache.
+    pub(crate) uses_cache: AtomicBool,
     changed: Notify,
     /// Notified when a request ends, if requests wait for a pod with a free slot.
     pub(crate) released: Arc<Notify>,
@@ -66,15 +68,15 @@ pub(crate) struct AffinityKey {
 impl Upstreams {
     /// The upstream of a port; a new one gets its first endpoints from `endpoints`.
     pub(crate) fn get(&mut self, port: &ServicePort, endpoints: impl FnOnce() -> Endpoints) -> Arc<Upstream> {
-        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let known = self.by_service.entry(ObjectKey::new(&*port.namespace, &*port.name)).or_default();
         if let Some(found) = known.iter().filter_map(Weak::upgrade).find(|upstream| upstream.port == *port) {
             return found;
         }
         let upstream = Arc::new(Upstream {
             port: port.clone(),
-            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
-            endpoints: ArcSwap::from_pointee(endpoints()),
+            id: next_id(),
+            endpoints: ArcSwap::from_pointee(Endpoints { version: next_id(), ..endpoints() }),
+            uses_cache: AtomicBool::new(false),
             changed: Notify::new(),
             released: Arc::default(),
             // So that the nodes do not all begin with the same endpoint.
@@ -140,6 +142,7 @@ impl Upstream {
 
     /// Replaces the endpoints. Those that remain keep their ejection state.
     pub(crate) fn set_endpoints(&self, mut endpoints: Endpoints) {
+        endpoints.version = next_id();
         endpoints.inherit_health(&self.endpoints.load());
         self.endpoints.store(Arc::new(endpoints));
         self.changed.notify_waiters();
@@ -189,4 +192,9 @@ impl Upstream {
             None => Ok(io),
         }
     }
+}
+
+fn next_id() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }

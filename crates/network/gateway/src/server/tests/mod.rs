@@ -3,6 +3,7 @@
 
 mod access;
 mod attacks;
+mod caching;
 mod canaries;
 mod forwarding;
 mod routes;
@@ -48,6 +49,7 @@ struct Gateway {
     http: SocketAddr,
     https: SocketAddr,
     seen: Arc<Seen>,
+    upstreams: Upstreams,
     metrics: coracle_metrics::Registry,
 }
 
@@ -126,6 +128,7 @@ impl Gateway {
             certificates: Certificates::default(),
             challenges: crate::challenges::Challenges::default(),
             api_hosts: crate::api_host::ApiHosts::default(),
+            cache: Arc::default(),
             verdicts: Default::default(),
             rate_limiter: crate::access::RateLimiter::default(),
             passwords: crate::access::PasswordChecker::default(),
@@ -149,6 +152,7 @@ impl Gateway {
             server,
             state: Arc::clone(&gateway),
             seen,
+            upstreams,
             metrics: config.metrics,
         }
     }
@@ -324,6 +328,11 @@ async fn respond(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Resp
             response.header("set-cookie", "sso=1").body(TestBody::default()).unwrap()
         }
         "/cookie" => Response::builder().header("set-cookie", "app=1").body(TestBody::default()).unwrap(),
+        "/public" => {
+            let response = Response::builder().header("coracle-cache-control", "public, max-age=600");
+            let body = text.map_err(|never| match never {}).boxed_unsync();
+            response.header("etag", "\"v1\"").body(body).unwrap()
+        }
         "/hang" => std::future::pending().await,
         "/crash" => return Err("simulated crash".into()),
         "/flaky" if is_first => return Err("simulated connection failure".into()),
