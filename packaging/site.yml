@@ -50,6 +50,7 @@ nav:
       - Blob storage: guides/applications/blobs.md
       - Redis and Valkey: guides/applications/redis.md
       - Ingress: guides/applications/gateway.md
+      - Ingress access control: guides/applications/access-control.md
       - Gateway API: guides/applications/gateway-api.md
       - TLS certificates: guides/applications/certificates.md
       - Pod certificates and trust bundles: guides/applications/pod-certificates.md
