@@ -84,7 +84,6 @@ nav:
       - Host commands: guides/ci/host-commands.md
       - Reach Services and pods from the host: guides/ci/proxy.md
       - cert-manager certificates: guides/ci/cert-manager.md
-      - System pods and the standard StorageClass: guides/ci/kind-compatibility.md
       - Fake nodes: guides/ci/fake-nodes.md
       - Fault injection and test controls: guides/ci/test-controls.md
   - Operations:

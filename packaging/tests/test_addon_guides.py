@@ -52,7 +52,7 @@ def test_cert_manager_guide():
 
 
 def test_kind_compatibility_guide():
-    [command] = examples("ci/kind-compatibility.md")
+    [command] = [block for block in examples("ci/migrate-from-kind.md") if "--kind-compat" in block]
     output = sh(command)
     assert "standard (default)" in output
     assert re.search(r"kube-apiserver-node-1 +1/1 +Running", output)
