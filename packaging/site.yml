@@ -29,7 +29,6 @@ nav:
   - Application guides:
       - Build an application: guides/applications/languages.md
       - Python: guides/applications/python.md
-      - ASGI and networking in Python: guides/applications/python-http.md
       - JavaScript and TypeScript: guides/applications/javascript.md
       - Files and static sites: guides/applications/files.md
       - Deploy an application: guides/applications/deploy.md
@@ -39,16 +38,14 @@ nav:
       - Workers and jobs: guides/applications/workers-and-jobs.md
       - Manage applications with kubectl and Helm: guides/applications/kubectl-and-helm.md
       - Application permissions: guides/applications/permissions.md
-      - Spin and wasmCloud applications: guides/applications/spin.md
+      - Spin, SpinKube, and wasmCloud: guides/applications/spin.md
       - MQTT and cron triggers: guides/applications/triggers.md
-      - Run SpinKube manifests: guides/applications/spinkube.md
       - Web console: guides/applications/console.md
       - Images and registries: guides/applications/images.md
       - Persistent volumes: guides/applications/volumes.md
-      - Key-value stores: guides/applications/key-value.md
+      - Key-value stores and Redis: guides/applications/key-value.md
       - SQL databases: guides/applications/databases.md
       - Blob storage: guides/applications/blobs.md
-      - Redis and Valkey: guides/applications/redis.md
       - Ingress: guides/applications/gateway.md
       - Ingress access control: guides/applications/access-control.md
       - Gateway API: guides/applications/gateway-api.md

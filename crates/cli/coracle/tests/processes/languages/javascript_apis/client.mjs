@@ -15,7 +15,9 @@ const { lookup } = dns;
 dns.lookup = (_, ...rest) => lookup('127.0.0.1', ...rest);
 
 test('the reference matches the engine', async () => {
-  const reference = readFileSync(`${repository}/docs/reference/javascript.md`, 'utf8');
+  const compatibility = readFileSync(`${repository}/docs/concepts/application-compatibility.md`, 'utf8');
+  const packages = compatibility.match(/^\| JavaScript \| .+? \| Yes \|/gm).join('\n');
+  const reference = readFileSync(`${repository}/docs/reference/javascript.md`, 'utf8') + packages;
   const documented = new Map();
   for (const [, names, status] of reference.matchAll(/^\| (.+?) \| (Yes|Partly|No) \|/gm)) {
     for (const [, name] of names.matchAll(/`(.+?)`/g)) documented.set(name, status !== 'No');

@@ -1,4 +1,4 @@
-// A check for each framework in docs/reference/javascript.md that the client does not call directly.
+// A check for each framework in docs/concepts/application-compatibility.md that the client does not call directly.
 const says = async (handle, path, expected) =>
   (await (await handle(new Request(`http://localhost${path}`))).text()).includes(expected);
 
