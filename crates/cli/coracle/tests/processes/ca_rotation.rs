@@ -1,4 +1,4 @@
-//! CA rotation, following `docs/operations/ca-rotation.md`, and rejoining a cluster whose CA has changed.
+//! CA rotation, following `docs/operations/key-rotation.md`, and rejoining a cluster whose CA has changed.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::harness::{Machines, Process, SERVERS, Steps, send_json};
 
-const PAGE: &str = "ca-rotation.md";
+const PAGE: &str = "key-rotation.md";
 
 fn restart(machines: &mut Machines, servers: &[&str]) {
     for server in servers {

@@ -1,4 +1,4 @@
-//! An offline device: the commands of `docs/guides/edge/troubleshoot-a-device.md`, key-value stores, and log export.
+//! An offline device: the commands of `docs/operations/troubleshooting.md`, key-value stores, and log export.
 
 use std::sync::{Arc, Mutex};
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use coracle_testkit::eventually;
 use tokio::net::TcpListener;
 
-use crate::harness::{Process, Testbed, coracle, failure, guide, output, try_stdout};
+use crate::harness::{Process, Steps, Testbed, coracle, failure, output, try_stdout};
 
 const PODS: &str = "
 apiVersion: v1
@@ -55,8 +55,8 @@ async fn offline_device_is_operated_locally_and_exports_its_logs_later() -> Resu
 
     drop(server);
     prints("doctor", "node edge is offline").await?;
-    // The first command is `coracle doctor`, which fails.
-    for block in &guide("guides/edge/troubleshoot-a-device.md")[1..] {
+    let mut steps = Steps::read("troubleshooting.md", "Inspect containers on a device");
+    for block in &[steps.next(), steps.next(), steps.next()] {
         let arguments: Vec<_> = block.split_whitespace().skip(1).collect();
         eventually(block, || async { try_stdout(&mut coracle(&data, &arguments)) }).await?;
     }

@@ -29,11 +29,11 @@ async fn a_cluster_survives_the_server_runbooks() {
     let [first, second, third] = SERVERS;
     machines.run(first, "kubectl create secret generic precious --from-literal a=b");
 
-    let mut steps = Steps::read("encryption-key-rotation.md", "Rotate the key");
+    let mut steps = Steps::read("key-rotation.md", "Rotate the Secret encryption key");
     assert!(machines.run(second, &steps.next()).ends_with("retired the old key"));
     assert!(machines.run(third, &steps.next()).contains("precious"));
 
-    let mut steps = Steps::read("replace-a-server.md", "Replace the server");
+    let mut steps = Steps::read("high-availability.md", "Replace a server");
     machines.destroy(third);
     assert_members(&machines, &steps.next(), "unreachable", 1).await;
     machines.run(first, &steps.next());
@@ -42,7 +42,7 @@ async fn a_cluster_survives_the_server_runbooks() {
     assert_members(&machines, &steps.next(), "healthy", 3).await;
     assert_cluster_works(&machines, third, "replaced").await;
 
-    let mut steps = Steps::read("quorum-loss.md", "Reset the cluster");
+    let mut steps = Steps::read("high-availability.md", "Recover from quorum loss");
     machines.destroy(second);
     machines.destroy(third);
     assert_members(&machines, &steps.next(), "unreachable", 2).await;
