@@ -3,6 +3,7 @@
 //! Each key that is not already set on the command line or in the environment is converted to a flag and
 //! appended to the arguments. Clap then applies the same parsers and constraints to every source.
 
+use std::any::TypeId;
 use std::error::Error as _;
 use std::ffi::OsString;
 use std::fs::File;
@@ -97,7 +98,9 @@ fn find_arg<'a>(command: &'a Command, key: &str) -> Result<&'a Arg> {
 
 fn to_flags(arg: &Arg, key: &str, value: &Value) -> Result<Vec<String>> {
     let repeated = |count: usize| Ok(vec![format!("--{key}"); count]);
+    let is_path = arg.get_value_parser().type_id() == TypeId::of::<PathBuf>();
     let with_value = |value: &Value| match value {
+        Value::String(text) if is_path => Ok(format!("--{key}={}", expand_home(text)?)),
         Value::String(text) => Ok(format!("--{key}={text}")),
         Value::Number(number) if !number.is_f64() => Ok(format!("--{key}={number}")),
         // Converting these back to text would change `no` to `false` and `1.10` to `1.1`.
@@ -116,6 +119,18 @@ fn to_flags(arg: &Arg, key: &str, value: &Value) -> Result<Vec<String>> {
         (ArgAction::Set, Value::Bool(on)) if arg.is_require_equals_set() => Ok(vec![format!("--{key}={on}")]),
         (ArgAction::Append, Value::Array(values)) => values.iter().map(with_value).collect(),
         _ => Ok(vec![with_value(value)?]),
+    }
+}
+
+/// Replaces a leading `~` with the home directory, as a shell does on the command line.
+fn expand_home(path: &str) -> Result<String> {
+    match path.strip_prefix('~') {
+        Some(rest) if rest.is_empty() || rest.starts_with('/') => {
+            let home = std::env::home_dir().context("failed to expand ~: the user has no home directory")?;
+            let home = home.to_str().context("failed to expand ~: the home directory is not valid UTF-8")?;
+            Ok(format!("{home}{rest}"))
+        }
+        _ => Ok(path.to_owned()),
     }
 }
 
@@ -163,6 +178,14 @@ mod tests {
         ] {
             assert_eq!(flags_for(line, yaml).unwrap(), expected, "{yaml}");
         }
+    }
+
+    #[test]
+    fn expands_the_home_directory_only_at_the_start_of_a_path() {
+        let home = std::env::home_dir().unwrap();
+        assert_eq!(flags_for("up", "data-dir: ~/a").unwrap(), format!("--data-dir={}/a", home.display()));
+        assert_eq!(flags_for("up", "data-dir: ~a/~").unwrap(), "--data-dir=~a/~");
+        assert_eq!(flags_for("agent", "token: ~/a").unwrap(), "--token=~/a");
     }
 
     #[test]
