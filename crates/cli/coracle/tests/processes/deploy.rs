@@ -6,7 +6,7 @@ use std::process::Command;
 
 use coracle_test_support::tool;
 
-use crate::harness::{Cluster, Process, coracle, failure, guide, local_cluster, output, url_of};
+use crate::harness::{Cluster, Process, coracle, failure, guide, local_cluster, output, retry, url_of};
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
 const CLI: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/cli.wasm");
@@ -214,5 +214,27 @@ fn serves_static_site() {
     ] {
         let response = get(path, header);
         assert!(response.contains(expected), "{path} {header}: {response}");
+    }
+
+    // The gateway must not give the page for a browser's route to a request for a missing script.
+    assert!(get("/a.js", "Accept: text/html").contains("<h1>hello</h1>"));
+    assert!(get("/a.js", "Accept: */*").contains(" 404 "));
+
+    let wait_for = |expected: &str| {
+        retry(expected, || {
+            let response = get("/a.css", "Accept:");
+            anyhow::ensure!(response.contains(expected), "{response}");
+            Ok(())
+        })
+    };
+    wait_for("\r\nage: ");
+    cluster.run("echo second > dist/a.css; coracle deploy ./dist --name site");
+    assert!(get("/a.css", "Accept:").ends_with("second\n"));
+
+    for (range, expected) in [("192.0.2.0/24", " 502 "), ("127.0.0.0/8", "\r\nage: ")] {
+        let spec = format!("{{podSelector: {{}}, ingress: [{{from: [{{ipBlock: {{cidr: {range}}}}}]}}]}}");
+        let header = "apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p}";
+        cluster.run(&format!("echo '{{{header}, spec: {spec}}}' | kubectl apply -f -"));
+        wait_for(expected);
     }
 }
