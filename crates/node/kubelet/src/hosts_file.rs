@@ -6,8 +6,10 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
 
 use coracle_cri::runtime::v1 as cri;
+use coracle_util::corruption;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::config::Config;
@@ -50,8 +52,7 @@ pub(crate) fn write_and_mount(
         return Ok(None);
     };
     let file = host_path(config, &id.uid);
-    // Written in place, so that running containers see the same content.
-    disk::create(&file, 0o644)?.write_all(content(config, id, pod, spec, addresses).as_bytes())?;
+    write(&file, &content(config, id, pod, spec, addresses))?;
     Ok(Some(cri::Mount {
         container_path: PATH.to_owned(),
         host_path: file.to_string_lossy().into_owned(),
@@ -60,8 +61,21 @@ pub(crate) fn write_and_mount(
 }
 
 /// The file that a pod's containers share.
-pub(crate) fn host_path(config: &Config, uid: &str) -> std::path::PathBuf {
+pub(crate) fn host_path(config: &Config, uid: &str) -> PathBuf {
     config.pod_dir(uid).join("etc-hosts")
+}
+
+/// Writes in place, so that running containers see the same content. A file with a bad block is replaced.
+fn write(file: &Path, content: &str) -> io::Result<()> {
+    let write = || disk::create(file, 0o644)?.write_all(content.as_bytes());
+    match write() {
+        Err(error) if corruption::is_bad_block(&error) => {
+            corruption::report(file, "replacing it");
+            fs::remove_file(file)?;
+            write()
+        }
+        written => written,
+    }
 }
 
 fn content(config: &Config, id: &PodId, pod: &Pod, spec: &PodSpec, addresses: &[String]) -> String {
@@ -86,6 +100,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn file_with_a_bad_block_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("etc-hosts");
+        // The first page of a process is not mapped, so writing it fails with `EIO`.
+        std::os::unix::fs::symlink("/proc/self/mem", &file).unwrap();
+
+        write(&file, "hosts").unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), "hosts");
+    }
 
     #[test]
     fn hosts_file_contains_pod_names_and_aliases() {
