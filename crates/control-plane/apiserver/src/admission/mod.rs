@@ -34,7 +34,6 @@ mod upgrades;
 mod webhook;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Instant;
 
 use coracle_api::Gvk;
