@@ -235,7 +235,7 @@ impl Server {
 
 /// Returns the commit that a build embeds, if any. Only a running server reports it.
 pub async fn commit(build: &Build) -> Result<Option<String>> {
-    let server = Server::coracle(System::new()?, build, &["apiserver"]).await?;
+    let server = Server::coracle(System::new()?, build, &["server", "apiserver"]).await?;
     let version = server.admin().await?.get("/version").await?;
     Ok(version["gitCommit"].as_str().filter(|commit| *commit != "unknown").map(str::to_owned))
 }

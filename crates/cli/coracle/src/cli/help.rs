@@ -11,6 +11,9 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Troubleshooting commands", &["doctor", "device", "debug", "version"]),
 ];
 
+/// The subcommands of `admin`, `agent` and `image` that only the full binary has.
+const FULL_BINARY_SUBCOMMANDS: &str = "token kubeconfig encryption store rollout completion man kubelet runtime proxy gateway push inspect built";
+
 /// The flags that `-h` shows, for commands that have too many for one screen.
 const COMMON_FLAGS: &[(&str, &str)] = &[
     ("coracle up", "config data-dir filename servers agents ephemeral port bind-address domain"),
@@ -118,9 +121,13 @@ pub(super) fn examples(command: &Command, path: &str) -> String {
 /// Whether `error` is about a command that only the full binary has.
 pub(super) fn needs_full_binary(root: &Command, error: &clap::Error) -> bool {
     let name = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
+    let is_agent_only = root.find_subcommand("server").is_none();
+    let top_level = GROUPS.iter().flat_map(|(_, names)| names.iter().copied());
+    let mut known = top_level.chain(FULL_BINARY_SUBCOMMANDS.split(' '));
     error.kind() == ErrorKind::InvalidSubcommand
+        && is_agent_only
         && root.find_subcommand(&name).is_none()
-        && GROUPS.iter().any(|(_, names)| names.contains(&name.as_str()))
+        && known.any(|known| known == name)
 }
 
 fn apply_recursively(mut command: Command, path: &str) -> Command {
@@ -191,7 +198,7 @@ mod tests {
         let help = root.render_long_help().to_string();
         assert!(help.contains("Cluster commands:\n  agent "), "{help}");
         assert!(!help.contains("Application commands") && !help.contains("coracle up"), "{help}");
-        for (name, expected) in [("deploy", true), ("unknown", false)] {
+        for (name, expected) in [("deploy", true), ("kubeconfig", true), ("unknown", false)] {
             let error = root.clone().try_get_matches_from(["coracle", name]).unwrap_err();
             assert_eq!(needs_full_binary(&root, &error), expected);
         }

@@ -1,4 +1,4 @@
-//! Standalone components: `coracle server controller-manager`, `scheduler`, `proxy` and `runtime`.
+//! The standalone components, which are subcommands of `coracle server` and `coracle agent`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -148,7 +148,7 @@ async fn without_controllers(round: &Round<'_>, results: &mut Comparison) -> Res
     let name = "Pod creation CPU without controllers, JSON";
     let mut targets = Vec::new();
     for build in round.order(&round.programs.builds) {
-        let server = Server::coracle(System::new()?, build, &["apiserver"]).await?;
+        let server = Server::coracle(System::new()?, build, &["server", "apiserver"]).await?;
         targets.push(Target::prepare(server, round.sizes).await?);
     }
     create_pods(&targets, Format::Json, name, round.sizes, results).await?;

@@ -357,7 +357,7 @@ mod tests {
             (check_confinement(Support::default()), Level::Warning, "seccomp"),
             (certificate(99), Level::Problem, "timedatectl"),
             (certificate(180), Level::Ok, ""),
-            (certificate(195), Level::Warning, "certs rotate"),
+            (certificate(195), Level::Warning, "pki rotate"),
             (certificate(201), Level::Problem, "token"),
             (node("Ready", "True"), Level::Ok, ""),
             (node("Ready", "Unknown"), Level::Problem, "describe node n"),
