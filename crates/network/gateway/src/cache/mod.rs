@@ -60,6 +60,7 @@ pub(crate) struct Fill {
     entry: Entry,
     buffer: Buffer,
     length: usize,
+    _slot: OwnedSemaphorePermit,
 }
 
 /// A body, with its entry's share of the capacity.
@@ -81,9 +82,12 @@ impl Cache {
         self.state.lock().entries.get(key).filter(|entry| entry.is_fresh()).cloned()
     }
 
-    /// Starts to store a response. Returns `None` if it may not be stored, has no declared length, or does not fit.
+    /// Starts to store a response, and holds `slot` until it is complete.
+    ///
+    /// Returns `None` if it may not be stored, has no declared length, or does not fit.
     pub(crate) fn begin_fill(
         self: &Arc<Self>,
+        slot: OwnedSemaphorePermit,
         key: Key,
         endpoint: &Arc<Endpoint>,
         status: StatusCode,
@@ -117,6 +121,7 @@ impl Cache {
             },
             buffer: Buffer { bytes: Vec::with_capacity(length), _permit: permit },
             length,
+            _slot: slot,
         }))
     }
 
@@ -216,13 +221,14 @@ mod tests {
 
     fn key(number: usize) -> Key {
         let (head, ()) = http::Request::get(format!("/{number}")).body(()).unwrap().into_parts();
-        Key::of(&head, 0).unwrap()
+        Key::of(&head, 0, 0).unwrap()
     }
 
     fn begin_fill(cache: &Arc<Cache>, number: usize, length: usize) -> Option<Box<Fill>> {
         let directives = HeaderValue::from_static("public, max-age=15");
         let headers = HeaderMap::from_iter([(CACHE_CONTROL, directives), (CONTENT_LENGTH, length.into())]);
         cache.begin_fill(
+            Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
             key(number),
             &Endpoints::from_host("a", 80, false).usable[0],
             StatusCode::OK,

@@ -37,12 +37,14 @@ static BYPASS_HEADERS: [HeaderName; 5] = [
 pub(crate) struct Key {
     /// Unique to a Service port and its current endpoints, so no tenant or release sees another's responses.
     endpoints_version: u64,
+    /// Routes to the same endpoints can differ in their access control and filters.
+    backend_id: u64,
     request: Vec<u8>,
 }
 
 impl Key {
     /// Returns `None` if the request, which has no body, must bypass the cache.
-    pub(crate) fn of(head: &Parts, endpoints_version: u64) -> Option<Self> {
+    pub(crate) fn of(head: &Parts, endpoints_version: u64, backend_id: u64) -> Option<Self> {
         if head.method != Method::GET || BYPASS_HEADERS.iter().any(|name| head.headers.contains_key(name)) {
             return None;
         }
@@ -56,7 +58,7 @@ impl Key {
                 request.extend(value.as_bytes());
             }
         }
-        (request.len() <= KEY_BYTES_MAX).then_some(Self { endpoints_version, request })
+        (request.len() <= KEY_BYTES_MAX).then_some(Self { endpoints_version, backend_id, request })
     }
 
     pub(super) fn bytes(&self) -> usize {

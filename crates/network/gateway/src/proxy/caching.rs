@@ -26,6 +26,7 @@ pub(super) enum Lookup {
 pub(super) fn look_up(
     connection: &Connection,
     rule: &Rule,
+    backend_id: u64,
     upstream: &Upstream,
     head: &Parts,
     body: &RequestBody,
@@ -39,7 +40,7 @@ pub(super) fn look_up(
         return Lookup::Bypass;
     }
 
-    let Some(key) = Key::of(head, endpoints.version) else { return Lookup::Bypass };
+    let Some(key) = Key::of(head, endpoints.version, backend_id) else { return Lookup::Bypass };
     match connection.gateway.cache.get(&key) {
         Some(entry) if connection.may_share(&entry.endpoint, &endpoints) => {
             Lookup::Hit(entry.respond(&head.headers))
@@ -62,7 +63,10 @@ pub(super) fn offer(
     upstream.uses_cache.store(true, Ordering::Relaxed);
 
     let cache = &connection.gateway.cache;
-    let fill = key.and_then(|key| cache.begin_fill(key, endpoint, response.status(), response.headers()));
+    let fill = key.and_then(|key| {
+        let slot = Arc::clone(&upstream.fills).try_acquire_owned().ok()?;
+        cache.begin_fill(slot, key, endpoint, response.status(), response.headers())
+    });
     response.headers_mut().remove(CACHE_CONTROL);
     fill
 }

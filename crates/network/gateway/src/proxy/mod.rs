@@ -153,7 +153,7 @@ async fn serve(
         forward::mirror(&connection, mirror, copy);
     }
 
-    let cache_key = match caching::look_up(&connection, &rule, upstream, &head, &body) {
+    let cache_key = match caching::look_up(&connection, &rule, backend.id, upstream, &head, &body) {
         Lookup::Hit(response) => return Ok(response.map(Content::Local)),
         Lookup::Miss(key) => Some(key),
         Lookup::Bypass => None,

@@ -13,7 +13,7 @@ use super::filter::Filter;
 use super::matcher::Regexes;
 use crate::refusal::Refusal;
 use crate::telemetry::RouteMetrics;
-use crate::upstream::Upstream;
+use crate::upstream::{Upstream, next_id};
 
 /// See [`table::Rule`].
 #[derive(Debug)]
@@ -35,6 +35,8 @@ pub(crate) struct Rule {
 /// See [`table::Backend`].
 #[derive(Debug)]
 pub(crate) struct Backend {
+    /// Unique within this process.
+    pub(crate) id: u64,
     weight: u64,
     target: Result<Arc<Upstream>, StatusCode>,
     pub(crate) filters: Vec<Filter>,
@@ -53,6 +55,7 @@ impl Rule {
         });
         let filters = rule.filters.iter().map(|filter| Filter::new(filter, upstream)).collect();
         let backend = |backend: &table::Backend| Backend {
+            id: next_id(),
             weight: backend.weight.into(),
             target: match &backend.target {
                 Ok(port) => Ok(upstream(port)),

@@ -31,6 +31,10 @@ const STICKY_SENDS_MAX: usize = 3;
 /// Requests that one node holds for one port while a pod starts; further ones get 503.
 const WAITING_MAX: usize = 10_000;
 
+/// Responses of one port that are copied into the cache at once; further ones are only forwarded. A stalled client holds
+/// a response's full size, and must not take the capacity of other Services.
+const FILLS_MAX: usize = 2;
+
 /// One Service port with one set of protocol and TLS settings.
 #[derive(Debug)]
 pub(crate) struct Upstream {
@@ -40,6 +44,8 @@ pub(crate) struct Upstream {
     endpoints: ArcSwap<Endpoints>,
     /// Whether a response has asked to be cached. Until then, requests skip the cache.
     pub(crate) uses_cache: AtomicBool,
+    /// Limits the responses that are being copied into the cache.
+    pub(crate) fills: Arc<Semaphore>,
     changed: Notify,
     /// Notified when a request ends, if requests wait for a pod with a free slot.
     pub(crate) released: Arc<Notify>,
@@ -77,6 +83,7 @@ impl Upstreams {
             id: next_id(),
             endpoints: ArcSwap::from_pointee(Endpoints { version: next_id(), ..endpoints() }),
             uses_cache: AtomicBool::new(false),
+            fills: Arc::new(Semaphore::new(FILLS_MAX)),
             changed: Notify::new(),
             released: Arc::default(),
             // So that the nodes do not all begin with the same endpoint.
@@ -194,7 +201,8 @@ impl Upstream {
     }
 }
 
-fn next_id() -> u64 {
+/// Returns a number that is unique within this process.
+pub(crate) fn next_id() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }

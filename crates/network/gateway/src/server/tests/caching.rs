@@ -69,3 +69,12 @@ async fn access_control_applies_to_stored_responses() {
 
     assert_eq!(status(&gateway.get("a", "/public", "x-forwarded-for: 203.0.113.1\r\n").await), 403);
 }
+
+#[tokio::test]
+async fn routes_that_rewrite_to_one_path_do_not_share_responses() {
+    let routes = ["a/one", "a/two"].map(|url| ingress_for(url, "web", &[("rewrite-target", "/public")]));
+    let gateway = Gateway::with_ingresses(&routes).await;
+    for (path, is_hit) in [("/one", false), ("/one", false), ("/one", true), ("/two", false)] {
+        assert_eq!(field(&gateway.get("a", path, "").await, "age").is_some(), is_hit, "{path}");
+    }
+}
