@@ -243,8 +243,10 @@ fn run_admin(command: AdminCommand) -> Result<()> {
         AdminCommand::Rollout(cli::RolloutCommand::Status(arguments)) => block_on(rollout::status(arguments)),
         #[cfg(feature = "server")]
         AdminCommand::Completion { shell } => {
-            clap_complete::generate(shell, &mut cli::Cli::command(), "coracle", &mut std::io::stdout());
-            Ok(())
+            // The generator panics if a write fails.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut cli::Cli::command(), "coracle", &mut script);
+            output::write(&script)
         }
         #[cfg(feature = "server")]
         AdminCommand::Man { dir } => std::fs::create_dir_all(&dir)

@@ -91,3 +91,12 @@ fn every_command_has_a_man_page() {
     output(dir.path(), &["admin", "man", dir.path().join("man").to_str().unwrap()]);
     assert!(read_to_string(dir.path().join("man/coracle-image-push.1")).unwrap().contains("kubeconfig"));
 }
+
+#[test]
+fn completion_does_not_panic_if_its_output_is_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = coracle(dir.path(), &["admin", "completion", "bash"]);
+    assert_eq!(command.stdout(writer).status().unwrap().code(), Some(1));
+}
