@@ -107,7 +107,7 @@ async fn members(cluster: &ClusterArgs, command: MemberCommand) -> Result<()> {
             let response: Value = client.request(http::Request::get(PATH).body(Vec::new())?).await?;
             println!("{:<18} {:<8} {:<20} {:<22} {:<12} LAG", "ID", "ROLE", "NAME", "PEER ADDRESS", "HEALTH");
             for member in response["members"].as_array().into_iter().flatten() {
-                let text = |name: &str| member[name].as_str().unwrap_or_default();
+                let text = |name: &str| member[name].as_str().filter(|text| !text.is_empty()).unwrap_or("-");
                 let id = text("memberId");
                 let role = text("role");
                 let name = text("name");
