@@ -1,10 +1,12 @@
 //! Delays the replacement of daemon pods that keep failing on a node.
 //!
-//! The counts are in memory, as in kube-controller-manager, so a new leader starts without a delay.
+//! The counts are in memory, as in kube-controller-manager, so a new leader starts without a delay. So does a new
+//! revision, which must not wait because earlier ones have failed.
 
 use std::collections::{BTreeMap, HashMap};
 
 use coracle_client::ObjectKey;
+use coracle_device_rollout::REVISION_LABEL;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use jiff::Timestamp;
@@ -25,6 +27,8 @@ struct Series {
     delay_s: i64,
     /// When that pod was created.
     created_at: Timestamp,
+    /// The hash of its revision.
+    revision: String,
 }
 
 impl Backoffs {
@@ -35,12 +39,14 @@ impl Backoffs {
         let Some(node) = node_name(pod) else { return };
         let key = ObjectKey::new(pod.metadata.namespace.clone().unwrap_or_default(), &owner.name);
         let created_at = pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |time| time.0);
+        let revision = object::label(&pod.metadata, REVISION_LABEL).unwrap_or_default().to_owned();
 
         let mut sets = self.0.lock();
         let nodes = sets.entry(key).or_default();
         nodes.retain(|_, series| created_at < object::after(series.created_at, RESET_S));
-        let delay_s = nodes.get(node).map_or(0, |series| (2 * series.delay_s).clamp(1, DELAY_S_MAX));
-        nodes.insert(node.to_owned(), Series { delay_s, created_at });
+        let series = nodes.get(node).filter(|series| series.revision == revision);
+        let delay_s = series.map_or(0, |series| (2 * series.delay_s).clamp(1, DELAY_S_MAX));
+        nodes.insert(node.to_owned(), Series { delay_s, created_at, revision });
     }
 
     /// Returns the delays of a DaemonSet in seconds, by node name.
@@ -72,6 +78,18 @@ mod tests {
             backoffs
                 .record(&pod.with(|pod| pod.metadata.creation_timestamp = Some(Time(at(created)))).build());
             assert_eq!(backoffs.delays(&ObjectKey::of(&set))["n"], expected, "created at {created}");
+        }
+    }
+
+    #[test]
+    fn new_revision_starts_without_a_delay() {
+        let set = DaemonSet { metadata: meta("log"), ..DaemonSet::default() };
+        let backoffs = Backoffs::default();
+        for (revision, expected) in [("a", 0), ("a", 1), ("a", 2), ("b", 0), ("b", 1)] {
+            let labels = [(REVISION_LABEL.to_owned(), revision.to_owned())].into();
+            let pod = MakePod::new("a").owned_by(&set).node("n");
+            backoffs.record(&pod.with(|pod| pod.metadata.labels = Some(labels)).build());
+            assert_eq!(backoffs.delays(&ObjectKey::of(&set))["n"], expected, "revision {revision}");
         }
     }
 }
