@@ -134,7 +134,7 @@ pub fn run(command: Command, matches: &ArgMatches) -> Result<()> {
         #[cfg(feature = "server")]
         Command::Login(arguments) => block_on(login::run(arguments)),
         #[cfg(feature = "server")]
-        Command::Cluster(command) => cluster::run(command),
+        Command::Cluster(command) => cluster::run(command, &drop_in::Commands),
         #[cfg(feature = "server")]
         Command::App { arguments, command } => block_on(app::run(arguments, command)),
         #[cfg(feature = "server")]

@@ -17,7 +17,7 @@ use coracle_util::datadir::create_private_dir;
 use crate::cli::{ClusterCommand, StartArgs};
 use crate::terminal;
 
-pub(super) fn run(command: ClusterCommand) -> Result<()> {
+pub(super) fn run(command: ClusterCommand, cli: &dyn coracle_drop_ins::Cli) -> Result<()> {
     match command {
         ClusterCommand::Create { name, persistent, kubeconfig, start } => {
             create(&Named::new(&name)?, persistent, kubeconfig.as_deref(), &start)
@@ -33,9 +33,7 @@ pub(super) fn run(command: ClusterCommand) -> Result<()> {
             std::process::exit(run::run(&start, &dump, &command)?)
         }
         ClusterCommand::Control(command) => super::block_on(super::controls::run(command)),
-        ClusterCommand::Envtest(arguments) => {
-            coracle_drop_ins::envtest::run(arguments, &super::drop_in::Commands)
-        }
+        ClusterCommand::Envtest(arguments) => coracle_drop_ins::envtest::run(arguments, cli),
     }
 }
 
