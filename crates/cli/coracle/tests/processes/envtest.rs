@@ -343,7 +343,7 @@ fn assets_replace_links_and_never_files() {
     fs::write(&kubectl, "mine").unwrap();
     let arguments =
         ["cluster", "envtest", "assets", bin.to_str().unwrap(), "--kubectl", kubectl.to_str().unwrap()];
-    output(dir.path(), &arguments[..3]);
+    output(dir.path(), &arguments[..4]);
     output(dir.path(), &arguments);
     assert_eq!(fs::read_link(bin.join("kubectl")).unwrap(), kubectl);
     fs::remove_file(bin.join("etcd")).unwrap();
