@@ -145,7 +145,10 @@ pub(super) async fn exceed_limits(tenant: &Tenant) -> Result<()> {
 
 /// Takes what a namespace can get without any limit, with a pod and with uploads.
 pub(super) async fn take_all_space(tenant: &Tenant) -> Result<()> {
-    tenant.post("pods", &script("unlimited", "dd if=/dev/zero of=/data/file bs=4M; echo done")).await?;
+    let mut pod = script("unlimited", "dd if=/dev/zero of=/data/file bs=4M; echo done");
+    // Without a request, it would share what a busy machine leaves with the tenant's endless statements.
+    pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "500m".into();
+    tenant.post("pods", &pod).await?;
     let log = tenant.wait_for("pods/unlimited/log", "done").await?;
     ensure!(log.to_lowercase().contains("no space left"), "{log}");
     tenant.fill_registry().await.map(drop)
