@@ -74,7 +74,7 @@ impl Embedded {
         let applied = metrics.wait_until(|metrics| metrics.last_applied.is_some_and(|id| id.index >= index));
         match tokio::time::timeout(REQUEST_TIMEOUT, applied).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(Error::Closed),
+            Ok(Err(_)) => Err(raft_stopped(&self.raft).await),
             Err(_) => Err(Error::Timeout),
         }
     }

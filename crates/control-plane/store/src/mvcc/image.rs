@@ -3,7 +3,10 @@
 //!
 //! A batch is a table number followed by length-prefixed keys and values. Keys are big-endian.
 
-use std::{ops::Bound, sync::Arc};
+use std::{
+    ops::Bound,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -148,20 +151,43 @@ fn be_i64(key: &[u8]) -> i64 {
     key.get(..8).and_then(|bytes| bytes.try_into().ok()).map_or(0, i64::from_be_bytes)
 }
 
-/// A snapshot that is being received. Starting another one invalidates it.
+/// Decides which transfer owns the staged rows.
+#[derive(Default)]
+pub(crate) struct Transfers {
+    /// The generation of the only transfer that can still write.
+    newest: u64,
+    /// Alive while a complete snapshot waits to be installed.
+    complete: Weak<()>,
+}
+
+impl Transfers {
+    /// Invalidates the transfer in progress, if any.
+    ///
+    /// Fails while a complete snapshot waits to be installed, because Raft stops if an installation fails.
+    pub(super) fn invalidate(&mut self) -> Result<(), Fault> {
+        if self.complete.strong_count() > 0 {
+            return Err(redb::CompactionError::TransactionInProgress.into());
+        }
+        self.newest += 1;
+        Ok(())
+    }
+}
+
+/// A snapshot that is being received. Until it is [complete](Self::complete), starting another one invalidates it.
 #[derive(Clone)]
 pub(crate) struct IncomingSnapshot {
     disk: Disk,
-    /// This transfer's generation. It is valid while that equals `newest`.
+    /// This transfer is valid while its generation is the newest.
     generation: u64,
-    newest: Arc<Mutex<u64>>,
+    transfers: Arc<Mutex<Transfers>>,
+    token: Arc<()>,
 }
 
 impl IncomingSnapshot {
     /// Starts a transfer, discarding any previously staged rows.
-    pub(crate) fn begin(disk: &Disk, newest: &Arc<Mutex<u64>>) -> Result<Self, Fault> {
-        let mut generation = newest.lock();
-        *generation += 1;
+    pub(crate) fn begin(disk: &Disk, transfers: &Arc<Mutex<Transfers>>) -> Result<Self, Fault> {
+        let mut locked = transfers.lock();
+        locked.invalidate()?;
         let txn = disk.begin_write()?;
         drop_incoming(&txn)?;
         txn.open_table(NEW_REVS)?;
@@ -170,13 +196,18 @@ impl IncomingSnapshot {
         txn.open_table(NEW_LEASE_KEYS)?;
         txn.open_table(NEW_META)?;
         txn.commit()?;
-        Ok(Self { disk: disk.clone(), generation: *generation, newest: newest.clone() })
+        Ok(Self {
+            disk: disk.clone(),
+            generation: locked.newest,
+            transfers: transfers.clone(),
+            token: Arc::default(),
+        })
     }
 
     /// Stages batches of rows in one commit.
     pub(crate) fn write(&self, batches: Vec<Bytes>) -> Result<(), Fault> {
-        let generation = self.newest.lock();
-        self.check(*generation)?;
+        let transfers = self.transfers.lock();
+        self.check(&transfers)?;
         let txn = self.disk.begin_write()?;
         for batch in batches {
             insert_batch(&txn, batch)?;
@@ -185,10 +216,19 @@ impl IncomingSnapshot {
         Ok(())
     }
 
+    /// Protects the staged rows until this is dropped. Fails if the transfer has been invalidated.
+    pub(crate) fn complete(self) -> Result<Self, Fault> {
+        let mut transfers = self.transfers.lock();
+        self.check(&transfers)?;
+        transfers.complete = Arc::downgrade(&self.token);
+        drop(transfers);
+        Ok(self)
+    }
+
     /// Replaces the current state with the staged one, in one commit.
     pub(crate) fn install(&self) -> Result<(), Fault> {
-        let generation = self.newest.lock();
-        self.check(*generation)?;
+        let transfers = self.transfers.lock();
+        self.check(&transfers)?;
         let txn = self.disk.begin_write()?;
         if txn.open_table(NEW_META)?.get(super::disk::META_ROW)?.is_none() {
             return Err(Fault::corrupted(format!("{STATE_FILE}: the received snapshot has no state record")));
@@ -207,8 +247,8 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    fn check(&self, newest: u64) -> Result<(), Fault> {
-        if self.generation == newest {
+    fn check(&self, transfers: &Transfers) -> Result<(), Fault> {
+        if self.generation == transfers.newest {
             Ok(())
         } else {
             Err(Fault::corrupted("snapshot transfer was superseded by a newer one"))
@@ -279,4 +319,31 @@ fn insert_batch(txn: &WriteTransaction, batch: Bytes) -> Result<(), Fault> {
         _ => return Err(Fault::corrupted("the snapshot contains a table from a newer version")),
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::DatabaseSource;
+
+    #[test]
+    fn a_retry_supersedes_a_transfer_only_until_it_is_complete() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Disk::open(DatabaseSource::File(directory.path().join(STATE_FILE)), 1 << 20).unwrap();
+        let transfers = Arc::default();
+        let stalled = IncomingSnapshot::begin(&disk, &transfers).unwrap();
+        let retry = IncomingSnapshot::begin(&disk, &transfers).unwrap();
+        assert!(stalled.complete().is_err());
+
+        let mut rows = vec![4];
+        push_row(&mut rows, &mut None, super::super::disk::META_ROW.into(), b"state");
+        retry.write(vec![rows.into()]).unwrap();
+        let complete = retry.complete().unwrap();
+        let too_late = IncomingSnapshot::begin(&disk, &transfers);
+        complete.install().unwrap();
+        assert!(too_late.is_err());
+
+        drop(complete);
+        assert!(IncomingSnapshot::begin(&disk, &transfers).is_ok());
+    }
 }

@@ -20,7 +20,7 @@ use super::{
     apply::{self, Effects},
     disk::{Disk, Meta, View},
     hub::Hub,
-    image::{Cursor, Image, IncomingSnapshot},
+    image::{Cursor, Image, IncomingSnapshot, Transfers},
     memtable::Memtable,
     record::Record,
     state::State,
@@ -85,8 +85,7 @@ pub(crate) struct Store {
     /// Set after a read error.
     needs_reopen: AtomicBool,
     flush_mode: FlushMode,
-    /// The generation of the latest incoming snapshot.
-    incoming: Arc<Mutex<u64>>,
+    incoming: Arc<Mutex<Transfers>>,
     disk_health: DiskHealth,
 }
 
@@ -568,7 +567,7 @@ impl Store {
         let flushing = self.flushing.lock();
         // Invalidate any incoming snapshot, which would otherwise be split over two files.
         let mut incoming = self.incoming.lock();
-        *incoming += 1;
+        incoming.invalidate()?;
         self.defragmenting.store(true, Ordering::Release);
         let done = self.replace_file().and_then(|()| self.disk.view());
         let done = done.map(|view| self.state.write().view = view);

@@ -156,6 +156,7 @@ async fn receive_and_install(
             break;
         }
     }
+    let incoming = blocking(inline, move || incoming.complete()).await??;
     let snapshot = SnapshotOf::<TypeConfig, Image> { meta: header.meta, snapshot: Image::Received(incoming) };
     let installed = node.raft().install_full_snapshot(header.vote, snapshot).await;
     Ok(installed.map_err(io::Error::other)?.vote)
