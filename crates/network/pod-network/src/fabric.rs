@@ -45,11 +45,11 @@ use crate::egress::Egress;
 use crate::error::Error;
 use crate::load::{LoadWatch, Loads};
 use crate::peer::Peer;
-use crate::pipe::{self, PipeEnd};
+use crate::pipe;
 use crate::pod::{AttachSpec, Pod};
 use crate::port_owners::{self, HostListener};
 use crate::routes::{LocalNode, Routes};
-use crate::stream::{Io, Stream};
+use crate::stream::{Io, Offer, Stream};
 use crate::tunnel::{TunnelConfig, Tunnels};
 use crate::usage::ServiceUsage;
 use admission::Originator;
@@ -335,7 +335,8 @@ impl Fabric {
         self.dial_as(Peer::Other, client, host, port).await
     }
 
-    /// Like [`Self::dial_for_client`], but the pod sees the connection as coming from `peer`.
+    /// Like [`Self::dial_for_client`], but the pod sees the connection as coming from `peer`. A gateway's writes wait
+    /// until the pod has accepted the connection.
     ///
     /// # Errors
     /// As [`Self::dial_for_client`].
@@ -409,8 +410,8 @@ impl Fabric {
         let address = if only_v6 { v6 } else { v4 };
         let from = SocketAddr::new(address, self.source_port(Peer::Other));
         let to = (address, port).into();
-        let end = self.deliver_connection(&pod, to, from).await?;
-        Ok(Stream::new(Io::Pipe(end), from, to, None))
+        let io = self.deliver_connection(&pod, to, from).await?;
+        Ok(Stream::new(io, from, to, None))
     }
 
     /// Which node ports the last sync could open.
@@ -512,10 +513,16 @@ impl Fabric {
         pod: &Pod,
         to: SocketAddr,
         from: SocketAddr,
-    ) -> Result<PipeEnd, Error> {
+    ) -> Result<Io, Error> {
         let permit = self.reserve_backlog(pod, to).await?;
-        let (near, far) = pipe::pair();
-        permit.send(Stream::new(Io::Pipe(far), to, from, None));
+        let (near, far) = match Handle::try_current() {
+            Ok(runtime) if self.identify(from) == Peer::Gateway => Offer::pair(runtime),
+            _ => {
+                let (near, far) = pipe::pair();
+                (Io::Pipe(near), Io::Pipe(far))
+            }
+        };
+        permit.send(Stream::new(far, to, from, None));
         Ok(near)
     }
 

@@ -105,7 +105,15 @@ impl LocalPort {
         let LocalNet { fabric, pod, traffic, inbound } = self.net;
         let listening = SocketAddr::new(self.lease.address(), self.lease.port());
         let host_port = pod.spec.host_network.then(|| fabric.listen_on_host(&pod, listening)).transpose()?;
-        Ok(LocalListener { queue, lease: self.lease, traffic, inbound, charge, _host_port: host_port })
+        Ok(LocalListener {
+            queue,
+            lease: self.lease,
+            traffic,
+            inbound,
+            charge,
+            is_for_worker: false,
+            _host_port: host_port,
+        })
     }
 
     pub(crate) async fn connect(self, to: SocketAddr, intent: &Intent) -> Result<Stream, Error> {
@@ -121,6 +129,7 @@ pub(crate) struct LocalListener {
     traffic: Option<Arc<Traffic>>,
     inbound: Option<Arc<Inbound>>,
     charge: Reservation,
+    is_for_worker: bool,
     /// Keeps the port open on the host for a `hostNetwork` pod.
     _host_port: Option<Box<HostListener>>,
 }
@@ -130,15 +139,20 @@ impl LocalListener {
         (self.lease.address(), self.lease.port()).into()
     }
 
-    /// Makes accepting no longer imply that the container is serving, for a node that accepts ahead of the guest.
-    pub(crate) fn ahead_of_guest(self) -> Self {
-        Self { inbound: None, ..self }
+    /// Makes this a listener on which the node accepts ahead of a worker's guest. Accepting then does not imply that the
+    /// container is serving, and leaves offers to the caller.
+    pub(crate) fn for_worker(self) -> Self {
+        Self { is_for_worker: true, ..self }
     }
 
     pub(crate) fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Result<Stream, Error>> {
         loop {
-            let next = ready!(self.queue.poll_recv(cx)).ok_or(Error::Detached)?;
-            self.inbound.iter().for_each(|inbound| inbound.set_serving());
+            let mut next = ready!(self.queue.poll_recv(cx)).ok_or(Error::Detached)?;
+            if !self.is_for_worker {
+                self.inbound.iter().for_each(|inbound| inbound.set_serving());
+                next.accept_in_process();
+            }
+
             // A socket that exceeds the budget or cannot be registered is closed; its client can retry.
             if let (Ok(buffers), Ok(stream)) =
                 (reserve_socket(self.charge.budget()), next.into_current_runtime())

@@ -9,7 +9,6 @@ use std::task::{Context, Poll, Waker};
 use coracle_util::budget::{Reservation, Resource};
 use parking_lot::Mutex;
 use tokio::io::ReadBuf;
-use tokio::runtime::Handle;
 
 /// Capacity of one direction, beyond which the writer waits. The size of a typical socket buffer, so a guest
 /// is neither starved nor able to tie up much host memory.
@@ -19,7 +18,7 @@ pub(crate) const KEPT_BYTES_MAX: usize = 4 * 1024;
 
 /// Makes a connected pair.
 pub(crate) fn pair() -> (PipeEnd, PipeEnd) {
-    let pipe = Arc::new(Pipe { runtime: Handle::try_current().ok(), ..Pipe::default() });
+    let pipe = Arc::new(Pipe::default());
     let far = PipeEnd { pipe: Arc::clone(&pipe), side: Side::B };
     (PipeEnd { pipe, side: Side::A }, far)
 }
@@ -41,7 +40,6 @@ enum Side {
 struct Pipe {
     from_a: Mutex<Direction>,
     from_b: Mutex<Direction>,
-    runtime: Option<Handle>,
 }
 
 /// One direction: what was written and not yet read.
@@ -67,11 +65,6 @@ enum Ended {
 }
 
 impl PipeEnd {
-    /// The Tokio runtime on which the connection was opened.
-    pub(crate) fn client_runtime(&self) -> Option<Handle> {
-        self.pipe.runtime.clone()
-    }
-
     /// Reads the available bytes; none at EOF.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if buf.remaining() == 0 {

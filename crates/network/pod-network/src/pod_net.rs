@@ -132,7 +132,7 @@ impl PodNet {
     pub fn peer(&self, stream: &Stream) -> Peer {
         match &self.side {
             Local(net) => net.fabric.identify(stream.peer_addr()),
-            Remote(_) => stream.relayed_peer(),
+            Remote(_) => stream.reported_peer(),
         }
     }
 

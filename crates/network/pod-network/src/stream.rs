@@ -6,18 +6,21 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use coracle_util::budget::{Budget, Exhausted, Reservation, Resource};
 use coracle_util::fair::{OriginGuard, Socket};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 use crate::drain::Accepted;
 use crate::load::ConnectionGuard;
 use crate::peer::Peer;
-use crate::pipe::PipeEnd;
+use crate::pipe::{self, PipeEnd};
 use crate::ports::PortLease;
+use crate::remote::DirectEnd;
 use crate::socket_pair::WorkerEnd;
 use crate::traffic::Traffic;
 
@@ -58,8 +61,50 @@ pub(crate) enum Io {
     },
     /// A connection from the host network.
     Inbound(Socket),
-    /// A connection that the node relays to this worker, and who opened it.
-    Relayed(WorkerEnd, Peer),
+    /// A connection that the node has passed to this worker, and who opened it.
+    Worker(WorkerEnd, Peer),
+    /// A gateway's connection to a worker.
+    Direct(DirectEnd),
+    /// A gateway's connection that waits in a backlog. Reads and writes wait until its [`Offer`] is accepted.
+    Offered(oneshot::Receiver<Self>),
+    /// The listener's side of [`Self::Offered`]. It must be accepted before use.
+    Offer(Offer),
+    /// No transport: reads and writes fail.
+    Reset,
+}
+
+/// A connection whose transport the listener chooses: a pipe in the node's process, or a socket pair to a worker.
+#[derive(Debug)]
+pub(crate) struct Offer {
+    client: oneshot::Sender<Io>,
+    runtime: Handle,
+}
+
+impl Offer {
+    /// Returns the client's side and the listener's. The client runs on `runtime`.
+    pub(crate) fn pair(runtime: Handle) -> (Io, Io) {
+        let (client, offered) = oneshot::channel();
+        (Io::Offered(offered), Io::Offer(Self { client, runtime }))
+    }
+
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// Gives the client its transport. If the client has given up, this closes the transport.
+    pub(crate) fn accept(self, client_side: Io) {
+        let _ = self.client.send(client_side);
+    }
+}
+
+impl Io {
+    /// Waits until an offered connection has its transport.
+    fn poll_accepted(&mut self, cx: &mut Context<'_>) -> Poll<&mut Self> {
+        if let Self::Offered(offered) = self {
+            *self = ready!(Pin::new(offered).poll(cx)).unwrap_or(Self::Reset);
+        }
+        Poll::Ready(self)
+    }
 }
 
 impl Stream {
@@ -122,14 +167,33 @@ impl Stream {
         self._accepted = None;
     }
 
-    /// Who opened a relayed connection, according to the node.
-    pub(crate) fn relayed_peer(&self) -> Peer {
-        if let Io::Relayed(_, peer) = self.io { peer } else { Peer::Other }
+    /// Who opened a worker's connection, according to the node.
+    pub(crate) fn reported_peer(&self) -> Peer {
+        if let Io::Worker(_, peer) = self.io { peer } else { Peer::Other }
     }
 
-    /// The Tokio runtime on which an in-memory connection was opened.
-    pub(crate) fn client_runtime(&self) -> Option<tokio::runtime::Handle> {
-        if let Io::Pipe(end) = &self.io { end.client_runtime() } else { None }
+    pub(crate) fn traffic_counter(&self) -> Option<Arc<Traffic>> {
+        self.traffic.clone()
+    }
+
+    /// Takes the offer of a connection that has no transport yet.
+    pub(crate) fn take_offer(&mut self) -> Option<Offer> {
+        match std::mem::replace(&mut self.io, Io::Reset) {
+            Io::Offer(offer) => Some(offer),
+            io => {
+                self.io = io;
+                None
+            }
+        }
+    }
+
+    /// Connects a pipe, if the connection has no transport yet.
+    pub(crate) fn accept_in_process(&mut self) {
+        if let Some(offer) = self.take_offer() {
+            let (near, far) = pipe::pair();
+            self.io = Io::Pipe(far);
+            offer.accept(Io::Pipe(near));
+        }
     }
 
     /// Re-registers a host socket with the current Tokio runtime, to avoid cross-thread wake-ups.
@@ -157,7 +221,9 @@ impl Stream {
     pub fn abort(self) {
         match self.io {
             Io::Pipe(end) => end.abort(),
-            Io::Relayed(end, _) => end.abort(),
+            Io::Worker(end, _) => end.abort(),
+            Io::Direct(end) => end.abort(),
+            Io::Offered(_) | Io::Offer(_) | Io::Reset => {}
             // If these fail, the peer gets a graceful close instead.
             Io::Host(ref socket) | Io::Api { ref socket, .. } => _ = socket.set_zero_linger(),
             Io::Inbound(socket) => _ = socket.with_stream(TcpStream::set_zero_linger),
@@ -175,9 +241,11 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
-        let polled = match &mut this.io {
+        let polled = match ready!(this.io.poll_accepted(cx)) {
             Io::Pipe(end) => end.poll_read(cx, buf),
-            Io::Relayed(end, _) => end.poll_read(cx, buf),
+            Io::Worker(end, _) => end.poll_read(cx, buf),
+            Io::Direct(end) => end.poll_read(cx, buf),
+            Io::Offered(_) | Io::Offer(_) | Io::Reset => reset(),
             Io::Host(socket) | Io::Api { socket, .. } => Pin::new(socket).poll_read(cx, buf),
             Io::Inbound(socket) => Pin::new(socket).poll_read(cx, buf),
         };
@@ -199,9 +267,11 @@ impl AsyncWrite for Stream {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let polled = match (&mut this.io, parts) {
+        let polled = match (ready!(this.io.poll_accepted(cx)), parts) {
             (Io::Pipe(end), _) => end.poll_write(cx, parts),
-            (Io::Relayed(end, _), _) => end.poll_write(cx, parts),
+            (Io::Worker(end, _), _) => end.poll_write(cx, parts),
+            (Io::Direct(end), _) => end.poll_write(cx, parts),
+            (Io::Offered(_) | Io::Offer(_) | Io::Reset, _) => reset(),
             (Io::Host(socket) | Io::Api { socket, .. }, [only]) => Pin::new(socket).poll_write(cx, only),
             (Io::Inbound(socket), [only]) => Pin::new(socket).poll_write(cx, only),
             (Io::Host(socket) | Io::Api { socket, .. }, _) => Pin::new(socket).poll_write_vectored(cx, parts),
@@ -219,26 +289,37 @@ impl AsyncWrite for Stream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().io {
-            Io::Pipe(_) | Io::Relayed(..) => Poll::Ready(Ok(())),
+            Io::Pipe(_) | Io::Worker(..) | Io::Direct(_) | Io::Offered(_) | Io::Offer(_) | Io::Reset => {
+                Poll::Ready(Ok(()))
+            }
             Io::Host(socket) | Io::Api { socket, .. } => Pin::new(socket).poll_flush(cx),
             Io::Inbound(socket) => Pin::new(socket).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().io {
+        match ready!(self.get_mut().io.poll_accepted(cx)) {
             Io::Pipe(end) => {
                 end.close_write();
                 Poll::Ready(Ok(()))
             }
-            Io::Relayed(end, _) => {
+            Io::Worker(end, _) => {
                 end.close_write();
                 Poll::Ready(Ok(()))
             }
+            Io::Direct(end) => {
+                end.close_write();
+                Poll::Ready(Ok(()))
+            }
+            Io::Offered(_) | Io::Offer(_) | Io::Reset => reset(),
             // Closing first would leave the port in `TIME_WAIT`. TLS signals the end of the data by itself.
             Io::Api { .. } => Poll::Ready(Ok(())),
             Io::Host(socket) => Pin::new(socket).poll_shutdown(cx),
             Io::Inbound(socket) => Pin::new(socket).poll_shutdown(cx),
         }
     }
+}
+
+fn reset<T>() -> Poll<io::Result<T>> {
+    Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
 }

@@ -89,7 +89,7 @@ impl Fabric {
             None if pod.spec.host_network && !pod.is_listening_at(to, false) => {
                 (self.connect_host(to, to).await?, None)
             }
-            None => (Io::Pipe(self.deliver_connection(pod, to, from).await?), None),
+            None => (self.deliver_connection(pod, to, from).await?, None),
         };
         Ok(Stream::new(io, from, to, Some(lease)).with_load_guard(load))
     }
@@ -281,7 +281,7 @@ impl Fabric {
         to: SocketAddr,
     ) -> Result<Io, Error> {
         match self.authorize_destination(routes, originator, to).await? {
-            Some((pod, to)) => Ok(Io::Pipe(self.deliver_connection(&pod, to, from).await?)),
+            Some((pod, to)) => self.deliver_connection(&pod, to, from).await,
             // The destination's node may have been loaded meanwhile.
             None => self.connect_remote(&self.routes(), originator, from, to).await,
         }

@@ -13,7 +13,7 @@ use crate::datagram::Datagram;
 use crate::error::Error;
 use crate::pod::Pod;
 use crate::routes::Routes;
-use crate::stream::{Io, Stream};
+use crate::stream::Stream;
 use crate::tunnel::{
     DATAGRAMS, HANDSHAKE_TIMEOUT, Header, Identity, LinkStream, Verdict, read_datagram, splice,
 };
@@ -93,8 +93,8 @@ async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<St
     let (pod, header) = destination_pod(fabric, peer, &Header { destination: at, ..*header })?;
     let source = header.source;
     fabric.authorize_ingress(&pod, Originator::Remote(header.originator()), at).await?;
-    let end = fabric.deliver_connection(&pod, at, source).await?;
-    Ok(Stream::new(Io::Pipe(end), source, to, None))
+    let io = fabric.deliver_connection(&pod, at, source).await?;
+    Ok(Stream::new(io, source, to, None))
 }
 
 /// Validates the peer and the source addresses it claims, and returns the local destination pod with the

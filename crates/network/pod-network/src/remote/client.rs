@@ -126,7 +126,7 @@ impl RemoteNet {
         let descriptor = self.budget.reserve(Resource::Descriptors, 1)?;
         let socket = FramedSocket::new(socket.ok_or(NO_DESCRIPTOR)?, &self.budget).or(Err(NO_DESCRIPTOR))?;
         let end = WorkerEnd::new(socket, port.map(|port| Box::new(port) as _));
-        Ok(Stream::new(Io::Relayed(end, peer), local, remote, None).with_charge(buffers, Some(descriptor)))
+        Ok(Stream::new(Io::Worker(end, peer), local, remote, None).with_charge(buffers, Some(descriptor)))
     }
 }
 

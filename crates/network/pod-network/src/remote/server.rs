@@ -1,7 +1,7 @@
 //! Performs a worker's calls in the node.
 //!
 //! Calls run within the future of [`serve`], so dropping it frees their ports. Each frees its port before it closes its
-//! channel. Relays are separate tasks.
+//! channel. Connections have separate tasks.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,8 +16,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::node_end::SendBuffer;
 use super::protocol::{Connection, NO_DESCRIPTOR, Request};
-use super::relay::{self, SendBuffer};
+use super::{direct, relay};
 use crate::datagram::{DATAGRAM_BYTES_MAX, Datagram};
 use crate::error::Error;
 use crate::fabric::LocalDatagramSocket;
@@ -112,7 +113,7 @@ impl Server {
             Request::Listen { backlog } => {
                 let backlog = backlog.clamp(2, BACKLOG_MAX);
                 let offered_max = OFFERED_MAX.min(backlog / 2);
-                let listener = port.listen(backlog - offered_max)?.ahead_of_guest();
+                let listener = port.listen(backlog - offered_max)?.for_worker();
                 self.serve_listener(call, listener, offered_max).await
             }
             Request::Connect(to, intent) => {
@@ -152,13 +153,17 @@ impl Server {
         }
     }
 
-    /// Starts relaying a connection, and sends it to the worker.
-    async fn pass(&self, call: &Channel, stream: Stream) -> Outcome {
+    /// Connects a stream to a socket pair, and sends the other end to the worker.
+    async fn pass(&self, call: &Channel, mut stream: Stream) -> Outcome {
         let local = stream.local_addr();
         let remote = stream.peer_addr();
         let _far_end = self.reserve(Resource::Descriptors, 1)?;
         let peer = self.net.fabric.identify(remote);
-        let socket = relay::start(stream, peer, self.stopped.child_token())?;
+        let stopped = self.stopped.child_token();
+        let socket = match stream.take_offer() {
+            Some(offer) => direct::start(offer, stream, stopped)?,
+            None => relay::start(stream, stopped)?,
+        };
         respond(call, Connection { local, remote, peer }, Some(socket)).await
     }
 

@@ -30,6 +30,11 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
+    /// How many of the next bytes belong to a header.
+    pub(super) fn header_bytes_expected(&self) -> usize {
+        if self.remaining == 0 { HEADER_BYTES - self.header_bytes } else { 0 }
+    }
+
     /// Moves the data in `bytes` to the front, and returns its length.
     pub(super) fn decode(&mut self, bytes: &mut [u8]) -> usize {
         let mut read = 0;
@@ -40,7 +45,9 @@ impl Decoder {
                 read += 1;
             } else {
                 let count = self.remaining.min(bytes.len() - read);
-                bytes.copy_within(read..read + count, length);
+                if read != length {
+                    bytes.copy_within(read..read + count, length);
+                }
                 read += count;
                 length += count;
                 self.remaining -= count;

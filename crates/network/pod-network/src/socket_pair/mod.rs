@@ -7,7 +7,7 @@ mod frame;
 mod worker_end;
 
 use std::cell::Cell;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -15,9 +15,11 @@ use std::time::Duration;
 
 use coracle_util::budget::{Budget, Reservation, Resource};
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, send, sendmsg};
-use tokio::io::Interest;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvFlags, SendAncillaryBuffer, SendFlags, recv, recvmsg, send, sendmsg,
+};
 use tokio::io::unix::AsyncFd;
+use tokio::io::{Interest, ReadBuf};
 use tokio::runtime::Handle;
 
 pub(crate) use self::frame::End;
@@ -42,6 +44,8 @@ pub(crate) struct FramedSocket {
     interest: Interest,
     /// Woken when the registration is replaced.
     reader: Waker,
+    /// The caller of [`Self::poll_closed`]. Also woken when there is something to flush.
+    monitor: Waker,
     decoder: Decoder,
     unsent: Unsent,
     /// Whether a write has failed.
@@ -56,6 +60,7 @@ impl FramedSocket {
             registration: None,
             interest: Interest::READABLE,
             reader: Waker::noop().clone(),
+            monitor: Waker::noop().clone(),
             decoder: Decoder::default(),
             unsent: Unsent::new(budget),
             is_broken: false,
@@ -68,20 +73,60 @@ impl FramedSocket {
         self.reader.clone_from(cx.waker());
         while self.decoder.end.is_none() {
             let mut ready = ready!(self.registration.as_ref().ok_or_else(reset)?.poll_read_ready(cx))?;
-            match recv(&self.socket, &mut *buffer, RecvFlags::DONTWAIT) {
+
+            // With the header read separately, the data of a single frame does not have to be moved.
+            let mut header = [0; HEADER_BYTES];
+            let header = &mut header[..self.decoder.header_bytes_expected()];
+            let parts = &mut [IoSliceMut::new(header), IoSliceMut::new(buffer)];
+            let received =
+                recvmsg(&self.socket, parts, &mut RecvAncillaryBuffer::default(), RecvFlags::DONTWAIT);
+            match received.map(|message| message.bytes) {
                 Err(Errno::AGAIN) => ready.clear_ready(),
-                Ok((0, _)) | Err(_) => self.decoder.end = Some(End::Reset),
-                Ok((count, _)) => {
-                    if count < buffer.len() {
+                Ok(0) | Err(_) => self.decoder.end = Some(End::Reset),
+                Ok(count) => {
+                    if count < header.len() + buffer.len() {
                         ready.clear_ready();
                     }
-                    if let count @ 1.. = self.decoder.decode(&mut buffer[..count]) {
+                    let header_count = count.min(header.len());
+                    self.decoder.decode(&mut header[..header_count]);
+                    if let count @ 1.. = self.decoder.decode(&mut buffer[..count - header_count]) {
                         return Poll::Ready(Ok(count));
                     }
                 }
             }
         }
         Poll::Ready(if self.decoder.end == Some(End::Finished) { Ok(0) } else { Err(reset()) })
+    }
+
+    /// Like [`Self::poll_read`], for a buffer that may be uninitialized or full.
+    pub(crate) fn poll_read_buf(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<usize>> {
+        if buf.remaining() == 0 {
+            return Poll::Ready(Ok(0));
+        }
+
+        // Most polls find nothing, and need not initialize the buffer.
+        self.reader.clone_from(cx.waker());
+        if let (None, Some(registration)) = (self.decoder.end, &self.registration) {
+            ready!(registration.poll_read_ready(cx))?.retain_ready();
+        }
+
+        let buffer = buf.initialize_unfilled_to(buf.remaining().min(PIPE_BYTES_MAX));
+        let count = ready!(self.poll_read(cx, buffer))?;
+        buf.advance(count);
+        Poll::Ready(Ok(count))
+    }
+
+    /// Ends the output as closing a TCP socket does. `end` is how its owner has ended it, if at all.
+    pub(crate) fn close(&mut self, end: Option<End>) {
+        if end == Some(End::Reset) || !self.can_close_cleanly() {
+            self.end(End::Reset);
+        } else if end.is_none() {
+            self.end(End::Finished);
+        }
     }
 
     /// Whether there is neither unread data nor a reset. Consumes input, so call it only when closing.
@@ -129,6 +174,7 @@ impl FramedSocket {
 
     /// Flushes, and is ready once the peer has closed its end or writing has failed. There may still be input.
     pub(crate) fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.monitor.clone_from(cx.waker());
         ready!(self.poll_flush(cx));
         // The kernel reports a hangup regardless of the interest.
         while let Some(registration) = self.registration.as_ref().filter(|_| !self.is_broken) {
@@ -169,6 +215,7 @@ impl FramedSocket {
                 return if sent < KEPT_BYTES_MAX / 2 { self.register(Interest::READABLE) } else { Ok(()) };
             }
         }
+        self.monitor.wake_by_ref();
         self.unsent.append(parts)
     }
 
@@ -187,6 +234,7 @@ impl FramedSocket {
 
     fn fail(&mut self) {
         self.is_broken = true;
+        self.monitor.wake_by_ref();
         self.unsent.clear();
     }
 
@@ -195,6 +243,7 @@ impl FramedSocket {
             self.registration = None;
             self.interest = interest;
             self.reader.wake_by_ref();
+            self.monitor.wake_by_ref();
             let _runtime = self.runtime.enter();
             #[expect(unsafe_code, reason = "tokio cannot know that the descriptor stays open")]
             // SAFETY: the `AsyncFd` holds a reference to the descriptor, which is never replaced.

@@ -1,4 +1,4 @@
-//! A worker's end of a relayed connection.
+//! A worker's end of a connection.
 //!
 //! Like a pipe, it accepts a full window of output and needs no flush, whatever the size of the kernel's buffer. A task
 //! sends what did not fit, and exists only until it has done so.
@@ -41,12 +41,7 @@ impl WorkerEnd {
     }
 
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if buf.remaining() == 0 {
-            return Poll::Ready(Ok(()));
-        }
-        with_scratch(buf.remaining(), |scratch| {
-            self.state.lock().socket.poll_read(cx, scratch).map_ok(|count| buf.put_slice(&scratch[..count]))
-        })
+        self.state.lock().socket.poll_read_buf(cx, buf).map_ok(drop)
     }
 
     pub(crate) fn poll_write(
@@ -103,11 +98,7 @@ impl Drop for WorkerEnd {
     fn drop(&mut self) {
         let State { socket, flusher, .. } = &mut *self.state.lock();
         flusher.take().iter().for_each(JoinHandle::abort);
-        if self.end == Some(End::Reset) || !socket.can_close_cleanly() {
-            socket.end(End::Reset);
-        } else if self.end.is_none() {
-            socket.end(End::Finished);
-        }
+        socket.close(self.end);
         if socket.unsent_bytes() > 0 {
             socket.runtime.spawn(linger(Arc::clone(&self.state)));
         }

@@ -1,5 +1,6 @@
 //! Tests a container's network as a worker uses it. The test's thread is the worker, and can block on the node.
 
+mod gateway;
 mod hostile;
 mod sockets;
 mod streams;
