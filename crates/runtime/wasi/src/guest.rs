@@ -381,26 +381,11 @@ impl Linkers {
     }
 }
 
-/// With `RUST_BACKTRACE` set, wasmtime describes errors to guests with the host's backtrace. That discloses host paths,
-/// and loads the binary's debug information into memory.
-fn hide_host_backtraces(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
-    linker.allow_shadowing(true).instance("wasi:io/error@0.2.12")?.func_wrap(
-        "[method]error.to-debug-string",
-        |store: wasmtime::StoreContextMut<'_, Guest>,
-         (error,): (wasmtime::component::Resource<wasmtime::Error>,)| {
-            Ok((format!("{:#}", store.data().table.get(&error)?),))
-        },
-    )?;
-    linker.allow_shadowing(false);
-    Ok(())
-}
-
 fn component_linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
     let mut linker = Linker::new(engine);
     wasmtime_wasi::p2::add_to_linker_proxy_interfaces_async(&mut linker)?;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
     http::bound_stored_data(&mut linker)?;
-    hide_host_backtraces(&mut linker)?;
     add_command_interfaces(&mut linker)?;
     files::add_to_linker(&mut linker, Guest::files)?;
     sockets::add_to_linker(&mut linker, Guest::sockets)?;
