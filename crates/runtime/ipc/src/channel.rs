@@ -13,6 +13,8 @@ use std::task::{Context, Poll, ready};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::retry_on_intr;
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -74,6 +76,9 @@ impl Channel {
     /// # Errors
     /// As [`Self::receive`].
     pub fn receive_blocking<T: DeserializeOwned>(&self, bytes_max: usize) -> io::Result<(T, Vec<OwnedFd>)> {
+        // On Linux, a thread that waits in `recvmsg` is also woken when the peer reads its request.
+        retry_on_intr(|| poll(&mut [PollFd::new(self, PollFlags::IN)], None))?;
+
         let mut incoming = Incoming::new(bytes_max);
         incoming.receive(self.as_fd(), RecvFlags::empty())?;
         incoming.decode()
