@@ -208,6 +208,12 @@ impl VolumeQuota {
         self.add_entry(directory, 0, || broker::open(Location::entry(directory, name), Open::Create(mode)))
     }
 
+    /// Like [`Self::create_file`], for a file that others can remove while it is open.
+    pub fn create_and_open(&self, directory: &File, name: &str, mode: u32) -> Result<OpenInode> {
+        let create = || broker::open(Location::entry(directory, name), Open::Create(mode));
+        self.add_entry(directory, 0, || self.register(create()?))
+    }
+
     /// Creates a directory.
     pub fn create_directory(&self, directory: &File, name: &str, mode: u32) -> Result<()> {
         let entry = Location::entry(directory, name);

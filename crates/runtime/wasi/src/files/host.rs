@@ -169,7 +169,7 @@ impl Mount {
                 _charge: None,
             }))));
         }
-        let file = File { mount: Arc::clone(self), place, metadata };
+        let file = File { mount: Arc::clone(self), place, metadata, created: None };
         Ok(Some(FileNode::File(node::File::Host(Box::new(file)))))
     }
 
@@ -279,8 +279,9 @@ impl Directory {
 
     pub(super) fn create_file(&self, name: &str) -> Result<File> {
         let place = self.place(name)?;
-        let created = self.quota().create_file(&self.fd, name, 0o666).map_err(error_code)?;
-        Ok(File { mount: Arc::clone(&self.mount), place, metadata: created.metadata()? })
+        let created = self.quota().create_and_open(&self.fd, name, 0o666).map_err(error_code)?;
+        let metadata = created.file().metadata()?;
+        Ok(File { mount: Arc::clone(&self.mount), place, metadata, created: Some(Arc::new(created)) })
     }
 
     pub(super) fn create_directory(&self, name: &str) -> Result<()> {
@@ -424,6 +425,8 @@ pub(super) struct File {
     mount: Arc<Mount>,
     place: Place,
     metadata: fs::Metadata,
+    /// Set if the file has just been created. It is then empty, and need not be opened again.
+    created: Option<Arc<OpenInode>>,
 }
 
 impl File {
@@ -463,7 +466,10 @@ impl File {
     }
 
     /// Opens regular files only: opening a special file can have side effects.
-    pub(super) fn open(&self, write: bool, truncate: bool) -> Result<OpenInode> {
+    pub(super) fn open(&self, write: bool, truncate: bool) -> Result<Arc<OpenInode>> {
+        if let Some(created) = &self.created {
+            return Ok(Arc::clone(created));
+        }
         if !self.metadata.is_file() {
             return Err(ErrorCode::NotPermitted);
         }
@@ -481,7 +487,7 @@ impl File {
         if truncate {
             set_size(&opened, 0)?;
         }
-        Ok(opened)
+        Ok(Arc::new(opened))
     }
 }
 

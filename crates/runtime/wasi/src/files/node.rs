@@ -307,7 +307,7 @@ impl File {
     pub(super) fn open(&self, write: bool, truncate: bool) -> Result<OpenFile> {
         match self {
             Self::Tree(file, _) => file.open(write, truncate).map(|open| OpenFile::Tree(Arc::new(open))),
-            Self::Host(file) => file.open(write, truncate).map(|open| OpenFile::Host(Arc::new(open))),
+            Self::Host(file) => file.open(write, truncate).map(OpenFile::Host),
             Self::Device(device) => Ok(OpenFile::Device(*device)),
             Self::HostDevice(device) => device.open(write).map(OpenFile::HostDevice),
         }

@@ -235,8 +235,8 @@ impl BaseDirectory {
                     match parent.create_file(&name, credentials.as_deref()) {
                         // Created concurrently; retry.
                         Err(ErrorCode::Exist) if !exclusive => continue,
-                        // The creator may write the file regardless of its mode.
-                        created => return open_file(&created?, flags, truncate),
+                        // The creator may write the file regardless of its mode. A new file needs no truncation.
+                        created => return open_file(&created?, flags, false),
                     }
                 }
                 None => return Err(ErrorCode::NoEntry),
