@@ -63,11 +63,12 @@ pub(super) fn of_call(name: &str, arguments: &[Value]) -> u64 {
             | "@items",
             _,
         ) => 0,
-        (EQUALS | NOT_EQUALS, [one, other]) => of_equality(one, other),
         (IN, [key, Value::Map(_)]) => of_copy(key),
-        (IN, [item, Value::List(list)]) | ("indexOf" | "lastIndexOf", [Value::List(list), item]) => {
+        (IN, [item, Value::List(list)])
+        | ("includes" | "indexOf" | "lastIndexOf", [Value::List(list), item]) => {
             of_pairs(std::slice::from_ref(item), &list.items)
         }
+        (EQUALS | NOT_EQUALS | "includes", [one, other]) => of_equality(one, other),
         ("check", [Value::Opaque(opaque), ..]) if matches!(**opaque, Opaque::Check(_)) => CHECK_STEPS * STEP,
         ("lists.range", [Value::Int(count)]) => u64::try_from(*count).unwrap_or(0).saturating_mul(STEP),
         (_, [Value::String(text), rest @ ..]) => of_string_call(name, text, rest),

@@ -91,6 +91,7 @@ list(string).join() string
 list(string).join(string) string
 list(A).indexOf(A) int
 list(A).lastIndexOf(A) int
+dyn.includes(dyn) bool
 list(A).slice(int,int) list(A)
 list(list(A)).flatten() list(A)
 list(A).flatten(int) list(dyn)

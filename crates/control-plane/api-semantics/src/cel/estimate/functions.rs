@@ -278,6 +278,9 @@ fn method_cost(
         }
         ("join", separator) => join_cost(receiver, separator),
         ("isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf", _) => scan_cost(receiver),
+        ("includes", _) if matches!(receiver.ty, Type::List(_)) => scan_cost(receiver),
+        // Any other receiver may turn out to be a list.
+        ("includes", _) => Cost::new(receiver.size().max),
         ("containsIP", Some(other)) | ("containsCIDR", Some(other)) => {
             // Compares both addresses, and for a CIDR the mask as well.
             let mask = if name == "containsCIDR" { scaled(ADDRESS_BYTES, TEXT_FACTOR) + 1 } else { 0 };

@@ -16,6 +16,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Outcome {
     let (list, rest) = match arguments {
         [Value::Int(count)] if name == "lists.range" => return Ok((0..*count).map(Value::Int).collect()),
         [Value::List(list), rest @ ..] => (list, rest),
+        [value, wanted] if name == "includes" => return Ok((matches(value, wanted) == Ok(true)).into()),
         _ => return NO_OVERLOAD,
     };
     let items = &list.items;
@@ -23,6 +24,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Outcome {
     let position = |index: Option<usize>| index.map_or(Value::Int(-1), Value::from);
     Ok(match (name, rest) {
         (ADD, [Value::List(other)]) => concatenate(list, other)?,
+        ("includes", [wanted]) => items.iter().any(|item| is_match(item, wanted)).into(),
         ("indexOf", [wanted]) => position(items.iter().position(|item| is_match(item, wanted))),
         ("lastIndexOf", [wanted]) => position(items.iter().rposition(|item| is_match(item, wanted))),
         ("isSorted", []) => {

@@ -16,6 +16,7 @@ fn functions_return_the_results_of_kubernetes() {
         "'éab'.split('', 2) == ['é', 'ab'] && 'éab'.substring(1, 2) == 'a' && 'a'.charAt(1) == ''",
         "'%s'.format([[1.5, 'a', duration('1m')]]) == '[1.500000, \"a\", duration(\"60s\")]'",
         "'%.1f %x %s'.format([-1234.5, -255, {'b': 1, 'a': 2}]) == '-1,234.5 -ff {\"a\":2, \"b\":1}'",
+        "['x', 'y'].includes('y') && ![[7]].includes(7) && 'gpu'.includes('gpu') && !'gpu'.includes('g')",
         "type([1.5].filter(x, false).sum()) == double && [2, 1].min() == 1",
         "quantity('1Mi').isInteger() && !quantity('.5Mi').isInteger() && !quantity('1.0').isInteger()",
         "quantity('1k').sub(1).asInteger() == 999 && quantity('2').sub(1) == quantity('1')",
