@@ -14,7 +14,7 @@ pub struct DeployArgs {
     #[arg(value_name = "DIR|FILE|IMAGE", default_value = ".")]
     pub source: String,
     /// Application name [default: from coracle.toml, or the directory, file or image name].
-    #[arg(long, alias = "app", short_alias = 'a')]
+    #[arg(long)]
     pub name: Option<String>,
     /// Namespace to deploy to [default: from coracle.toml or the kubeconfig].
     #[arg(long, short)]

@@ -67,7 +67,7 @@ pub enum Language {
     /// Go with `net/http`.
     Go,
     /// JavaScript with Hono.
-    #[value(name = "javascript", alias = "js")]
+    #[value(name = "javascript")]
     JavaScript,
     /// Python with Flask.
     Python,

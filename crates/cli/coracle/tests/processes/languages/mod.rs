@@ -210,7 +210,8 @@ fn other_languages_ignore_go_variables_but_reject_their_flags() {
 
 #[test]
 fn build_names_the_missing_tool() {
-    for (language, missing) in [("rust", "rustc"), ("go", "go"), ("js", "npm"), ("python", "componentize-py")]
+    for (language, missing) in
+        [("rust", "rustc"), ("go", "go"), ("javascript", "npm"), ("python", "componentize-py")]
     {
         let project = Project::new(language, Path::new("/"));
         let printed = expect_exit(1, project.coracle(&["build"]).env("PATH", "/nonexistent")).1;
