@@ -77,7 +77,7 @@ def test_readme_edge_example(installed):
         agent = agent.replace("6443", port)
         agent = agent.replace("TOKEN", sh(token, stderr=None).strip())
         with background(f"exec {agent} --data-dir device --gateway-http-port 0 --gateway-https-port 0"):
-            assert "updated 1 node" in sh(f"{deploy} coracle.local/samples/hello")
+            assert "up to date on 1 node" in sh(f"{deploy} coracle.local/samples/hello")
 
 
 def test_readme_ci_example(installed):

@@ -85,7 +85,7 @@ async fn worker_is_inferred_and_must_keep_running() {
     write_task(&cluster, REPEAT);
     cluster.run("kubectl label nodes --all role=sensor");
     let printed = cluster.run("coracle deploy task.wasm --each-node role=sensor");
-    assert_eq!(printed, "task is running as a worker\nupdated 1 node");
+    assert_eq!(printed, "task is running as a worker\nup to date on 1 node");
     assert_contains(&status(&cluster, "task"), &["Nodes: 1 updated, 0 pending, 0 failed, 0 offline"]);
 
     write_task(&cluster, FAIL);
@@ -119,7 +119,7 @@ async fn release_waits_for_an_offline_device() -> Result<()> {
     assert_contains(&shell.run("coracle app status hello"), &["0 updated, 0 pending, 0 failed, 1 offline"]);
 
     let _agent = start();
-    assert_eq!(shell.run(&run), "hello is running as a worker\nupdated 1 node");
+    assert_eq!(shell.run(&run), "hello is running as a worker\nup to date on 1 node");
     Ok(())
 }
 

@@ -86,7 +86,7 @@ fn summary(app: &Application) -> String {
         AppType::Service => service_summary(app),
     };
     if let Some(nodes) = app.status.nodes {
-        text += &format!("\nupdated {}", counted(nodes.updated.into(), "node"));
+        text += &format!("\nup to date on {}", counted(nodes.updated.into(), "node"));
         if nodes.offline > 0 {
             let offline = counted(nodes.offline.into(), "offline node");
             text += &format!("; {offline} will be updated after reconnecting");
@@ -176,8 +176,7 @@ mod tests {
     fn reports_offline_nodes() {
         let mut app = app(AppType::Worker);
         app.status.nodes = Some(NodeCounts { updated: 1, offline: 2, ..NodeCounts::default() });
-        let expected =
-            "a is running as a worker\nupdated 1 node; 2 offline nodes will be updated after reconnecting";
+        let expected = "a is running as a worker\nup to date on 1 node; 2 offline nodes will be updated after reconnecting";
         assert_eq!(summary(&app), expected);
     }
 
