@@ -81,6 +81,14 @@ async fn data_directory_survives_emulating_an_older_version() -> Result<()> {
         Ok(())
     })
     .await?;
+
+    // No component watches an API that is not served.
+    let metrics = cluster.client().request_text(http::Request::get("/metrics").body(Vec::new())?).await?;
+    let is_unknown_watch = |line: &&str| {
+        line.starts_with(r#"apiserver_request_total{code="404",component="""#) && line.contains("WATCH")
+    };
+    let failed: Vec<_> = metrics.lines().filter(is_unknown_watch).collect();
+    ensure!(failed.is_empty(), "{failed:?}");
     cluster.stop().await;
 
     let cluster = Cluster::start().agents(0).data_dir(&data).await?;

@@ -47,7 +47,9 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     }),
     (job::NAME, start_jobs),
     (clustertrustbundle::NAME, |m| {
-        m.start(clustertrustbundle::driver(&m.client, &m.informers, &m.config.root_ca_pem))
+        if is_served_since(m, 37) {
+            m.start(clustertrustbundle::driver(&m.client, &m.informers, &m.config.root_ca_pem));
+        }
     }),
     (localpath::NAME, |m| m.start(localpath::driver(&m.client, &m.informers))),
     (metricsapi::NAME, |m| m.start(metricsapi::driver(&m.client, &m.informers))),
@@ -55,7 +57,11 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     (nodeipam::NAME, start_node_ipam),
     (nodelifecycle::NAME, start_node_lifecycle),
     (persistentvolume::NAME, |m| m.start(persistentvolume::driver(&m.client, &m.informers))),
-    (podcertificaterequest::NAME, |m| m.start(podcertificaterequest::driver(&m.client, &m.informers))),
+    (podcertificaterequest::NAME, |m| {
+        if is_served_since(m, 37) {
+            m.start(podcertificaterequest::driver(&m.client, &m.informers));
+        }
+    }),
     (podgc::NAME, |m| m.start(podgc::driver(&m.client, &m.informers, m.config.clock.clone()))),
     (replicaset::NAME, |m| m.start(replicaset::driver(&m.client, &m.informers, m.config.version))),
     (replicationcontroller::NAME, |m| m.start(replicationcontroller::driver(&m.client, &m.informers))),
@@ -75,12 +81,16 @@ pub(crate) const CONTROLLERS: &[(&str, Start)] = &[
     }),
     (volumeprotection::NAME, |m| m.start(volumeprotection::driver(&m.client, &m.informers))),
     (volumeprotection::classes::NAME, |m| {
-        // Earlier releases do not serve the kind.
-        if m.config.version >= coracle_api::Version::v1(34) {
+        if is_served_since(m, 34) {
             m.start(volumeprotection::classes::driver(&m.client, &m.informers));
         }
     }),
 ];
+
+/// Whether the emulated release serves a kind that was added in Kubernetes 1.`minor`.
+fn is_served_since(manager: &Manager, minor: u8) -> bool {
+    manager.config.version >= coracle_api::Version::v1(minor)
+}
 
 fn start_apps(manager: &mut Manager) {
     let config = coracle_apps_controller::Config {
@@ -200,6 +210,9 @@ fn start_spin_apps(manager: &mut Manager) {
 }
 
 fn start_storage_version_migrations(manager: &mut Manager) {
+    if !is_served_since(manager, 37) {
+        return;
+    }
     let clock = manager.config.clock.clone();
     manager.spawn(storageversionmigration::run(manager.client.clone(), manager.informers.clone(), clock));
 }
