@@ -205,6 +205,17 @@ mod tests {
     }
 
     #[test]
+    fn full_binary_has_the_subcommands_that_are_listed_for_it() {
+        fn has(command: &Command, name: &str) -> bool {
+            command.get_subcommands().any(|child| child.get_name() == name || has(child, name))
+        }
+        let root = command();
+        for name in FULL_BINARY_SUBCOMMANDS.split(' ') {
+            assert!(has(&root, name), "{name}");
+        }
+    }
+
+    #[test]
     fn short_help_shows_only_common_flags() {
         for (path, common) in COMMON_FLAGS {
             let short = help(path, "-h");
