@@ -279,8 +279,8 @@ impl Named {
         Ok((child, log))
     }
 
-    /// Terminates the process, and waits until it has exited.
-    fn stop(&self) -> Result<()> {
+    /// Terminates the process, if any, and waits until it has exited. An ephemeral cluster loses its state.
+    pub fn stop(&self) -> Result<()> {
         let guard = self.lock_names()?;
         let Some(lock) = self.held_lock()? else { return Ok(()) };
         drop(guard);

@@ -31,6 +31,12 @@ pub enum ClusterCommand {
     },
     /// List the named clusters.
     List,
+    /// Stop a persistent named cluster. To start it again, repeat `coracle cluster create`.
+    Stop {
+        /// Cluster name.
+        #[arg(default_value = DEFAULT_NAME)]
+        name: String,
+    },
     /// Stop named clusters, and delete their state and their kubeconfig contexts.
     Delete {
         /// Cluster names.

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use coracle_hint::WithHint as _;
 use coracle_named_clusters::launch;
 use coracle_named_clusters::named::{Named, NewCluster};
@@ -23,6 +23,7 @@ pub(super) fn run(command: ClusterCommand, cli: &dyn coracle_drop_ins::Cli) -> R
             create(&Named::new(&name)?, persistent, kubeconfig.as_deref(), &start)
         }
         ClusterCommand::List => list(),
+        ClusterCommand::Stop { name } => stop(&Named::new(&name)?),
         ClusterCommand::Delete { names } => names.iter().try_for_each(|name| delete(&Named::new(name)?)),
         ClusterCommand::Env { name, proxy } => print_environment(&Named::new(&name)?, proxy),
         ClusterCommand::Dump { name, output } => {
@@ -69,6 +70,18 @@ fn list() -> Result<()> {
             cluster.record()?.map_or((0, "-".into()), |record| (record.ready.nodes.len(), record.context));
         print([cluster.name(), &status, storage, &nodes.to_string(), &context]);
     }
+    Ok(())
+}
+
+fn stop(cluster: &Named) -> Result<()> {
+    let name = cluster.name();
+    if !cluster.is_persistent() {
+        cluster.running()?;
+        return Err(anyhow!("cluster {name} is ephemeral, so stopping it would delete its state")
+            .hint(format!("to delete it, run `coracle cluster delete {name}`")));
+    }
+    cluster.stop().with_context(|| format!("failed to stop cluster {name}"))?;
+    terminal::note(format!("stopped cluster {name}"));
     Ok(())
 }
 

@@ -108,7 +108,13 @@ async fn persistent_cluster_restarts_with_its_state() {
     user.kill("default").await;
     assert!(user.expect(1, "coracle cluster create").1.contains("--persistent"));
     user.run("kind delete clusters --all; coracle cluster create --persistent --agents 0");
+    assert!(user.run("coracle cluster stop; coracle cluster list").contains("Stopped"));
+    user.run("coracle cluster create --persistent --agents 0");
     Api::<ConfigMap>::default_namespaced(user.client().await).get("kept").await.unwrap();
     user.run("coracle cluster delete");
     assert!(!user.path("state/coracle/clusters/default").exists());
+
+    user.run("coracle cluster create --agents 0");
+    assert!(user.expect(1, "coracle cluster stop").1.contains("is ephemeral"));
+    user.run("coracle cluster delete");
 }
