@@ -16,6 +16,11 @@ use crate::terminal;
 /// Prints the namespace, the kind and name, and the update strategy of each workload.
 const WORKLOADS: &str = r#"-o=jsonpath={range .items[*]}{.metadata.namespace} {.kind}/{.metadata.name} {.spec.updateStrategy.type}{"\n"}{end}"#;
 
+/// Prints the name of each pod, and why its containers are waiting.
+const WAITING: &str = r#"-o=jsonpath={range .items[*]}{.metadata.name}{"\t"}{..waiting.reason}{"\t"}{..waiting.message}{"\n"}{end}"#;
+/// Maximum pods that an error describes.
+const PODS_MAX: usize = 5;
+
 pub(super) async fn run(start: &StartArgs, ready: &Ready, job: Option<&Job>) -> Result<()> {
     // Images come first, to avoid image pull backoff.
     for image in &start.images {
@@ -47,10 +52,26 @@ pub(super) async fn run(start: &StartArgs, ready: &Ready, job: Option<&Job>) -> 
             line.split_whitespace().collect::<Vec<_>>()[..]
         {
             terminal::note(format!("waiting for {workload} in namespace {namespace}"));
-            kubectl.run(&["rollout", "status", "-n", namespace, workload, &timeout]).await?;
+            if let Err(error) = kubectl.run(&["rollout", "status", "-n", namespace, workload, &timeout]).await
+            {
+                report_waiting_pods(&kubectl, namespace).await;
+                return Err(error);
+            }
         }
     }
     Ok(())
+}
+
+async fn report_waiting_pods(kubectl: &Kubectl<'_>, namespace: &str) {
+    // kubectl prints its own error.
+    let Ok(pods) = kubectl.run(&["get", "pods", "-n", namespace, "--request-timeout=10s", WAITING]).await
+    else {
+        return;
+    };
+    let waiting = pods.lines().filter_map(|line| line.trim_end().split_once('\t'));
+    for (pod, cause) in waiting.take(PODS_MAX) {
+        terminal::warning(format!("pod {pod} is waiting: {}", cause.replace('\t', ": ")));
+    }
 }
 
 struct Kubectl<'a> {

@@ -197,7 +197,7 @@ async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result
         let Some(reference) = reference else {
             bail!(
                 anyhow!("an image name is required to load a .wasm file")
-                    .hint("add a name after the file, such as app:v1")
+                    .hint("add a name after the file: `coracle image load app.wasm app:v1`, or `--image app.wasm=app:v1`")
             )
         };
         let wasm = std::fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;
