@@ -5,7 +5,7 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use coracle_cli_support::terminal;
 use coracle_hint::WithHint as _;
 use coracle_image_rules::{GUIDE, ImageRules};
@@ -17,6 +17,7 @@ use super::flags::{Load, LoadTarget};
 use crate::Cli;
 
 const BUILD_HINT: &str = "to build the image from source, run `coracle build --tag IMAGE`";
+const MODULE_HINT: &str = "to load a .wasm file, run `coracle image load FILE IMAGE`";
 
 pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result<()> {
     let (Load::DockerImage { target, .. } | Load::ImageArchive { target, .. }) = load;
@@ -41,9 +42,11 @@ pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result
                             terminal::describe(&error).0
                         ))
                     }
-                    other => other
-                        .with_context(|| format!("failed to load image {image}"))
-                        .hint([BUILD_HINT.to_owned(), rules_hint()])?,
+                    other => other.with_context(|| format!("failed to load image {image}")).hint([
+                        BUILD_HINT.to_owned(),
+                        MODULE_HINT.to_owned(),
+                        rules_hint(),
+                    ])?,
                 }
             }
         }
@@ -100,9 +103,17 @@ fn save(image: &str) -> Result<NamedTempFile> {
     let engine = std::env::var("KIND_EXPERIMENTAL_PROVIDER").ok().filter(|engine| !engine.is_empty());
     let engine = engine.as_deref().unwrap_or("docker");
     let archive = NamedTempFile::new().context("failed to create a temporary file")?;
-    let status = Command::new(engine).args(["save", "-o"]).arg(archive.path()).arg(image).status();
-    let status = status.with_context(|| format!("failed to run {engine}"))?;
-    ensure!(status.success(), "failed to run {engine} save: {status}");
+    let output = Command::new(engine).args(["save", "-o"]).arg(archive.path()).arg(image).output();
+    let output = output.with_context(|| format!("failed to run {engine}"))?;
+    if !output.status.success() {
+        // The engine's message is not printed directly, because the caller may skip the image.
+        let printed = String::from_utf8_lossy(&output.stderr);
+        let cause = match printed.lines().find(|line| !line.is_empty()) {
+            Some(line) => line.trim_start_matches("error: ").to_owned(),
+            None => output.status.to_string(),
+        };
+        bail!("failed to run {engine} save: {cause}");
+    }
     Ok(archive)
 }
 
