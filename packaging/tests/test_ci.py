@@ -124,3 +124,11 @@ def test_rollout_timeout_fails_job(scratch):
     Path("coracle-dump/earlier").mkdir(parents=True)
     assert "timed out" in run(CORACLE, "cluster", "run", *flags, "--", "touch", "ran", status=1)
     assert not Path("ran").exists() and len(list(Path().glob("coracle-dump/*/events.txt"))) == 1
+
+
+def test_rollout_timeout_reports_waiting_pods(scratch):
+    require_tools("kubectl")
+    manifest = (ROOT / "wasm-samples/hello.yaml").read_text()
+    Path("missing.yaml").write_text(manifest.replace("samples/hello", "samples/missing"))
+    flags = ["--timeout", "10", "--manifest", "missing.yaml"]
+    assert re.search(r"pod hello-\S+ is waiting: \w+", run(CORACLE, "cluster", "run", *flags, "--", "true", status=1))

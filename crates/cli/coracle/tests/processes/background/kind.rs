@@ -52,6 +52,7 @@ fn loads_webassembly_images_and_skips_those_with_rules() {
     ));
     let (_, warnings) = user.expect(0, "kind load docker-image a:v1 example.com/operator:v0.0.1 --name kind");
     assert!(warnings.contains("warning: image example.com/operator:v0.0.1 was not loaded"), "{warnings}");
+    assert!(!warnings.contains("error:"), "{warnings}");
     let images = user.run(
         "cat b.tar | kind load image-archive /dev/stdin; env $(coracle cluster env kind) coracle image ls",
     );
