@@ -375,7 +375,7 @@ fn waiting_state(
                 failed => failed,
             }
         }
-        _ => (creating_reason(cx, kind), None),
+        _ => (creating_reason(cx, kind), mount_failure(cx).map(|failure| failure.message.clone())),
     };
     ContainerState {
         waiting: Some(ContainerStateWaiting { reason: Some(state_reason.to_owned()), message }),
@@ -385,10 +385,14 @@ fn waiting_state(
 
 /// The message of the mount failure, if a missing volume prevents all containers from starting.
 fn missing_volume<'a>(cx: &Cx<'a>) -> Option<&'a str> {
+    let failure = mount_failure(cx).filter(|failure| failure.reason == reason::VOLUME_MISSING)?;
+    Some(failure.message.as_str())
+}
+
+/// Kubernetes reports this only in an event, but the status of a rollout is derived from pods.
+fn mount_failure<'a>(cx: &Cx<'a>) -> Option<&'a Failure> {
     match &cx.view.state.volumes {
-        Volumes::Failed(failure) if failure.reason == reason::VOLUME_MISSING => {
-            Some(failure.message.as_str())
-        }
+        Volumes::Failed(failure) => Some(failure),
         _ => None,
     }
 }

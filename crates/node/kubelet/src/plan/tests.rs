@@ -594,6 +594,15 @@ fn missing_volume_blocks_new_and_restarting_containers() {
 }
 
 #[test]
+fn failed_mount_explains_why_a_container_is_not_created() {
+    let mut world = World::new(one_container("Always"));
+    let failure = Failure::after(None, MOUNT, reason::FAILED_MOUNT, "denied".to_owned(), world.now);
+    world.memory.volumes = Volumes::Failed(failure);
+    let state = json!(world.plan().status)["containerStatuses"][0]["state"].clone();
+    assert_eq!(state, json!({"waiting": {"reason": "ContainerCreating", "message": "denied"}}));
+}
+
+#[test]
 fn status_reports_volume_mounts() {
     let mut spec = one_container("Always");
     spec["containers"][0]["volumeMounts"] =

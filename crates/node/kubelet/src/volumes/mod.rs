@@ -324,13 +324,18 @@ fn check_host_path(config: &Config, kind: &str, path: &Path) -> io::Result<()> {
     };
     // Only `node_root` returns canonical paths. Others may lead through an administrator's symlinks.
     let is_canonical = config.settings.node_mounts.is_some();
+    let failed = |error: io::Error| {
+        io::Error::new(error.kind(), format!("failed to create {}: {error}", path.display()))
+    };
     match kind {
-        "DirectoryOrCreate" if is_canonical && !path.exists() => no_follow::create_dir_all(path),
-        "FileOrCreate" if is_canonical && !path.exists() => no_follow::create_file(path),
-        "DirectoryOrCreate" if !path.exists() => fs::create_dir_all(path),
+        "DirectoryOrCreate" if is_canonical && !path.exists() => {
+            no_follow::create_dir_all(path).map_err(failed)
+        }
+        "FileOrCreate" if is_canonical && !path.exists() => no_follow::create_file(path).map_err(failed),
+        "DirectoryOrCreate" if !path.exists() => fs::create_dir_all(path).map_err(failed),
         "FileOrCreate" if !path.exists() => match fs::File::create_new(path) {
             Err(_) if path.is_file() => Ok(()),
-            created => created.map(drop),
+            created => created.map(drop).map_err(failed),
         },
         "DirectoryOrCreate" | "Directory" if !path.is_dir() => wrong("a directory"),
         "FileOrCreate" | "File" if !path.is_file() => wrong("a file"),
@@ -596,6 +601,8 @@ mod tests {
         for (kind, path, fits) in rows {
             assert_eq!(check_host_path(&config, kind, path).is_ok(), fits, "{kind} {}", path.display());
         }
+        let error = check_host_path(&config, "DirectoryOrCreate", Path::new("/dev/null/a")).unwrap_err();
+        assert!(error.to_string().starts_with("failed to create /dev/null/a: "), "{error}");
         assert!(check_host_path(&config, "CharDevice", Path::new("/dev/null")).is_ok());
     }
 
