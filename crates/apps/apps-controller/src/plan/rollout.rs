@@ -147,12 +147,14 @@ fn judge_nodes(context: &Context<'_>, release: &Release, served: &ReleaseStatus)
         let cause = status.nodes.iter().find(|node| !node.message.is_empty());
         let cause = cause.map(|node| format!("; node {}: {}", node.name, node.message)).unwrap_or_default();
         let remaining = pending + status.deferred;
-        let what = format!("{remaining} nodes to be updated ({updated} updated, {offline} offline){cause}");
+        let nodes = if remaining == 1 { "node" } else { "nodes" };
+        let what = format!("{remaining} {nodes} to be updated ({updated} updated, {offline} offline){cause}");
         return Some(starting(&what).forever().into());
     }
     if updated == 0 && status.failed == 0 {
         let wait = match offline {
             0 => Wait::new(reason::UNSCHEDULABLE, "waiting for a node that matches eachNode"),
+            1 => Wait::new(reason::NODE_OFFLINE, "waiting for 1 offline node".to_owned()),
             _ => Wait::new(reason::NODE_OFFLINE, format!("waiting for {offline} offline nodes")),
         };
         return Some(wait.forever().into());

@@ -102,11 +102,7 @@ pub(super) fn compute(
         default_hosts: context.hosts.defaults.clone(),
         gateway,
         restarts: containers.fold(0, |sum, container| sum.saturating_add(container.restart_count)),
-        last_crash: replicas
-            .iter()
-            .filter_map(|pod| crash(pod))
-            .chain(earlier.last_crash.clone())
-            .max_by_key(|one| one.time),
+        last_crash: crashes(&replicas).chain(earlier.last_crash.clone()).max_by_key(|one| one.time),
         messaging: messaging(&replicas),
         schedules: jobs::schedule_statuses(context),
         last_run: jobs::last_run(context),
@@ -302,6 +298,16 @@ fn messaging(replicas: &[&Pod]) -> Option<MessagingStatus> {
         message: truncate(condition.message.as_deref().unwrap_or_default()),
     });
     Some(MessagingStatus { degraded_pods: count(degraded.len()), pods: reports.collect() })
+}
+
+/// Omits pods that are being replaced, because a device stops those before they are deleted.
+fn crashes(replicas: &[&Pod]) -> impl Iterator<Item = Crash> {
+    let replaced: BTreeSet<&str> =
+        replicas.iter().filter_map(|pod| coracle_device_rollout::predecessor_uid(pod)).collect();
+    replicas
+        .iter()
+        .filter(move |pod| !replaced.contains(object::uid(&pod.metadata)))
+        .filter_map(|pod| crash(pod))
 }
 
 /// The last exit of a replica's container that its node has not caused.

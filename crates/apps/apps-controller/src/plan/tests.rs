@@ -303,6 +303,22 @@ fn trial_decides_the_outcome() {
 }
 
 #[test]
+fn stop_of_a_replaced_pod_is_not_a_crash() {
+    let mut world = World::serving("");
+    world.patch("Pod/web-1", json!({"metadata": {"uid": "old"}}));
+    let mut successor = world.get("Pod/web-1").clone();
+    merge(&mut successor, json!({"metadata": {"annotations": {coracle_device_rollout::REPLACES: "old"}}}));
+    world.add("v1", "Pod/web-2", successor);
+
+    let state = json!({"terminated": {"exitCode": 0, "finishedAt": "1970-01-01T00:00:00Z"}});
+    world.patch("Pod/web-1", pod_status("Running", false, state));
+    assert!(world.app().status.last_crash.is_none());
+
+    world.remove("Pod/web-2");
+    assert!(world.app().status.last_crash.is_some());
+}
+
+#[test]
 fn settings_of_the_app_start_no_release_and_replace_no_pods() {
     for (settings, expected) in [
         ("host=a.test", "update Ingress/web"),
