@@ -38,6 +38,8 @@ pub(super) async fn run(DeviceArgs { dir, namespace, command }: DeviceArgs) -> R
             let rows = items.iter().map(|container| {
                 let ready = container.ready.to_string();
                 let restarts = container.restarts.to_string();
+                // The reason for a trap continues with a backtrace.
+                let reason = container.reason.lines().next().unwrap_or_default().to_owned();
                 Vec::from(
                     [
                         &container.namespace,
@@ -47,7 +49,7 @@ pub(super) async fn run(DeviceArgs { dir, namespace, command }: DeviceArgs) -> R
                         &container.state,
                         &restarts,
                         &container.image,
-                        &container.reason,
+                        &reason,
                     ]
                     .map(String::clone),
                 )

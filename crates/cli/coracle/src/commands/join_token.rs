@@ -38,6 +38,7 @@ pub(super) async fn run(arguments: JoinTokenArgs) -> Result<()> {
                 .delete(&name, &DeleteParams::default())
                 .await
                 .with_context(|| format!("failed to revoke token {id}"))?;
+            crate::terminal::note(format!("revoked token {id}"));
             Ok(())
         }
     }
