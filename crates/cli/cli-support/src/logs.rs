@@ -25,10 +25,12 @@ pub fn init(verbosity: u8, format: Format) {
     };
     // Libraries log at warn unless `RUST_LOG` is set. rustls warns about unusual handshakes, so any gateway
     // client could flood the log; openraft warns whenever a caller does not await its response.
-    // kube's default client logs every 5xx response, which its caller also gets.
+    // kube's default client logs every 5xx response, and the certificate verifier every rejection. Their callers get
+    // the same errors.
     // Targets match by prefix, so `coracle` selects every Coracle crate.
-    let default =
-        format!("warn,openraft=error,rustls::msgs=error,kube_client::client::builder=off,coracle={level}");
+    let default = format!(
+        "warn,openraft=error,rustls::msgs=error,kube_client::client::builder=off,rustls_platform_verifier=off,coracle={level}"
+    );
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
     let has_colors = has_colors(std::io::stderr().is_terminal(), std::env::var_os("NO_COLOR").as_deref());
     let builder =

@@ -43,7 +43,8 @@ pub(super) fn check_port(address: SocketAddr) -> Result<()> {
         _ => vec!["set --bind-address to an address of this machine".to_owned()],
     };
     let error = anyhow::Error::new(error).context(format!("failed to listen on {address} for --domain"));
-    Err(hints.into_iter().fold(error, |error, hint| error.hint(hint)))
+    // The hint that is added last is printed first.
+    Err(hints.into_iter().rfold(error, |error, hint| error.hint(hint)))
 }
 
 /// Warns about DNS records that are missing, or that lead to other machines.

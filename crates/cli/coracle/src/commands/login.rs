@@ -98,6 +98,7 @@ async fn verify(target: &Target) -> Result<String> {
         Err(error) => bail!(anyhow!(api_message(&error)).hint([
             "if the cluster has a domain, check the server's log for problems with DNS or the certificate",
             "otherwise, pass the port and the --ca-cert-hash that the server prints when it starts",
+            "on the server's machine, you can pass --certificate-authority with pki/ca.crt of its data directory",
         ])),
     };
 

@@ -75,7 +75,7 @@ impl MembershipApi {
     /// If the request is invalid, or the store rejects the change.
     pub(crate) async fn add_learner(&self, request: &JoinRequest) -> Result<JoinResponse, Status> {
         if !self.has_peers {
-            let message = "this server does not accept peers: restart it with --bind-address";
+            let message = "this server does not accept peers: restart it with a --bind-address other than loopback, or with --peer-port";
             return Err(Status::bad_request(message));
         }
         if let Some(message) = names::dns1123_subdomain(&request.name).first() {
