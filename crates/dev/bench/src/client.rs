@@ -119,8 +119,12 @@ impl Api {
         let kind = object["kind"].as_str().context("missing kind")?.to_lowercase();
         let root = if version == "v1" { "api" } else { "apis" };
         let scope = namespace.map(|name| format!("namespaces/{name}/")).unwrap_or_default();
-        let plural = if kind.ends_with('s') { "es" } else { "s" };
-        let path = format!("/{root}/{version}/{scope}{kind}{plural}");
+        let plural = match kind.strip_suffix('y') {
+            Some(stem) => format!("{stem}ies"),
+            None if kind.ends_with('s') => format!("{kind}es"),
+            None => format!("{kind}s"),
+        };
+        let path = format!("/{root}/{version}/{scope}{plural}");
         self.json(Method::POST, &path, serde_json::to_vec(object)?).await
     }
 

@@ -74,6 +74,8 @@ impl Options {
             burst_pods: size(500, 4),
             wasmtime_processes: size(50, 4),
             cold_starts: size(20, 1),
+            small_file_kb: 4,
+            large_file_kb: 1000,
             growth_nodes: size(5000, 3),
             growth_pods: size(150_000, 12),
             growth_step: size(5000, 6),
@@ -95,7 +97,7 @@ pub(crate) enum Section {
     Scheduling,
     /// Pod startup and density
     Pods,
-    /// HTTP serving and cold starts
+    /// HTTP serving, static files, and cold starts
     Http,
     /// The application templates and their usual hosts
     Templates,
@@ -132,6 +134,8 @@ pub(crate) struct Sizes {
     pub burst_pods: usize,
     pub wasmtime_processes: usize,
     pub cold_starts: usize,
+    pub small_file_kb: usize,
+    pub large_file_kb: usize,
     pub growth_nodes: usize,
     pub growth_pods: usize,
     pub growth_step: usize,

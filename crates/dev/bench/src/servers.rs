@@ -13,7 +13,7 @@ use crate::client::{Api, Endpoint, dial, unless_status};
 use crate::machine::free_address;
 use crate::objects::{self, object};
 use crate::options::Sizes;
-use crate::programs::{Build, Programs};
+use crate::programs::{Build, Programs, output};
 use crate::results::Subject;
 use crate::statistics::elapsed_ms;
 use crate::system::{PRECISE, RELAXED, System};
@@ -240,6 +240,14 @@ pub async fn commit(build: &Build) -> Result<Option<String>> {
     Ok(version["gitCommit"].as_str().filter(|commit| *commit != "unknown").map(str::to_owned))
 }
 
+/// Runs a `coracle` command in the directory of `system`, against the cluster that runs there.
+pub fn run_coracle(system: &System, build: &Build, arguments: &[&str]) -> Result<()> {
+    let dir = system.dir();
+    let mut command = Command::new(&build.path);
+    command.args(arguments).current_dir(dir).env("KUBECONFIG", dir.join(DATA_DIR).join("kubeconfig"));
+    output(&mut command).map(drop)
+}
+
 /// Creates a namespace with the ServiceAccount that pods need, unless a controller is faster.
 pub async fn create_namespace(api: &Api, name: &str) -> Result<()> {
     api.create(None, &objects::namespace(name)).await?;
@@ -288,7 +296,8 @@ pub async fn start_wasmtime(system: &mut System, wasmtime: &Path) -> Result<Sock
     Ok(address)
 }
 
-/// Starts nginx as a reverse proxy for `backend`, or else with a fixed response. Returns its address.
+/// Starts nginx as a reverse proxy for `backend`, or else with a fixed response. Returns its address. It also serves
+/// the files in the system's `site/static` directory.
 pub async fn start_nginx(
     system: &mut System,
     nginx: &Path,
@@ -309,7 +318,8 @@ pub async fn start_nginx(
     let config = format!(
         "daemon off; pid nginx.pid; worker_processes auto; events {{}}
          http {{ access_log off; {unlimited} {} {upstream}
-                 server {{ listen {address} reuseport; location / {{ {location} }} }} }}",
+                 server {{ listen {address} reuseport; location / {{ {location} }}
+                           location /static/ {{ root site; sendfile on; tcp_nopush on; }} }} }}",
         paths.concat()
     );
     system.write("nginx.conf", config)?;

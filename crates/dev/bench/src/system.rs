@@ -33,9 +33,12 @@ impl System {
         self.dir.path()
     }
 
+    /// Writes a file below the system's directory, and creates its parent directories if necessary.
     pub fn write(&self, name: &str, contents: impl AsRef<[u8]>) -> Result<PathBuf> {
         let path = self.dir().join(name);
-        std::fs::write(&path, contents).with_context(|| format!("failed to write {}", path.display()))?;
+        let failed = || format!("failed to write {}", path.display());
+        std::fs::create_dir_all(path.parent().unwrap_or(self.dir())).with_context(failed)?;
+        std::fs::write(&path, contents).with_context(failed)?;
         Ok(path)
     }
 

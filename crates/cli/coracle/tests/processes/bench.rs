@@ -18,9 +18,13 @@ fn quick(arguments: &[&str]) -> String {
 #[test]
 fn comparison_measures_every_section() {
     let page = quick(&["--no-peers", "startup", "api", "scheduling", "pods", "http"]);
-    for row in
-        ["Control plane idle memory", "Watch event CPU, protobuf", "Pod start CPU", "Cold start latency"]
-    {
+    for row in [
+        "Control plane idle memory",
+        "Watch event CPU, protobuf",
+        "Pod start CPU",
+        "Cold start latency",
+        "HTTP request CPU, large file",
+    ] {
         assert!(page.contains(&format!("| {row} |")), "{row} is missing from {page}");
     }
 }

@@ -6,7 +6,6 @@ mod stubs;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -16,9 +15,9 @@ use super::load::{Load, Samples};
 use crate::client::Http;
 use crate::machine::free_address;
 use crate::options::Sizes;
-use crate::programs::{Build, Programs, output};
+use crate::programs::{Build, Programs};
 use crate::results::{Comparison, Results, Subject, Unit};
-use crate::servers::{DATA_DIR, Server};
+use crate::servers::{Server, run_coracle};
 use crate::statistics::{elapsed_ms, percentile};
 use crate::system::{RELAXED, System};
 
@@ -108,8 +107,8 @@ async fn start(template: &Template, programs: &Programs) -> Result<Vec<Contender
     for build in &programs.builds {
         let (Server { subject, system, .. }, address) = Server::coracle_up(build).await?;
         let cluster = Contender { subject, system, address, comparisons };
-        cluster.coracle(build, &["new", "app", "--language", template.language])?;
-        cluster.coracle(build, &["build", "app"])?;
+        run_coracle(&cluster.system, build, &["new", "app", "--language", template.language])?;
+        run_coracle(&cluster.system, build, &["build", "app"])?;
         cluster.deploy(build).await?;
         contenders.push(cluster);
     }
@@ -169,15 +168,8 @@ impl Contender {
         self.system.dir().join("app")
     }
 
-    fn coracle(&self, build: &Build, arguments: &[&str]) -> Result<()> {
-        let dir = self.system.dir();
-        let mut command = Command::new(&build.path);
-        command.args(arguments).current_dir(dir).env("KUBECONFIG", dir.join(DATA_DIR).join("kubeconfig"));
-        output(&mut command).map(drop)
-    }
-
     async fn deploy(&self, build: &Build) -> Result<()> {
-        self.coracle(build, &["deploy", "./app", "--host", HOST])?;
+        run_coracle(&self.system, build, &["deploy", "./app", "--host", HOST])?;
         Http::get_once(self.address, HOST).await
     }
 

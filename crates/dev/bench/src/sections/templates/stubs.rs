@@ -64,7 +64,6 @@ pub fn link(system: &System, component: &[u8]) -> Result<PathBuf> {
 
 /// Returns a component that exports the interfaces.
 fn generate(system: &System, interfaces: &[&str]) -> Result<Vec<u8>> {
-    fs::create_dir_all(system.dir().join("wit/deps"))?;
     for (index, package) in PACKAGES.iter().enumerate() {
         system.write(&format!("wit/deps/{index}.wit"), package)?;
     }
