@@ -11,7 +11,7 @@ use serde::Serialize;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask bench")]
 pub struct Options {
-    /// Sections to measure. Default: all except `templates` and `soak`. `--quick` adds `soak`
+    /// Sections to measure. Default: all except `templates`, `waiting`, and `soak`. `--quick` adds `soak`
     #[arg(value_name = "SECTION")]
     sections: Vec<Section>,
     /// Coracle binary to measure, instead of building one
@@ -48,8 +48,11 @@ impl Options {
         if !self.sections.is_empty() {
             return self.sections.clone();
         }
-        let is_default =
-            |section: &Section| *section != Section::Templates && (self.quick || *section != Section::Soak);
+        let is_default = |section: &Section| match section {
+            Section::Templates | Section::Waiting => false,
+            Section::Soak => self.quick,
+            _ => true,
+        };
         Section::value_variants().iter().copied().filter(is_default).collect()
     }
 
@@ -76,6 +79,8 @@ impl Options {
             cold_starts: size(20, 1),
             small_file_kb: 4,
             large_file_kb: 1000,
+            waiting_clients: 200,
+            waiting_ms: 500,
             growth_nodes: size(5000, 3),
             growth_pods: size(150_000, 12),
             growth_step: size(5000, 6),
@@ -101,6 +106,8 @@ pub(crate) enum Section {
     Http,
     /// The application templates and their usual hosts
     Templates,
+    /// Python and JavaScript applications whose requests wait, and their usual hosts
+    Waiting,
     /// Growth toward 150,000 pods on 5,000 fake nodes
     Growth,
     /// Resource use under churn, traffic, and faults
@@ -136,6 +143,9 @@ pub(crate) struct Sizes {
     pub cold_starts: usize,
     pub small_file_kb: usize,
     pub large_file_kb: usize,
+    pub waiting_clients: usize,
+    /// How long a waiting application delays each response.
+    pub waiting_ms: usize,
     pub growth_nodes: usize,
     pub growth_pods: usize,
     pub growth_step: usize,

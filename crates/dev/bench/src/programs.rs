@@ -10,8 +10,19 @@ use coracle_hint::WithHint as _;
 use crate::options::{Options, Section};
 use crate::results::Subject;
 
-const PEERS: [&str; 9] =
-    ["cargo", "etcd", "go", "gunicorn", "kube-apiserver", "kube-scheduler", "nginx", "wasmtime", "workerd"];
+const PEERS: [&str; 11] = [
+    "cargo",
+    "etcd",
+    "go",
+    "gunicorn",
+    "kube-apiserver",
+    "kube-scheduler",
+    "nginx",
+    "node",
+    "uvicorn",
+    "wasmtime",
+    "workerd",
+];
 
 pub struct Programs {
     /// The build under test, followed by the baselines.
@@ -52,6 +63,7 @@ impl Programs {
             Section::Pods => (&self.builds[..], &["wasmtime"]),
             Section::Http => (&self.builds[..], &["nginx", "wasmtime"]),
             Section::Templates => (&self.builds[..], &["cargo", "go", "gunicorn", "wasmtime", "workerd"]),
+            Section::Waiting => (&self.builds[..], &["node", "uvicorn"]),
             Section::Growth => (&self.builds[..1], &["etcd"]),
             Section::Soak => (&self.builds[..1], &[]),
         };

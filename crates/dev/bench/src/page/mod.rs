@@ -78,6 +78,7 @@ fn text(section: Section, record: &Record) -> String {
         }
         Section::Http => include_str!("text/http.md"),
         Section::Templates => include_str!("text/templates.md"),
+        Section::Waiting => include_str!("text/waiting.md"),
         Section::Growth => include_str!("text/growth.md"),
         Section::Soak => include_str!("text/soak.md"),
     };

@@ -26,6 +26,7 @@ pub async fn measure(section: Section, programs: &Programs, sizes: &Sizes) -> Re
         Section::Pods => compare(section, programs, sizes, pods::round, pods::SUMMARY).await,
         Section::Http => compare(section, programs, sizes, serving::round, serving::SUMMARY).await,
         Section::Templates => templates::measure(programs, sizes).await,
+        Section::Waiting => templates::waiting::measure(programs, sizes).await,
         Section::Growth => growth::measure(programs, sizes).await.map(Results::Growth),
         Section::Soak => soak::run(&programs.builds[0], sizes).await.map(Results::Soak),
     }

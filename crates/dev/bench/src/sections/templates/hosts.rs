@@ -20,6 +20,18 @@ pub fn gunicorn(system: &mut System, gunicorn: &Path, project: &Path, address: S
     system.spawn("gunicorn", Command::new(gunicorn).args(options).arg("--chdir").arg(project).arg("app:app"))
 }
 
+pub fn uvicorn(system: &mut System, uvicorn: &Path, project: &Path, address: SocketAddr) -> Result<()> {
+    let mut command = Command::new(uvicorn);
+    command.args([format!("--host={}", address.ip()), format!("--port={}", address.port())]);
+    system.spawn("uvicorn", command.arg("--app-dir").arg(project).arg("app:app"))
+}
+
+pub fn node(system: &mut System, node: &Path, project: &Path, address: SocketAddr) -> Result<()> {
+    let mut command = Command::new(node);
+    command.env("BIND_ADDRESS", address.ip().to_string()).env("PORT", address.port().to_string());
+    system.spawn("node", command.arg(project.join("server.js")))
+}
+
 pub fn workerd(system: &mut System, workerd: &Path, project: &Path, address: SocketAddr) -> Result<()> {
     let bundle = ["src/index.js", "--bundle", "--format=esm"];
     system.write("worker.js", output(Command::new("esbuild").args(bundle).current_dir(project))?)?;

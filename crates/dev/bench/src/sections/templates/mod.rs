@@ -2,10 +2,11 @@
 
 mod hosts;
 mod stubs;
+pub mod waiting;
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -118,13 +119,19 @@ async fn start(template: &Template, programs: &Programs) -> Result<Vec<Contender
         (Subject::WASMTIME, wasmtime, hosts::wasmtime, &[SAME_MODULE]),
     ] {
         let Some(program) = program else { continue };
-        let mut system = System::new()?;
-        let address = free_address()?;
-        start(&mut system, program, &project, address)?;
-        system.wait_for("the application", RELAXED, async || Http::get_once(address, HOST).await).await?;
+        let (system, address) = start_peer(start, program, &project).await?;
         contenders.push(Contender { subject, system, address, comparisons });
     }
     Ok(contenders)
+}
+
+/// Serves a project on a peer, and returns once it responds.
+async fn start_peer(start: hosts::Start, program: &Path, project: &Path) -> Result<(System, SocketAddr)> {
+    let mut system = System::new()?;
+    let address = free_address()?;
+    start(&mut system, program, project, address)?;
+    system.wait_for("the application", RELAXED, async || Http::get_once(address, HOST).await).await?;
+    Ok((system, address))
 }
 
 async fn compare(
@@ -141,24 +148,23 @@ async fn compare(
     let sizes = round.sizes;
     let mut rate = None;
     for contender in round.order(contenders) {
-        contender.load(sizes, sizes.ticks(if round.number == 0 { 5.0 } else { 1.0 }), None).await?;
-        let samples = contender.load(sizes, sizes.ticks(3.0), None).await?;
+        contender.load(sizes.in_flight, sizes.ticks(if round.number == 0 { 5.0 } else { 1.0 }), None).await?;
+        let samples = contender.load(sizes.in_flight, sizes.ticks(3.0), None).await?;
         add(contender, CPU, Unit::Microseconds, samples.cpu_us());
         if contender.subject == Subject::Coracle {
             rate = Some(samples.rate() / 2.0);
         }
     }
     for contender in round.order(contenders) {
-        let samples = contender.load(sizes, sizes.ticks(3.0), rate).await?;
+        let samples = contender.load(sizes.in_flight, sizes.ticks(3.0), rate).await?;
         add(contender, "p99 latency", Unit::Milliseconds, percentile(&samples.latencies_ms, 99.0));
     }
     Ok(())
 }
 
 impl Contender {
-    async fn load(&self, sizes: &Sizes, duration: Duration, rate: Option<f64>) -> Result<Samples> {
+    async fn load(&self, connections: usize, duration: Duration, rate: Option<f64>) -> Result<Samples> {
         let address = self.address;
-        let connections = sizes.in_flight;
         let mut samples = Samples::default();
         let load = Load { address, host: HOST, path: "/hello/world", connections, duration, rate };
         load.run(&self.system, &mut samples).await.map(|()| samples)
