@@ -1,7 +1,9 @@
-//! The machine that runs the benchmarks: its hardware, its free memory, and loopback addresses.
+//! The machine that runs the benchmarks: its hardware, its free memory, disk use, and loopback addresses.
 
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Instant;
 
@@ -48,6 +50,22 @@ pub fn free_address() -> Result<SocketAddr> {
         .map(|_| SocketAddr::from((ip, FIRST_PORT + NEXT.fetch_add(1, Ordering::Relaxed) % PORTS)))
         .find(|address| TcpListener::bind(address).is_ok())
         .with_context(|| format!("failed to find a free port on {ip}"))
+}
+
+/// The disk space that the files below `dir` occupy, in megabytes.
+pub fn disk_use_mb(dir: &Path) -> Result<f64> {
+    let mut blocks = 0;
+    for entry in walkdir::WalkDir::new(dir) {
+        match entry.and_then(|entry| entry.metadata()) {
+            Ok(metadata) => blocks += metadata.blocks(),
+            // Files are deleted during the walk.
+            Err(error)
+                if error.depth() > 0
+                    && error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(blocks as f64 * 512.0 / 1e6)
 }
 
 pub fn read(path: &str) -> Result<String> {

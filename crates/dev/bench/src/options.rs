@@ -76,6 +76,7 @@ impl Options {
             single_pods: size(30, 2),
             burst_pods: size(500, 4),
             wasmtime_processes: size(50, 4),
+            applications: size(1000, 2),
             cold_starts: size(20, 1),
             small_file_kb: 4,
             large_file_kb: 1000,
@@ -102,6 +103,8 @@ pub(crate) enum Section {
     Scheduling,
     /// Pod startup and density
     Pods,
+    /// The cost of many distinct applications that are scaled to zero
+    Density,
     /// HTTP serving, static files, and cold starts
     Http,
     /// The application templates and their usual hosts
@@ -140,6 +143,7 @@ pub(crate) struct Sizes {
     pub single_pods: usize,
     pub burst_pods: usize,
     pub wasmtime_processes: usize,
+    pub applications: usize,
     pub cold_starts: usize,
     pub small_file_kb: usize,
     pub large_file_kb: usize,

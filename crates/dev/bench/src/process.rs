@@ -37,6 +37,8 @@ impl Process {
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).process_group(0);
         // With this variable, wasmtime captures a backtrace whenever it drops an instance.
         command.env_remove("RUST_BACKTRACE");
+        // With this one, a cluster would reuse the code that an earlier round compiled.
+        command.env_remove("CORACLE_CODE_CACHE_DIR");
         // SAFETY: the closure makes one system call and does not allocate.
         #[expect(unsafe_code, reason = "children must exit even if the benchmark is killed")]
         unsafe {

@@ -61,6 +61,7 @@ impl Programs {
             Section::Startup | Section::Api => (&self.builds[..], &["etcd", "kube-apiserver"]),
             Section::Scheduling => (&self.builds[..], &["etcd", "kube-apiserver", "kube-scheduler"]),
             Section::Pods => (&self.builds[..], &["wasmtime"]),
+            Section::Density => (&self.builds[..], &[]),
             Section::Http => (&self.builds[..], &["nginx", "wasmtime"]),
             Section::Templates => (&self.builds[..], &["cargo", "go", "gunicorn", "wasmtime", "workerd"]),
             Section::Waiting => (&self.builds[..], &["node", "uvicorn"]),

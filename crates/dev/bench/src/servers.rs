@@ -27,7 +27,7 @@ const IGNORE_DISK_USAGE: [&str; 2] = ["--eviction-hard=", "--image-gc-high-thres
 /// Connections of a client. Both API servers limit the streams on one.
 const CONNECTIONS: usize = 4;
 /// The module in the image [`objects::HELLO`].
-const HELLO_MODULE: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/hello.wasm");
+pub const HELLO_MODULE: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/hello.wasm");
 
 /// A control plane that can be started.
 #[derive(Clone, Copy)]

@@ -30,6 +30,12 @@ fn comparison_measures_every_section() {
 }
 
 #[test]
+fn density_deploys_and_wakes_applications() {
+    let page = quick(&["density"]);
+    assert!(page.contains("| Cold start latency with all applications |"), "{page}");
+}
+
+#[test]
 fn growth_reaches_its_target_on_both_stores() {
     let Some(_) = coracle_test_support::tool("etcd") else { return };
     let page = quick(&["growth", "--growth-minutes=8"]);

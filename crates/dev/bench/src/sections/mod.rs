@@ -1,6 +1,7 @@
 //! The measurements. Each section's method is described in `page/text`.
 
 mod api;
+mod density;
 mod growth;
 mod load;
 mod pods;
@@ -24,6 +25,7 @@ pub async fn measure(section: Section, programs: &Programs, sizes: &Sizes) -> Re
             compare(section, programs, sizes, scheduling::round, scheduling::SUMMARY).await
         }
         Section::Pods => compare(section, programs, sizes, pods::round, pods::SUMMARY).await,
+        Section::Density => compare(section, programs, sizes, density::round, &[]).await,
         Section::Http => compare(section, programs, sizes, serving::round, serving::SUMMARY).await,
         Section::Templates => templates::measure(programs, sizes).await,
         Section::Waiting => templates::waiting::measure(programs, sizes).await,

@@ -6,8 +6,6 @@ mod cluster;
 mod workloads;
 
 use std::cell::RefCell;
-use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Instant;
 
@@ -19,6 +17,7 @@ use tokio::time::sleep;
 use self::cluster::{Cluster, NODE};
 use self::workloads::Workload;
 use crate::client::TIMEOUT;
+use crate::machine::disk_use_mb;
 use crate::options::Sizes;
 use crate::programs::Build;
 use crate::results::{Resource, Soak, rounded};
@@ -178,19 +177,4 @@ async fn count_series(server: &Server, paths: &[String]) -> Result<usize> {
         count += text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count();
     }
     Ok(count)
-}
-
-fn disk_use_mb(dir: &Path) -> Result<f64> {
-    let mut blocks = 0;
-    for entry in walkdir::WalkDir::new(dir) {
-        match entry.and_then(|entry| entry.metadata()) {
-            Ok(metadata) => blocks += metadata.blocks(),
-            // Files are deleted during the walk.
-            Err(error)
-                if error.depth() > 0
-                    && error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(blocks as f64 * 512.0 / 1e6)
 }
