@@ -42,6 +42,9 @@ pub fn find(owner: &Path) -> Option<PathBuf> {
 /// # Errors
 /// If there is no tmpfs, or another user has created the directory.
 pub fn create(owner: &Path) -> io::Result<PathBuf> {
+    if !cfg!(target_os = "linux") {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "memory-backed directories require Linux"));
+    }
     let is_memory = rustix::fs::statfs(SHARED).is_ok_and(|fs| i128::from(fs.f_type) == TMPFS);
     if !is_memory {
         return Err(io::Error::other(format!("no tmpfs is mounted at {SHARED}")));
