@@ -29,3 +29,4 @@ pub mod sealed;
 pub mod supervised;
 pub mod tasks;
 mod temporary;
+pub mod usage;

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use crate::usage::physical_memory;
+
 /// Memory of the machine, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Memory {
@@ -19,23 +21,6 @@ pub fn capacity_bytes() -> u64 {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let allowed = cgroup_memory_bytes(&cgroups, Path::new("/sys/fs/cgroup"));
     physical_memory().total.min(allowed.unwrap_or(u64::MAX))
-}
-
-/// The memory of the whole machine.
-#[cfg(target_os = "linux")]
-#[must_use]
-pub fn physical_memory() -> Memory {
-    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    Memory { total: bytes_of(&meminfo, "MemTotal:"), available: bytes_of(&meminfo, "MemAvailable:") }
-}
-
-/// The memory of the whole machine.
-#[cfg(not(target_os = "linux"))]
-#[must_use]
-pub fn physical_memory() -> Memory {
-    let Ok(mut system) = sysinfo::System::new() else { return Memory::default() };
-    system.refresh_memory();
-    Memory { total: system.total_memory(), available: system.available_memory() }
 }
 
 /// The least memory limit of this process' cgroup and those above it, if there is one.
@@ -60,13 +45,6 @@ fn cgroup_memory_bytes(cgroups: &str, root: &Path) -> Option<u64> {
     limits.min()
 }
 
-#[cfg(any(target_os = "linux", test))]
-fn bytes_of(meminfo: &str, name: &str) -> u64 {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-    let kib = line.split_whitespace().next().and_then(|number| number.parse::<u64>().ok());
-    kib.unwrap_or(0).saturating_mul(1024)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,11 +66,5 @@ mod tests {
         assert_eq!(limit("0::/unseen/here\n"), Some(8000));
         assert_eq!(limit("5:cpu,cpuacct:/x\n4:memory:/docker/1\n"), Some(3000));
         assert_eq!(limit(""), None);
-    }
-
-    #[test]
-    fn parses_meminfo() {
-        assert_eq!(bytes_of("MemTotal: 8 kB\nMemAvailable:   2 kB\n", "MemAvailable:"), 2048);
-        assert_eq!(bytes_of("", "MemTotal:"), 0);
     }
 }

@@ -68,7 +68,7 @@ pub enum Input {
 /// What a child may use. It is killed beyond that.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Anonymous memory, in bytes. Three quarters of the machine's memory apply if that is less.
+    /// Anonymous memory (resident memory on macOS), in bytes. Three quarters of the machine's memory apply if that is less.
     pub memory_bytes: u64,
     /// CPU time, in seconds.
     pub cpu_seconds: u64,

@@ -1,14 +1,15 @@
 //! Starts, measures and kills a child process.
 
-use std::fs;
 use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use coracle_hint::Message;
+use coracle_util::usage;
 use parking_lot::Mutex;
 
 use crate::wire::ERROR_BYTES_MAX;
@@ -105,9 +106,9 @@ impl Process {
         Ok(Self { name, child, _listed, stderr, memory_bytes_max, is_machine_limited, memory_hint })
     }
 
-    /// Fails if the child exceeds its memory limit, or the machine is about to run out; never without `/proc`.
+    /// Fails if the child exceeds its memory limit, or the machine is about to run out.
     pub(crate) fn check_memory(&self) -> Result<(), JobError> {
-        let Some(bytes) = self.anonymous_bytes() else { return Ok(()) };
+        let Some(bytes) = usage::process_memory_bytes(self.child.id()) else { return Ok(()) };
         if bytes > self.memory_bytes_max {
             let problem = format!("exceeded the limit of {} MiB of memory", self.memory_bytes_max >> 20);
             return Err(JobError::Rejected(match self.is_machine_limited {
@@ -117,7 +118,7 @@ impl Process {
         }
 
         if bytes > AVAILABLE_BYTES_MIN {
-            let machine = coracle_util::memory::physical_memory();
+            let machine = usage::physical_memory();
             if machine.total > 0 && machine.available < AVAILABLE_BYTES_MIN {
                 let problem = format!("was stopped at {} MiB", bytes >> 20);
                 return Err(JobError::Interrupted(self.describe_shortage(&problem)));
@@ -134,20 +135,9 @@ impl Process {
         }
     }
 
-    /// The CPU time that the child has used, in clock ticks; `None` without `/proc`.
-    pub(crate) fn cpu_ticks(&self) -> Option<u64> {
-        let text = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).ok()?;
-        // The name can contain anything. User and system time are the 12th and 13th fields after it.
-        let (_, fields) = text.rsplit_once(')')?;
-        fields.split_whitespace().skip(11).take(2).map(|field| field.parse::<u64>().ok()).sum()
-    }
-
-    fn anonymous_bytes(&self) -> Option<u64> {
-        let text = fs::read_to_string(format!("/proc/{}/statm", self.child.id())).ok()?;
-        let mut pages = text.split(' ').skip(1).map(str::parse::<u64>);
-        let resident = pages.next()?.ok()?;
-        let of_files = pages.next()?.ok()?;
-        Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
+    /// The CPU time that the child has used; `None` if it cannot be measured.
+    pub(crate) fn cpu_time(&self) -> Option<Duration> {
+        usage::process_cpu_time(self.child.id())
     }
 
     /// Explains why the child has closed its socket.

@@ -42,19 +42,19 @@ struct Link {
 #[derive(Default)]
 struct StallDetector {
     timeouts: u32,
-    cpu_ticks: Option<u64>,
+    cpu_time: Option<Duration>,
 }
 
 impl StallDetector {
     /// Records a timeout, and returns whether the child has used no CPU time for [`STALL_TIMEOUTS`] of them.
-    fn record_timeout(&mut self, cpu_ticks: impl FnOnce() -> Option<u64>) -> bool {
+    fn record_timeout(&mut self, cpu_time: impl FnOnce() -> Option<Duration>) -> bool {
         self.timeouts += 1;
         if self.timeouts < STALL_TIMEOUTS {
             return false;
         }
         self.timeouts = 0;
-        let earlier = std::mem::replace(&mut self.cpu_ticks, cpu_ticks());
-        earlier.is_some() && earlier == self.cpu_ticks
+        let earlier = std::mem::replace(&mut self.cpu_time, cpu_time());
+        earlier.is_some() && earlier == self.cpu_time
     }
 }
 
@@ -188,7 +188,7 @@ impl Link {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return result,
             }
-            if stall.record_timeout(|| self.process.as_ref().and_then(Process::cpu_ticks)) {
+            if stall.record_timeout(|| self.process.as_ref().and_then(Process::cpu_time)) {
                 let stalled = JobError::Interrupted("the job made no progress for three minutes".to_owned());
                 return Err(io::Error::other(stalled));
             }
@@ -258,9 +258,10 @@ mod tests {
     fn a_silent_job_is_stalled_only_if_it_uses_no_cpu_time() {
         let mut stall = StallDetector::default();
         let periods = [(None, false), (None, false), (Some(1), false), (Some(2), false), (Some(2), true)];
-        for (ticks, expected) in periods {
-            assert!((1..STALL_TIMEOUTS).all(|_| !stall.record_timeout(|| ticks)));
-            assert_eq!(stall.record_timeout(|| ticks), expected, "{ticks:?}");
+        for (seconds, expected) in periods {
+            let time = seconds.map(Duration::from_secs);
+            assert!((1..STALL_TIMEOUTS).all(|_| !stall.record_timeout(|| time)));
+            assert_eq!(stall.record_timeout(|| time), expected, "{time:?}");
         }
     }
 }

@@ -4,12 +4,9 @@ use std::fs;
 use std::path::Path;
 
 pub(crate) use coracle_util::memory::Memory;
-use coracle_util::memory::physical_memory;
+use coracle_util::usage::{machine_cpu_time, physical_memory};
 
 use crate::plan::eviction::Level;
-
-/// Nanoseconds per tick in `/proc/stat`.
-const TICK_NS: u64 = 10_000_000;
 
 /// Capacity and free space of a file system, in bytes and inodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,9 +17,9 @@ pub(crate) struct Disk {
     pub(crate) inodes_free: u64,
 }
 
-/// CPU time used since boot.
+/// Cumulative CPU time.
 pub(super) fn cpu_ns() -> u64 {
-    busy_ticks(&fs::read_to_string("/proc/stat").unwrap_or_default()).saturating_mul(TICK_NS)
+    u64::try_from(machine_cpu_time().as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// The memory that this process may use now: the machine's, or its cgroup's where that has less.
@@ -46,7 +43,7 @@ fn cgroup_memory(dir: &Path) -> Option<Memory> {
     Some(Memory { total, available: total.saturating_sub(used) })
 }
 
-/// The PID limit and the number of PIDs still available.
+/// The PID limit and the number of PIDs still available. Only Linux accepts thresholds for it.
 pub(crate) fn pid_availability() -> Level {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let pid_max = read("/proc/sys/kernel/pid_max").trim().parse().unwrap_or(u64::MAX);
@@ -69,13 +66,6 @@ pub(crate) fn disk(path: &Path) -> Disk {
     }
 }
 
-/// The first line holds the user, nice, system, idle, iowait, irq, softirq and steal times of all CPUs.
-fn busy_ticks(stat: &str) -> u64 {
-    let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
-    let numbers = fields.map(|field| field.parse::<u64>().unwrap_or(0)).enumerate();
-    numbers.filter(|(at, _)| !matches!(at, 3 | 4) && *at < 8).map(|(_, ticks)| ticks).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -94,8 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn parses_proc_stat_and_meminfo() {
-        assert_eq!(busy_ticks("cpu  10 1 5 1000 50 2 3 4 7 8\ncpu0 1 1 1"), 25);
+    fn measures_processes_and_memory() {
         let processes = pid_availability();
         assert!(processes.available > 0 && processes.available < processes.capacity);
         let memory = memory();
