@@ -170,7 +170,7 @@ impl Sharing {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use coracle_cri::runtime::v1::LinuxContainerResources;
     use rustix::time::{ClockId, clock_gettime};

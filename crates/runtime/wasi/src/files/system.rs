@@ -37,7 +37,7 @@ mod calls {
     use std::os::unix::fs::MetadataExt as _;
     use std::path::PathBuf;
 
-    use rustix::io::{Errno, Result};
+    use rustix::io::Result;
 
     /// A path that leads to `file` while it is open, even if it is moved.
     pub fn path_of_open(file: &File) -> io::Result<PathBuf> {
@@ -51,7 +51,35 @@ mod calls {
     }
 
     /// On macOS, append mode is per descriptor, not per write.
-    pub fn append_once(_: &File, _: &[u8]) -> Result<usize> {
-        Err(Errno::NOSYS)
+    pub fn append_once(file: &File, bytes: &[u8]) -> Result<usize> {
+        super::append_locked(file, bytes)
+    }
+}
+
+/// Appends with a single, possibly short, write. It is atomic only among the appends of this process.
+#[cfg(any(test, target_os = "macos"))]
+fn append_locked(file: &std::fs::File, bytes: &[u8]) -> rustix::io::Result<usize> {
+    static APPENDING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
+    let _guard = APPENDING.lock();
+    let end = rustix::fs::fstat(file)?.st_size.unsigned_abs();
+    rustix::io::pwrite(file, bytes, end)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn concurrent_locked_appends_are_not_lost() {
+        let file = tempfile::tempfile().unwrap();
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    for _ in 0..500 {
+                        assert_eq!(super::append_locked(&file, b"x"), Ok(1));
+                    }
+                });
+            }
+        });
+        assert_eq!(file.metadata().unwrap().len(), 2000);
     }
 }
