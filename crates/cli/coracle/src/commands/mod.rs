@@ -328,5 +328,30 @@ fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     // A failure only reduces the number of concurrent clients.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(file_limit(limit)), ..limit });
+}
+
+/// The soft open-file limit to request. It is always finite, because descriptor budgets are derived from it.
+fn file_limit(limit: Rlimit) -> u64 {
+    /// The most that macOS is certain to grant, although it reports no hard limit. See its setrlimit(2).
+    const OPEN_MAX: u64 = 10_240;
+
+    limit.maximum.unwrap_or_else(|| limit.current.unwrap_or(0).max(OPEN_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Rlimit, file_limit};
+
+    #[test]
+    fn file_limit_is_finite_without_a_hard_limit() {
+        for (current, maximum, expected) in [
+            (Some(1024), Some(4096), 4096),
+            (Some(256), None, 10_240),
+            (Some(50_000), None, 50_000),
+            (None, None, 10_240),
+        ] {
+            assert_eq!(file_limit(Rlimit { current, maximum }), expected);
+        }
+    }
 }

@@ -148,7 +148,8 @@ fn disk(dir: &Path) -> std::io::Result<Disk> {
 fn limits() -> Limits {
     let setting = |name: &str| fs::read_to_string(format!("/proc/sys/vm/{name}")).ok()?.trim().parse().ok();
     Limits {
-        files: getrlimit(Resource::Nofile).maximum,
+        // Every command has already raised it as far as possible.
+        files: getrlimit(Resource::Nofile).current,
         address_space_bytes: getrlimit(Resource::As).current,
         memory_maps: setting("max_map_count"),
         overcommit_mode: setting("overcommit_memory"),
