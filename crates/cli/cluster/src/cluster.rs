@@ -94,6 +94,7 @@ impl Cluster {
 
     async fn start_inner(mut config: ClusterConfig, progress: Progress) -> Result<Self> {
         config.check_host_commands()?;
+        config.check_node_addresses(coracle_util::listen::is_unassigned)?;
         // Warm up the engine while the servers start. Any failure surfaces when the first node starts.
         let _engine = (config.agents > 0 && !config.safe_mode && config.isolation == Isolation::InProcess)
             .then(|| tokio::task::spawn_blocking(coracle_wasi::host::warm_engine));

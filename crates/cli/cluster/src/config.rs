@@ -159,12 +159,29 @@ impl ClusterConfig {
         Ok(())
     }
 
+    /// Fails if a node needs a loopback address that `is_unassigned`. macOS has only 127.0.0.1 by default.
+    pub(crate) fn check_node_addresses(&self, is_unassigned: fn(IpAddr) -> bool) -> anyhow::Result<()> {
+        for index in 0..u32::from(self.agents) {
+            let address = Ipv4Addr::from(u32::from(self.node_ip).wrapping_add(index));
+            ensure!(
+                !address.is_loopback() || !is_unassigned(address.into()),
+                anyhow!(
+                    "node {} needs the loopback address {address}, which this machine does not have",
+                    index + 1
+                )
+                .hint(format!("use one node, or on macOS run `sudo ifconfig lo0 alias {address}`"))
+            );
+        }
+        Ok(())
+    }
+
     /// Host commands give API users access to this machine, so they require a disposable cluster that no other
     /// machine can reach.
     pub(crate) fn check_host_commands(&self) -> anyhow::Result<()> {
         if !self.node.image_rules.has_host_commands() {
             return Ok(());
         }
+        ensure!(cfg!(target_os = "linux"), "host commands require Linux");
         ensure!(
             self.ephemeral && self.datastore.is_none(),
             anyhow!("host commands require an ephemeral cluster with the embedded store")
@@ -216,5 +233,16 @@ mod tests {
             ClusterConfig { agents, ..ClusterConfig::default() }.check_pod_range(AddressRanges::default())
         };
         assert!(check(256).is_ok() && check(257).is_err());
+    }
+
+    #[test]
+    fn rejects_nodes_without_a_loopback_address() {
+        let check = |agents| {
+            let config = ClusterConfig { agents, ..ClusterConfig::default() };
+            config.check_node_addresses(|address| address != IpAddr::V4(Ipv4Addr::LOCALHOST))
+        };
+        assert!(check(1).is_ok());
+        let error = format!("{:#}", check(2).unwrap_err());
+        assert!(error.contains("node 2 needs the loopback address 127.0.0.2"), "{error}");
     }
 }

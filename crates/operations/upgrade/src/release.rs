@@ -80,7 +80,8 @@ pub(crate) fn verified_tarball(
 /// Returns the published targets for this architecture, best first. An agent-only build prefers agent-only
 /// targets.
 fn compatible_targets(variant: BuildVariant) -> Vec<String> {
-    let full = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    let system = if cfg!(target_os = "macos") { "apple-darwin" } else { "unknown-linux-gnu" };
+    let full = format!("{}-{system}", std::env::consts::ARCH);
     match variant {
         BuildVariant::Full => vec![full],
         BuildVariant::AgentOnly => vec![format!("{full}-agent"), full],

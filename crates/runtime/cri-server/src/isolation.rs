@@ -37,6 +37,12 @@ pub struct ConfinementError(String);
 
 impl Isolation {
     pub(crate) fn backend(self) -> Result<Arc<dyn Backend>, HostError> {
+        if !cfg!(target_os = "linux") {
+            tracing::warn!(
+                "process confinement requires Linux, so pods, the compiler and image unpacking are not confined; \
+                 run only images that you trust"
+            );
+        }
         Ok(match self {
             Self::InProcess => Arc::new(InProcess(Host::shared()?)),
             Self::Workers(config) => Arc::new(WorkerPool::new(config.executable)?),

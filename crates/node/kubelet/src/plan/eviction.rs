@@ -133,12 +133,15 @@ impl Default for Policy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Thresholds(pub Vec<Threshold>);
 
-/// A malformed eviction threshold.
+/// An eviction threshold that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid eviction threshold {threshold:?}: expected a value such as memory.available<100Mi")]
-pub struct InvalidThreshold {
-    /// The threshold, as written.
-    pub threshold: String,
+pub enum InvalidThreshold {
+    /// It is malformed. Holds the threshold as written.
+    #[error("invalid eviction threshold {0:?}: expected a value such as memory.available<100Mi")]
+    Malformed(String),
+    /// This system cannot measure its signal, so it would never be crossed.
+    #[error("the eviction signal {} requires Linux", .0.name())]
+    Unsupported(Signal),
 }
 
 impl FromStr for Thresholds {
@@ -146,10 +149,14 @@ impl FromStr for Thresholds {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let one = |part: &str| {
-            let invalid = || InvalidThreshold { threshold: part.to_owned() };
+            let invalid = || InvalidThreshold::Malformed(part.to_owned());
             let (name, amount) = part.split_once('<').ok_or_else(invalid)?;
             let (signal, _) =
                 Signal::ALL.into_iter().find(|(_, known)| *known == name).ok_or_else(invalid)?;
+            if signal == Signal::PidAvailable && !cfg!(target_os = "linux") {
+                return Err(InvalidThreshold::Unsupported(signal));
+            }
+
             let least = match amount.strip_suffix('%') {
                 Some(percent) => {
                     let percent: f64 = percent.parse().map_err(|_| invalid())?;
