@@ -3,6 +3,7 @@
 //! A result is saved only if the checkout was clean and at the same commit before and after the step.
 
 mod arm64;
+mod macos;
 mod plan;
 mod state;
 
@@ -82,6 +83,9 @@ impl Qualify {
                 .context("the arm64 steps require the packaged agent")
                 .hint("pass its tarball with `--arm64-agent`, or select other steps")?;
             arm64::prepare(root, &state.arm64_dir(), &tarball, &state.candidate.commit)?;
+        }
+        if selected.iter().any(|step| matches!(step.suite, Suite::Macos)) {
+            macos::check_tools(root)?;
         }
         let run = Run {
             root,
@@ -191,6 +195,11 @@ impl Run<'_> {
             Suite::Wasm => {
                 let (is_success, output) = run_logged(&mut self.cargo(&["xtask", "wasm", "--check"]), dir)?;
                 Ok((is_success, Counts::of_cargo(&output, "")))
+            }
+            Suite::Macos => {
+                let (is_success, _) = run_logged(&mut macos::lint_command(self.root, dir)?, dir)?;
+                let passed = usize::from(is_success);
+                Ok((is_success, Counts { passed, failed: 1 - passed, skipped: 0 }))
             }
             Suite::Conformance(selection) => {
                 let reports = self.target.join("conformance");

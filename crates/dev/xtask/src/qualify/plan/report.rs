@@ -62,7 +62,7 @@ pub fn verdict(results: &[(&Step, Record)]) -> String {
 
 fn row(step: &Step, record: &Record) -> String {
     let subject = match step.suite {
-        Suite::Wasm => "Sources",
+        Suite::Wasm | Suite::Macos => "Sources",
         _ if step.uses_binary() => "Binary",
         _ => "In-process",
     };

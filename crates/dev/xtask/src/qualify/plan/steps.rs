@@ -23,6 +23,8 @@ pub enum Suite {
     Conformance(&'static str),
     /// `cargo xtask wasm --check`, in which each module counts as a test.
     Wasm,
+    /// Clippy for macOS, which counts as one test.
+    Macos,
 }
 
 impl Step {
@@ -46,6 +48,7 @@ pub fn all(slow_tests: &[(&'static str, &'static str)]) -> Vec<Step> {
     let mut steps = vec![
         processes("soak", SOAK, &[]),
         Step { name: "wasm".to_owned(), suite: Suite::Wasm },
+        Step { name: "macos".to_owned(), suite: Suite::Macos },
         processes("corruption/server", "corruption::server_recovers_", &[FULL_SWEEP]),
         processes("corruption/online-agent", "corruption::agent_with_a_server_", &[FULL_SWEEP]),
         processes("corruption/offline-agent", "corruption::offline_agent_", &[FULL_SWEEP]),
