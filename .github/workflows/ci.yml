@@ -62,6 +62,41 @@ jobs:
       - name: Run lints and tests
         run: .ci/run ${{ github.event_name != 'pull_request' && '--slow' || '' }}
 
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+
+      - uses: azure/setup-kubectl@v4
+        with:
+          version: v1.36.2
+
+      - name: Build
+        run: |
+          cargo build --locked
+          echo "$PWD/target/debug" >> "$GITHUB_PATH"
+
+      - name: Run the quick start
+        timeout-minutes: 15
+        run: |
+          coracle up -f wasm-samples/hello.yaml &
+          cluster=$!
+          curl --fail --retry 120 --retry-delay 2 --retry-all-errors --max-time 10 http://127.0.0.1:30080/
+          export KUBECONFIG=~/.local/share/coracle/kubeconfig
+          kubectl get pods
+          coracle deploy coracle.local/samples/hello --name demo
+          curl --fail --insecure https://demo.localhost:8443/
+          kill "$cluster"
+          wait "$cluster"
+
+      - name: Run an ephemeral cluster
+        timeout-minutes: 5
+        run: coracle cluster run -- kubectl get nodes
+
   simulation:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
