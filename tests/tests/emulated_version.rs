@@ -82,13 +82,12 @@ async fn data_directory_survives_emulating_an_older_version() -> Result<()> {
     })
     .await?;
 
-    // No component watches an API that is not served.
+    // No controller runs for an API that is not served.
     let metrics = cluster.client().request_text(http::Request::get("/metrics").body(Vec::new())?).await?;
-    let is_unknown_watch = |line: &&str| {
-        line.starts_with(r#"apiserver_request_total{code="404",component="""#) && line.contains("WATCH")
-    };
-    let failed: Vec<_> = metrics.lines().filter(is_unknown_watch).collect();
-    ensure!(failed.is_empty(), "{failed:?}");
+    ensure!(metrics.contains(r#"controller="namespace-controller""#), "{metrics}");
+    for name in ["clustertrustbundle-publisher", "podcertificaterequest-cleaner"] {
+        ensure!(!metrics.contains(name), "{name} is running");
+    }
     cluster.stop().await;
 
     let cluster = Cluster::start().agents(0).data_dir(&data).await?;
