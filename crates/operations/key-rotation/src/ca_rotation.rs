@@ -154,7 +154,8 @@ impl CaRotationApi {
             stages.iter().any(|stored| stored.key == key && stored.value == stage)
         };
         let pending = servers.into_iter().filter(|(id, _)| !is_current(id));
-        Ok(pending.map(|(id, name)| if name.is_empty() { id } else { name }).collect())
+        // A server that accepts no peers has no name.
+        Ok(pending.map(|(id, name)| if name.is_empty() { format!("member {id}") } else { name }).collect())
     }
 
     async fn advance(&self, request: RotationRequest) -> Result<(), Status> {
