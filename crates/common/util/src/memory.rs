@@ -5,15 +5,6 @@ use std::path::Path;
 
 use crate::usage::physical_memory;
 
-/// Memory of the machine, in bytes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Memory {
-    /// Installed memory.
-    pub total: u64,
-    /// Memory available without swapping.
-    pub available: u64,
-}
-
 /// The memory that this process may use, in bytes: the machine's, unless a container or systemd unit limits it.
 /// 0 if it is unknown.
 #[must_use]

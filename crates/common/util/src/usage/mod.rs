@@ -11,3 +11,12 @@ mod procfs;
 pub use portable::{machine_cpu_time, physical_memory, process_cpu_time, process_memory_bytes};
 #[cfg(target_os = "linux")]
 pub use procfs::{machine_cpu_time, physical_memory, process_cpu_time, process_memory_bytes};
+
+/// Memory of the machine, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Memory {
+    /// Installed memory.
+    pub total: u64,
+    /// Memory available without swapping.
+    pub available: u64,
+}

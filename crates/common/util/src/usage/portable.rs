@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
 
-use crate::memory::Memory;
+use super::Memory;
 
 /// Created by the first measurement.
 static CPU_METER: Mutex<Option<CpuMeter>> = Mutex::new(None);

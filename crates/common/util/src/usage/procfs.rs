@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::memory::Memory;
+use super::Memory;
 
 /// Milliseconds per clock tick in `/proc`.
 const TICK_MS: u64 = 10;

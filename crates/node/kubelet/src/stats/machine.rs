@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-pub(crate) use coracle_util::memory::Memory;
+pub(crate) use coracle_util::usage::Memory;
 use coracle_util::usage::{machine_cpu_time, physical_memory};
 
 use crate::plan::eviction::Level;
