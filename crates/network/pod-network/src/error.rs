@@ -9,6 +9,9 @@ use coracle_util::budget::{Exhausted, Resource};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+/// The error for a descriptor that could not be created, registered or passed.
+pub(crate) const NO_DESCRIPTOR: Error = Error::Exhausted(Exhausted(Resource::Descriptors));
+
 /// An operation of the fabric failed.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Error {

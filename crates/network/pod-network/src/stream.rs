@@ -20,8 +20,7 @@ use crate::load::ConnectionGuard;
 use crate::peer::Peer;
 use crate::pipe::{self, PipeEnd};
 use crate::ports::PortLease;
-use crate::remote::DirectEnd;
-use crate::socket_pair::WorkerEnd;
+use crate::socket_pair::{DirectEnd, WorkerEnd};
 use crate::traffic::Traffic;
 
 /// What an idle socket is charged, in bytes.

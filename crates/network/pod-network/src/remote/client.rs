@@ -20,9 +20,9 @@ use rustix::net::{RecvFlags, SendFlags, Shutdown};
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt as _;
 
-use super::protocol::{Connection, NAME_BYTES_MAX, NO_DESCRIPTOR, Request};
+use super::protocol::{Connection, NAME_BYTES_MAX, Request};
 use crate::datagram::{DATAGRAM_BYTES_MAX, Datagram};
-use crate::error::Error;
+use crate::error::{Error, NO_DESCRIPTOR};
 use crate::proxied_names::Intent;
 use crate::socket_pair::{FramedSocket, WorkerEnd};
 use crate::stream::{Io, Stream, reserve_socket};

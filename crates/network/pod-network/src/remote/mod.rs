@@ -6,12 +6,10 @@
 
 mod client;
 mod direct;
-mod node_end;
 mod protocol;
 mod relay;
 mod server;
 
 pub(crate) use client::{RemoteDatagramSocket, RemoteListener, RemoteNet, RemotePort};
-pub(crate) use direct::DirectEnd;
 pub(crate) use protocol::NAME_BYTES_MAX;
 pub(crate) use server::serve;

@@ -1,4 +1,4 @@
-//! The messages of a call. Each response is a `Result` with the fabric's [`Error`].
+//! The messages of a call. Each response is a `Result` with the fabric's [`Error`](crate::Error).
 //!
 //! Requests have the format of `coracle_ipc`, but the node reads them as plain bytes, which discards descriptors.
 
@@ -6,13 +6,11 @@ use std::io;
 use std::net::SocketAddr;
 
 use coracle_ipc::{Channel, violation};
-use coracle_util::budget::{Exhausted, Resource};
 use rustix::io::retry_on_intr;
 use rustix::net::SendFlags;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
 
-use crate::error::Error;
 use crate::peer::Peer;
 use crate::proxied_names::Intent;
 
@@ -20,9 +18,6 @@ use crate::proxied_names::Intent;
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 /// Maximum size of a request. A larger one is a violation.
 const REQUEST_BYTES_MAX: usize = NAME_BYTES_MAX + 32;
-
-/// The error for a descriptor that could not be created, registered or passed.
-pub(super) const NO_DESCRIPTOR: Error = Error::Exhausted(Exhausted(Resource::Descriptors));
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {

@@ -12,9 +12,8 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
-use super::node_end::NodeEnd;
 use crate::error::Error;
-use crate::socket_pair::{End, LINGER_TIMEOUT, Unsent, with_scratch};
+use crate::socket_pair::{End, LINGER_TIMEOUT, NodeEnd, Unsent, with_scratch};
 use crate::stream::Stream;
 
 /// Starts a relay, and returns the worker's end. After `stopped`, the relay only delivers output, for a limited time.

@@ -16,14 +16,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::node_end::SendBuffer;
-use super::protocol::{Connection, NO_DESCRIPTOR, Request};
+use super::protocol::{Connection, Request};
 use super::{direct, relay};
 use crate::datagram::{DATAGRAM_BYTES_MAX, Datagram};
-use crate::error::Error;
+use crate::error::{Error, NO_DESCRIPTOR};
 use crate::fabric::LocalDatagramSocket;
 use crate::local_net::{LocalListener, LocalNet, LocalPort};
 use crate::ports::BACKLOG_MAX;
+use crate::socket_pair::SendBuffer;
 use crate::stream::Stream;
 
 /// What a call is charged for its state and its send buffer, in bytes.

@@ -3,7 +3,9 @@
 //! A Unix socket cannot send a reset, and a crash looks like a clean close. So data is sent in [frames](frame), and a
 //! close without a preceding [`End::Finished`] is a reset. No operation blocks or receives descriptors.
 
+mod direct_end;
 mod frame;
+mod node_end;
 mod worker_end;
 
 use std::cell::Cell;
@@ -22,8 +24,10 @@ use tokio::io::unix::AsyncFd;
 use tokio::io::{Interest, ReadBuf};
 use tokio::runtime::Handle;
 
+pub(crate) use self::direct_end::{DirectEnd, Monitor};
 pub(crate) use self::frame::End;
 use self::frame::{Decoder, HEADER_BYTES};
+pub(crate) use self::node_end::{NodeEnd, SendBuffer};
 pub(crate) use self::worker_end::WorkerEnd;
 use crate::pipe::{KEPT_BYTES_MAX, PIPE_BYTES_MAX};
 

@@ -8,9 +8,8 @@ use std::os::unix::net::UnixStream;
 use coracle_util::budget::{Budget, Reservation, Resource};
 use rustix::net::{RecvFlags, Shutdown};
 
-use super::protocol::NO_DESCRIPTOR;
-use crate::error::Error;
-use crate::socket_pair::FramedSocket;
+use super::FramedSocket;
+use crate::error::{Error, NO_DESCRIPTOR};
 
 /// Maximum bytes per read or write, and so the most that the node buffers per direction. A budget that is half free has
 /// space for it; if others use that up meanwhile, the connection is reset.
@@ -22,26 +21,26 @@ const CONNECTION_BYTES: u64 = 2 * (SendBuffer::SMALL.charge() + SMALL_CHUNK_BYTE
 
 /// The size of a socket's send buffer, in bytes. A Unix socket has no separate receive buffer.
 #[derive(Clone, Copy)]
-pub(super) struct SendBuffer(usize);
+pub(crate) struct SendBuffer(usize);
 
 impl SendBuffer {
     /// The minimum on Linux.
-    pub(super) const SMALL: Self = Self(4608);
+    pub(crate) const SMALL: Self = Self(4608);
     const LARGE: Self = Self(32 << 10);
 
     /// The last write can exceed the size by half.
-    pub(super) const fn charge(self) -> u64 {
+    pub(crate) const fn charge(self) -> u64 {
         self.0 as u64 * 3 / 2
     }
 
-    pub(super) fn apply(self, socket: impl AsFd) -> io::Result<()> {
+    pub(crate) fn apply(self, socket: impl AsFd) -> io::Result<()> {
         // Linux doubles the value.
         Ok(rustix::net::sockopt::set_socket_send_buffer_size(socket, self.0 / 2)?)
     }
 
     /// Sets a large buffer, and returns the additional charge. Idle sockets keep theirs, so this stops at a quarter of
     /// the pod's limit.
-    pub(super) fn enlarge(socket: impl AsFd, budget: &Budget) -> Option<Reservation> {
+    pub(crate) fn enlarge(socket: impl AsFd, budget: &Budget) -> Option<Reservation> {
         let buffers = Resource::NetworkBuffers;
         if !budget.has_spare(buffers)
             || budget.limit(buffers).is_some_and(|limit| budget.used(buffers) > limit / 4)
@@ -54,8 +53,8 @@ impl SendBuffer {
 }
 
 #[derive(Debug)]
-pub(super) struct NodeEnd {
-    pub(super) socket: FramedSocket,
+pub(crate) struct NodeEnd {
+    pub(crate) socket: FramedSocket,
     budget: Budget,
     input_buffer: Option<Reservation>,
     _output_buffer: Option<Reservation>,
@@ -64,7 +63,7 @@ pub(super) struct NodeEnd {
 
 impl NodeEnd {
     /// Creates a socket pair on the current runtime. Also returns the worker's end.
-    pub(super) fn pair(budget: Budget) -> Result<(Self, OwnedFd), Error> {
+    pub(crate) fn pair(budget: Budget) -> Result<(Self, OwnedFd), Error> {
         let descriptor = budget.reserve(Resource::Descriptors, 1)?;
         let buffers = budget.reserve(Resource::NetworkBuffers, CONNECTION_BYTES)?;
         let (near, far) = UnixStream::pair().or(Err(NO_DESCRIPTOR))?;
@@ -87,12 +86,12 @@ impl NodeEnd {
     }
 
     /// The most that the budget allows for one read or write.
-    pub(super) fn chunk_bytes(&self) -> usize {
+    pub(crate) fn chunk_bytes(&self) -> usize {
         if self.socket.has_spare() { CHUNK_BYTES } else { SMALL_CHUNK_BYTES }
     }
 
     /// Writes up to `bytes_max` bytes of input. After a failure, the guest's input ends with a reset.
-    pub(super) fn write(&mut self, parts: &[IoSlice<'_>], bytes_max: usize) -> io::Result<usize> {
+    pub(crate) fn write(&mut self, parts: &[IoSlice<'_>], bytes_max: usize) -> io::Result<usize> {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         if length.min(bytes_max) > SMALL_CHUNK_BYTES && self.input_buffer.is_none() {
             self.input_buffer = SendBuffer::enlarge(&self.socket, &self.budget);
@@ -107,7 +106,7 @@ impl NodeEnd {
     }
 
     /// Makes the guest's writes fail. Emptying the socket wakes one that is waiting.
-    pub(super) fn reject_output(&self, scratch: &mut [u8]) {
+    pub(crate) fn reject_output(&self, scratch: &mut [u8]) {
         if rustix::net::shutdown(&self.socket, Shutdown::Read).is_ok() {
             while let Ok((1.., _)) = rustix::net::recv(&self.socket, &mut *scratch, RecvFlags::DONTWAIT) {}
         }
