@@ -322,7 +322,18 @@ impl<'a> Forwarder<'a> {
 
     async fn handshake(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Result<Option<Sender>, Refusal> {
         let Some(io) = self.connect(endpoint, endpoints, true).await? else { return Ok(None) };
-        Sender::handshake(io, self.upstream.port.is_http2).await.map(Some).map_err(|_| unreachable())
+
+        // HTTP/2 writes its preface here, which waits until the pod has accepted the connection.
+        let started_at = Instant::now();
+        let handshake = Sender::handshake(io, self.upstream.port.is_http2);
+        let error = match timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), handshake).await {
+            Ok(Ok(sender)) => return Ok(Some(sender)),
+            Ok(Err(error)) => error,
+            Err(elapsed) => elapsed.into(),
+        };
+        debug!(endpoint = endpoint.host, port = endpoint.port, %error, "failed to start HTTP with endpoint");
+        endpoint.record_failure(started_at.elapsed());
+        Ok(None)
     }
 
     /// Connects to `endpoint`. `None` means that it failed and another should be tried.

@@ -9,6 +9,20 @@ use serde_json::Value;
 use super::*;
 
 #[tokio::test]
+async fn http2_backend_that_never_accepts_times_out() {
+    let backend = ServicePort { namespace: "".into(), is_http2: true, ..port("10.1.0.2") };
+    let timeouts = Timeouts { connect: Some(Duration::from_millis(50)), ..Timeouts::default() };
+    let gateway = Gateway::with_rule(Rule { timeouts, ..rule_to(backend) }).await;
+    gateway.fabric.set_pod_cidr("10.1.0.0/24".parse().unwrap());
+    let pod = gateway.fabric.attach(Default::default()).unwrap();
+    assert_eq!(pod.ip().to_string(), "10.1.0.2");
+    let _listener = pod.listen(None, 80).unwrap();
+
+    let response = tokio::time::timeout(Duration::from_secs(30), gateway.get("a", "/", "")).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
+}
+
+#[tokio::test]
 async fn reuses_idle_client_and_upstream_connections() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let mut stream = gateway.connect().await;

@@ -45,6 +45,7 @@ use crate::{Config, Network, Settings};
 /// connections, and `mixed` has one working endpoint and four that refuse connections. Other Services have none.
 struct Gateway {
     server: Server,
+    fabric: Fabric,
     state: Arc<GatewayState>,
     http: SocketAddr,
     https: SocketAddr,
@@ -109,7 +110,7 @@ impl Gateway {
         let config = Config {
             node_name: "node".into(),
             node_ip,
-            network: Network::in_process(fabric),
+            network: Network::in_process(fabric.clone()),
             checkpoint: None,
             local_pods: None,
             telemetry,
@@ -150,6 +151,7 @@ impl Gateway {
             http: at(80),
             https: at(443),
             server,
+            fabric,
             state: Arc::clone(&gateway),
             seen,
             upstreams,
