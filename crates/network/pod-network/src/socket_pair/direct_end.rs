@@ -23,6 +23,8 @@ pub(crate) struct DirectEnd {
     /// The pod's counter.
     traffic: Option<Arc<Traffic>>,
     end: Option<End>,
+    /// Whether a read has returned the end of the output, or an error.
+    has_read_all: bool,
     _dropped: DropGuard,
 }
 
@@ -45,13 +47,22 @@ impl DirectEnd {
     pub(crate) fn new(worker: NodeEnd, traffic: Option<Arc<Traffic>>) -> (Self, Monitor) {
         let state = Arc::new(Mutex::new(State { worker, is_input_open: true, writer: None }));
         let dropped = CancellationToken::new();
-        let end =
-            Self { state: Arc::clone(&state), traffic, end: None, _dropped: dropped.clone().drop_guard() };
+        let end = Self {
+            state: Arc::clone(&state),
+            traffic,
+            end: None,
+            has_read_all: false,
+            _dropped: dropped.clone().drop_guard(),
+        };
         (end, Monitor { state, dropped })
     }
 
-    pub(crate) fn poll_read(&self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let count = ready!(self.state.lock().worker.socket.poll_read_buf(cx, buf))?;
+    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let has_space = buf.remaining() > 0;
+        let read = ready!(self.state.lock().worker.socket.poll_read_buf(cx, buf));
+        self.has_read_all |= has_space && !matches!(read, Ok(1..));
+
+        let count = read?;
         if let Some(traffic) = &self.traffic {
             traffic.add_sent(count);
         }
@@ -80,7 +91,7 @@ impl DirectEnd {
 
         // A guest can respond and close without reading the whole request. An error would make the gateway drop that
         // response, so input is discarded until the response has been read.
-        if rustix::io::ioctl_fionread(&state.worker.socket)? == 0 {
+        if self.has_read_all {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         ready!(tokio::task::coop::poll_proceed(cx)).made_progress();

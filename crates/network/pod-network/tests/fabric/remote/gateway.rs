@@ -97,6 +97,18 @@ async fn early_response_is_not_lost_to_a_failed_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn writes_fail_after_a_half_close_and_a_reset() {
+    let (node, worker) = Node::with_worker();
+    let (mut guest, mut gateway) = connect(&node, &worker).await;
+    guest.shutdown().await.unwrap();
+    assert_eq!(read_to_end(&mut gateway).await, b"");
+    guest.abort();
+
+    let error = gateway.write_all(&vec![0; 1 << 20]).await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unread_input_is_charged_until_the_worker_closes() {
     let (node, worker) = Node::with_worker();
     let (mut guest, mut gateway) = connect(&node, &worker).await;
@@ -130,7 +142,7 @@ async fn worker_cannot_keep_a_connection_after_its_container() {
     node.stop_serving().await;
     tokio::task::yield_now().await;
 
-    assert_eq!(gateway.write(b"late").await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    gateway.write_all(b"late").await.unwrap();
     guest.write_all(b"last").await.unwrap();
     tokio::time::pause();
     assert_eq!(read_to_reset(gateway).await, b"last");
