@@ -321,48 +321,34 @@ impl<'a> Forwarder<'a> {
     }
 
     async fn handshake(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Result<Option<Sender>, Refusal> {
-        let Some(io) = self.connect(endpoint, endpoints, true).await? else { return Ok(None) };
-
         // HTTP/2 writes its preface here, which waits until the pod has accepted the connection.
-        let started_at = Instant::now();
-        let handshake = Sender::handshake(io, self.upstream.port.is_http2);
-        let error = match timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), handshake).await {
-            Ok(Ok(sender)) => return Ok(Some(sender)),
-            Ok(Err(error)) => error,
-            Err(elapsed) => elapsed.into(),
-        };
-        debug!(endpoint = endpoint.host, port = endpoint.port, %error, "failed to start HTTP with endpoint");
-        endpoint.record_failure(started_at.elapsed());
-        Ok(None)
+        let handshake = |io| Sender::handshake(io, self.upstream.port.is_http2);
+        self.connect(endpoint, endpoints, true, handshake).await
     }
 
-    /// Connects to `endpoint`. `None` means that it failed and another should be tried.
-    async fn connect(
+    /// Connects to `endpoint` and runs `handshake`, within one timeout. `None` means that either failed, and that
+    /// another endpoint should be tried.
+    async fn connect<T, F: Future<Output = std::io::Result<T>>>(
         &self,
         endpoint: &Endpoint,
         endpoints: &Endpoints,
         is_http: bool,
-    ) -> Result<Option<BoxIo>, Refusal> {
-        let gateway = &self.connection.gateway;
+        handshake: impl FnOnce(BoxIo) -> F,
+    ) -> Result<Option<T>, Refusal> {
+        let Connection { gateway, client, .. } = self.connection;
         let started_at = Instant::now();
-        let connect = self.upstream.connect(
-            endpoint,
-            self.connection.client,
-            is_http,
-            &gateway.network,
-            &gateway.certificates,
-        );
+        let connect = async {
+            let io =
+                self.upstream.connect(endpoint, *client, is_http, &gateway.network, &gateway.certificates);
+            Ok(handshake(io.await?).await?)
+        };
         let error = match timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), connect).await {
-            Ok(Ok(io)) => {
+            Ok(Ok(connected)) => {
                 endpoint.record_success();
                 if endpoints.is_isolated {
-                    gateway.verdicts.record_accepted(
-                        endpoint.id,
-                        self.connection.client,
-                        started_at.into_std(),
-                    );
+                    gateway.verdicts.record_accepted(endpoint.id, *client, started_at.into_std());
                 }
-                return Ok(Some(io));
+                return Ok(Some(connected));
             }
             // A policy denial says nothing about this endpoint's health, and applies to the others too.
             Ok(Err(ConnectError::DeniedByPolicy)) => return Err(unreachable()),
@@ -419,7 +405,7 @@ pub(crate) async fn connect_stream(
     let mut attempts = Attempts::default();
     loop {
         let (endpoint, endpoints) = forwarder.next_endpoint(&mut attempts).await?;
-        let io = forwarder.connect(&endpoint, &endpoints, false).await;
+        let io = forwarder.connect(&endpoint, &endpoints, false, futures::future::ok).await;
         if let Some(io) = io.inspect_err(|_| attempts.finish_cold_start("error"))? {
             attempts.finish_cold_start("success");
             return Ok((io, load));
