@@ -45,6 +45,12 @@ impl<T: Into<String>, const N: usize> From<[T; N]> for Hints {
     }
 }
 
+impl From<Vec<String>> for Hints {
+    fn from(hints: Vec<String>) -> Self {
+        Self(hints)
+    }
+}
+
 impl fmt::Display for Hints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         message::write_line(f, "", &self.0)

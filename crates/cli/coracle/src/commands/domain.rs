@@ -43,8 +43,7 @@ pub(super) fn check_port(address: SocketAddr) -> Result<()> {
         _ => vec!["set --bind-address to an address of this machine".to_owned()],
     };
     let error = anyhow::Error::new(error).context(format!("failed to listen on {address} for --domain"));
-    // The hint that is added last is printed first.
-    Err(hints.into_iter().rfold(error, |error, hint| error.hint(hint)))
+    Err(error.hint(hints))
 }
 
 /// Warns about DNS records that are missing, or that lead to other machines.
