@@ -86,8 +86,9 @@ impl EvictionManager {
         let mut limited = self.pods.all();
         limited.retain(|entry| {
             let observed = entry.observed();
-            let is_active =
-                !observed.containers.is_empty() && !observed.is_evicted && !is_finished(&observed.pod);
+            let is_active = !observed.containers.is_empty()
+                && observed.eviction_reason.is_none()
+                && !is_finished(&observed.pod);
             is_active && limits::has_limit(&observed.pod)
         });
         if limited.is_empty() || !self.config.is_real_node() {
@@ -131,7 +132,9 @@ impl EvictionManager {
 
     fn evict(&self, entry: &PodEntry, signal: &str, message: String, grace_s: i64) {
         // A pod that is slow to stop can be selected again.
-        if let Some(metrics) = self.node.metrics.as_ref().filter(|_| !entry.observed().is_evicted) {
+        if let Some(metrics) =
+            self.node.metrics.as_ref().filter(|_| entry.observed().eviction_reason.is_none())
+        {
             metrics.evictions.with([signal]).inc();
         }
         self.events.pod_event(&entry.id, None, Type::Warning, reason::EVICTED, &message);

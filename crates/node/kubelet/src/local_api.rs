@@ -43,7 +43,7 @@ pub struct ContainerStatus {
     pub init: bool,
     /// The image in the pod's spec.
     pub image: String,
-    /// `Waiting`, `Running`, `Evicted`, `Unknown`, or `Exited (CODE)`.
+    /// `Waiting`, `Running`, `Unknown`, `Exited (CODE)`, or why the pod was stopped, such as `Evicted`.
     pub state: String,
     /// Why it is not running; empty if it is.
     pub reason: String,

@@ -64,7 +64,7 @@ impl Handle {
     pub fn pods(&self) -> Option<Vec<PodHealth>> {
         let observed = self.loaded.get()?.upgrade()?.all().into_iter().map(|entry| entry.observed());
         // A pod that this kubelet has evicted or rejected should be running too.
-        let wanted = observed.filter(|one| !one.is_ending || one.is_evicted);
+        let wanted = observed.filter(|one| !one.is_ending || one.eviction_reason.is_some());
         let pods = wanted.map(|one| PodHealth {
             pod: Arc::clone(&one.pod),
             is_ready: one.is_ready && !one.is_ending,

@@ -453,7 +453,7 @@ fn publish(entry: &PodEntry, state: &PodState, is_ready: bool, failure: Option<h
         is_suspended: state.memory.hold == Some(Hold::Suspended),
         // A refresh marks the volumes as unmounted, but leaves them in place.
         has_volumes: state.memory.volumes == Volumes::Mounted || state.refresh_at.is_some(),
-        is_evicted: state.memory.eviction.is_some(),
+        eviction_reason: state.memory.eviction.as_ref().map(|eviction| eviction.reason),
         obstacles: state
             .pod
             .spec

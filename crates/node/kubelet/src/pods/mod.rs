@@ -80,7 +80,8 @@ pub(crate) struct ObservedPod {
     pub(crate) is_suspended: bool,
     /// Whether the pod's volumes are set up.
     pub(crate) has_volumes: bool,
-    pub(crate) is_evicted: bool,
+    /// Why the kubelet has evicted or rejected the pod, such as `Evicted` or `UpdateFailed`.
+    pub(crate) eviction_reason: Option<&'static str>,
     /// Whether this kubelet considers all containers ready. The pod's status can be from an earlier one.
     pub(crate) is_ready: bool,
     /// The failure in the status that this kubelet last computed.

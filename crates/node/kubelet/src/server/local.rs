@@ -59,7 +59,7 @@ fn container_statuses(entry: &PodEntry) -> Vec<ContainerStatus> {
         let running = record.filter(|record| record.state == ContainerPhase::Running);
         let state = match record.map(|record| (record.state, record.exit_code)) {
             Some((ContainerPhase::Running, _)) => "Running".to_owned(),
-            _ if observed.is_evicted => "Evicted".to_owned(),
+            _ if let Some(reason) = observed.eviction_reason => reason.to_owned(),
             Some((ContainerPhase::Exited, code)) => format!("Exited ({code})"),
             Some((ContainerPhase::Unknown, _)) => "Unknown".to_owned(),
             Some((ContainerPhase::Created, _)) | None => "Waiting".to_owned(),
@@ -137,7 +137,7 @@ async fn restart(
 /// Returns the container to stop, or why it would not start again.
 fn restartable<'a>(observed: &'a ObservedPod, name: &str) -> Result<&'a ContainerRecord, &'static str> {
     let pod = &observed.pod;
-    if observed.is_evicted || is_finished(pod) || pod.metadata.deletion_timestamp.is_some() {
+    if observed.eviction_reason.is_some() || is_finished(pod) || pod.metadata.deletion_timestamp.is_some() {
         return Err("the pod is terminating or has terminated");
     }
     if observed.is_suspended {

@@ -60,6 +60,7 @@ fn previous_version_keeps_its_configuration() {
     broken["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]["port"] = json!(1);
     site.kubectl.apply(&[broken]);
     site.kubectl.prints("get pods", "UpdateFailed");
+    until("the status on the device", || containing(devices[0].local(&["pods"])?, " UpdateFailed "));
     // A deletion does not wait to settle, so only the pod's version protects it.
     site.kubectl.run("delete configmap/web secret/web").unwrap();
 
