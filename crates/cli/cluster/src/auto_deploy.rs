@@ -2,7 +2,6 @@
 //! it succeeds, since it may depend on a CRD or namespace from another file. Objects are never deleted.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -38,7 +37,7 @@ impl AutoDeployer {
     }
 
     /// Polls the directory forever, applying changes.
-    pub async fn watch(&mut self) -> Infallible {
+    pub async fn watch(&mut self) -> ! {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.apply_changed().await;

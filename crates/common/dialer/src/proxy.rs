@@ -42,7 +42,7 @@ impl Proxies {
     /// Uses the proxy at `url` for every host that `no_proxy` does not list.
     #[must_use]
     pub fn new(url: &str, no_proxy: &str) -> Self {
-        Self::of(Matcher::builder().all(url).no(no_proxy).build())
+        Self::of(Matcher::builder().all(url).no(no_proxy).build_lossy())
     }
 
     fn of(matcher: Matcher) -> Self {

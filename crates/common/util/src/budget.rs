@@ -176,7 +176,7 @@ impl Budget {
             let counter = budget.counter(resource);
             let ceiling = budget.ceiling(resource, free);
             let add = |used: u64| used.checked_add(amount).filter(|sum| *sum <= ceiling);
-            let Err(used) = counter.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add) else {
+            let Err(used) = counter.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add) else {
                 continue;
             };
             let reclaimer =

@@ -385,7 +385,7 @@ impl Blobs {
         self.shares.end_upload(upload.namespace.as_deref(), &upload.path, None);
         if upload.is_counted {
             let subtract = |used: u64| Some(used.saturating_sub(size));
-            let _ = self.used().fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+            let _ = self.used().try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         }
         Ok(())
     }

@@ -365,7 +365,6 @@ impl Server {
     }
 
     /// Returns the check that precedes an upgrade of this server, `name`. It always passes with an external etcd.
-    #[must_use]
     pub fn quorum_check(&self, name: &str) -> coracle_upgrade::QuorumCheck {
         let store = self.store().cloned();
         let name = name.to_owned();

@@ -52,7 +52,7 @@ impl BlockChecksums {
 fn checksums(offset: u64, data: &[u8]) -> impl Iterator<Item = (usize, u32)> {
     let first = (offset as usize).div_ceil(BLOCK_BYTES).max(1);
     let aligned = data.get(first * BLOCK_BYTES - offset as usize..).unwrap_or_default();
-    (first..).zip(aligned.chunks_exact(BLOCK_BYTES).map(crc32fast::hash))
+    (first..).zip(aligned.as_chunks::<BLOCK_BYTES>().0.iter().map(|block| crc32fast::hash(block)))
 }
 
 fn slot(sums: &mut Vec<Option<u32>>, block: usize) -> &mut Option<u32> {

@@ -12,9 +12,12 @@ use std::{
 
 use coracle_util::durable;
 use parking_lot::{Mutex, RwLock};
-use redb::{Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
+use redb::{
+    BackendError, Builder, CompactionMode, Database, ReadTransaction, ReadableDatabase, WriteTransaction,
+};
 
 use crate::{
+    backend::StorageBackend,
     checksums::BlockChecksums,
     disk_health::{DiskFile, DiskHealth},
     fault::Fault,
@@ -282,6 +285,32 @@ impl StorageBackend for SharedBackend {
     }
 }
 
+/// Adapts a backend to redb's interface.
+#[derive(Debug)]
+struct RedbBackend(SharedBackend);
+
+impl redb::StorageBackend for RedbBackend {
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.len()?)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read(offset, out)?)
+    }
+
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_len(len)?)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync_data()?)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write(offset, data)?)
+    }
+}
+
 /// Whether an I/O error means that a file has the wrong contents or was truncated.
 pub(crate) fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
@@ -334,7 +363,7 @@ impl Db {
             staged.rename_into_place().map_err(redb::StorageError::Io)?;
         }
         if backend.len().is_ok_and(|bytes| bytes > compact_beyond) {
-            db.compact()?;
+            db.compact(CompactionMode::Balanced)?;
         }
         let inner = Arc::new(RwLock::new(Handle::Open(Box::new(db))));
         Ok(Self { inner, backend: Arc::new(RwLock::new(backend)), path, cache_bytes })
@@ -409,7 +438,7 @@ impl Db {
 fn open_database(backend: &SharedBackend, cache_bytes: usize, verify: bool) -> Result<Database, Fault> {
     let mut builder = Builder::new();
     builder.set_cache_size(cache_bytes).set_check_integrity_on_open(verify);
-    Ok(builder.create_with_backend(backend.clone())?)
+    Ok(builder.create_with_backend(RedbBackend(backend.clone()))?)
 }
 
 /// Runs blocking file I/O on the blocking pool, or on the calling thread if `inline` is set.
@@ -425,6 +454,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    use redb::ReadableTable as _;
+
     use super::*;
 
     /// Storage that drops unsynced writes when a sync fails, as kernels do.

@@ -197,6 +197,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod auto_compaction;
+mod backend;
 mod ballast;
 mod check;
 mod checksums;
@@ -226,6 +227,7 @@ mod state_machine;
 mod watcher;
 
 pub use auto_compaction::AutoCompaction;
+pub use backend::StorageBackend;
 pub use command::AlarmKind;
 pub use datadir::OpenError;
 pub use embedded::{

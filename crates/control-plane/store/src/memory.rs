@@ -5,7 +5,8 @@ use std::io;
 use std::ops::Range;
 
 use parking_lot::RwLock;
-use redb::StorageBackend;
+
+use crate::backend::StorageBackend;
 
 /// The unit of allocation: one of redb's pages.
 const BLOCK_BYTES: usize = 4096;

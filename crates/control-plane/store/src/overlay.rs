@@ -9,7 +9,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use parking_lot::RwLock;
-use redb::StorageBackend;
+
+use crate::backend::StorageBackend;
 
 /// The unit of copying: one of redb's pages.
 const BLOCK_BYTES: u64 = 4096;

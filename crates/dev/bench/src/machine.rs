@@ -2,12 +2,12 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
+use walkdir::os::unix::MetadataExt as _;
 
 use crate::statistics::{elapsed_ms, median};
 

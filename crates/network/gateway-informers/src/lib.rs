@@ -81,7 +81,6 @@ async fn wait_until_used_inner(client: &kube::Client, informers: &Informers) {
 }
 
 /// After [`wait_until_used`], yields the informers once, and again on each of [`GatewayApi::changes`].
-#[must_use]
 pub fn watch_when_used(client: kube::Client, informers: Informers) -> BoxStream<'static, GatewayApi> {
     let started = async move {
         wait_until_used(&client, &informers).await;
@@ -186,7 +185,6 @@ impl GatewayApi {
     }
 
     /// Yields at once, and whenever a translation's result may have changed. Pending changes are coalesced.
-    #[must_use]
     pub fn changes(&self) -> BoxStream<'static, ()> {
         let all = select_all([
             changes(&self.classes, |_| true),

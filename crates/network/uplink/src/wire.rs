@@ -198,10 +198,7 @@ mod tests {
             ("/directory", StreamTarget::Directory),
             ("/nodes/a.b/network", StreamTarget::Node("a.b".into(), Port::Network)),
         ] {
-            assert_eq!(
-                (target.to_string().as_str(), StreamTarget::parse(path)),
-                (path, Some(target.clone()))
-            );
+            assert_eq!((target.to_string().as_str(), StreamTarget::parse(path)), (path, Some(target)));
         }
         for (line, notice) in [
             ("\n", Notice::Heartbeat),

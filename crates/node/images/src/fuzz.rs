@@ -72,7 +72,7 @@ pub fn registry_challenge(data: &[u8]) -> bool {
 /// Recomputes tar header checksums, which would otherwise reject every mutation.
 fn with_checksums(data: &[u8]) -> Vec<u8> {
     let mut data = data.to_vec();
-    for header in data.chunks_exact_mut(512).filter(|block| block[257..262] == *b"ustar") {
+    for header in data.as_chunks_mut::<512>().0.iter_mut().filter(|block| block[257..262] == *b"ustar") {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
         header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());

@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn modules_round_trip_through_postcard() {
         let modules = image(&["", "/app.wasm"]).modules;
-        let bytes = postcard::to_allocvec(&modules).unwrap();
+        let bytes = postcard::to_vec(&modules).unwrap();
         assert_eq!(postcard::from_bytes::<Vec<Module>>(&bytes).unwrap(), modules);
     }
 

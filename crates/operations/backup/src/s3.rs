@@ -47,7 +47,7 @@ impl S3Path {
         let (bucket, path) = text.split_once('/').unwrap_or((text, ""));
         let is_valid =
             !bucket.is_empty() && bucket.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
-        Some(Self { bucket: bucket.to_owned(), path: Path::parse(path).ok()? }).filter(|_| is_valid)
+        is_valid.then_some(Self { bucket: bucket.to_owned(), path: Path::parse(path).ok()? })
     }
 
     pub(crate) fn join(&self, name: &str) -> Self {

@@ -1,7 +1,6 @@
 //! Exchanges orders and reports through a machine's MachineUpgrade. The machine watches only that object, and writes it
 //! only when its report changes.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -44,7 +43,7 @@ impl Reporter {
     }
 
     /// Watches the object, and keeps its report current.
-    pub(crate) async fn run(&self) -> Infallible {
+    pub(crate) async fn run(&self) -> ! {
         tokio::select! {
             biased;
             never = self.watch() => never,
@@ -86,7 +85,7 @@ impl Reporter {
         }
     }
 
-    async fn watch(&self) -> Infallible {
+    async fn watch(&self) -> ! {
         let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
         let fields = format!("metadata.name={}", self.name);
@@ -100,13 +99,13 @@ impl Reporter {
             self.observed
                 .send_if_modified(|current| std::mem::replace(current, observed.clone()) != observed);
             if changes.next().await.is_none() {
-                return std::future::pending().await;
+                std::future::pending::<!>().await;
             }
         }
     }
 
     /// Rewrites the report whenever the stored one differs.
-    async fn sync_report(&self) -> Infallible {
+    async fn sync_report(&self) -> ! {
         self.wait_for(|_| true).await;
         let mut observed = self.observed.subscribe();
         let mut desired = self.desired.subscribe();

@@ -71,8 +71,8 @@ impl Watchdog {
     }
 
     /// Ends the allowance, and counts this process as alive only while `is_alive` keeps returning `true`. Never returns.
-    pub async fn monitor(&self, is_alive: impl Fn() -> BoxFuture<'static, bool>) -> std::convert::Infallible {
-        let Some(notifier) = &self.0 else { return std::future::pending().await };
+    pub async fn monitor(&self, is_alive: impl Fn() -> BoxFuture<'static, bool>) -> ! {
+        let Some(notifier) = &self.0 else { std::future::pending::<!>().await };
         self.allow(Duration::ZERO);
         loop {
             tokio::time::sleep(notifier.interval).await;

@@ -175,5 +175,5 @@ impl Read for InputReader<'_> {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_allocvec(message).map_err(|error| io::Error::other(error.to_string()))
+    postcard::to_vec(message).map_err(|error| io::Error::other(error.to_string()))
 }

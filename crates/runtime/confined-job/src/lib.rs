@@ -88,7 +88,7 @@ pub enum JobError {
 /// A job that is ready to start.
 pub struct Request {
     entry: Entry,
-    parameters: postcard::Result<Vec<u8>>,
+    parameters: Result<Vec<u8>, String>,
     inputs: Vec<Input>,
     limits: Limits,
     memory_hint: Option<&'static str>,
@@ -100,7 +100,7 @@ impl Request {
     pub fn new<J: Job>(job: &J, inputs: Vec<Input>, limits: Limits) -> Self {
         Self {
             entry: Entry::of::<J>(),
-            parameters: postcard::to_allocvec(job),
+            parameters: postcard::to_vec(job).map_err(|error| error.to_string()),
             inputs,
             limits,
             memory_hint: None,

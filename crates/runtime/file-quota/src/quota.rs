@@ -99,7 +99,7 @@ impl Quota {
         for (depth, node) in self.lineage().enumerate() {
             let limit = node.limit.load(Relaxed);
             let add = |used: u64| used.checked_add(bytes).filter(|sum| bytes == 0 || *sum <= limit);
-            if node.used.fetch_update(Relaxed, Relaxed, add).is_err() {
+            if node.used.try_update(Relaxed, Relaxed, add).is_err() {
                 self.lineage().take(depth).for_each(|charged| charged.subtract(bytes));
                 return Err(Errno::NOSPC);
             }
@@ -163,7 +163,7 @@ impl Quota {
     pub(crate) fn keep_stored(&self, bytes: u64) {
         if let Some(namespace) = self.namespace() {
             let add = |stored: u64| Some(stored.saturating_add(bytes));
-            let _ = namespace.stored.fetch_update(Relaxed, Relaxed, add);
+            let _ = namespace.stored.try_update(Relaxed, Relaxed, add);
         }
     }
 
@@ -177,7 +177,7 @@ impl Quota {
         self.release(before.saturating_sub(after));
         for node in self.lineage() {
             let add = |used: u64| Some(used.saturating_add(after.saturating_sub(before)));
-            let _ = node.used.fetch_update(Relaxed, Relaxed, add);
+            let _ = node.used.try_update(Relaxed, Relaxed, add);
         }
     }
 
@@ -207,7 +207,7 @@ impl Node {
     }
 
     fn subtract(&self, bytes: u64) {
-        let _ = self.used.fetch_update(Relaxed, Relaxed, |used| Some(used.saturating_sub(bytes)));
+        let _ = self.used.try_update(Relaxed, Relaxed, |used| Some(used.saturating_sub(bytes)));
     }
 }
 

@@ -36,7 +36,8 @@ pub(crate) struct Outgoing<'a> {
 
 impl<'a> Outgoing<'a> {
     pub(crate) fn new(message: &impl Serialize, descriptors: &'a [BorrowedFd<'a>]) -> io::Result<Self> {
-        let mut bytes = postcard::to_extend(message, vec![0; HEADER_BYTES])
+        let mut bytes = vec![0; HEADER_BYTES];
+        postcard::to_extend(message, &mut bytes)
             .map_err(|error| io::Error::other(format!("failed to encode message: {error}")))?;
         let length = u32::try_from(bytes.len() - HEADER_BYTES).map_err(io::Error::other)?;
         bytes[..HEADER_BYTES].copy_from_slice(&length.to_le_bytes());

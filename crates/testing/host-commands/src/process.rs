@@ -5,7 +5,6 @@
 //! command's input. Closing the socket kills the command, which therefore cannot outlive this process.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -118,7 +117,7 @@ impl Process {
 }
 
 /// Passes input and signals to the command. Signaling fails only if its process group has already exited.
-async fn steer(group: Pid, mut control: UnixStream, io: &ProcessIo) -> Infallible {
+async fn steer(group: Pid, mut control: UnixStream, io: &ProcessIo) -> ! {
     let input = async {
         if !io.has_stdin() {
             return;

@@ -6,7 +6,6 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -31,7 +30,7 @@ const POLL_PERIOD_MAX: Duration = Duration::from_millis(200);
 const POLLS_PER_INSPECTION: usize = 10;
 
 /// Keeps the pod's listeners in step with those of the processes below `supervisor`.
-pub(super) async fn forward_ports(supervisor: Pid, net: &PodNet, io: &ProcessIo) -> Infallible {
+pub(super) async fn forward_ports(supervisor: Pid, net: &PodNet, io: &ProcessIo) -> ! {
     // By port: the socket's inode, and the task that accepts connections unless the port is taken within the pod.
     let mut forwards: HashMap<u16, (u64, Option<AbortOnDropHandle<()>>)> = HashMap::new();
     let mut known = BTreeSet::new();
@@ -123,7 +122,7 @@ impl ApiRelay {
     }
 
     /// Relays connections until dropped. They count against the pod's limits; further ones are closed.
-    pub(super) async fn run(&self, net: &PodNet) -> Infallible {
+    pub(super) async fn run(&self, net: &PodNet) -> ! {
         let mut connections = JoinSet::new();
         loop {
             let (socket, _) = coracle_util::fair::accept(&self.listener).await;

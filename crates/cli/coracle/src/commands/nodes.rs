@@ -1,6 +1,5 @@
 //! `coracle agent`, and the code that `coracle agent kubelet` shares with it.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -83,7 +82,7 @@ async fn load_or_join(arguments: &cli::Agent, pki_dir: &Path, node_name: &str) -
     Ok(credentials)
 }
 
-async fn keep_allowing(watchdog: &Watchdog) -> Infallible {
+async fn keep_allowing(watchdog: &Watchdog) -> ! {
     loop {
         watchdog.allow(TRANSITION_TIMEOUT);
         tokio::time::sleep(TRANSITION_TIMEOUT / 10).await;

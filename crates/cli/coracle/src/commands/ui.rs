@@ -5,7 +5,6 @@
 //! verifies the server's certificate and relays the bytes. The relay adds no credentials, so other local
 //! users gain nothing from the port. A server with a publicly trusted certificate needs no relay.
 
-use std::convert::Infallible;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
@@ -170,7 +169,7 @@ impl Upstream {
         timeout(CONNECT_TIMEOUT, probe).await.ok()?.ok()
     }
 
-    async fn forward(self: Arc<Self>, listener: TcpListener) -> Infallible {
+    async fn forward(self: Arc<Self>, listener: TcpListener) -> ! {
         let gate = Gate::new(Limits::connections(CONNECTIONS_MAX));
         loop {
             let (stream, from) = fair::accept(&listener).await;

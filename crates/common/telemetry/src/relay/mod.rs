@@ -122,7 +122,7 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Adds a record, or drops and counts it.
     pub(crate) fn push(&self, record: &impl Serialize) {
-        let encoded = postcard::to_allocvec(record);
+        let encoded = postcard::to_vec(record);
         let mut backlog = self.backlog.lock();
         match encoded {
             Ok(bytes) if backlog.records.len() + bytes.len() <= BACKLOG_BYTES_MAX => {

@@ -132,7 +132,7 @@ fn node(variables: &str) -> ContainerTelemetry {
 
 fn connect(node: &ContainerTelemetry) -> (ContainerTelemetry, JoinHandle<io::Result<()>>) {
     let relay = node.clone().relay().unwrap().unwrap();
-    let settings = postcard::from_bytes(&postcard::to_allocvec(&relay.settings).unwrap()).unwrap();
+    let settings = postcard::from_bytes(&postcard::to_vec(&relay.settings).unwrap()).unwrap();
     (ContainerTelemetry::remote(settings, relay.socket.into()), tokio::spawn(relay.serve))
 }
 

@@ -236,7 +236,7 @@ fn split_negation(name: &str) -> (bool, &str) {
 
 fn ascii_class(pairs: &[u8]) -> ClassUnicode {
     ClassUnicode::new(
-        pairs.chunks_exact(2).map(|pair| ClassUnicodeRange::new(pair[0].into(), pair[1].into())),
+        pairs.as_chunks().0.iter().map(|&[start, end]| ClassUnicodeRange::new(start.into(), end.into())),
     )
 }
 

@@ -2,10 +2,9 @@
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
-use redb::StorageBackend;
-
 use crate::{
     auto_compaction::AutoCompaction,
+    backend::StorageBackend,
     clock::{Clock, SystemClock},
     peer::PeerNet,
 };

@@ -430,7 +430,7 @@ pub(crate) struct View {
 }
 
 /// Rows of the `keys` table in a range.
-pub(crate) type Heads = redb::Range<'static, &'static [u8], &'static [u8]>;
+pub(crate) type Heads<'a> = redb::Range<'a, &'static [u8], &'static [u8]>;
 
 impl View {
     fn new(txn: ReadTransaction, file_bytes: u64, alive: Arc<()>) -> Result<Self, Fault> {
@@ -471,21 +471,18 @@ impl View {
     }
 
     /// Keys and heads in a range, in order, deleted keys included.
-    pub(crate) fn heads(&self, range: &KeyRange) -> Result<Heads, Fault> {
+    pub(crate) fn heads(&self, range: &KeyRange) -> Result<Heads<'_>, Fault> {
         let (from, to): (Bound<&[u8]>, Bound<&[u8]>) = match range {
             KeyRange::Key(key) => (Bound::Included(key), Bound::Included(key)),
             KeyRange::Range(from, to) if from >= to => (Bound::Included(b""), Bound::Excluded(b"")),
             KeyRange::Range(from, to) => (Bound::Included(from), Bound::Excluded(to)),
             KeyRange::From(from) => (Bound::Included(from), Bound::Unbounded),
         };
-        Ok(self.keys.range::<&[u8]>((from, to))?)
+        Ok(self.keys.range((from, to))?)
     }
 
     /// Changes from `from` on, in order.
-    pub(crate) fn changes(
-        &self,
-        from: i64,
-    ) -> Result<impl Iterator<Item = Result<Record, Fault>> + use<>, Fault> {
+    pub(crate) fn changes(&self, from: i64) -> Result<impl Iterator<Item = Result<Record, Fault>>, Fault> {
         let rows = self.revs.range((from.max(0) as u64, 0)..)?;
         Ok(rows.map(|row| Ok(Record::decode(row?.1.value())?)))
     }

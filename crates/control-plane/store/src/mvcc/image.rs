@@ -88,7 +88,7 @@ impl View {
             }
             1 => {
                 let from: Bound<&[u8]> = after.map_or(Bound::Unbounded, Bound::Excluded);
-                for row in self.keys().range::<&[u8]>((from, Bound::Unbounded))? {
+                for row in self.keys().range((from, Bound::Unbounded))? {
                     let (key, value) = row?;
                     if !push_row(out, &mut last, key.value().to_vec(), value.value()) {
                         break;
@@ -108,9 +108,7 @@ impl View {
                 let from = after.map_or(Bound::Unbounded, |key| {
                     Bound::Excluded((be_i64(key), key.get(8..).unwrap_or_default()))
                 });
-                for row in
-                    self.txn().open_table(LEASE_KEYS)?.range::<(i64, &[u8])>((from, Bound::Unbounded))?
-                {
+                for row in self.txn().open_table(LEASE_KEYS)?.range((from, Bound::Unbounded))? {
                     let row = row?.0;
                     let (id, key) = row.value();
                     if !push_row(out, &mut last, [&id.to_be_bytes(), key].concat(), &[]) {
@@ -121,7 +119,7 @@ impl View {
             _ => {
                 let after = after.map(|key| String::from_utf8_lossy(key).into_owned());
                 let from: Bound<&str> = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-                for row in self.txn().open_table(META)?.range::<&str>((from, Bound::Unbounded))? {
+                for row in self.txn().open_table(META)?.range((from, Bound::Unbounded))? {
                     let (key, value) = row?;
                     if !push_row(out, &mut last, key.value().as_bytes().to_vec(), value.value()) {
                         break;

@@ -247,7 +247,7 @@ impl ScannedKey {
     }
 }
 
-fn next_head(disk: &mut Heads) -> Result<Option<(Bytes, Head)>, Fault> {
+fn next_head(disk: &mut Heads<'_>) -> Result<Option<(Bytes, Head)>, Fault> {
     let Some(row) = disk.next() else { return Ok(None) };
     let (key, head) = row?;
     Ok(Some((Bytes::copy_from_slice(key.value()), Head::decode(head.value())?)))

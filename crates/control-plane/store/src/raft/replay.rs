@@ -1,7 +1,6 @@
 //! WAL recovery: picks the newest valid header and replays the records from its tail.
 
 use bytes::Bytes;
-use redb::StorageBackend;
 
 use super::{
     Entry, codec,
@@ -11,6 +10,7 @@ use super::{
     },
 };
 use crate::{
+    backend::StorageBackend,
     codec::{DecodeError, Reader},
     db::SharedBackend,
     fault::Fault,
@@ -269,7 +269,7 @@ pub(crate) fn corrupt_log(damage: &[u8]) -> Result<(), Fault> {
     let used = bytes.len();
     whole.backend().read(0, &mut bytes).map_err(io_fault)?;
     bytes.resize(whole.backend().len().map_err(io_fault)? as usize, 0);
-    for damage in damage.chunks_exact(3) {
+    for damage in damage.as_chunks::<3>().0 {
         bytes[usize::from(u16::from_le_bytes([damage[0], damage[1]])) % used] = damage[2];
     }
     let DatabaseSource::Backend(memory) = DatabaseSource::memory() else { return Ok(()) };

@@ -12,10 +12,10 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::RwLock;
-use redb::StorageBackend;
 
 use super::{Entry, LogId, Vote, codec};
 use crate::{
+    backend::StorageBackend,
     codec::{put_bytes, put_varint},
     db::{DatabaseSource, SharedBackend},
     fault::Fault,

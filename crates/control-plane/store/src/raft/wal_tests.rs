@@ -4,13 +4,13 @@ use std::{io, sync::Arc};
 
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use redb::StorageBackend;
 
 use super::{
     Entry, LogId, Payload, Vote,
     wal::{HardState, Wal},
 };
 use crate::{
+    backend::StorageBackend,
     command::{Command, Proposal},
     db::DatabaseSource,
     fault::Fault,

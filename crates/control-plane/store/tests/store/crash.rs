@@ -41,7 +41,7 @@ async fn child() {
 
 /// Writes until killed, printing each acknowledged write to stdout.
 async fn write(kv: Arc<Embedded>, writer: usize, run: String) {
-    for i in 0.. {
+    for i in 0..u64::MAX {
         let key = format!("/crash/{writer}/{}", i % 50);
         let value = format!("{run}.{i}");
         let put = Op::Put(PutRequest::new(key.clone(), value.clone()));

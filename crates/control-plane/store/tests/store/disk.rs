@@ -14,7 +14,7 @@ use coracle_store::{
     Embedded, EmbeddedConfig, Error, KeyRange, Kv, Op, PutRequest, RangeRequest, Storage, TxnRequest,
     WatchRequest,
 };
-use redb::{StorageBackend, backends::InMemoryBackend};
+use redb::{StorageBackend as _, backends::InMemoryBackend};
 
 const HEALTHY: u8 = 0;
 const FULL: u8 = 1;
@@ -46,21 +46,21 @@ impl FaultyStorage {
     }
 }
 
-impl StorageBackend for FaultyStorage {
+impl coracle_store::StorageBackend for FaultyStorage {
     fn len(&self) -> io::Result<u64> {
-        self.storage.len()
+        Ok(self.storage.len()?)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if self.fault.load(Ordering::SeqCst) == UNREADABLE {
             return Err(io::Error::from_raw_os_error(5));
         }
-        self.storage.read(offset, out)
+        Ok(self.storage.read(offset, out)?)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_fault(false)?;
-        self.storage.set_len(len)
+        Ok(self.storage.set_len(len)?)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -69,7 +69,7 @@ impl StorageBackend for FaultyStorage {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.check_fault(false)?;
-        self.storage.write(offset, data)
+        Ok(self.storage.write(offset, data)?)
     }
 }
 

@@ -33,17 +33,17 @@ pub fn write(root: &Path, lock: &Lock) -> Result<()> {
 pub fn digests(root: &Path, recipe: &Recipe, files: &[PathBuf]) -> Result<String> {
     let digest = |file: &Path| {
         fs::read(root.join(file))
-            .map(Sha256::digest)
+            .map(|content| hex::encode(Sha256::digest(content)))
             .with_context(|| format!("failed to read {}", file.display()))
     };
     let mut sources = Sha256::new();
     for input in std::iter::once(&recipe.source).chain(&recipe.shared) {
         for file in files.iter().filter(|file| file.starts_with(input) && !is_module(file)) {
             // Relative names let a package move without a rebuild.
-            sources.update(format!("{:x} {}\n", digest(file)?, file.strip_prefix(input)?.display()));
+            sources.update(format!("{} {}\n", digest(file)?, file.strip_prefix(input)?.display()));
         }
     }
-    Ok(format!("{:x} {:x}", sources.finalize(), digest(&recipe.module)?))
+    Ok(format!("{} {}", hex::encode(sources.finalize()), digest(&recipe.module)?))
 }
 
 pub fn is_module(file: &Path) -> bool {

@@ -131,7 +131,7 @@ pub(super) fn set_affinity_cookie(headers: &mut HeaderMap, cookie: &CookieAffini
 
 /// Removes the headers with this lower-case name, including those that a backend could mistake for it.
 pub(super) fn remove_all_spellings(headers: &mut HeaderMap, name: &str) {
-    let found: SmallVec<[HeaderName; 2]> =
+    let found: SmallVec<HeaderName, 2> =
         headers.keys().filter(|header| is_named(header, name)).cloned().collect();
     for name in found {
         headers.remove(name);
@@ -166,7 +166,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
         )
     };
-    let mut to_remove = SmallVec::<[HeaderName; 4]>::new();
+    let mut to_remove = SmallVec::<HeaderName, 4>::new();
     for (name, value) in &*headers {
         if is_hop_by_hop(name) || also(name) {
             to_remove.push(name.clone());

@@ -29,7 +29,7 @@ pub(crate) struct Traffic {
 #[derive(Debug)]
 pub(crate) struct RequestLine {
     method: Method,
-    path: SmallVec<[u8; PATH_BYTES_MAX]>,
+    path: SmallVec<u8, PATH_BYTES_MAX>,
 }
 
 impl Traffic {
@@ -74,7 +74,7 @@ impl Traffic {
 impl RequestLine {
     pub(crate) fn of(head: &Parts) -> Self {
         let path = head.uri.path().as_bytes();
-        let path = SmallVec::from_slice(path.get(..PATH_BYTES_MAX).unwrap_or(path));
+        let path = SmallVec::from(path.get(..PATH_BYTES_MAX).unwrap_or(path));
         Self { method: head.method.clone(), path }
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct Connection {
 impl Request {
     /// Blocks only for a large payload, since a call has one request in flight.
     pub(super) fn send(&self, call: &Channel, payload: &[u8]) -> io::Result<()> {
-        let request = postcard::to_allocvec(self).map_err(|error| io::Error::other(error.to_string()))?;
+        let request = postcard::to_vec(self).map_err(|error| io::Error::other(error.to_string()))?;
         let bytes = [&(request.len() as u32).to_le_bytes(), &request[..], payload].concat();
         let mut sent = 0;
         while sent < bytes.len() {

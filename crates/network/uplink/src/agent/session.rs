@@ -223,12 +223,7 @@ impl Session {
 
 /// Serves link checks with an extra heartbeat. A failed check reports an outage until data arrives. It does not
 /// replace the connection, because the heartbeat may only be queued behind an upload.
-async fn check_on_request(
-    endpoint: &NodeEndpoint,
-    activity: &Activity,
-    beat: &Notify,
-    grace: Duration,
-) -> std::convert::Infallible {
+async fn check_on_request(endpoint: &NodeEndpoint, activity: &Activity, beat: &Notify, grace: Duration) -> ! {
     loop {
         endpoint.check_requested.notified().await;
         let last_read = activity.last_read();

@@ -13,6 +13,7 @@ use coracle_cri::DATABASE_DIRECTORY;
 use coracle_util::disk_reserve::Unreserved;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
+use digest_io::IoWrapper;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -34,7 +35,7 @@ pub(crate) fn save(directory: &Path, databases: &Databases<'_>, to: impl Write) 
 
 /// The SHA-256 digest of the uncompressed archive, which stays the same while the volume does.
 pub(crate) fn digest(directory: &Path, databases: &Databases<'_>) -> io::Result<String> {
-    Ok(hex::encode(write_tar(directory, databases, Sha256::new())?.finalize()))
+    Ok(hex::encode(write_tar(directory, databases, IoWrapper(Sha256::new()))?.0.finalize()))
 }
 
 fn write_tar<W: Write>(directory: &Path, databases: &Databases<'_>, to: W) -> io::Result<W> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 
+use digest_io::IoWrapper;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -93,7 +94,7 @@ impl VolumeStore {
 
 fn digest_of(location: &Location) -> Result<String, Error> {
     let (mut file, _) = location.open()?;
-    let mut hasher = Sha256::new();
+    let mut hasher = IoWrapper(Sha256::new());
     io::copy(&mut file, &mut hasher).map_err(Error::io("read", location))?;
-    Ok(hex::encode(hasher.finalize()))
+    Ok(hex::encode(hasher.0.finalize()))
 }

@@ -11,6 +11,7 @@ mod tests;
 
 use std::io::{self, Write as _};
 
+use digest_io::IoWrapper;
 use flate2::write::GzDecoder;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -84,7 +85,7 @@ pub struct NewVolumeBackup<'a> {
     /// The backup that this one copies. Without one, the input is a node's archive.
     original: Option<Manifest>,
     /// Checks and hashes a node's archive.
-    verifier: GzDecoder<Sha256>,
+    verifier: GzDecoder<IoWrapper<Sha256>>,
     /// Hashes a copy.
     copied: Sha256,
     /// The size of the namespace's backups, including this one.
@@ -204,7 +205,7 @@ impl VolumeStore {
                 namespace_bytes += namespace.join(&claim).files()?.iter().map(|file| file.bytes).sum::<u64>();
             }
         }
-        let verifier = GzDecoder::new(Sha256::new());
+        let verifier = GzDecoder::new(IoWrapper(Sha256::new()));
         Ok(NewVolumeBackup {
             store: self,
             id,
@@ -298,7 +299,7 @@ impl NewVolumeBackup<'_> {
             }
             None => {
                 let content = verifier.finish().map_err(|error| Error::Corrupt(error.to_string()))?;
-                (hex::encode(content.finalize()), None)
+                (hex::encode(content.0.finalize()), None)
             }
         };
         archive.commit()?;

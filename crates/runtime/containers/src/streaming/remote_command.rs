@@ -3,7 +3,6 @@
 //! WASI has no notion of window size, so resize messages are accepted and discarded.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -267,7 +266,7 @@ impl Drop for StdinOnceGuard {
 async fn until_output_ends<T>(input: impl Future<Output = ()>, output: impl Future<Output = T>) -> T {
     let input = async {
         input.await;
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
     tokio::select! {
         result = output => result,

@@ -4,8 +4,8 @@
 use ring::rand::SystemRandom;
 use ring::rsa::{KeyPairComponents, PublicKeyComponents};
 use ring::signature::{self as algorithms, RsaEncoding, RsaKeyPair, RsaParameters};
-use rsa::sha2::{Sha256, Sha384, Sha512};
 use rsa::{BoxedUint, Oaep};
+use sha2::{Sha256, Sha384, Sha512};
 
 use super::wit::{Error, Hash, Key, KeyKind, Result, Scheme, invalid_key};
 

@@ -77,7 +77,7 @@ impl TreeQuota {
 
     pub(super) fn add_entry(&self) -> Result<()> {
         let sum = |used| Some(used + 1).filter(|sum| *sum <= ENTRIES_MAX);
-        self.entries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).map_err(no_space)?;
+        self.entries.try_update(Ordering::Relaxed, Ordering::Relaxed, sum).map_err(no_space)?;
         self.charge_memory(ENTRY_BYTES).inspect_err(|_| _ = self.entries.fetch_sub(1, Ordering::Relaxed))
     }
 

@@ -92,7 +92,7 @@ impl Tree {
     /// Runs an operation on this thread, unless the disk was slow recently. A thread switch costs more than most.
     pub(super) fn run_inline<T>(&self, operation: impl FnOnce() -> Option<T>) -> Option<T> {
         let decrement = |left: u32| left.checked_sub(1);
-        if self.offloads_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
+        if self.offloads_left.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
             return None;
         }
         let started_at = Instant::now();

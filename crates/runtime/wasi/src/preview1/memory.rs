@@ -69,7 +69,11 @@ impl Memory<'_> {
         }
         let list = self.get(ptr, count * 8)?;
         let number = |bytes: &[u8]| u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
-        let all = list.chunks_exact(8).map(|pair| Buffer { ptr: number(pair), length: number(&pair[4..]) });
+        let all = list
+            .as_chunks::<8>()
+            .0
+            .iter()
+            .map(|pair| Buffer { ptr: number(pair), length: number(&pair[4..]) });
         Ok(all.filter(|buffer| buffer.length > 0).collect())
     }
 

@@ -324,7 +324,7 @@ mod tests {
         };
         let low_ports = |port| if port < 1024 { Err(ErrorKind::PermissionDenied) } else { Ok(()) };
         let gateway = PortUse::Gateway { fallback: 8080 };
-        let proxies = |no: &str| Matcher::builder().https("http://proxy.test").no(no).build();
+        let proxies = |no: &str| Matcher::builder().https("http://proxy.test").no(no).build_lossy();
         let node = |type_, status| {
             let conditions = json!([{"type": type_, "status": status}]);
             let list = json!({"items": [{"metadata": {"name": "n"}, "status": {"conditions": conditions}}]});

@@ -353,11 +353,7 @@ fn quality_of_service() {
         (json!({"requests": {"cpu": "0"}}), "BestEffort"),
     ];
     for (resources, class) in rows {
-        assert_eq!(
-            qos_class(&json!({"containers": [{"resources": resources.clone()}]})),
-            class,
-            "{resources}"
-        );
+        assert_eq!(qos_class(&json!({"containers": [{"resources": resources}]})), class, "{resources}");
     }
 }
 

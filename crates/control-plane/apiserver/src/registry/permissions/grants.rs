@@ -59,7 +59,7 @@ fn is_exempt(write: &WriteRequest<'_>) -> bool {
 
 async fn authorize_role(registry: &Registry, write: &WriteRequest<'_>) -> Result<(), Status> {
     // A create has no name in its path, so it is authorized without one.
-    let name = Some(meta::name(write.new)).filter(|_| write.verb != Verb::Create);
+    let name = (write.verb != Verb::Create).then_some(meta::name(write.new));
     if is_authorized(registry, write, "escalate", &write.row.resource.plural, name).await {
         return Ok(());
     }

@@ -187,7 +187,7 @@ impl Caches {
     }
 
     /// Requests progress notifications in a loop.
-    async fn request_progress(&self) -> std::convert::Infallible {
+    async fn request_progress(&self) -> ! {
         loop {
             // Ignore errors; the waiter times out instead.
             let _ = self.0.kv.watch_progress(WATCH_GROUP).await;

@@ -9,8 +9,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use coracle_store::StorageBackend;
 use rand::{RngExt, rngs::SmallRng};
-use redb::StorageBackend;
 
 /// The unit of atomic writes.
 pub(crate) const SECTOR: u64 = 512;

@@ -15,7 +15,7 @@ const SEND: u8 = 4;
 const SOCKET_INTENT: u8 = 0;
 
 fn encode(request: impl serde::Serialize) -> Vec<u8> {
-    let bytes = postcard::to_allocvec(&request).unwrap();
+    let bytes = postcard::to_vec(&request).unwrap();
     [&(bytes.len() as u32).to_le_bytes(), &bytes[..]].concat()
 }
 

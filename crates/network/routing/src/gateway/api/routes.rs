@@ -104,7 +104,7 @@ impl<'a> ResolvedRoute<'a> {
             let own = listeners.iter().enumerate().filter(|(_, listener)| listener.parent == index);
             let mut chosen = self.select_listeners(own.collect(), reference, parent, resolver);
             // A route that is not attached gives no policy an ancestor, and has no certificate copied.
-            let policies = Some(&mut *policies).filter(|_| chosen.is_ok() && self.source.kind != "TLSRoute");
+            let policies = (chosen.is_ok() && self.source.kind != "TLSRoute").then_some(&mut *policies);
             let translator = RuleTranslator {
                 source: &self.source,
                 parent,

@@ -37,7 +37,7 @@ pub(super) struct Migration {
 impl Migration {
     pub(super) fn new(name: String, sql: String) -> Self {
         // Git converts line endings on Windows.
-        let checksum = format!("{:x}", Sha256::digest(sql.replace("\r\n", "\n")));
+        let checksum = hex::encode(Sha256::digest(sql.replace("\r\n", "\n")));
         Self { name, sql, checksum }
     }
 }
