@@ -45,7 +45,7 @@ export function runMicrotasks() {
 
 function runTrackedJobs() {
   const outer = currentFrame;
-  for (let context; (context = native.JS_GetPendingJobContext()) !== 0; ) {
+  for (let context; (context = native.JS_GetPendingJobContext()) !== 0;) {
     if (context === markerContext) {
       lastRun = lastRun.next;
     } else {

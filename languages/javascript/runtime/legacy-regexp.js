@@ -7,7 +7,7 @@ const REFERENCE = /^RegExp\.(\$[1-9_]|input|lastMatch|lastParen|leftContext|righ
 let last;
 
 export function supportLegacyRegExp(source) {
-  for (let index = -1; !last && (index = source.indexOf('RegExp.', index + 1)) >= 0; ) {
+  for (let index = -1; !last && (index = source.indexOf('RegExp.', index + 1)) >= 0;) {
     if (REFERENCE.test(source.slice(index, index + 'RegExp.rightContext'.length))) install();
   }
 }

@@ -130,7 +130,7 @@ function runTicks() {
   const { tickInfo } = library;
   const outer = currentFrame;
   depth += 2;
-  for (let isDone = false; !isDone; ) {
+  for (let isDone = false; !isDone;) {
     try {
       if (tickInfo[0] === 0) runMicrotasks();
       if (tickInfo[0] !== 0 || tickInfo[1] !== 0) library.processTicks();

@@ -117,7 +117,7 @@ export class Assets {
     }
     if (this.#notFoundHandling !== '404-page') return undefined;
 
-    for (let directory = path; directory !== ''; ) {
+    for (let directory = path; directory !== '';) {
       directory = directory.slice(0, directory.lastIndexOf('/'));
       if (this.#files.has(`${directory}/404.html`)) return { file: `${directory}/404.html`, path, status: 404 };
     }

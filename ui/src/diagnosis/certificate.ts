@@ -32,7 +32,7 @@ export function parseCertificate(data: string | undefined): Certificate | null {
 /** Splits a DER-encoded binary string into elements. */
 function elements(der: string): { tag: number; content: string }[] {
   const found = [];
-  for (let at = 0; at + 2 <= der.length; ) {
+  for (let at = 0; at + 2 <= der.length;) {
     const tag = der.charCodeAt(at++);
     let length = der.charCodeAt(at++);
     if (length >= 0x80) {

@@ -8,7 +8,7 @@ import { isMap, isNode, isScalar, isSeq, parseDocument } from "yaml";
 export function findFieldRange(text: string, field: string): [from: number, to: number] {
   let node: unknown = parseDocument(text).contents;
   let found: readonly number[] = [0, 0];
-  for (let rest = field.replace(/\[(\d+)\]/g, ".$1"); rest; ) {
+  for (let rest = field.replace(/\[(\d+)\]/g, ".$1"); rest;) {
     // Keys can contain dots, as in extended resource names.
     const step = childrenOf(node).find(({ name }) => `${rest}.`.startsWith(`${name}.`));
     if (!step) break;

@@ -182,7 +182,7 @@ function sortKey(input, table, { sensitivity, numeric, caseFirst, ignorePunctuat
   };
 
   let inPunctuation = false;
-  for (let index = 0; index < text.length; ) {
+  for (let index = 0; index < text.length;) {
     const unit = table.unitAt(text, index);
     const weights = table.weights(unit);
     index += unit.length;

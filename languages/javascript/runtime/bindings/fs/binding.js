@@ -163,7 +163,7 @@ function readInto(fd, buffer, offset, length, position) {
 
 function readToEnd(file) {
   const chunks = [];
-  for (let chunk; (chunk = file.read(READ_BYTES)).length > 0; ) chunks.push(chunk);
+  for (let chunk; (chunk = file.read(READ_BYTES)).length > 0;) chunks.push(chunk);
   return concatBytes(chunks);
 }
 
@@ -216,7 +216,7 @@ function copyFile(from, to, flags) {
     if (!(flags & COPYFILE_EXCL) && findPath(to, true) && realPath(from) === realPath(to)) return;
     const { mode } = permissions().get(source.path, true);
     files.with(to, O_WRONLY | O_CREAT | (flags & COPYFILE_EXCL ? O_EXCL : O_TRUNC), mode, (target) => {
-      for (let chunk; (chunk = source.read(READ_BYTES)).length > 0; ) target.write(chunk);
+      for (let chunk; (chunk = source.read(READ_BYTES)).length > 0;) target.write(chunk);
       permissions().setMode(target.path, mode & 0o777);
     });
   });

@@ -42,7 +42,7 @@ class File {
         stream[Symbol.dispose]();
       }
     } else {
-      for (let offset = 0; offset < bytes.length; ) {
+      for (let offset = 0; offset < bytes.length;) {
         offset += Number(this.descriptor.write(bytes.subarray(offset), Number(position ?? this.position) + offset));
       }
       if (position === undefined) this.position += bytes.length;
@@ -156,7 +156,7 @@ export const files = {
 
 function writeAll(stream, bytes) {
   try {
-    for (let offset = 0; offset < bytes.length; ) {
+    for (let offset = 0; offset < bytes.length;) {
       const permit = Number(stream.checkWrite());
       stream.write(bytes.subarray(offset, offset + permit));
       stream.blockingFlush();

@@ -78,7 +78,7 @@ export function readDirectory(path) {
     const stream = descriptor.readDirectory();
     const entries = [];
     try {
-      for (let entry; (entry = stream.readDirectoryEntry()); ) entries.push(entry);
+      for (let entry; (entry = stream.readDirectoryEntry());) entries.push(entry);
     } finally {
       stream[Symbol.dispose]();
     }

@@ -46,7 +46,7 @@ function lookUp(name, callback) {
   const addresses = [];
   const watcher = new Watcher(stream.subscribe(), () => {
     const status = statusOf(() => {
-      for (let address; (address = stream.resolveNextAddress()); ) addresses.push(address);
+      for (let address; (address = stream.resolveNextAddress());) addresses.push(address);
     });
     if (status === UV.EAGAIN) return;
     watcher.close();

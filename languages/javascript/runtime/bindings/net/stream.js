@@ -55,7 +55,7 @@ export class Stream {
       streamBaseState[kReadBytesOrError] = input;
       this.onread?.();
     } else if (this.#userBuffer) {
-      for (let offset = 0; offset < input.length; ) {
+      for (let offset = 0; offset < input.length;) {
         const part = input.subarray(offset, offset + this.#userBuffer.length);
         this.#userBuffer.set(part);
         offset += part.length;
