@@ -60,7 +60,7 @@ jobs:
 
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
 
       - name: Build the console and the documentation site
         run: |

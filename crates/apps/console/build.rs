@@ -71,7 +71,7 @@ fn warn(error: &anyhow::Error) {
         println!("cargo::warning={line}");
     }
     println!(
-        "cargo::warning=hint: install Node.js 20.19 or later with npm, run `touch ui/package.json`, and rebuild"
+        "cargo::warning=hint: install Node.js 26 or later with npm, run `touch ui/package.json`, and rebuild"
     );
 }
 

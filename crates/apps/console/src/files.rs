@@ -32,7 +32,7 @@ pub static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/cons
 #[must_use]
 pub fn not_built_message() -> Message {
     Message::new("this binary was built without the web console").hint(
-        "install Node.js 20.19 or later with npm, run `touch ui/package.json` in the source tree, and rebuild",
+        "install Node.js 26 or later with npm, run `touch ui/package.json` in the source tree, and rebuild",
     )
 }
 

@@ -128,7 +128,7 @@ fn install_hint(tool: &str) -> String {
         "client-go" => "run the `go mod download` commands in docs/contributing/testing.md".into(),
         "componentize-py" => "run `pip install componentize-py==0.25.1`".into(),
         "console" => "run `npm ci && npm run build` in ui/".into(),
-        "node" | "npm" => "install Node.js 20.19 or later with npm".into(),
+        "node" | "npm" => "install Node.js 26 or later with npm".into(),
         "ddapm-test-agent" => "run `pip install ddapm-test-agent`".into(),
         "go" => "install Go 1.26 or later from https://go.dev/dl/".into(),
         "helm" => "install Helm from https://helm.sh/docs/intro/install/".into(),

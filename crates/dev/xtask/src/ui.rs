@@ -11,7 +11,7 @@ use semver::Version;
 /// Vite's output directory.
 pub const DIST: &str = "ui/dist";
 /// The oldest supported Node.js version, as in `ui/package.json`.
-const NODE_MIN: Version = Version::new(20, 19, 0);
+const NODE_MIN: Version = Version::new(26, 0, 0);
 
 /// Whether npm and a supported Node.js version are installed.
 pub fn has_toolchain() -> bool {

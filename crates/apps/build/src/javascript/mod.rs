@@ -37,7 +37,7 @@ use crate::report;
 pub(crate) const BUILD_FILES: [&str; 4] = ["package-lock.json", "pnpm-lock.yaml", "yarn.lock", "/wit/"];
 /// The build runs the first one that exists.
 const BUILD_SCRIPTS: [&str; 2] = ["heroku-postbuild", "build"];
-const NODE_HINT: &str = "install Node.js from https://nodejs.org";
+const NODE_HINT: &str = "install Node.js 26 or later from https://nodejs.org";
 /// Where the main module is if package.json names none that exists.
 const MAIN_FILES: [&str; 5] = ["src/index", "index", "app", "src/server", "src/main"];
 /// The extensions that are tried for the path of a module.
