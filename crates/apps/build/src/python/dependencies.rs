@@ -72,7 +72,7 @@ impl Dependencies {
         work: &Path,
         needs_uvicorn: bool,
     ) -> Result<Self> {
-        let requirements = Requirements::read(dir).await?;
+        let requirements = Requirements::read(dir, &interpreter.version()?).await?;
         let conversion = extensions::fingerprint();
         let tools = format!("{}\n{INSTALL_SCRIPT}\n{conversion}\n{needs_uvicorn}", interpreter.dir.display());
         let inputs = requirements.fingerprint().map(|lines| format!("{tools}\n{lines}"));

@@ -8,6 +8,7 @@ mod interpreter;
 mod locks;
 mod requirements;
 mod static_files;
+mod version;
 mod world;
 
 use std::collections::BTreeMap;
@@ -26,7 +27,6 @@ use crate::files::{self, Selection};
 use crate::obstacle::{self, Obstacle};
 use crate::processes::{Processes, WEB};
 use crate::report;
-use crate::tool::read_optional;
 
 /// Also adapts `processes` to the servers that run them.
 pub(super) async fn build(
@@ -36,7 +36,7 @@ pub(super) async fn build(
     processes: &mut Processes,
 ) -> Result<Artifact> {
     let interpreter = Interpreter::for_project(dir, work).await?;
-    check_version(dir, &interpreter.version()?)?;
+    version::check_project(dir, &interpreter.version()?)?;
     let files = files::selected(dir, selection, &[])?;
     let sources = temporary_dir(work)?;
     files::copy(&files, sources.path(), |name| name.ends_with(".py"))?;
@@ -64,23 +64,6 @@ pub(super) async fn build(
     let libraries = [&stdlib, &dependencies.layer];
     layers.extend(static_files::collect(&interpreter, work, &files, selection, libraries, processes).await?);
     Ok(Artifact { module: interpreter.linked_module(dir, &dependencies.libraries).await?, layers })
-}
-
-/// Warns if the project selects another minor version of Python, as Heroku and Render let it.
-fn check_version(dir: &Path, embedded: &str) -> Result<()> {
-    let minor = |version: &str| version.split('.').take(2).collect::<Vec<_>>().join(".");
-    for name in [".python-version", "runtime.txt"] {
-        let text = read_optional(&dir.join(name))?.unwrap_or_default();
-        let selected = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
-        if let Some(selected) = selected.map(|line| minor(line.trim_start_matches("python-")))
-            && selected != minor(embedded)
-        {
-            report::warning(format!(
-                "{name} selects Python {selected}, but the application runs on {embedded}"
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// What the last program of the `web` process needs: see `plan_web` in `start.py`.

@@ -1,11 +1,12 @@
 //! Reads a project's dependencies as the lines of one requirements file.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_hint::WithHint as _;
 
 use super::locks::{self, POETRY_HINT};
+use super::version;
 use crate::artifact;
 use crate::report;
 use crate::tool::{Tool, read_optional};
@@ -38,16 +39,15 @@ pub(super) struct Requirements {
 }
 
 impl Requirements {
-    /// Reads requirements.txt, or else a lock file, or else pyproject.toml.
-    pub(super) async fn read(dir: &Path) -> Result<Self> {
-        let exists =
-            |name: &str| dir.join(name).try_exists().with_context(|| format!("failed to read {name}"));
+    /// Reads requirements.txt, or else a lock file, or else pyproject.toml. `python` is the embedded version.
+    pub(super) async fn read(dir: &Path, python: &str) -> Result<Self> {
         let mut requirements = Self { lines: Vec::new(), is_locked: false, constraints: Vec::new() };
-        if exists(REQUIREMENTS)? {
+        if exists(dir, REQUIREMENTS)? {
             report::note(format_args!("dependencies, from {REQUIREMENTS}"));
             requirements.include(&dir.join(REQUIREMENTS), INCLUDE_DEPTH_MAX)?;
-        } else if exists(UV_LOCK)? || is_workspace_member(dir)? {
+        } else if let Some(lock) = find_uv_lock(dir)? {
             report::note(format_args!("dependencies, from {UV_LOCK}"));
+            version::check_file(&lock, python)?;
             let uv = Tool::new("uv", dir, "run `pip install uv`");
             let export =
                 uv.args(["export", "--frozen", "--no-default-groups", "--no-emit-project", "--no-editable"]);
@@ -55,10 +55,12 @@ impl Requirements {
             requirements.is_locked = true;
         } else if let Some(text) = read_optional(&dir.join("poetry.lock"))? {
             report::note("dependencies, from poetry.lock");
+            version::check_file(&dir.join("poetry.lock"), python)?;
             requirements.lines = locks::poetry(&text)?;
             requirements.is_locked = true;
         } else if let Some(text) = read_optional(&dir.join("Pipfile.lock"))? {
             report::note("dependencies, from Pipfile.lock");
+            version::check_file(&dir.join("Pipfile.lock"), python)?;
             requirements.lines = locks::pipenv(&text)?;
             requirements.is_locked = true;
         } else {
@@ -97,8 +99,15 @@ impl Requirements {
     }
 }
 
-/// Whether an enclosing directory is a uv workspace with a lock that has this project.
-fn is_workspace_member(dir: &Path) -> Result<bool> {
+fn exists(dir: &Path, name: &str) -> Result<bool> {
+    dir.join(name).try_exists().with_context(|| format!("failed to read {name}"))
+}
+
+/// Finds the project's lock, or that of an enclosing uv workspace that has this project.
+fn find_uv_lock(dir: &Path) -> Result<Option<PathBuf>> {
+    if exists(dir, UV_LOCK)? {
+        return Ok(Some(dir.join(UV_LOCK)));
+    }
     for root in dir.ancestors().skip(1) {
         let Some(lock) = read_optional(&root.join(UV_LOCK))? else { continue };
         let lock = toml::Value::Table(toml::from_str(&lock).context("failed to parse uv.lock")?);
@@ -106,9 +115,10 @@ fn is_workspace_member(dir: &Path) -> Result<bool> {
         let sources = packages.filter_map(|package| package.get("source"));
         let mut paths =
             sources.filter_map(|source| source.get("editable").or(source.get("virtual"))?.as_str());
-        return Ok(paths.any(|path| root.join(path) == dir));
+        let is_member = paths.any(|path| root.join(path) == dir);
+        return Ok(is_member.then(|| root.join(UV_LOCK)));
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// The normalized name of the distribution that a line requires (PEP 503). It is empty for an option or a path.
@@ -230,21 +240,21 @@ mod tests {
         ] {
             generate(dir.path(), REQUIREMENTS, text).unwrap();
             assert_eq!(
-                Requirements::read(dir.path()).await.unwrap().fingerprint().as_deref(),
+                Requirements::read(dir.path(), "3.14.0").await.unwrap().fingerprint().as_deref(),
                 expected,
                 "{text}"
             );
         }
         generate(dir.path(), REQUIREMENTS, "-r requirements.txt").unwrap();
-        assert!(Requirements::read(dir.path()).await.is_err());
+        assert!(Requirements::read(dir.path(), "3.14.0").await.is_err());
     }
 
     #[test]
     fn finds_the_lock_of_a_workspace() {
         let root = tempfile::tempdir().unwrap();
-        generate(root.path(), UV_LOCK, "[[package]]\nsource.editable = 'backend'").unwrap();
-        assert!(is_workspace_member(&root.path().join("backend")).unwrap());
-        assert!(!is_workspace_member(&root.path().join("examples")).unwrap());
+        let lock = generate(root.path(), UV_LOCK, "[[package]]\nsource.editable = 'backend'").unwrap();
+        assert_eq!(find_uv_lock(&root.path().join("backend")).unwrap(), Some(lock));
+        assert_eq!(find_uv_lock(&root.path().join("examples")).unwrap(), None);
     }
 
     #[test]

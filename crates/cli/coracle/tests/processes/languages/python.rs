@@ -84,6 +84,8 @@ fn check_commands(project: &Project) {
 fn check_build_messages(project: &Project, env: Environment) {
     let app = App::new(project, "messages", "");
     for (file, content, status, expected) in [
+        ("pyproject.toml", "project.requires-python = '>=3.15'", 1, "pyproject.toml requires >=3.15"),
+        ("pyproject.toml", "", 1, "failed to find the application"),
         ("main.py", "def app(:", 1, "SyntaxError"),
         ("main.py", "", 1, "failed to find the application"),
         ("src/shop/__init__.py", "def create_app(): pass", 0, ""),
@@ -117,7 +119,10 @@ fn check_uv_lock(project: &Project, env: Environment) {
         "locked",
         "processes.web = 'cd web && gunicorn -e NAME=idna -w 3 \"shop:build()\"'",
     );
-    app.write("pyproject.toml", "[project]\nname = 'locked'\nversion = '1'\ndependencies = ['idna']");
+    app.write(
+        "pyproject.toml",
+        "[project]\nname = 'locked'\nversion = '1'\nrequires-python = '>=3.14'\ndependencies = ['idna']",
+    );
     app.write("web/shop.py", include_str!("python/locked.py"));
     let wheels = env.iter().find(|(name, _)| *name == "PIP_FIND_LINKS").unwrap().1;
     let mut lock = Command::new("uv");
