@@ -28,6 +28,10 @@ jobs:
         with:
           persist-credentials: false
 
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+
       - name: Install tools
         run: |
           sudo apt-get update
@@ -61,6 +65,10 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 26
+
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
 
       - name: Build the console and the documentation site
         run: |
@@ -102,10 +110,14 @@ jobs:
           name: console
           path: ui/dist
 
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+
       - name: Install the linker
         run: |
           python3 -m venv "$RUNNER_TEMP/zig"
-          "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild==0.24.1 ziglang==0.17.1
+          "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild==0.25.1 ziglang==0.17.1
           echo "$RUNNER_TEMP/zig/bin" >> "$GITHUB_PATH"
 
       - name: Build
@@ -152,6 +164,10 @@ jobs:
           name: console
           path: ui/dist
 
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+
       - name: Install tools and generate completions and man pages
         run: |
           sudo apt-get update
@@ -197,6 +213,10 @@ jobs:
         with:
           name: release
           path: target/files
+
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
 
       - name: Run the quick start, a device join and a signed upgrade from each package
         run: |
@@ -257,13 +277,19 @@ jobs:
         with:
           version: v1.36.2
 
+      # The builds of actions/setup-python need a later glibc than this container has.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+
       - name: Install tools and download the kernel
         run: |
           apt-get update
           apt-get install -y --no-install-recommends qemu-system-arm qemu-utils e2fsprogs cpio kmod \
-            minisign mosquitto mosquitto-clients python3-venv
-          python3 -m venv target/venv
-          target/venv/bin/pip install componentize-py==0.25.1 uv==0.14.0
+            minisign mosquitto mosquitto-clients
+          micromamba create -q -y -p "$PWD/target/python" -c conda-forge "python=$(cat .python-version)"
+          target/python/bin/python -m venv target/venv
+          target/venv/bin/pip install componentize-py==0.25.1 uv==0.14.1
           target/venv/bin/pip download -d target/wheels --python-version 3.14 --only-binary :all: tzdata==2026.6 \
             -r languages/python/template/requirements.txt
           .ci/arm64-system target/arm64
