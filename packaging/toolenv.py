@@ -14,8 +14,8 @@ TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").absolut
 
 def enter() -> None:
     """Re-executes the script in a virtual environment unless the dependencies are already installed."""
-    if sys.version_info < (3, 11):  # noqa: UP036 - reports unsupported versions
-        sys.exit("error: Python 3.11 or later is required")
+    if sys.version_info < (3, 15):  # noqa: UP036 - reports unsupported versions
+        sys.exit("error: Python 3.15 or later is required")
     if _has_tools():
         return
     venv = TARGET_DIR / "packaging-venv"
@@ -24,9 +24,14 @@ def enter() -> None:
         print(f"installing {REQUIREMENTS.name} into {venv}", file=sys.stderr)
         if subprocess.run([python, "-m", "pip", "install", "-q", "-r", REQUIREMENTS]).returncode or not _has_tools():
             sys.exit(f"error: failed to install {REQUIREMENTS}")
-    elif not (venv / "bin/pip").exists() and subprocess.run([sys.executable, "-m", "venv", venv]).returncode:
-        sys.exit(f"error: failed to create {venv}; on Debian, install python3-venv")
+    elif not _is_current(venv) and subprocess.run([sys.executable, "-m", "venv", "--clear", venv]).returncode:
+        sys.exit(f"error: failed to create {venv}")
     os.execv(python, [python, *sys.argv])
+
+
+def _is_current(venv: Path) -> bool:
+    """Whether a virtual environment is complete and uses this interpreter."""
+    return (venv / "bin/pip").exists() and (venv / "bin/python").resolve() == Path(sys.executable).resolve()
 
 
 def _has_tools() -> bool:

@@ -15,6 +15,8 @@ import sys
 # The newest glibc that a wheel may need, and the oldest Python that it may be for.
 GLIBC_MINOR_MAX = 45
 PYTHON_MINOR_MIN = 7
+# Earlier releases check Requires-Python against the running interpreter.
+PIP_MAJOR_MIN = 25
 
 # The project's modules must not replace pip's.
 del sys.path[0]
@@ -22,6 +24,14 @@ version, omitted, *arguments = sys.argv[1:]
 numbers = tuple(map(int, version.split(".")))
 platform.python_version = lambda: version
 platform.python_version_tuple = lambda: tuple(version.split("."))
+
+import pip  # noqa: E402
+
+if int(pip.__version__.split(".")[0]) < PIP_MAJOR_MIN:
+    sys.exit(
+        f"error: unsupported pip version {pip.__version__}: expected {PIP_MAJOR_MIN} or later\n"
+        "hint: run `python3 -m pip install --upgrade pip`"
+    )
 
 from pip._internal.utils import compatibility_tags  # noqa: E402
 
@@ -36,15 +46,8 @@ def linux_tags(*args, get_supported=compatibility_tags.get_supported, **kwargs):
 if "--platform" not in arguments:
     compatibility_tags.get_supported = linux_tags
 
-import pip  # noqa: E402
 from pip._internal.cli import cmdoptions  # noqa: E402
 from pip._internal.resolution.resolvelib.provider import PipProvider  # noqa: E402
-
-# Old releases also check Requires-Python against the running interpreter.
-if int(pip.__version__.split(".")[0]) < 25:
-    from pip._internal.resolution.resolvelib.candidates import RequiresPythonCandidate as Python
-
-    Python.__init__ = lambda self, _, initialize=Python.__init__: initialize(self, numbers)
 
 
 def get_dependencies(provider, candidate, get_all=PipProvider.get_dependencies):

@@ -47,7 +47,8 @@ def build(release: Release) -> None:
 
 
 def _compress(content: bytes) -> bytes:
-    return gzip.compress(content, mtime=0)
+    # Debian Policy requires the highest level for manual pages and changelogs.
+    return gzip.compress(content, compresslevel=9)
 
 
 def _control(release: Release, binary: Binary, version: str, size_kib: int) -> str:

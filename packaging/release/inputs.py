@@ -33,7 +33,7 @@ class Release:
     work: Path
 
     @classmethod
-    def from_arguments(cls, arguments: argparse.Namespace, work: Path) -> "Release":
+    def from_arguments(cls, arguments: argparse.Namespace, work: Path) -> Release:
         if not VERSION.fullmatch(project.VERSION):
             raise ReleaseError(f"invalid version {project.VERSION}: expected X.Y.Z or X.Y.Z-(alpha|beta|rc).N")
         binaries = tuple(map(inspect, sorted(arguments.binary)))

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 #: Maps relative paths to their content: a file to copy, or bytes.
-Files = Mapping[str, Path | bytes]
+type Files = Mapping[str, Path | bytes]
 
 #: File names that are marked executable in every package.
 EXECUTABLES = ("coracle", "cli.js")

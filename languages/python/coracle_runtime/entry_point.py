@@ -80,7 +80,7 @@ def parse(entry):
             if isinstance(call, ast.Call) and ast.unparse(call.func) == attribute:
                 keywords = {keyword.arg: ast.literal_eval(keyword.value) for keyword in call.keywords}
                 return module, attribute, (list(map(ast.literal_eval, call.args)), keywords)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         pass
     raise ValueError(f"invalid entry point {entry!r}: expected module:attribute or module:factory(literal arguments)")
 
@@ -97,6 +97,6 @@ def is_asgi(app):
 def accepts(function, count):
     try:
         inspect.signature(function).bind(*range(count))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True

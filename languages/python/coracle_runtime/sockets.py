@@ -21,7 +21,7 @@ def patch_socket(socket):
     def connect(self, address):
         try:
             native.connect(self, address)
-        except (BlockingIOError, TimeoutError):
+        except BlockingIOError, TimeoutError:
             connecting.add(self)
             raise
 

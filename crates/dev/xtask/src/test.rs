@@ -137,7 +137,9 @@ fn install_hint(tool: &str) -> String {
         "initdb" => "install PostgreSQL and add its programs to PATH, as .ci/run does".into(),
         "kube-apiserver" => "install kubernetes-server from conda-forge".into(),
         "kubectl" => "install kubectl from https://kubernetes.io/docs/tasks/tools/".into(),
-        "python" | "pytest" => "run `pip install kubernetes pyyaml -r packaging/requirements.txt`".into(),
+        "python" | "pytest" => {
+            "with Python 3.15, run `pip install kubernetes -r packaging/requirements.txt`".into()
+        }
         "unshare" => "install util-linux and allow unprivileged user namespaces".into(),
         "weed" => "install SeaweedFS from https://github.com/seaweedfs/seaweedfs/releases".into(),
         "wheels" => "run `pip download -d DIR flask` and set CORACLE_WHEELS to that directory".into(),

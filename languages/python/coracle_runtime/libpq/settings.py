@@ -95,7 +95,7 @@ class Settings:
 def default_user():
     try:
         return getpass.getuser()
-    except (ImportError, KeyError, OSError):
+    except ImportError, KeyError, OSError:
         raise Error("no user specified\nhint: add a user to the connection string, or set PGUSER") from None
 
 

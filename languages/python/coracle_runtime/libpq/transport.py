@@ -66,7 +66,7 @@ class Transport:
                 continue
             try:
                 self.socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), settings.integer(keyword))
-            except (AttributeError, OSError):
+            except AttributeError, OSError:
                 raise Error(f'connection option "{keyword}" is not supported in Coracle') from None
 
     def start_tls(self, context, server_name):

@@ -3,6 +3,7 @@
 import os
 import shutil
 from pathlib import Path
+lazy from importlib import metadata
 
 from ._errors import CoracleError
 
@@ -23,8 +24,6 @@ def find_binary() -> Path:
 
 def _from_wheel() -> Path | None:
     """Finds the binary through the wheel's RECORD file, since it may not be on PATH."""
-    from importlib import metadata
-
     try:
         files = metadata.files("coracle-cluster") or []
     except metadata.PackageNotFoundError:

@@ -5,7 +5,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import yaml
 
@@ -46,13 +46,13 @@ class Cluster:
         self._ready: dict | None = None
         self._api: Api | None = None
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Self:
         return self.start()
 
     def __exit__(self, *_exception: object) -> None:
         self.stop()
 
-    def start(self) -> "Cluster":
+    def start(self) -> Self:
         """Starts the cluster and waits until it is ready. Startup errors include the cluster log."""
         if self._ready:
             raise CoracleError("the cluster is already running")

@@ -8,7 +8,7 @@ import yaml
 
 from ._errors import CoracleError
 
-Manifest = str | os.PathLike | Mapping | Iterable[Mapping]
+type Manifest = str | os.PathLike | Mapping | Iterable[Mapping]
 
 
 class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
@@ -22,7 +22,7 @@ for _tag in ("timestamp", "value"):
 def objects_of(manifest: Manifest) -> list[Mapping]:
     """Returns a manifest's objects in order, flattening any `List`."""
     if isinstance(manifest, os.PathLike):
-        manifest = Path(manifest).read_text(encoding="utf-8")
+        manifest = Path(manifest).read_text()
     if isinstance(manifest, str):
         manifest = [document for document in yaml.load_all(manifest, _Loader) if document is not None]
     objects = []

@@ -1,4 +1,4 @@
-"""Does what `django-admin startproject mysite .` does, from a wheel that may need a later Python than the host's."""
+"""Does what `django-admin startproject mysite .` does, from a wheel that is not installed."""
 
 import re
 import sys
