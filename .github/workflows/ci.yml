@@ -49,6 +49,11 @@ jobs:
 
       - uses: azure/setup-helm@v4
 
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
+
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -1,6 +1,6 @@
 module coracle.dev/languages
 
-go 1.26
+go 1.27
 
 // These files compile only inside the packages that they patch.
 ignore ./overlay

@@ -6,8 +6,8 @@ use std::process::Command;
 use crate::cache::cache_dir;
 use crate::{skip, tool};
 
-/// The release that `coracle build` supports and that client-go requires.
-const RELEASE: &str = "go1.26";
+/// The release that `coracle build` supports.
+const RELEASE: &str = "go1.27";
 
 /// The Go toolchain on `PATH`.
 #[derive(Debug)]

@@ -130,7 +130,7 @@ fn install_hint(tool: &str) -> String {
         "console" => "run `npm ci && npm run build` in ui/".into(),
         "node" | "npm" => "install Node.js 26 or later with npm".into(),
         "ddapm-test-agent" => "run `pip install ddapm-test-agent`".into(),
-        "go" => "install Go 1.26 or later from https://go.dev/dl/".into(),
+        "go" => "install Go 1.27 or later from https://go.dev/dl/".into(),
         "helm" => "install Helm from https://helm.sh/docs/intro/install/".into(),
         "node-modules" => "install the packages that .ci/run lists, and set CORACLE_NODE_MODULES".into(),
         "openapi-typescript" => "run `npm install -g openapi-typescript openapi-fetch typescript@5`".into(),

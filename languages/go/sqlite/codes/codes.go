@@ -1,4 +1,4 @@
-//go:build go1.26
+//go:build go1.27
 
 // Package sqlite3 substitutes for modernc.org/sqlite/lib, from which programs import SQLite's constants.
 package sqlite3

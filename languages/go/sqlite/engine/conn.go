@@ -127,8 +127,8 @@ func (c *Conn) configure(pragmas []string) error {
 
 // Translate converts an error of SQLite to the original driver's type. Other errors are returned unchanged.
 func (c *Conn) Translate(err error) error {
-	var code sqlite3.ExtendedErrorCode
-	if !errors.As(err, &code) {
+	code, isSQLite := errors.AsType[sqlite3.ExtendedErrorCode](err)
+	if !isSQLite {
 		return err
 	}
 	if canceled := c.interruption(code); canceled != nil {
@@ -140,7 +140,7 @@ func (c *Conn) Translate(err error) error {
 	}
 
 	failure := Failure{Code: int(code), Summary: Describe(int(code))}
-	errors.As(err, &failure.Errno)
+	failure.Errno, _ = errors.AsType[syscall.Errno](err)
 	failure.Message = strings.TrimPrefix(err.Error(), "sqlite3: ")
 	// SQLite's own messages for these codes do not start with the summary.
 	if code.Code() != sqlite3.LOCKED && code.Code() != sqlite3.CANTOPEN && code.Code() != sqlite3.IOERR {

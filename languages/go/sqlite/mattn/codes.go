@@ -1,4 +1,4 @@
-//go:build go1.26
+//go:build go1.27
 
 // Errors, and the constants of SQLite's C interface.
 

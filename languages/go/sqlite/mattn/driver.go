@@ -1,4 +1,4 @@
-//go:build go1.26
+//go:build go1.27
 
 // Package sqlite3 substitutes for github.com/mattn/go-sqlite3, which needs cgo. A program that uses a part of the API
 // that is missing here fails to compile.

@@ -1,4 +1,4 @@
-//go:build go1.26
+//go:build go1.27
 
 // Package sqlite substitutes for modernc.org/sqlite, which has no port to WASI. A program that uses a part of the API
 // that is missing here fails to compile.

@@ -10,9 +10,7 @@ use crate::report;
 use crate::tool::Tool;
 
 /// The minor version of the Go release that the overlay is written for.
-const SUPPORTED_MINOR: u32 = 26;
-/// The first release with a WASI port.
-const WASI_MINOR: u32 = 21;
+const SUPPORTED_MINOR: u32 = 27;
 const INSTALL: &str = "install Go from https://go.dev/dl/";
 
 /// The output of `go env`, except that `goroot` is a link.
@@ -76,15 +74,15 @@ impl Toolchain {
     }
 }
 
-/// Returns a warning for a release such as `go1.25.3` that might work, and fails for one that cannot.
+/// Returns a warning for a newer release than the supported one, and fails for an older one.
 fn check_version(version: &str) -> Result<Option<Message>> {
     let digits =
         version.split_once("go1.").and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next());
     let minor = digits.and_then(|digits| digits.parse::<u32>().ok());
     let hint = format!("install Go 1.{SUPPORTED_MINOR}");
     ensure!(
-        minor.is_none_or(|minor| minor >= WASI_MINOR),
-        anyhow!("{version} cannot compile for WASI").hint(hint)
+        minor.is_none_or(|minor| minor >= SUPPORTED_MINOR),
+        anyhow!("unsupported Go version {version}").hint(hint)
     );
     Ok((minor != Some(SUPPORTED_MINOR)).then(|| {
         let text = format!("Coracle's networking for Go is untested with {version}, and might not compile");
@@ -97,13 +95,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warns_about_other_releases_and_rejects_those_without_wasi() {
+    fn warns_about_newer_releases_and_rejects_older_ones() {
         for suffix in [".3", "rc1", ".0 X:nodwarf5"] {
             assert_eq!(check_version(&format!("go1.{SUPPORTED_MINOR}{suffix}")).unwrap(), None);
         }
-        for version in ["go1.21.0", "go1.99.1", "devel +abc"] {
+        for version in ["go1.99.1", "devel +abc"] {
             assert!(check_version(version).unwrap().unwrap().text.contains(version));
         }
-        assert!(check_version("go1.19.8").is_err());
+        assert!(check_version("go1.26.8").is_err());
     }
 }

@@ -56,8 +56,8 @@ func cluster() {
 	_, records, err := net.LookupSRV("https", "tcp", "kubernetes.default.svc.cluster.local.")
 	expect(err == nil && records[0].Port == 443, err)
 	_, err = net.LookupHost("missing.default.svc.cluster.local.")
-	var lookup *net.DNSError
-	expect(errors.As(err, &lookup) && lookup.IsNotFound, err)
+	lookup, isDNS := errors.AsType[*net.DNSError](err)
+	expect(isDNS && lookup.IsNotFound, err)
 }
 
 func tcp() {

@@ -83,7 +83,7 @@ fn builds_an_image_from_vendored_modules_without_a_cluster() -> Result<()> {
         "//go:build e2e\npackage main\nimport {FSNOTIFY:?}\nvar v string\nfunc main() {{ println(v, fsnotify.Create) }}\n"
     );
     let files = [
-        ("go.mod", format!("module app\ngo 1.26\nrequire {FSNOTIFY} v1.9.0\n")),
+        ("go.mod", format!("module app\ngo 1.27\nrequire {FSNOTIFY} v1.9.0\n")),
         ("cmd/manager.go", main),
         ("vendor/modules.txt", format!("# {FSNOTIFY} v1.9.0\n## explicit; go 1.17\n{FSNOTIFY}\n")),
         (dependency.as_str(), "package fsnotify\nvar _ = unsupported\n".to_owned()),
@@ -109,7 +109,7 @@ fn builds_an_image_from_vendored_modules_without_a_cluster() -> Result<()> {
         assert_eq!(std::fs::read_to_string(app.join(name))?, content);
     }
 
-    std::fs::write(root.join("go.work"), "go 1.26\nuse ./app\n")?;
+    std::fs::write(root.join("go.work"), "go 1.27\nuse ./app\n")?;
     std::fs::rename(app.join("vendor"), root.join("vendor"))?;
     let modules = root.join("vendor/modules.txt");
     std::fs::write(&modules, format!("## workspace\n{}", std::fs::read_to_string(&modules)?))?;

@@ -51,7 +51,7 @@ fn build_reports_all_packages_that_do_not_compile() {
     let Some(go) = Go::find() else { return };
     let project = Project::new("go", Path::new("/"));
     for (name, source) in [
-        ("go.mod", "module hello\ngo 1.26\n"),
+        ("go.mod", "module hello\ngo 1.27\n"),
         ("main.go", "package main\nimport _ \"hello/a\"\nimport _ \"hello/b\"\nfunc main() {}\n"),
         ("a/a.go", "package a\nimport \"C\"\n"),
         ("b/b.go", "package b\nimport \"syscall\"\nvar _ = syscall.Mount\n"),
