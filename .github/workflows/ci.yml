@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 120
     container:
       # The minimum supported Rust version.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some tests create network namespaces.
       options: --privileged
     steps:
@@ -36,8 +36,8 @@ jobs:
           path: |
             /usr/local/cargo/registry
             /var/cache/coracle-ci
-          key: test-${{ runner.os }}-1.95-${{ hashFiles('Cargo.toml', 'Cargo.lock') }}
-          restore-keys: test-${{ runner.os }}-1.95-
+          key: test-${{ runner.os }}-1.100-${{ hashFiles('Cargo.toml', 'Cargo.lock') }}
+          restore-keys: test-${{ runner.os }}-1.100-
 
       - uses: actions/setup-node@v5
         with:
@@ -74,7 +74,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup default 1.95
+      - run: rustup default 1.100
 
       - uses: azure/setup-kubectl@v4
         with:
@@ -110,7 +110,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: cargo test --locked -p coracle-store --test store simulation::seeds
         env:
           CORACLE_SIM_SEEDS: 0..1000
@@ -122,7 +122,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: cargo doc --workspace --locked --no-deps
         env:
           RUSTDOCFLAGS: -D warnings
@@ -136,5 +136,5 @@ jobs:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
-          rust-version: "1.95.0"
+          rust-version: "1.100.1"
           arguments: --workspace

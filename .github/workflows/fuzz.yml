@@ -20,7 +20,7 @@ jobs:
 
       - name: Install cargo-fuzz
         run: |
-          rustup default 1.95
+          rustup default 1.100
           rustup toolchain install nightly --profile minimal
           cargo +nightly install --locked cargo-fuzz
 
