@@ -279,9 +279,15 @@ fn machine() -> Result<String> {
     ))
 }
 
-/// Fails unless the commits since `built_from` change only tests and documentation.
+/// Fails unless the commits since `built_from` change only tests, benchmarks and documentation.
 fn check_same_sources(root: &Path, built_from: &str) -> Result<()> {
-    let excluded = [":!docs", ":!tests", ":(exclude,glob)crates/*/*/tests/**", ":(exclude,glob)*.md"];
+    let excluded = [
+        ":!docs",
+        ":!tests",
+        ":!crates/dev/bench",
+        ":(exclude,glob)crates/*/*/tests/**",
+        ":(exclude,glob)*.md",
+    ];
     let diff = ["diff", "--name-only", "--no-renames", built_from, "HEAD", "--"];
     let changed = dist::git(root, &[&diff[..], &excluded].concat())?;
     if !changed.is_empty() {
@@ -319,6 +325,7 @@ mod tests {
             ("docs/concepts/qualification.md", true),
             ("tests/tests/jobs.rs", true),
             ("crates/cli/coracle/tests/processes/up.rs", true),
+            ("crates/dev/bench/src/page/text/http.md", true),
             ("crates/cli/coracle/src/main.rs", false),
             ("Cargo.lock", false),
             ("ui/src/main.tsx", false),
