@@ -13,15 +13,6 @@ const UNUSED: &str = "#unused";
 /// The list that `sortBy` sorts.
 const UNSORTED: &str = "@unsorted";
 
-/// The depth of an expression that cel-go's parser allows.
-const DEPTH_MAX: usize = 250;
-
-/// Whether an expression at `depth` is nested so deeply that the recursive passes could overflow the stack.
-pub(super) fn is_too_deep(expression: &mut IdedExpr, depth: usize) -> bool {
-    depth > DEPTH_MAX
-        || subexpressions(&mut expression.expr).into_iter().any(|part| is_too_deep(part, depth + 1))
-}
-
 /// Expands the macros in an expression.
 ///
 /// # Errors

@@ -19,6 +19,7 @@ mod functions;
 mod library;
 mod lower;
 mod macros;
+mod parse;
 mod position;
 mod quantity;
 mod request;
@@ -29,14 +30,11 @@ mod types;
 mod value;
 
 use std::fmt;
-use std::panic::catch_unwind;
 
-use cel::common::ast::IdedExpr;
-use cel::parser::Parser;
+use cel::common::ast::{IdedExpr, SourceInfo};
 use coracle_api::schema::Schema;
 
 use check::Findings;
-use position::SourcePosition;
 
 pub use authorizer::{CheckAttributes, CheckAuthorizer, Decision, authorizer};
 pub(crate) use convert::EXACT_SETS_SINCE;
@@ -161,20 +159,8 @@ fn parse_and_check<'s>(
     variables: &[(&str, Type<'s>)],
     expand: fn(&mut IdedExpr) -> Result<(), String>,
     schema: Option<&'s Schema>,
-) -> Result<(IdedExpr, Findings<'s>), CompileError> {
-    let failed = |location: Option<SourcePosition>, message: &str| CompileError {
-        report: position::format_error(source, location, message),
-    };
-    let preprocessed = tokens::without_double_negations(source);
-    let preprocessed = preprocessed
-        .map_err(|(at, message)| failed(at.and_then(|at| position::from_offset(source, at)), &message))?;
-    let parsed = catch_unwind(|| Parser::new().enable_optional_syntax(true).parse(&preprocessed));
-    let parsed = parsed.map_err(|_| CompileError { report: "unable to parse the expression".to_owned() })?;
-    let parsed = parsed.map_err(|errors| position::format_parse_errors(source, &errors));
-    let mut expression = parsed.map_err(|report| CompileError { report })?;
-    if macros::is_too_deep(&mut expression, 0) {
-        return Err(failed(None, "max recursion depth exceeded"));
-    }
+) -> Result<(IdedExpr, SourceInfo, Findings<'s>), CompileError> {
+    let (mut expression, offsets) = parse::parse(source).map_err(|report| CompileError { report })?;
     let found = match expand(&mut expression) {
         Ok(()) => check::check(&expression, variables, schema),
         Err(message) => Err(vec![message.into()]),
@@ -183,10 +169,9 @@ fn parse_and_check<'s>(
         Ok(()) => Ok(findings),
         Err(error) => Err(vec![error]),
     });
-    let findings = found.map_err(|errors| CompileError {
-        report: position::format_type_errors(source, &preprocessed, &errors),
-    })?;
-    Ok((expression, findings))
+    let findings = found
+        .map_err(|errors| CompileError { report: position::format_type_errors(source, &offsets, &errors) })?;
+    Ok((expression, offsets, findings))
 }
 
 impl Program {
@@ -217,11 +202,10 @@ impl Program {
         Ok(Self::new(source, parse_and_check(source, variables, macros::expand_with_bindings, None)?))
     }
 
-    fn new(source: &str, (expression, findings): (IdedExpr, Findings<'_>)) -> Self {
+    fn new(source: &str, (expression, offsets, findings): (IdedExpr, SourceInfo, Findings<'_>)) -> Self {
         let (lowered, constant_error) = lower::lower(&expression, &findings);
         let first_release = findings.newest_function.map(|(release, error)| {
-            let preprocessed = tokens::without_double_negations(source).unwrap_or_default();
-            let location = position::from_node_id(&preprocessed, error.id);
+            let location = position::from_node_id(source, &offsets, error.id);
             (release, CompileError { report: position::format_error(source, location, &error.message) })
         });
         Self { expression, lowered, constant_error, result: OutputType::from(&findings.ty), first_release }
@@ -409,6 +393,15 @@ mod tests {
             let error = run(&format!("{start}{}", link.repeat(900)), &Value::Null).unwrap_err();
             assert!(error.contains("max recursion depth exceeded"), "{error:.80}");
         }
+    }
+
+    #[test]
+    fn accepts_expressions_as_deep_as_kubernetes_does() {
+        let nested = |depth| format!("{}1{}", "int(".repeat(depth), ")".repeat(depth));
+        assert_eq!(run(&format!("0{}", " + 1".repeat(240)), &Value::Null), Ok(CelValue::Int(240)));
+        assert_eq!(run(&nested(240), &Value::Null), Ok(CelValue::Int(1)));
+        let error = run(&nested(5_000), &Value::Null).unwrap_err();
+        assert!(error.contains("max recursion depth exceeded"), "{error:.80}");
     }
 
     #[test]

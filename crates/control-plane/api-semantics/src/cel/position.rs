@@ -1,15 +1,12 @@
 //! Error positions, formatted as by cel-go: line and column, the source line, and a caret.
 
-use std::panic::catch_unwind;
-
-use cel::parser::{ParseErrors, Parser};
+use cel::common::ast::SourceInfo;
+use cel::parser::ParseErrors;
 
 use super::check::TypeError;
 
 /// The prefix of syntax error messages.
 const SYNTAX: &str = "Syntax error";
-/// An integer literal that overflows, used to force a parse error.
-const TOO_LARGE: &str = "99999999999999999999";
 
 /// Line and column, each from 1.
 pub(super) type SourcePosition = (usize, usize);
@@ -38,10 +35,10 @@ pub(super) fn format_parse_errors(source: &str, errors: &ParseErrors) -> String 
     reported.collect::<Vec<_>>().join("\n")
 }
 
-/// Formats the type checker's errors in the order of their positions. `parsed` is the preprocessed source.
-pub(super) fn format_type_errors(source: &str, parsed: &str, errors: &[TypeError]) -> String {
+/// Formats the type checker's errors in the order of their positions.
+pub(super) fn format_type_errors(source: &str, offsets: &SourceInfo, errors: &[TypeError]) -> String {
     let mut located: Vec<_> =
-        errors.iter().map(|error| (from_node_id(parsed, error.id), &error.message)).collect();
+        errors.iter().map(|error| (from_node_id(source, offsets, error.id), &error.message)).collect();
     located.sort_by_key(|(position, _)| *position);
     let reported: Vec<String> =
         located.into_iter().map(|(position, message)| format_error(source, position, message)).collect();
@@ -55,20 +52,10 @@ pub(super) fn from_offset(source: &str, offset: usize) -> Option<SourcePosition>
     Some((before.matches('\n').count() + 1, last_line.chars().count() + 1))
 }
 
-/// Returns the position of the AST node `id` in an expression that parses.
-///
-/// The parser exposes positions only along with an error. So the expression is wrapped in a list with an
-/// invalid second item, which shifts IDs and offsets by one.
-pub(super) fn from_node_id(source: &str, id: u64) -> Option<SourcePosition> {
-    if id == 0 {
-        return None;
-    }
-    let invalid = format!("[{source}\n, {TOO_LARGE}]");
-    let parsed = catch_unwind(|| Parser::new().enable_optional_syntax(true).parse(&invalid));
-    let errors = parsed.ok()?.err()?;
-    let source_info = errors.errors.iter().find_map(|error| error.source_info.as_ref())?;
-    let (start, _) = source_info.offset_for(id + 1)?;
-    from_offset(source, usize::try_from(start).ok()?.checked_sub(1)?)
+/// Returns the position of the AST node `id`.
+pub(super) fn from_node_id(source: &str, offsets: &SourceInfo, id: u64) -> Option<SourcePosition> {
+    let (start, _) = offsets.offset_for(id)?;
+    from_offset(source, usize::try_from(start).ok()?)
 }
 
 #[cfg(test)]

@@ -1,14 +1,13 @@
 //! Preprocessing that works around limitations of the parser.
 //!
 //! The parser treats `!!x` as `!x` and visits the operand twice, so nesting takes exponential time. It also
-//! does not limit chains such as `a.b.c` and `1 + 1 + 1`: each link uses stack, and a few kilobytes of them
-//! would overflow it.
+//! reads a whole chain such as `a.b.c` or `1 + 1 + 1` before it applies its depth limit, which can take seconds.
 
 use std::sync::LazyLock;
 
 use regex::Regex;
 
-/// Maximum number of chain links in an expression, which bounds the stack of the parser.
+/// Maximum number of chain links in an expression, which bounds the time of the parser.
 const LINKS_MAX: usize = 1_000;
 /// Operators that extend a chain.
 const LINKS: [&str; 14] = [".", "[", "+", "-", "*", "/", "%", "<", "<=", ">", ">=", "==", "!=", "in"];
