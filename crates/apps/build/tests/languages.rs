@@ -20,17 +20,14 @@ fn python_runtime_passes_ruff_and_its_tests() {
 
 #[test]
 fn javascript_runtime_passes_its_tests() {
-    let Some(node) = tool("node") else { return };
+    let Some(node) = node_with_packages() else { return };
     run_in("javascript", isolated(node).arg("--test"));
 }
 
 #[test]
 fn javascript_runtime_passes_biome() {
-    let Some(node) = tool("node") else { return };
+    let Some(node) = node_with_packages() else { return };
     let biome = directory("javascript").join("node_modules/@biomejs/biome/bin/biome");
-    if !biome.exists() {
-        return skip("biome", "`npm ci` has not been run in languages/javascript");
-    }
     run_in("javascript", isolated(node).arg(biome).args(["check", "--error-on-warnings"]));
 }
 
@@ -43,6 +40,16 @@ fn go_overlay_passes_gofmt_vet_and_its_tests() {
     assert_eq!(run_in("go", isolated(gofmt).args(["-l", "."])), "", "these files are not formatted");
     go(&["vet", "./fsnotify"]);
     go(&["test", "./fsnotify"]);
+}
+
+/// Records a skip and returns `None` if Node.js or the packages of the JavaScript runtime are missing.
+fn node_with_packages() -> Option<PathBuf> {
+    let node = tool("node")?;
+    if !directory("javascript").join("node_modules/@biomejs/biome").exists() {
+        skip("javascript-packages", "`npm ci` has not been run in languages/javascript");
+        return None;
+    }
+    Some(node)
 }
 
 /// Runs a command that must succeed, and returns its standard output.

@@ -142,11 +142,10 @@ fn lint(root: &Path) -> Result<()> {
     } else {
         println!("cargo-deny is not installed, so licenses and advisories were not checked");
     }
-    // This also installs the packages that the browser test and the JavaScript runtime's lints need.
+    // This also installs the packages that the browser test needs.
     if ui::has_toolchain() {
         ui::build(root)?;
         ui::check(root)?;
-        ui::install(&root.join("languages/javascript"))?;
     }
     Ok(())
 }

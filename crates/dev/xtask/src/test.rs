@@ -13,7 +13,7 @@ use std::{env, fs};
 use anyhow::{Result, ensure};
 use coracle_hint::Message;
 
-use crate::{cargo_command, compiler, failures, time_limit};
+use crate::{cargo_command, compiler, failures, time_limit, ui};
 
 /// Test targets and name filters for tests that take minutes on two cores. They run only with `--slow`.
 pub const SLOW_TESTS: [(&str, &str); 15] = [
@@ -62,6 +62,10 @@ pub struct Options {
 /// # Errors
 /// If a test fails, or if a test is skipped and `deny_skips` is set.
 pub fn run_all(root: &Path, &Options { slow, deny_skips, timeout }: &Options) -> Result<()> {
+    if ui::has_toolchain() {
+        ui::install(&root.join("languages/javascript"))?;
+    }
+
     let log = tempfile::NamedTempFile::new()?;
     let mut arguments =
         vec!["test", "--workspace", "--locked", "--no-fail-fast", "--", "--skip", ARM64_TESTS];
@@ -124,7 +128,7 @@ fn install_hint(tool: &str) -> String {
     let apt = |package| format!("on Debian or Ubuntu, run `apt install {package}`");
     match tool {
         "actionlint" => "install actionlint from https://github.com/rhysd/actionlint/releases".into(),
-        "biome" => "run `npm ci` in languages/javascript".into(),
+        "javascript-packages" => "run `npm ci` in languages/javascript".into(),
         "client-go" => "run the `go mod download` commands in docs/contributing/testing.md".into(),
         "componentize-py" => "run `pip install componentize-py==0.25.1`".into(),
         "console" => "run `npm ci && npm run build` in ui/".into(),
