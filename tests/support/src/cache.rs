@@ -22,16 +22,18 @@ const CODE_DIR_PREFIX: &str = "code-";
 /// Returns `target/PROFILE/test-cache`, or a directory in `TMPDIR` if this user cannot own that one.
 pub(crate) fn cache_dir() -> &'static Path {
     static DIR: LazyLock<PathBuf> = LazyLock::new(|| {
-        // Test binaries are in `target/PROFILE/deps`.
-        let in_target = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("test-cache");
+        // Test binaries are below `target/PROFILE/build`.
+        let program = std::env::current_exe().unwrap();
+        let build_dir = program.ancestors().find(|dir| dir.ends_with("build"));
+        let in_target = build_dir.map(|dir| dir.with_file_name("test-cache"));
         // Only the owner can set permissions. Native code must not come from another user.
         let claim = |dir: &PathBuf| {
             fs::create_dir_all(dir)
                 .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o700)))
                 .is_ok()
         };
-        let candidates = [in_target, std::env::temp_dir().join("coracle-test-cache")];
-        candidates.into_iter().find(claim).expect("failed to create the test cache; set TMPDIR")
+        let mut candidates = in_target.into_iter().chain([std::env::temp_dir().join("coracle-test-cache")]);
+        candidates.find(claim).expect("failed to create the test cache; set TMPDIR")
     });
     DIR.as_path()
 }
