@@ -17,3 +17,4 @@ pub mod process;
 
 pub use coracle_cli_support::terminal;
 use coracle_cli_support::yaml;
+use coracle_workspace_hack as _;
