@@ -6,12 +6,12 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
 /** The release whose library the interpreter contains. runtime/bindings implements its internal interfaces. */
-export const NODE_VERSION = '24.16.0';
+export const NODE_VERSION = '26.15.1';
 export const WASI_VERSION = '0.2.12';
 
 const NODE_DIGESTS = {
-  arm64: 'Ncd2jwckgeFNHz2T8Uv3TJ1IpaW7v4kyLw6qqvwdmltDsDygW14t2bgFx9XJpvNBT520tPnk+hnjVqZoncwlrA==',
-  x64: 'de1hk23Hh0J8mmY2PVLgBfJkQV4enyhmZXrz/mFu+uRnSIE7xLVQtG5LHsjo8lcj8AVqponK9WGCviKJjyz3dw==',
+  arm64: 'NK7EaNKQmgpHGI3bk48eZsXdgLUlg5Bj3kFw0xZqdDcNnZqlIZzcmUeR9NmMTIanFSIpVzrcTi9zOzfdFoyxFQ==',
+  x64: '82fwYN3CqtVzekJVN9X42nvUc15qwR7kfgT0+njmxH/edUbwyqicOE+8pZ0CMxFqb1lZRi6kUjpoN7JQ5fkmLQ==',
 };
 const JCO_DIGEST = 'tx296CilxHBbdnMhfJ947FA4b28mG/G6drM6HsiAAGiI+cbmmDJ41EFV8dj0bwDZ/mLtE3vVS81pQNB21nhdVg==';
 const CACHE = fileURLToPath(new URL('../node_modules/.cache/coracle', import.meta.url));

@@ -10,6 +10,8 @@ const HEAP_BYTES_MAX = ADDRESS_BYTES - (128 << 20);
  */
 const STACK_BYTES = 208 << 10;
 const EVAL_OPTIONS_VERSION = 1;
+/** The offset of `has_tla` in `JSModuleDef`, for which the API has no function. */
+const HAS_TLA_OFFSET = 92;
 
 export const EVAL_MODULE = 1;
 export const EVAL_COMPILE_ONLY = 32;
@@ -82,4 +84,16 @@ export function evaluate(source, filename, flags = 0, line = 1, context = mainCo
     const options = Int32Array.of(EVAL_OPTIONS_VERSION, flags, name, line, 0, 0);
     return withCString(source, (address, length) => native.JS_Eval2(context, address, length, addressOf(options)));
   });
+}
+
+/** Returns whether a compiled module uses top-level `await`. */
+export function hasTopLevelAwait(module) {
+  return bytes[native.pointer_of(module) + HAS_TLA_OFFSET] === 1;
+}
+
+// This runs during the build, so an engine with another layout fails there.
+for (const [source, expected] of Object.entries({ 'await 0': true, 'async () => await 0': false })) {
+  if (hasTopLevelAwait(evaluate(source, 'sample', EVAL_MODULE | EVAL_COMPILE_ONLY)) !== expected) {
+    throw new Error('invalid HAS_TLA_OFFSET: the layout of JSModuleDef has changed');
+  }
 }

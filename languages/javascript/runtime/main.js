@@ -14,6 +14,8 @@ import { enter, isAlive, runLoop, startClock } from './loop.js';
 const EXIT_ABORT = 134;
 const EXIT_UNSETTLED_AWAIT = 13;
 const PROMISE_PENDING = 0;
+/** Modules that most programs need, and that Node.js also has in its snapshot. */
+const PRELOADED = ['internal/dns/utils', 'internal/modules/esm/loader', 'stream', 'url', 'util'];
 
 const primordials = { __proto__: null };
 installIntrinsics();
@@ -26,6 +28,7 @@ runScript('internal/bootstrap/web/exposed-wildcard');
 runScript('internal/bootstrap/web/exposed-window-or-worker');
 runScript('internal/bootstrap/switches/is_main_thread');
 runScript('internal/bootstrap/switches/does_own_process_state');
+for (const id of PRELOADED) loaders.require(id);
 native.JS_RunGC();
 setCallback('main', main);
 setCallback('abort', abort);

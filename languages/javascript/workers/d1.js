@@ -1,4 +1,4 @@
-// Cloudflare's D1 (https://developers.cloudflare.com/d1/worker-api/) on a `DatabaseSync`.
+// Cloudflare's D1 (https://developers.cloudflare.com/d1/worker-api/) on a `Database` of `node:sqlite`.
 //
 // Overlapping requests share the connection. That is safe because no transaction is open across an `await`.
 import { splitStatements } from '../runtime/bindings/sqlite/statements.js';

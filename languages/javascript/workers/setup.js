@@ -1,6 +1,6 @@
 // Runs before the application: opens its bindings and defines the globals that fetch handlers expect.
 import config from 'coracle:workers-config';
-import { DatabaseSync } from 'node:sqlite';
+import { Database } from 'node:sqlite';
 import { Cas, swap } from 'wasi:keyvalue/atomics@0.2.0-draft2';
 import { open } from 'wasi:keyvalue/store@0.2.0-draft2';
 import { Assets } from './assets.js';
@@ -26,7 +26,7 @@ for (const [name, value] of Object.entries(config.vars ?? {})) {
 for (const { binding, store } of config.kv ?? []) env[binding] = new KvNamespace(openStore(store));
 
 for (const { binding, database, migrationsDirectory, migrationsTable } of config.d1 ?? []) {
-  const connection = new DatabaseSync(database);
+  const connection = new Database(database);
   if (migrationsDirectory) migrate(connection, migrationsDirectory, migrationsTable ?? 'd1_migrations');
   env[binding] = new D1Database(connection);
 }

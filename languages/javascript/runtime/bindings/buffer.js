@@ -1,7 +1,8 @@
 // The operations of `Buffer` that Node.js implements in C++.
 import { NativeDecoder, addressOf, asBytes, bytes, native, nativeAtob, nativeBtoa } from '../engine.js';
 import { codedError } from '../errors.js';
-import { codeUnits, decodeLatin1, decodeUtf8, encodeLatin1, encodeUtf8, encoder, utf8Length } from '../text.js';
+import { codeUnits, decodeLatin1, decodeUtf8, decodeUtf8Bytes, encodeLatin1, encodeUtf8 } from '../text.js';
+import { encoder, utf8Length } from '../text.js';
 
 const { fill: fillBytes, indexOf, lastIndexOf, set } = Uint8Array.prototype;
 const strictDecoder = new NativeDecoder('utf-8', { fatal: true });
@@ -54,16 +55,20 @@ export default function buffer({ require }) {
     ucs2Write: writer(utf16le),
     utf8WriteStatic: writer(utf8),
 
-    byteLengthUtf8: utf8Length,
+    // A program cannot observe an address, so any offset is aligned.
+    arrayBufferAlignedOffset: () => 0,
+    byteLengthUtf8Fast: utf8Length,
     compare: (left, right) => compare(addressOf(left), left.byteLength, addressOf(right), right.byteLength),
     createUnsafeArrayBuffer: (length) => new ArrayBuffer(length),
-    indexOfBuffer: (view, needle, offset, number, isForward) => search(view, needle, offset, number, isForward),
+    indexOfBuffer: search,
     isAscii: (source) => native.is_ascii(addressOf(asBytes(source)), source.byteLength) === 1,
+    isLatin1: (text) => !/[\u0100-\uffff]/.test(text),
     isUtf8: (source) => attempt(() => strictDecoder.decode(asBytes(source)), false) !== false,
     kMaxLength: 2 ** 31 - 1,
     setBufferPrototype() {},
     // `structuredClone` checks the library's own mark of a buffer that must not be transferred.
     setDetachKey() {},
+    stringLengthUtf8: (source) => decodeUtf8Bytes(asBytes(source)).length,
     swap16: (view) => swap(view, 2),
     swap32: (view) => swap(view, 4),
     swap64: (view) => swap(view, 8),
@@ -77,6 +82,7 @@ export default function buffer({ require }) {
     },
     copy(source, target, targetStart, sourceStart, length) {
       set.call(asBytes(target), new Uint8Array(source.buffer, source.byteOffset + sourceStart, length), targetStart);
+      return length;
     },
     copyArrayBuffer(target, targetStart, source, sourceStart, length) {
       new Uint8Array(target).set(new Uint8Array(source, sourceStart, length), targetStart);
@@ -93,10 +99,21 @@ export default function buffer({ require }) {
       target.set(pattern.subarray(0, target.length));
       for (let filled = pattern.length; filled < target.length; filled *= 2) target.copyWithin(filled, 0, filled);
     },
-    indexOfNumber: (view, value, offset, isForward) =>
-      (isForward ? indexOf : lastIndexOf).call(view, value & 255, offset),
-    indexOfString(view, text, offset, number, isForward) {
-      return search(view, ENCODINGS_BY_NUMBER[number].encode(text), offset, number, isForward);
+    indexOfNumber(view, value, offset, isForward, end) {
+      const from = offset < 0 ? offset + view.byteLength : offset;
+      if (from < 0 && !isForward) return -1;
+      const range = end < view.byteLength ? new Uint8Array(view.buffer, view.byteOffset, Math.max(end, 0)) : view;
+      return (isForward ? indexOf : lastIndexOf).call(range, value & 255, Math.max(from, 0));
+    },
+    indexOfString(view, text, offset, number, isForward, end) {
+      return search(view, ENCODINGS_BY_NUMBER[number].encode(text), offset, number, isForward, end);
+    },
+    /** The low byte of `key` masks the first byte. */
+    mask(source, target, offset, length, key) {
+      const masked = new Uint8Array(source.buffer, source.byteOffset, length).slice();
+      for (let index = 0; index < length; index++) masked[index] ^= key >>> (8 * (index & 3));
+      set.call(asBytes(target), masked, offset);
+      return true;
     },
   };
 }
@@ -173,16 +190,18 @@ function compare(left, leftLength, right, rightLength) {
   );
 }
 
-function search(view, needle, offset, encodingNumber, isForward) {
+/** A match must lie before `end`. */
+function search(view, needle, offset, encodingNumber, isForward, end) {
+  const limit = Math.min(Math.max(Math.trunc(end), 0), view.byteLength);
   const step = ENCODINGS_BY_NUMBER[encodingNumber] === ENCODINGS.utf16le ? 2 : 1;
   const length = needle.byteLength - (needle.byteLength % step);
   const from = Math.trunc(offset < 0 ? offset + view.byteLength : offset);
-  if (needle.byteLength === 0) return Math.min(Math.max(from, 0), view.byteLength);
+  if (needle.byteLength === 0) return Math.min(Math.max(from, 0), limit);
   if (length === 0) return -1;
 
   const start = addressOf(view);
   const pattern = addressOf(needle);
-  const last = view.byteLength - length;
+  const last = limit - length;
   const matches = (index) => index % step === 0 && native.memcmp(start + index, pattern, length) === 0;
   if (!isForward) {
     for (let index = Math.min(from, last); index >= 0; index--) if (matches(index)) return index;

@@ -3,7 +3,7 @@
 // Node.js only passes the binding's constants back to it, so they are the host's names instead of numbers.
 import { codedError, rejects, unsupported } from '../errors.js';
 import { agreement } from './crypto/agreement.js';
-import { parseX509 } from './crypto/certificates.js';
+import { certificates } from './crypto/certificates.js';
 import { ciphers } from './crypto/ciphers.js';
 import { derivation } from './crypto/derivation.js';
 import { hashes } from './crypto/hashes.js';
@@ -14,7 +14,7 @@ import { call, initialize } from './crypto/support.js';
 import { secureContextBinding } from './tls/context.js';
 
 /** Node.js checks for these, and rejects the algorithms that they stand for if they are undefined. */
-const ABSENT = /^(EVP_PKEY_|kKeyVariantAES_OCB|KEM|KmacJob|setEngine)/;
+const ABSENT = /^(kKeyVariantAES_OCB|KEM|KmacJob|setEngine)/;
 
 export default ({ require, binding }) => {
   initialize(require);
@@ -25,15 +25,16 @@ export default ({ require, binding }) => {
     ...Object.fromEntries(absent.map((name) => [name, undefined])),
     ...secureContextBinding,
     ...agreement,
+    ...certificates,
     ...ciphers,
-    ...derivation(require),
+    ...derivation,
     ...hashes,
     ...keys,
     ...random,
     ...signatures,
-    parseX509,
     kCryptoJobAsync: 'async',
     kCryptoJobSync: 'sync',
+    kCryptoJobWebCrypto: 'promise',
 
     timingSafeEqual(buf1, buf2) {
       for (const [name, value] of Object.entries({ buf1, buf2 })) {
@@ -52,12 +53,19 @@ export default ({ require, binding }) => {
     },
 
     getFipsCrypto: () => 0,
+    getFipsCryptoGeneration: () => 0,
     setFipsCrypto(isEnabled) {
       if (isEnabled) throw unsupported('FIPS mode');
     },
     // There is no secure heap, as in Node.js by default.
     secureHeapUsed: () => undefined,
 
+    getCachedMacAliases: () => Object.create(null),
+    getMacs: () => [],
+    Mac: rejects('crypto.createMac'),
+    parsePKCS12: rejects('crypto.parsePKCS12'),
+    KangarooTwelveJob: rejects('KangarooTwelve'),
+    TurboShakeJob: rejects('TurboSHAKE'),
     RandomPrimeJob: rejects('crypto.generatePrime'),
     CheckPrimeJob: rejects('crypto.checkPrime'),
     certExportChallenge: rejects('crypto.Certificate'),

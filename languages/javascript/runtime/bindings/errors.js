@@ -4,6 +4,12 @@ import { setStackFormatter } from '../stack-traces.js';
 import { exit, exitInfo, process, writeError } from './process.js';
 
 const noop = () => {};
+const UNKNOWN_POSITION = {
+  sourceLine: '(source not available)',
+  scriptResourceName: '',
+  lineNumber: 1,
+  startColumn: 0,
+};
 
 export default function errors({ binding, require }) {
   const { kExceptionInFatalExceptionHandler, kGenericUserError } = binding.exitCodes;
@@ -30,8 +36,8 @@ export default function errors({ binding, require }) {
     triggerUncaughtException: library.handleUncaught,
     setPrepareStackTraceCallback: setStackFormatter,
     noSideEffectsToString: (value) => (Object(value) === value ? Object.prototype.toString.call(value) : String(value)),
-    // `assert` would quote the failed expression, but the engine does not record where a call starts.
-    getErrorSourcePositions: () => ({ sourceLine: '', scriptResourceName: '', lineNumber: 1, startColumn: 0 }),
+    // `assert` needs the failed expression for its message, but the engine does not record where a call starts.
+    getErrorSourcePositions: () => UNKNOWN_POSITION,
     // These only add a line of source code to the report of an uncaught exception.
     setEnhanceStackForFatalException: noop,
     setGetSourceMapErrorSource: noop,

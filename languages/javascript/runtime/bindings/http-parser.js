@@ -20,7 +20,7 @@ class ConnectionsList {
   }
 
   idle() {
-    return this.all().filter((parser) => parser.startedAt === undefined);
+    return this.all().filter((parser) => parser.startedAt === undefined || !parser.hasInput);
   }
 
   /** Returns each parser only once. The timeouts are in milliseconds, and 0 disables one. */
@@ -39,12 +39,14 @@ export default function httpParser({ binding, require }) {
   const { FastBuffer } = require('internal/buffer');
   const { REQUEST, kOnBody, kOnExecute, kOnHeaders, kOnHeadersComplete, kOnMessageBegin, kOnMessageComplete } =
     binding.HTTPParser;
+  const { kLenientAll } = binding.HTTPParser;
   /** The parser that llhttp's events are for. */
   let active;
 
   // llhttp reports a name or a value in parts if it spans several reads.
   const handlers = {
     wasm_on_message_begin() {
+      active.hasInput = true;
       active.startMessage();
       active[kOnMessageBegin]?.();
     },
@@ -60,7 +62,9 @@ export default function httpParser({ binding, require }) {
       const { fields } = active;
       if (fields.length % 2 === 0) fields.push(decodeLatin1(address, length));
       else fields[fields.length - 1] += decodeLatin1(address, length);
-      return active.count(length);
+      // The library would drop the headers of a request that exceed its limit.
+      const isTooMany = active.isRequest && active.maxHeaderPairs > 0 && fields.length > active.maxHeaderPairs;
+      return active.count(isTooMany ? Infinity : length);
     },
     wasm_on_header_value(_parser, address, length) {
       const { fields } = active;
@@ -113,13 +117,15 @@ export default function httpParser({ binding, require }) {
     initialize(type, _resource, headerBytesMax, lenient, connections) {
       this.free();
       this.#parser = native.llhttp_alloc(type);
-      if (lenient) for (const name of LENIENT_SETTERS) native[name](this.#parser, 1);
+      // This build of llhttp lacks the flag for `httpValidation: 'relaxed'`, so that remains strict.
+      if (lenient === kLenientAll) for (const name of LENIENT_SETTERS) native[name](this.#parser, 1);
       this.#headerBytesMax = headerBytesMax || require('internal/options').getOptionValue('--max-http-header-size');
       this.#frame = currentFrame;
       this.#connections = connections;
       connections?.parsers.add(this);
       this.isRequest = type === REQUEST;
       this.mustPause = false;
+      this.hasInput = false;
       // The timeout for headers also applies to a client that sends nothing.
       this.startMessage();
     }

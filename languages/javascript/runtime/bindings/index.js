@@ -82,7 +82,7 @@ const FACTORIES = {
 
   // In the rest, the library registers callbacks for events that cannot occur here, or asks whether a feature is on.
   config: () => ({ bits: 32, hasOpenSSL: true, hasNodeOptions: true, getDefaultLocale: () => 'en-US' }),
-  diagnostics_channel: () => ({ linkNativeChannel: noop, getOrCreateChannelIndex: () => 0 }),
+  diagnostics_channel: () => ({ linkNativeChannel: noop }),
   http2: () => ({ setCallbackFunctions: noop }),
   mksnapshot: () => ({ setSerializeCallback: noop, setDeserializeCallback: noop }),
   symbols: () => symbols,

@@ -19,16 +19,19 @@ const UNCLONEABLE = [
 ];
 const CLONEABLE = 2;
 
+/** A function that copies it, for each object of a binding that can be cloned. */
+export const cloners = new WeakMap();
 /** The peer, the queue and the status of each port. */
 const ports = new WeakMap();
 let createObject;
 
 export default function messaging() {
-  const { DOMException } = loaders.perContext;
+  const { DOMException, QuotaExceededError } = loaders.perContext;
   return {
     DOMException,
     MessageChannel,
     MessagePort,
+    QuotaExceededError,
     structuredClone: (value, options) => cloneAndTransfer(value, options.transfer),
     setDeserializerCreateObjectFunction: (callback) => (createObject = callback),
     exposeLazyDOMExceptionProperty(target) {
@@ -85,6 +88,7 @@ function clone(value, copies) {
 
 /** Returns nothing for arrays, collections and plain objects. */
 function cloneShallow(value, copies) {
+  if (cloners.has(value)) return cloners.get(value)();
   const mode = value[privateSymbols.transfer_mode_private_symbol];
   if (mode & CLONEABLE) {
     const { data, deserializeInfo } = value[symbols.messaging_clone_symbol]();

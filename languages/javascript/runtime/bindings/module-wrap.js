@@ -3,12 +3,12 @@
 // The library expects to list a module's imports, load them, and then link them. The engine instead loads imports while
 // it compiles a module. A module therefore reports no imports and is compiled only when it is instantiated. The engine's
 // callbacks then request each import from the library's loader.
-import { EVAL_COMPILE_ONLY, EVAL_MODULE, evaluate, native, readCString, setCallback, withCString } from '../engine.js';
+import { EVAL_COMPILE_ONLY, EVAL_MODULE, evaluate, hasTopLevelAwait, native } from '../engine.js';
+import { readCString, setCallback, withCString } from '../engine.js';
 import { supportLegacyRegExp } from '../legacy-regexp.js';
 import { symbols } from './defaults.js';
 import { findSourceMap } from './contextify.js';
 
-const PROMISE_PENDING = 0;
 const PROMISE_REJECTED = 2;
 
 export default function moduleWrap({ binding, require }) {
@@ -23,6 +23,7 @@ export default function moduleWrap({ binding, require }) {
     #compiled;
     #status = kUninstantiated;
     #promise;
+    #imports = [];
     /** For a synthetic module: the names of its exports, the function that computes them, and one that sets them. */
     #exportNames;
     #evaluateExports;
@@ -66,10 +67,19 @@ export default function moduleWrap({ binding, require }) {
           this.#evaluateExports();
         };
       } else if (/\bimport\s*\.\s*meta\b/.test(this.#source)) {
-        callbacks.initializeMeta(symbols.source_text_module_default_hdo, meta, this);
+        this.#initializeMeta(meta);
       }
       this.#source = undefined;
       return this.#compiled;
+    }
+
+    #initializeMeta(meta) {
+      const { url } = this;
+      if (url.startsWith('file:')) {
+        const filename = require('internal/url').fileURLToPath(url);
+        Object.assign(meta, { dirname: require('path').dirname(filename), filename });
+      }
+      Object.assign(meta, { main: this.isMain === true, resolve: callbacks.createResolve(url), url });
     }
 
     evaluate() {
@@ -86,17 +96,25 @@ export default function moduleWrap({ binding, require }) {
       return this.#promise;
     }
 
-    evaluateSync(filename, parentFilename) {
+    /** The library has checked `hasAsyncGraph`. */
+    evaluateSync() {
       this.evaluate().catch(() => {});
       if (this.#status === kErrored) throw this.getError();
-      if (this.hasAsyncGraph)
-        throw new (require('internal/errors').codes.ERR_REQUIRE_ASYNC_MODULE)(filename, parentFilename);
       return this.getNamespace();
     }
 
-    /** Only evaluation shows whether a module uses top-level `await`. */
+    /** This is false until the module is compiled. */
+    get hasTopLevelAwait() {
+      return this.#compiled !== undefined && hasTopLevelAwait(this.#compiled);
+    }
+
     get hasAsyncGraph() {
-      return this.#promise !== undefined && native.JS_PromiseState(this.#promise) === PROMISE_PENDING;
+      const graph = new Set([this]);
+      for (const module of graph) {
+        if (module.hasTopLevelAwait) return true;
+        for (const imported of module.#imports) graph.add(imported);
+      }
+      return false;
     }
 
     getError() {
@@ -121,7 +139,9 @@ export default function moduleWrap({ binding, require }) {
       const loader = require('internal/modules/esm/loader').getOrInitializeCascadedLoader();
       const { kImportInRequiredESM } = require('internal/modules/esm/utils').requestTypes;
       const request = { specifier, attributes: { __proto__: null, ...attributes }, phase: kEvaluationPhase };
-      return loader.getOrCreateModuleJob(parent.url, request, kImportInRequiredESM).module.#name;
+      const { module } = loader.getOrCreateModuleJob(parent.url, request, kImportInRequiredESM);
+      parent.#imports.push(module);
+      return module.#name;
     }
 
     static load(name) {
@@ -153,7 +173,9 @@ export default function moduleWrap({ binding, require }) {
   return {
     ModuleWrap,
     setImportModuleDynamicallyCallback: (callback) => (callbacks.import = callback),
-    setInitializeImportMetaObjectCallback: (callback) => (callbacks.initializeMeta = callback),
+    setImportMetaResolveInitializer: (callback) => (callbacks.createResolve = callback),
+    // The library's callback is only for the modules of `node:vm`.
+    setInitializeImportMetaObjectCallback() {},
     throwIfPromiseRejected(promise) {
       if (native.JS_PromiseState(promise) === PROMISE_REJECTED) throw native.JS_PromiseResult(promise);
     },

@@ -36,8 +36,6 @@ export default function modules({ binding, require }) {
       const scope = findScope(path);
       return Array.isArray(scope) ? scope : undefined;
     },
-    setLazyPathHelpers: (meta, url) =>
-      Object.assign(meta, { dirname: dirname(toPath(url)) || '/', filename: toPath(url) }),
     enableCompileCache: () => [
       binding.compileCacheStatus.indexOf('FAILED'),
       'the compile cache is not supported in Coracle',

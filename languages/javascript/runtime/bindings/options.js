@@ -23,7 +23,7 @@ const SUPPORTED = new Set(
 const HEAP_OPTIONS = /^--(max-(old|semi)-space-size(-percentage)?|optimize-for-size|gc-interval)$/;
 
 const values = { ...facts.optionValues };
-for (const name of ['--strip-types', '--expose-internals', '--addons']) set(name, false);
+for (const name of ['--addons', '--experimental-webstorage', '--expose-internals', '--strip-types']) set(name, false);
 set('--warnings', true);
 
 /** The properties of `process` that depend on the command line. */

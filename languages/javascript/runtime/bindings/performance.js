@@ -1,5 +1,5 @@
 // The clock and the event loop statistics of `node:perf_hooks`, which metrics libraries read.
-import { rejects } from '../errors.js';
+import { rejects, unsupported } from '../errors.js';
 import { idleTime, now } from '../loop.js';
 
 /** Samples are rounded to this many digits, which bounds the number of distinct ones. */
@@ -13,16 +13,18 @@ export default function performance({ binding, require }) {
   return {
     now,
     loopIdleTime: () => idleTime,
-    createELDHistogram: (resolution) => new DelayHistogram(resolution, require('timers')),
+    createELDHistogram(resolution, samplesEachIteration) {
+      if (samplesEachIteration) throw unsupported('monitorEventLoopDelay with samplePerIteration');
+      return new DelayHistogram(resolution, require('timers'));
+    },
     markBootstrapComplete() {
       setMilestone('TIME_ORIGIN_TIMESTAMP', (Date.now() - now()) * 1000);
       setMilestone('BOOTSTRAP_COMPLETE', now() * 1e6);
       setMilestone('LOOP_START', now() * 1e6);
     },
     // These concern only events of the garbage collector and of HTTP/2, which are never reported.
-    installGarbageCollectionTracking() {},
-    removeGarbageCollectionTracking() {},
     setupObservers() {},
+    updateGarbageCollectionTracking() {},
   };
 }
 
@@ -54,7 +56,6 @@ class DelayHistogram {
   max = () => this.percentile(100);
   mean = () => this.#sum((value) => value) / this.count();
   min = () => this.percentile(0);
-  percentiles = rejects('Histogram.percentiles');
   reset = () => this.#counts.clear();
 
   stddev() {
@@ -68,3 +69,9 @@ class DelayHistogram {
     return values.find((value) => (remaining -= this.#counts.get(value)) <= 0) ?? 0;
   }
 }
+
+// Any other statistic throws an error that names it.
+Object.setPrototypeOf(
+  DelayHistogram.prototype,
+  new Proxy({}, { get: (_, name) => rejects(`Histogram.${String(name)}`) }),
+);

@@ -5,7 +5,7 @@
 import { unsupported } from '../errors.js';
 import { Connection } from './sqlite/connection.js';
 import { SQLITE_CANTOPEN, checkType, invalidState, invalidType, nodeError, sqliteError } from './sqlite/errors.js';
-import { INTERNAL, StatementSync } from './sqlite/statement.js';
+import { INTERNAL, Statement } from './sqlite/statement.js';
 import { splitStatements } from './sqlite/statements.js';
 
 const STATEMENT_DEFAULTS = {
@@ -25,6 +25,7 @@ const FIXED_OPTIONS = {
 const UNSUPPORTED_METHODS = [
   'aggregate',
   'applyChangeset',
+  'createModule',
   'createSession',
   'createTagStore',
   'deserialize',
@@ -37,7 +38,7 @@ const UNSUPPORTED_METHODS = [
 ];
 
 export default ({ require: load }) => {
-  class DatabaseSync {
+  class Database {
     #name;
     #timeout;
     #options;
@@ -48,9 +49,9 @@ export default ({ require: load }) => {
       const text = pathToString(path, load);
       checkType(options, 'object', 'options');
       for (const [name, value] of Object.entries(readOptions(options, FIXED_OPTIONS))) {
-        if (value !== FIXED_OPTIONS[name]) throw unsupported(`sqlite.DatabaseSync with ${name}: ${value}`);
+        if (value !== FIXED_OPTIONS[name]) throw unsupported(`sqlite.Database with ${name}: ${value}`);
       }
-      if (options.limits !== undefined) throw unsupported('sqlite.DatabaseSync with limits');
+      if (options.limits !== undefined) throw unsupported('sqlite.Database with limits');
 
       this.#timeout = options.timeout ?? 0;
       if (!Number.isInteger(this.#timeout)) throw invalidType('The "options.timeout" argument must be an integer.');
@@ -69,7 +70,7 @@ export default ({ require: load }) => {
     }
 
     get limits() {
-      throw unsupported('sqlite.DatabaseSync.limits');
+      throw unsupported('sqlite.Database.limits');
     }
 
     open() {
@@ -106,10 +107,11 @@ export default ({ require: load }) => {
     prepare(sql, options) {
       const connection = this.#check();
       const statement = connection.prepare(checkType(sql, 'string', 'sql'));
+      if (!statement) throw nodeError(TypeError, 'ERR_INVALID_ARG_VALUE', 'The SQL query contains no statements.');
       const defaults = this.#statementOptions;
       const merged =
         options === undefined ? { ...defaults } : readOptions(checkType(options, 'object', 'options'), defaults);
-      return new StatementSync(INTERNAL, connection, statement, merged);
+      return new Statement(INTERNAL, connection, statement, merged);
     }
 
     #check() {
@@ -120,14 +122,14 @@ export default ({ require: load }) => {
 
   for (const name of UNSUPPORTED_METHODS) {
     const value = () => {
-      throw unsupported(`sqlite.DatabaseSync.${name}`);
+      throw unsupported(`sqlite.Database.${name}`);
     };
-    Object.defineProperty(DatabaseSync.prototype, name, { value, writable: true, configurable: true });
+    Object.defineProperty(Database.prototype, name, { value, writable: true, configurable: true });
   }
 
   return {
-    DatabaseSync,
-    StatementSync,
+    Database,
+    Statement,
     Session: function Session() {
       throw nodeError(Error, 'ERR_ILLEGAL_CONSTRUCTOR', 'Illegal constructor');
     },
@@ -156,7 +158,7 @@ function pathToString(path, load) {
 }
 
 function databaseName(path, load) {
-  if (path === ':memory:' || path === '') throw unsupported('sqlite.DatabaseSync with an in-memory database');
+  if (path === ':memory:' || path === '') throw unsupported('sqlite.Database with an in-memory database');
 
   const cannotOpen = (cause, hint) =>
     sqliteError(SQLITE_CANTOPEN, `failed to open database "${path}": ${cause}\nhint: ${hint}`);

@@ -10,6 +10,8 @@ const HANDLE_FILE = 3;
 const INDEX = /^(0|[1-9]\d{0,9})$/;
 const INTERNAL_FRAMES_MAX = 32;
 
+const { then } = Promise.prototype;
+
 export default function util({ binding, require }) {
   const { ONLY_ENUMERABLE, SKIP_SYMBOLS, kPending } = binding.constants;
   return {
@@ -18,18 +20,29 @@ export default function util({ binding, require }) {
     arrayBufferViewHasBuffer: () => true,
     constructSharedArrayBuffer: (length) => new SharedArrayBuffer(length),
     getConstructorName: (value) => Object.getPrototypeOf(value)?.constructor?.name ?? 'Object',
+    getSharedArrayBufferGrowable: Object.getOwnPropertyDescriptor(SharedArrayBuffer.prototype, 'growable').get,
     // The standard streams are read and written like files.
     guessHandleType: () => HANDLE_FILE,
     isInsideNodeModules: () => /\/node_modules\//.test(applicationFrames(1)[0]?.getFileName()),
+    markPromiseAsHandled: (promise) => void then.call(promise, undefined, () => {}),
     // The engine cannot read an iterator or a weak collection without changing it.
     previewEntries: (_value, hasShape) => (hasShape ? [[], false] : []),
 
-    defineLazyProperties(target, id, keys, enumerable = true) {
+    /** `source` is the ID of a module that exports the keys, or has the ID of a module for each key. */
+    defineLazyProperties(target, source, keys, enumerable = true) {
       for (const key of keys) {
-        const set = (value) =>
-          Object.defineProperty(target, key, { value, writable: true, configurable: true, enumerable });
-        const get = () => set(require(id)[key])[key];
-        Object.defineProperty(target, key, { get, set, configurable: true, enumerable });
+        const define = (object, value, isEnumerable) =>
+          Object.defineProperty(object, key, { value, writable: true, configurable: true, enumerable: isEnumerable });
+        const load = () => (typeof source === 'string' ? require(source)[key] : require(source[key]));
+        Object.defineProperty(target, key, {
+          get: () => define(target, load(), enumerable)[key],
+          // The target can be a prototype, which an assignment to an instance must not change.
+          set(value) {
+            define(this, value, enumerable || this !== target);
+          },
+          configurable: true,
+          enumerable,
+        });
       }
     },
     getCallerLocation() {

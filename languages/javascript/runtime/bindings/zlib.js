@@ -11,6 +11,8 @@ const NO_BYTES = new Uint8Array();
 const GZIP_MAGIC = 0x1f;
 /** A parameter that the application did not set. */
 const UNSET = 0xffffffff;
+/** Castagnoli's, with its bits reversed. */
+const CRC32C_POLYNOMIAL = 0x82f63b78;
 const ERRNOS = { Z_NEED_DICT: 2, Z_STREAM_ERROR: -2, Z_DATA_ERROR: -3, Z_MEM_ERROR: -4, Z_BUF_ERROR: -5 };
 const CODES = { corrupt: 'Z_DATA_ERROR', dictionary: 'Z_NEED_DICT', limit: 'Z_MEM_ERROR' };
 
@@ -42,9 +44,11 @@ class Stream {
   #codec;
   #format;
   #isFinished = false;
+  #isSingleMember;
 
   /** Without a `format`, the first byte selects gzip or zlib. */
-  configure(options, flushModes, writeState, callback, dictionary) {
+  configure(options, flushModes, writeState, callback, dictionary, isSingleMember) {
+    this.#isSingleMember = isSingleMember;
     this.#options = { ...options, dictionary: dictionary ? new Uint8Array(asBytes(dictionary)) : NO_BYTES };
     this.#flushModes = flushModes;
     this.#writeState = writeState;
@@ -126,6 +130,7 @@ class Stream {
 
   /** gzip and Zstandard streams can be concatenated. Zeros after them are padding. */
   #startNextMember(firstByte) {
+    if (this.#isSingleMember) return false;
     if (!firstByte || this.#options.isCompressing || !['gzip', 'zstd'].includes(this.#format)) return false;
     this.reset();
     return true;
@@ -214,6 +219,16 @@ export default ({ internalBinding }) => {
         checksum = codecs().crc32(checksum, bytes.subarray(offset, offset + STEP_BYTES));
       }
       return checksum;
+    },
+
+    // The host has only CRC-32.
+    crc32c(data, initial) {
+      let checksum = ~initial;
+      for (const byte of typeof data === 'string' ? encodeUtf8(data) : asBytes(data)) {
+        checksum ^= byte;
+        for (let bit = 0; bit < 8; bit++) checksum = (checksum >>> 1) ^ (checksum & 1 ? CRC32C_POLYNOMIAL : 0);
+      }
+      return ~checksum >>> 0;
     },
   };
 };

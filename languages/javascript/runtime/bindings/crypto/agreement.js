@@ -1,6 +1,7 @@
 // ECDH and X25519.
 import { codedError, rejects } from '../../errors.js';
 import { complete, curveNamed, encodePoint } from './formats.js';
+import { KEY_ARGUMENTS, keyOf } from './keys.js';
 import { bytesOf, call, job, toBuffer } from './support.js';
 
 class ECDH {
@@ -41,13 +42,14 @@ class ECDH {
   }
 }
 
-const BitsJob = job((peer, own) => () => call(({ agree }) => agree(own.material, peer.material)).buffer);
-
 export const agreement = {
   ECDH,
   ECDHConvertKey: (point, name, form) => encodePoint(complete(curveNamed(name), { publicKey: bytesOf(point) }), form),
-  ECDHBitsJob: BitsJob,
-  DHBitsJob: BitsJob,
+  DHBitsJob: job((...values) => {
+    const peer = keyOf(values.slice(0, KEY_ARGUMENTS));
+    const own = keyOf(values.slice(KEY_ARGUMENTS), true);
+    return () => call(({ agree }) => agree(own, peer)).buffer;
+  }),
   DiffieHellman: rejects('crypto.createDiffieHellman'),
   DiffieHellmanGroup: rejects('crypto.createDiffieHellmanGroup'),
 };

@@ -1,8 +1,8 @@
 // Symmetric ciphers, and RSA encryption.
 import { codedError, rejects, unsupported } from '../../errors.js';
 import { concatBytes } from '../../text.js';
-import { commonHashNamed } from './hashes.js';
-import { keyOf, secretOf } from './keys.js';
+import { commonHashNamed, hashNamed } from './hashes.js';
+import { KEY_ARGUMENTS, keyOf, secretOf } from './keys.js';
 import { Buffer, NO_BYTES, bytesOf, call, copyOf, inParts, job, toBuffer } from './support.js';
 
 const BLOCK_BYTES = 16;
@@ -61,7 +61,7 @@ class CipherBase {
     if (this.#isAuthenticated && tagLength >= 0) {
       if (!TAG_LENGTHS.includes(tagLength)) throw invalidTag(tagLength);
       this.#tagLength = tagLength;
-    } else if (info.mode === 'stream') {
+    } else {
       this.#tagLength = TAG_BYTES;
     }
     this.#cipher = call(({ Cipher }) => Cipher.start(info.hostMode, isEncrypting, secret, iv));
@@ -112,8 +112,7 @@ class CipherBase {
   setAuthTag(data) {
     if (!this.#cipher || !this.#isAuthenticated || this.#tag) return false;
     const { byteLength } = data;
-    if (!TAG_LENGTHS.includes(byteLength) || byteLength !== (this.#tagLength ?? byteLength))
-      throw invalidTag(byteLength);
+    if (byteLength !== this.#tagLength) throw invalidTag(byteLength);
     this.#tag = copyOf(data);
     return true;
   }
@@ -176,7 +175,7 @@ export const ciphers = {
   kWebCryptoCipherDecrypt: 'decrypt',
   getCiphers: () => [...CIPHERS.keys()],
 
-  getCipherInfo(_target, name, keyLength, ivLength) {
+  getCipherInfo(name, keyLength, ivLength) {
     if (typeof name === 'number') throw unsupported('crypto.getCipherInfo with a NID');
     const { hostMode, ...info } = CIPHERS.get(name.toLowerCase()) ?? {};
     if (!hostMode || (keyLength ?? info.keyLength) !== info.keyLength) return undefined;
@@ -196,9 +195,12 @@ export const ciphers = {
     return encryptOaep(key.material, data, hashName, label).buffer;
   }),
 
-  publicEncrypt(data, format, type, passphrase, message, padding, hashName = 'sha1', label = NO_BYTES) {
+  publicEncrypt(...values) {
+    const [message, padding, hashName = 'sha1', label = NO_BYTES, maskHashName = hashName] =
+      values.slice(KEY_ARGUMENTS);
     if (padding !== RSA_PKCS1_OAEP_PADDING) throw unsupported('crypto.publicEncrypt with a padding other than OAEP');
-    return toBuffer(encryptOaep(keyOf(data, format, type, passphrase), message, hashName, label));
+    if (hashNamed(maskHashName) !== hashNamed(hashName)) throw unsupported('An mgf1Hash other than the oaepHash');
+    return toBuffer(encryptOaep(keyOf(values), message, hashName, label));
   },
   publicDecrypt: rejects('crypto.publicDecrypt'),
   privateDecrypt: rejects('crypto.privateDecrypt'),

@@ -7,18 +7,17 @@ import { call, job } from './support.js';
 /** The libraries reject an empty output, which Node.js allows. */
 const derive = (length, operation) => () => (length === 0 ? new ArrayBuffer(0) : call(operation).buffer);
 
-export const derivation = (require) => ({
+export const derivation = {
   PBKDF2Job: job((password, salt, iterations, length, name) => {
     const hash = commonHashNamed(name, 'PBKDF2');
-    return derive(length, ({ pbkdf2 }) => pbkdf2(hash, password, salt, iterations, length));
+    return derive(length, ({ pbkdf2 }) => pbkdf2(hash, secretOf(password), salt, iterations, length));
   }),
 
   HKDFJob: job((name, key, salt, info, length) => {
     const hash = commonHashNamed(name, 'HKDF');
     if (length > 255 * HASH_BYTES[hash])
       throw codedError(RangeError, 'ERR_CRYPTO_INVALID_KEYLEN', 'Invalid key length');
-    const secret = secretOf(key[require('internal/crypto/util').kHandle]);
-    return derive(length, ({ hkdf }) => hkdf(hash, secret, salt, info, length));
+    return derive(length, ({ hkdf }) => hkdf(hash, secretOf(key), salt, info, length));
   }),
 
   ScryptJob: job((password, salt, n, r, p, memoryMax, length) => {
@@ -34,6 +33,6 @@ export const derivation = (require) => ({
   kTypeArgon2id: 'argon2id',
   Argon2Job: job((password, salt, lanes, length, memoryKib, passes, secret, associatedData, kind) => {
     const options = { kind, memoryKib, passes, lanes, secret, associatedData };
-    return derive(length, ({ argon2 }) => argon2(password, salt, options, length));
+    return derive(length, ({ argon2 }) => argon2(secretOf(password), salt, options, length));
   }),
-});
+};

@@ -15,6 +15,10 @@ const LABELS = { ...PUBLIC_LABELS, ...PRIVATE_LABELS };
 const RSA_PRIVATE = ['d', 'p', 'q', 'dp', 'dq', 'qi'];
 const NO_SECRETS = Object.fromEntries(RSA_PRIVATE.map((name) => [name, NO_BYTES]));
 const UNCOMPRESSED = 4;
+/** The kinds of key that have no parameters, with their names in JSON Web Keys. */
+export const NAMED_KINDS = { __proto__: null, ed25519: 'Ed25519', x25519: 'X25519' };
+/** The other kinds without parameters that Node.js has. */
+const UNSUPPORTED_KINDS = /^(ed448$|x448$|ml-dsa-|ml-kem-|slh-dsa-)/;
 
 export const publicPart = (key) => ({ ...key, ...NO_SECRETS });
 
@@ -32,12 +36,40 @@ export function curveNamed(name) {
   return kind;
 }
 
-/** `form` is one of OpenSSL's POINT_CONVERSION constants, which are the first byte of a point with an even y. */
+/** Returns whether the host has a kind of key without parameters. Throws if only Node.js has it. */
+export function isNamedKind(kind) {
+  if (UNSUPPORTED_KINDS.test(kind)) throw unsupported(`The key type ${kind}`);
+  return kind in NAMED_KINDS;
+}
+
+export function incompatibleFormat() {
+  const message = 'The selected key encoding is incompatible with the key type';
+  return codedError(Error, 'ERR_CRYPTO_INCOMPATIBLE_KEY_OPTIONS', message);
+}
+
+/**
+ * `form` is one of OpenSSL's POINT_CONVERSION constants, which are the first byte of a point with an even y. The result
+ * is not from the pool of buffers, because Web Crypto returns its whole ArrayBuffer.
+ */
 export function encodePoint({ publicKey }, form = UNCOMPRESSED) {
-  const point = Buffer.from(publicKey);
-  if (form === UNCOMPRESSED) return point;
-  point[0] = form + (point.at(-1) & 1);
-  return form < UNCOMPRESSED ? point.subarray(0, (point.length + 1) / 2) : point;
+  const point = publicKey.slice(0, form < UNCOMPRESSED ? (publicKey.length + 1) / 2 : undefined);
+  if (form !== UNCOMPRESSED) point[0] = form + (publicKey.at(-1) & 1);
+  return toBuffer(point);
+}
+
+export function decodeRaw(data, format, type, curveName) {
+  const kind = type === 'ec' ? curveNamed(curveName) : type;
+  const hasRawForm = type === 'ec' || isNamedKind(type);
+  if (!hasRawForm && !['dh', 'dsa', 'rsa', 'rsa-pss'].includes(type)) {
+    throw codedError(TypeError, 'ERR_INVALID_ARG_VALUE', `Invalid asymmetricKeyType: ${type}`);
+  }
+  if (!hasRawForm || format === 'raw-seed') throw incompatibleFormat();
+
+  if (format === 'raw-public') return complete(kind, { publicKey: data }, 'ERR_INVALID_ARG_VALUE');
+  if (type === 'ec' && data.byteLength !== CURVES[kind].bytes) {
+    throw codedError(TypeError, 'ERR_INVALID_ARG_VALUE', 'Invalid key data');
+  }
+  return complete(kind, { d: data }, 'ERR_INVALID_ARG_VALUE');
 }
 
 /** Returns a public or a private key, unless `needsPrivate` is set. */
@@ -86,30 +118,40 @@ export function encodePem(der, label) {
   return `-----BEGIN ${label}-----\n${der.toString('base64').replace(/.{1,64}/g, '$&\n')}-----END ${label}-----\n`;
 }
 
+const invalidJwk = (message) => codedError(TypeError, 'ERR_CRYPTO_INVALID_JWK', message);
+
 export function jwkMember(jwk, name) {
-  if (typeof jwk[name] !== 'string') {
-    throw codedError(TypeError, 'ERR_CRYPTO_INVALID_JWK', `Invalid JWK: expected a string in ${name}`);
-  }
+  if (typeof jwk[name] !== 'string') throw invalidJwk(`Invalid JWK: expected a string in ${name}`);
   return new Uint8Array(Buffer.from(jwk[name], 'base64url'));
 }
 
-/** Decodes an RSA or EC key. Node.js decodes OKP keys itself. */
-export function decodeJwk(jwk, curveName) {
+export function decodeJwk(jwk, needsPrivate) {
   // Some issuers add leading zeros, and others omit them.
   const number = (name) => {
     const bytes = jwkMember(jwk, name);
     return bytes.subarray(bytes.findIndex(Boolean));
   };
   const isPrivate = jwk.d !== undefined;
+  if (jwk.kty === 'AKP') throw unsupported('A post-quantum key');
+  if (!['EC', 'OKP', 'RSA'].includes(jwk.kty)) throw invalidJwk(`${jwk.kty} is not a supported JWK key type`);
+  if (needsPrivate && !isPrivate) throw invalidJwk('JWK does not contain private key material');
+
+  if (jwk.kty === 'OKP') {
+    const kind = String(jwk.crv).toLowerCase();
+    if (!isNamedKind(kind) || NAMED_KINDS[kind] !== jwk.crv) throw invalidJwk('Invalid JWK OKP key');
+    const d = isPrivate ? jwkMember(jwk, 'd') : NO_BYTES;
+    if (isPrivate && d.length === 0) throw invalidJwk('Invalid JWK OKP key');
+    return complete(kind, { publicKey: jwkMember(jwk, 'x'), d }, 'ERR_CRYPTO_INVALID_JWK');
+  }
+
   if (jwk.kty === 'RSA') {
     const names = isPrivate ? ['e', ...RSA_PRIVATE] : ['e'];
     const numbers = Object.fromEntries(names.map((name) => [name, number(name)]));
-    if (isPrivate && numbers.d.length === 0)
-      throw codedError(TypeError, 'ERR_CRYPTO_INVALID_JWK', 'Invalid JWK RSA key');
+    if (isPrivate && numbers.d.length === 0) throw invalidJwk('Invalid JWK RSA key');
     return complete('rsa', { publicKey: number('n'), ...numbers }, 'ERR_CRYPTO_INVALID_JWK');
   }
 
-  const kind = curveNamed(curveName);
+  const kind = curveNamed(jwk.crv);
   const padded = (name) => {
     const bytes = number(name);
     return concatBytes([new Uint8Array(Math.max(CURVES[kind].bytes - bytes.length, 0)), bytes]);
@@ -125,8 +167,7 @@ export function encodeJwk(key) {
     RSA_PRIVATE.filter((name) => key[name].length).map((name) => [name, encode(key[name])]),
   );
   if (kind === 'rsa') return { kty: 'RSA', n: encode(publicKey), e: encode(key.e), ...secrets };
-  if (!CURVES[kind])
-    return { crv: kind === 'x25519' ? 'X25519' : 'Ed25519', ...secrets, x: encode(publicKey), kty: 'OKP' };
+  if (!CURVES[kind]) return { crv: NAMED_KINDS[kind], ...secrets, x: encode(publicKey), kty: 'OKP' };
 
   const { crv, bytes } = CURVES[kind];
   return {

@@ -1,20 +1,18 @@
 // The handles of `KeyObject` and `CryptoKey`, and key generation. Keys stay in the guest's memory.
 import { codedError, rejects, unsupported } from '../../errors.js';
-import {
-  CURVES,
-  complete,
-  curveNamed,
-  decodeJwk,
-  decodeKey,
-  encodeJwk,
-  encodeKey,
-  encodePoint,
-  jwkMember,
-  publicPart,
-} from './formats.js';
+import { cloners } from '../messaging.js';
+import { CURVES, NAMED_KINDS, curveNamed, decodeJwk, decodeKey, decodeRaw, encodeJwk, encodeKey } from './formats.js';
+import { encodePoint, incompatibleFormat, isNamedKind, jwkMember, publicPart } from './formats.js';
 import { Buffer, bytesOf, call, copyOf, job, toBuffer } from './support.js';
 
+/** The number of arguments with which Node.js passes an asymmetric key. */
+export const KEY_ARGUMENTS = 5;
 const RSA_EXPONENT = 65537;
+/** The library requires numbers for these. */
+const TYPES = ['secret', 'public', 'private'];
+
+/** The library's subclass of `NativeCryptoKey`. */
+let InternalCryptoKey;
 
 export class KeyObjectHandle {
   /** `material` is the bytes of a secret key, and otherwise the host's `key` record. */
@@ -22,33 +20,15 @@ export class KeyObjectHandle {
     this.#set(type, material);
   }
 
-  init(type, data, format, encoding, passphrase) {
-    this.#set(type, type === 'secret' ? copyOf(data) : keyOf(data, format, encoding, passphrase, type === 'private'));
+  init(typeNumber, ...values) {
+    const type = TYPES[typeNumber];
+    const [data, format] = values;
+    if (type !== 'secret') this.#set(type, keyOf(values, type === 'private'));
+    else this.#set(type, format === 'jwk' ? jwkMember(data, 'k') : copyOf(data));
   }
 
-  initJwk(jwk, curveName) {
-    if (jwk.kty === 'oct') this.#set('secret', jwkMember(jwk, 'k'));
-    else this.#set(jwk.d === undefined ? 'public' : 'private', decodeJwk(jwk, curveName));
-    return this.type;
-  }
-
-  initECRaw(name, data) {
-    return this.#initRaw(curveNamed(name), data, 'public');
-  }
-
-  initECPrivateRaw(name, data) {
-    const kind = curveNamed(name);
-    return data.byteLength === CURVES[kind].bytes && this.#initRaw(kind, data, 'private');
-  }
-
-  initEDRaw(name, data, type) {
-    const kind = name.toLowerCase();
-    if (kind !== 'ed25519' && kind !== 'x25519') throw unsupported(`An ${name} key`);
-    return this.#initRaw(kind, data, type);
-  }
-
-  initPqcRaw(name) {
-    throw unsupported(`An ${name} key`);
+  getKeyType() {
+    return TYPES.indexOf(this.type);
   }
 
   getSymmetricKeySize() {
@@ -60,7 +40,6 @@ export class KeyObjectHandle {
   }
 
   keyDetail() {
-    if (this.type === 'secret') return { length: this.material.length * 8 };
     const { kind, publicKey, e } = this.material;
     if (kind !== 'rsa') return { namedCurve: CURVES[kind]?.name };
     return { modulusLength: publicKey.length * 8 - (Math.clz32(publicKey[0]) - 24), publicExponent: e.slice().buffer };
@@ -95,6 +74,10 @@ export class KeyObjectHandle {
     return encodePoint(this.material, form);
   }
 
+  exportECPrivatePkcs8() {
+    return this.export('der', 'pkcs8');
+  }
+
   exportECPrivateRaw() {
     return this.rawPrivateKey();
   }
@@ -120,45 +103,76 @@ export class KeyObjectHandle {
       material: { value: type === 'public' ? publicPart(material) : material, configurable: true },
     });
   }
+}
 
-  /** Returns whether the key is valid. */
-  #initRaw(kind, data, type) {
-    try {
-      this.#set(type, complete(kind, { [type === 'public' ? 'publicKey' : 'd']: data }));
-      return true;
-    } catch (error) {
-      if (error.code === 'ERR_CRYPTO_OPERATION_FAILED') return false;
-      throw error;
-    }
+class NativeKeyObject {
+  #handle;
+
+  constructor(handle) {
+    this.#handle = handle;
+    cloners.set(this, () => new new.target(handle));
+  }
+
+  static slotsOf(key) {
+    if (!(#handle in key)) throw codedError(TypeError, 'ERR_INVALID_THIS', 'Value of "this" must be of type KeyObject');
+    return [key.#handle.getKeyType(), key.#handle];
   }
 }
 
-/** Returns the host's record for the four arguments with which Node.js passes an asymmetric key. */
-export function keyOf(data, format, type, passphrase, needsPrivate) {
-  return data instanceof KeyObjectHandle ? data.material : decodeKey(data, format, type, passphrase, needsPrivate);
+/** The library stores the properties. */
+class NativeCryptoKey {
+  constructor(...values) {
+    cloners.set(this, () => new new.target(...values));
+  }
+}
+
+export function createCryptoKey(handle, algorithm, usages, isExtractable) {
+  return new InternalCryptoKey(handle, algorithm, usages, isExtractable);
+}
+
+/** Returns the host's record for the first `KEY_ARGUMENTS` of a call. */
+export function keyOf([data, format, type, passphrase, curveName], needsPrivate) {
+  if (data instanceof KeyObjectHandle) return data.material;
+  if (format === 'store') throw unsupported('A key from a URL');
+  if (format === 'jwk') return decodeJwk(data, needsPrivate);
+  if (format.startsWith('raw-')) return decodeRaw(data, format, type, curveName);
+  return decodeKey(data, format, type, passphrase, needsPrivate);
 }
 
 export function secretOf(key) {
   return key instanceof KeyObjectHandle ? key.material : bytesOf(key);
 }
 
-function incompatibleFormat() {
-  return codedError(
-    Error,
-    'ERR_CRYPTO_INCOMPATIBLE_KEY_OPTIONS',
-    'The selected key encoding is not compatible with the key type',
-  );
-}
-
-function generatePair(kind, bits, [publicFormat, publicType, privateFormat, privateType, cipher]) {
-  if (cipher) throw unsupported('Encrypting a private key');
-  return () => {
+/** Returns a job class. `select` returns the `kind` and `bits` of the key, and the `rest` of the job's arguments. */
+function keyPairJob(select) {
+  const generate = (kind, bits) => {
     const key = call(({ generateKey }) => generateKey(kind, bits));
-    return [
-      exportAs(new KeyObjectHandle('public', key), publicFormat, publicType),
-      exportAs(new KeyObjectHandle('private', key), privateFormat, privateType),
-    ];
+    return { publicKey: new KeyObjectHandle('public', key), privateKey: new KeyObjectHandle('private', key) };
   };
+
+  function prepare(...values) {
+    const { kind, bits = 0, rest } = select(...values);
+    const [publicFormat, publicType, privateFormat, privateType, cipher] = rest;
+    if (cipher) throw unsupported('Encrypting a private key');
+    return () => {
+      const { publicKey, privateKey } = generate(kind, bits);
+      return [exportAs(publicKey, publicFormat, publicType), exportAs(privateKey, privateFormat, privateType)];
+    };
+  }
+
+  function prepareForWebCrypto(...values) {
+    const { kind, bits = 0, rest } = select(...values);
+    const [algorithm, publicUsages, privateUsages, isExtractable] = rest;
+    return () => {
+      const { publicKey, privateKey } = generate(kind, bits);
+      return {
+        publicKey: createCryptoKey(publicKey, algorithm, publicUsages, true),
+        privateKey: createCryptoKey(privateKey, algorithm, privateUsages, isExtractable),
+      };
+    };
+  }
+
+  return job(prepare, prepareForWebCrypto);
 }
 
 function exportAs(handle, format, type) {
@@ -178,24 +192,31 @@ function exportAs(handle, format, type) {
   }
 }
 
-const KeyExportJob = job((format, handle) => () => {
-  return (format === 'raw' ? handle.rawPublicKey() : handle.export('der', format)).buffer;
-});
-
 export const keys = {
   KeyObjectHandle,
-  createNativeKeyObjectClass: (define) => define(class NativeKeyObject {}),
+  createNativeKeyObjectClass: (define) => define(NativeKeyObject),
+  createCryptoKeyClass(define) {
+    const classes = define(NativeCryptoKey);
+    InternalCryptoKey = classes[1];
+    return classes;
+  },
+  getKeyObjectSlots: NativeKeyObject.slotsOf,
+  // The library recognizes its own objects. These are for those of other realms.
+  isCryptoKey: () => false,
+  isKeyObject: () => false,
+  isKeyAlgorithmAvailable: (name) => name.toLowerCase() in NAMED_KINDS,
   getCurves: () => Object.values(CURVES).map(({ name }) => name),
 
-  kKeyTypeSecret: 'secret',
-  kKeyTypePublic: 'public',
-  kKeyTypePrivate: 'private',
+  kKeyTypeSecret: TYPES.indexOf('secret'),
+  kKeyTypePublic: TYPES.indexOf('public'),
+  kKeyTypePrivate: TYPES.indexOf('private'),
   kKeyFormatDER: 'der',
   kKeyFormatPEM: 'pem',
   kKeyFormatJWK: 'jwk',
   kKeyFormatRawPublic: 'raw-public',
   kKeyFormatRawPrivate: 'raw-private',
   kKeyFormatRawSeed: 'raw-seed',
+  kKeyFormatStore: 'store',
   kKeyEncodingPKCS1: 'pkcs1',
   kKeyEncodingPKCS8: 'pkcs8',
   kKeyEncodingSPKI: 'spki',
@@ -207,22 +228,22 @@ export const keys = {
   kKeyVariantRSA_PSS: 'rsa-pss',
   OPENSSL_EC_NAMED_CURVE: 'named',
   OPENSSL_EC_EXPLICIT_CURVE: 'explicit',
-  EVP_PKEY_ED25519: 'ed25519',
-  EVP_PKEY_X25519: 'x25519',
 
-  ECKeyExportJob: KeyExportJob,
-  RSAKeyExportJob: KeyExportJob,
-
-  RsaKeyPairGenJob: job((variant, bits, exponent, ...encodings) => {
+  RsaKeyPairGenJob: keyPairJob((variant, bits, exponent, ...rest) => {
     if (variant !== 'rsa') throw unsupported('The key type rsa-pss');
     if (exponent !== RSA_EXPONENT) throw unsupported(`An RSA exponent other than ${RSA_EXPONENT}`);
-    return generatePair('rsa', bits, encodings);
+    return { kind: 'rsa', bits, rest };
   }),
-  EcKeyPairGenJob: job((name, parameters, ...encodings) => {
-    if (parameters !== 'named') throw unsupported('An EC key with explicit parameters');
-    return generatePair(curveNamed(name), 0, encodings);
+  EcKeyPairGenJob: keyPairJob((name, parameters, ...rest) => {
+    if (parameters === 'explicit') throw unsupported('An EC key with explicit parameters');
+    return { kind: curveNamed(name), rest };
   }),
-  NidKeyPairGenJob: job((kind, ...encodings) => generatePair(kind, 0, encodings)),
+  NamedKeyPairGenJob: keyPairJob((name, ...rest) => {
+    const kind = name.toLowerCase();
+    if (isNamedKind(kind)) return { kind, rest };
+    const message = `The argument 'type' must be a supported key type. Received '${name}'`;
+    throw codedError(TypeError, 'ERR_INVALID_ARG_VALUE', message);
+  }),
   DsaKeyPairGenJob: rejects('The key type dsa'),
   DhKeyPairGenJob: rejects('The key type dh'),
 };

@@ -2,7 +2,7 @@
 import { codedError, unsupported } from '../../errors.js';
 import { concatBytes } from '../../text.js';
 import { HASH_BYTES, commonHashNamed } from './hashes.js';
-import { keyOf } from './keys.js';
+import { KEY_ARGUMENTS, keyOf } from './keys.js';
 import { call, copyOf, job, toBuffer } from './support.js';
 
 const RSA_PKCS1_PADDING = 1;
@@ -45,14 +45,15 @@ class Signer {
     this.#openParts().push(copyOf(data, encoding));
   }
 
-  sign(data, format, type, passphrase, ...options) {
-    const key = keyOf(data, format, type, passphrase, true);
-    const scheme = selectScheme(key, this.#hash, ...options);
+  sign(...values) {
+    const key = keyOf(values, true);
+    const scheme = selectScheme(key, this.#hash, ...values.slice(KEY_ARGUMENTS));
     return toBuffer(call(({ sign }) => sign(...scheme, key, this.#finish())));
   }
 
-  verify(data, format, type, passphrase, signature, ...options) {
-    const key = keyOf(data, format, type, passphrase);
+  verify(...values) {
+    const key = keyOf(values);
+    const [signature, ...options] = values.slice(KEY_ARGUMENTS);
     const scheme = selectScheme(key, this.#hash, ...options);
     return call(({ verify }) => verify(...scheme, key, this.#finish(), signature));
   }
@@ -78,15 +79,14 @@ export const signatures = {
   kSignJobModeSign: 'sign',
   kSignJobModeVerify: 'verify',
 
-  SignJob: job(
-    (mode, data, format, type, passphrase, message, hashName, saltLength, padding, ecdsaScheme, context, signature) => {
-      if (context?.byteLength) throw unsupported('A signature with a context');
-      const key = keyOf(data, format, type, passphrase, mode === 'sign');
-      return () => {
-        const scheme = selectScheme(key, hashName, padding, saltLength, ecdsaScheme);
-        if (mode === 'sign') return call(({ sign }) => sign(...scheme, key, message)).buffer;
-        return call(({ verify }) => verify(...scheme, key, message, signature));
-      };
-    },
-  ),
+  SignJob: job((mode, ...values) => {
+    const [message, hashName, saltLength, padding, ecdsaScheme, context, signature] = values.slice(KEY_ARGUMENTS);
+    if (context?.byteLength) throw unsupported('A signature with a context');
+    const key = keyOf(values, mode === 'sign');
+    return () => {
+      const scheme = selectScheme(key, hashName, padding, saltLength, ecdsaScheme);
+      if (mode === 'sign') return call(({ sign }) => sign(...scheme, key, message)).buffer;
+      return call(({ verify }) => verify(...scheme, key, message, signature));
+    };
+  }),
 };

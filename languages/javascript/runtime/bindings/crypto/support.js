@@ -5,6 +5,7 @@ import { asBytes } from '../../engine.js';
 import { codedError } from '../../errors.js';
 import { host } from '../../host.js';
 import { defer } from '../../loop.js';
+import { loaders } from '../builtins.js';
 
 /** The most input that the host's hashers and ciphers accept in one call. */
 const PART_BYTES = 64 * 1024;
@@ -57,14 +58,14 @@ export function inParts(bytes, use) {
  * Returns a job class. `prepare` validates the constructor's arguments, and returns the function that does the work.
  * There is no thread pool, so an asynchronous job also runs at once, and only its result is deferred.
  */
-export function job(prepare) {
+export function job(prepare, prepareForWebCrypto = prepare) {
   return class {
-    #isAsync;
+    #mode;
     #work;
 
     constructor(mode, ...values) {
-      this.#isAsync = mode === 'async';
-      this.#work = prepare(...values);
+      this.#mode = mode;
+      this.#work = (mode === 'promise' ? prepareForWebCrypto : prepare)(...values);
     }
 
     run() {
@@ -74,8 +75,17 @@ export function job(prepare) {
       } catch (error) {
         outcome = [error];
       }
-      if (!this.#isAsync) return outcome;
+      if (this.#mode === 'sync') return outcome;
+      if (this.#mode === 'promise') return toPromise(...outcome);
       defer(() => this.ondone(...outcome));
     }
   };
+}
+
+function toPromise(cause, result) {
+  const { promise, resolve, reject } = Promise.withResolvers();
+  const message = 'The operation failed for an operation-specific reason';
+  const error = cause && new loaders.perContext.DOMException(message, { name: 'OperationError', cause });
+  defer(() => (error ? reject(error) : resolve(result)));
+  return promise;
 }

@@ -5,27 +5,26 @@ import { Errno, UV, codedError, errnoOf, rejects, statusOf } from '../../errors.
 import { concatBytes, decodeUtf8Bytes, encodeUtf8 } from '../../text.js';
 import { loaders } from '../builtins.js';
 import { symbols } from '../defaults.js';
-import { FILE_TYPES, encodeName } from './directory.js';
+import { FILE_TYPES, encodeName, readTree } from './directory.js';
 import { files, permissionBits, permissions } from './files.js';
 import { FOLLOW, NO_FOLLOW, READ_BYTES, absolute, findPath, inRoot, pathText } from './paths.js';
 import { readDirectory, realPath, root, statPath } from './paths.js';
-import { FSReqCallback, operation } from './requests.js';
+import { FSReqCallback, job, operation } from './requests.js';
 
-const { COPYFILE_EXCL, O_CREAT, O_EXCL, O_RDONLY, O_TRUNC, O_WRONLY, W_OK } = facts.bindings.constants.fs.members;
+const { COPYFILE_EXCL, O_CREAT, O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, W_OK } =
+  facts.bindings.constants.fs.members;
 const DEFAULT_DIRECTORY_MODE = 0o755;
 const BLOCK_BYTES = 512n;
 const MAIN_SUFFIXES = ['', '.js', '.json', '.node', '/index.js', '/index.json', '/index.node'];
 const INDEX_FILES = ['index.js', 'index.json', 'index.node'];
 
-export default function fs({ binding, require }) {
+export default function fs({ require }) {
   const encode = (name, encoding) => encodeName(name, encoding, require);
   const toBytes = (text, encoding) => require('buffer').Buffer.from(text, encoding);
 
-  /** `realpathSync` reads the shared array after a call. */
   function statFields(stat, path, follows, isBigInt) {
     const fields = describe(stat, path, follows);
-    binding.statValues.set(fields.map(Number));
-    return isBigInt ? BigInt64Array.from(fields, BigInt) : binding.statValues.slice();
+    return isBigInt ? BigInt64Array.from(fields, BigInt) : Float64Array.from(fields, Number);
   }
 
   const statOperation = (syscall, follows) =>
@@ -33,18 +32,66 @@ export default function fs({ binding, require }) {
       const stat = mustExist ? statPath(path, follows) : findPath(path, follows);
       return stat && statFields(stat, absolute(path), follows, isBigInt);
     });
+  const open = operation('open', 1, files.open);
   const close = operation('close', 0, files.close);
   const read = operation('read', 0, readInto);
+  const readAll = operation('read', 0, (fd) => readToEnd(files.get(fd)));
+  const writeAll = operation('write', 0, (fd, data) => files.get(fd).write(asBytes(data)));
+  const sizeOf = operation('fstat', 0, (fd) => Number(files.get(fd).stat().size));
+  const createTemporary = (wrap) =>
+    operation('mkstemp', 1, (prefix, encoding) => {
+      const path = temporaryName(prefix);
+      return [encode(path, encoding), wrap(files.open(path, O_RDWR | O_CREAT | O_EXCL, 0o600))];
+    });
+
+  class FileHandle {
+    constructor(fd) {
+      this.fd = fd;
+    }
+
+    close() {
+      return close(this.fd, symbols.fs_use_promises_symbol);
+    }
+
+    getAsyncId() {
+      return 0;
+    }
+  }
 
   return {
+    FileHandle,
     FSReqCallback,
     kUsePromises: symbols.fs_use_promises_symbol,
     StatWatcher: rejects('fs.watchFile'),
     close,
-    open: operation('open', 1, files.open),
-    openFileHandle: operation('open', 1, (path, flags, mode) => {
-      const fd = files.open(path, flags, mode);
-      return { fd, close: () => close(fd, symbols.fs_use_promises_symbol), getAsyncId: () => 0 };
+    open,
+    openFileHandle: operation('open', 1, (path, flags, mode) => new FileHandle(files.open(path, flags, mode))),
+    mkstemp(prefix, encoding, request) {
+      const wrap = request === symbols.fs_use_promises_symbol ? (fd) => new FileHandle(fd) : (fd) => fd;
+      return createTemporary(wrap)(prefix, encoding, request);
+    },
+
+    /** The library reads a file that is larger than `bytesMax` in parts, and then closes it. */
+    ReadFileJob: job((path, flags, bytesMax) => {
+      const fd = open(path, flags);
+      let isLarge = false;
+      try {
+        const size = sizeOf(fd);
+        isLarge = size > bytesMax;
+        if (isLarge) return [undefined, fd, size];
+        const bytes = readAll(fd);
+        return [require('buffer').Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length), -1];
+      } finally {
+        if (!isLarge) close(fd);
+      }
+    }),
+    WriteFileJob: job((path, flags, mode, data) => {
+      const fd = open(path, flags, mode);
+      try {
+        writeAll(fd, data);
+      } finally {
+        close(fd);
+      }
     }),
 
     read(fd, ...values) {
@@ -112,7 +159,7 @@ export default function fs({ binding, require }) {
       (isRecursive ? makeDirectories : makeDirectory)(pathText(path), mode),
     ),
     mkdtemp: operation('mkdtemp', 1, (prefix, encoding) => {
-      const path = pathText(prefix) + Math.random().toString(36).slice(2, 8).padEnd(6, '0');
+      const path = temporaryName(prefix);
       makeDirectory(path, 0o700);
       return encode(path, encoding);
     }),
@@ -121,6 +168,9 @@ export default function fs({ binding, require }) {
       const names = entries.map(({ name }) => encode(name, encoding));
       return withTypes ? [names, entries.map(({ type }) => FILE_TYPES[type][0])] : names;
     }),
+    readdirRecursive: operation('scandir', 1, (path, encoding, withTypes) =>
+      readTree(path, (name) => encode(name, encoding), withTypes),
+    ),
     rmdir: operation('rmdir', 1, (path) => root().removeDirectoryAt(inRoot(path))),
     rmSync: operation('rm', 1, (path) => remove(pathText(path))),
     ...copyOperations(require),
@@ -144,6 +194,8 @@ export default function fs({ binding, require }) {
     },
   };
 }
+
+const temporaryName = (prefix) => pathText(prefix) + Math.random().toString(36).slice(2, 8).padEnd(6, '0');
 
 const positionOf = (position) =>
   position === null || position === undefined || !(position >= 0) ? undefined : position;
@@ -249,9 +301,17 @@ function remove(path) {
   }
 }
 
-/** The parts of `fs.cpSync` that Node.js implements in C++. */
+/** The parts of `fs.cp` and `fs.cpSync` that Node.js implements in C++. */
 function copyOperations(require) {
+  // With a filter, the library copies the directory itself.
+  function copyDirectory(from, to, force, dereference, errorOnExist, verbatimSymlinks, preserveTimestamps, mode) {
+    const options = { force, dereference, errorOnExist, verbatimSymlinks, preserveTimestamps, mode };
+    require('fs').cpSync(from, to, { ...options, recursive: true, filter: () => true });
+  }
+
   return {
+    CpDirJob: job(copyDirectory),
+    cpSyncCopyDir: copyDirectory,
     cpSyncCheckPaths: operation('lstat', 1, (from, to, dereference, recursive) => {
       const { resolve, dirname } = require('path');
       const [source, target] = [from, to].map((path) => resolve(pathText(path)));
@@ -262,11 +322,6 @@ function copyOperations(require) {
         throw codedError(Error, 'ERR_FS_CP_EINVAL', `Cannot copy ${from} to itself`);
       makeDirectories(dirname(target), 0o777);
     }),
-    // With a filter, the library copies the directory itself.
-    cpSyncCopyDir(from, to, force, dereference, errorOnExist, verbatimSymlinks, preserveTimestamps) {
-      const options = { force, dereference, errorOnExist, verbatimSymlinks, preserveTimestamps };
-      require('fs').cpSync(from, to, { ...options, recursive: true, filter: () => true });
-    },
     cpSyncOverrideFile(from, to, mode, preserveTimestamps) {
       require('fs').unlinkSync(to);
       require('fs').cpSync(from, to, { mode, preserveTimestamps, dereference: true });

@@ -1,5 +1,6 @@
 // Directory listings, for `fs.readdir` and `fs.opendir`.
-import { readDirectory } from './paths.js';
+import { statusOf } from '../../errors.js';
+import { pathText, readDirectory, statPath } from './paths.js';
 import { operation } from './requests.js';
 
 /** For each type of file in WASI: libuv's type of directory entry, and the bits of `st_mode`. */
@@ -19,6 +20,35 @@ export function encodeName(name, encoding, require) {
   if (!encoding || encoding === 'utf8') return name;
   const bytes = require('buffer').Buffer.from(name);
   return encoding === 'buffer' ? bytes : bytes.toString(encoding);
+}
+
+/** Lists a tree breadth first. As in Node.js, this follows symbolic links. */
+export function readTree(path, encode, withTypes) {
+  const base = pathText(path);
+  const directories = [''];
+  const names = [];
+  const types = [];
+  const counts = [];
+  for (const directory of directories) {
+    const entries = readDirectory(directory ? `${base}/${directory}` : base);
+    counts.push(entries.length);
+    for (const { name, type } of entries) {
+      const relative = directory ? `${directory}/${name}` : name;
+      names.push(encode(withTypes ? name : relative));
+      types.push(FILE_TYPES[type][0]);
+      if (type === 'directory' || (type === 'symbolic-link' && isDirectory(`${base}/${relative}`))) {
+        directories.push(relative);
+      }
+    }
+  }
+  return withTypes ? [names, types, counts, directories.map(encode)] : names;
+}
+
+/** A link that is broken or part of a loop is not one. */
+function isDirectory(path) {
+  let type;
+  statusOf(() => ({ type } = statPath(path, true)));
+  return type === 'directory';
 }
 
 export default function fsDir({ require }) {

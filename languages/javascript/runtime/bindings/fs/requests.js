@@ -4,7 +4,10 @@ import { errnoOf, systemError } from '../../errors.js';
 import { defer } from '../../loop.js';
 import { symbols } from '../defaults.js';
 
-export class FSReqCallback {}
+export class FSReqCallback {
+  /** The operation has already run. */
+  cancel() {}
+}
 
 /** `pathCount` is how many of the first arguments an error mentions. */
 export function operation(syscall, pathCount, run) {
@@ -25,6 +28,27 @@ export function operation(syscall, pathCount, run) {
       return complete(request, error);
     }
     return request ? complete(request, null, result) : result;
+  };
+}
+
+/** Returns a class for an operation that has several steps. `run` throws, or returns the results for `ondone`. */
+export function job(run) {
+  return class {
+    #values;
+
+    constructor(...values) {
+      this.#values = values;
+    }
+
+    run() {
+      let outcome;
+      try {
+        outcome = [null, ...(run(...this.#values) ?? [])];
+      } catch (error) {
+        outcome = [error];
+      }
+      defer(() => this.ondone(...outcome));
+    }
   };
 }
 

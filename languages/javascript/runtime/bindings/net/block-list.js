@@ -29,34 +29,84 @@ export default function blockList({ binding }) {
   }
 
   class BlockList {
-    #rules = [];
+    /** The rules of each kind, with the newest first. */
+    #addresses = [];
+    #subnets = [];
+    #ranges = [];
 
-    addAddress({ value, label }) {
-      this.#rules.unshift({ first: value, last: value, text: `Address: ${label}` });
+    addAddress(address) {
+      this.removeAddress(address);
+      this.#addresses.unshift(addressRule(address));
+    }
+
+    addAddresses(addresses) {
+      for (const address of addresses) this.addAddress(address);
     }
 
     addRange(first, last) {
       if (first.value > last.value) return false;
-      this.#rules.unshift({
-        first: first.value,
-        last: last.value,
-        text: `Range: ${first.label}-${last.fields.address}`,
-      });
+      this.#ranges.unshift(rangeRule(first, last));
       return true;
     }
 
-    addSubnet({ value, label, isIpv4 }, prefix) {
-      const hostBits = (1n << BigInt((isIpv4 ? 32 : 128) - prefix)) - 1n;
-      this.#rules.unshift({ first: value & ~hostBits, last: value | hostBits, text: `Subnet: ${label}/${prefix}` });
+    addSubnet(network, prefix) {
+      this.#subnets.unshift(subnetRule(network, prefix));
+    }
+
+    removeAddress(address) {
+      remove(this.#addresses, addressRule(address));
+    }
+
+    removeRange(first, last) {
+      remove(this.#ranges, rangeRule(first, last));
+    }
+
+    removeSubnet(network, prefix) {
+      remove(this.#subnets, subnetRule(network, prefix));
+    }
+
+    clear() {
+      for (const rules of this.#kinds()) rules.length = 0;
     }
 
     check({ value }) {
-      return this.#rules.some(({ first, last }) => first <= value && value <= last);
+      return this.#kinds().some((rules) => rules.some(({ first, last }) => first <= value && value <= last));
+    }
+
+    checkString(text, family) {
+      const isValid = parseIp(text)?.tag === (family === binding.AF_INET ? 'ipv4' : 'ipv6');
+      return isValid && this.check(new SocketAddress(text, 0, family, 0));
     }
 
     getRules() {
-      return this.#rules.map(({ text }) => text);
+      return this.#kinds().flatMap((rules) => rules.map(({ text }) => text));
+    }
+
+    getSize() {
+      return this.#kinds().flat().length;
+    }
+
+    #kinds() {
+      return [this.#addresses, this.#subnets, this.#ranges];
     }
   }
   return { BlockList, SocketAddress };
+}
+
+function addressRule({ value, label }) {
+  return { first: value, last: value, text: `Address: ${label}` };
+}
+
+function rangeRule(first, last) {
+  return { first: first.value, last: last.value, text: `Range: ${first.label}-${last.fields.address}` };
+}
+
+function subnetRule({ value, label, isIpv4 }, prefix) {
+  const hostBits = (1n << BigInt((isIpv4 ? 32 : 128) - prefix)) - 1n;
+  return { first: value & ~hostBits, last: value | hostBits, text: `Subnet: ${label}/${prefix}` };
+}
+
+function remove(rules, { text }) {
+  const index = rules.findIndex((rule) => rule.text === text);
+  if (index >= 0) rules.splice(index, 1);
 }

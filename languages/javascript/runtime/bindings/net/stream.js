@@ -6,7 +6,7 @@ import { concatBytes, encodeLatin1, encodeUtf8 } from '../../text.js';
 import { ENCODINGS } from '../buffer.js';
 import { loaders } from '../builtins.js';
 
-const { kArrayBufferOffset, kBytesWritten, kLastWriteWasAsync, kReadBytesOrError } = facts.bindings.stream_wrap;
+const { kArrayBufferOffset, kBytesWritten, kReadBytesOrError } = facts.bindings.stream_wrap;
 const streamBaseState = new Int32Array(facts.bindings.stream_wrap.streamBaseState.length);
 
 /** What `send` returns if it will call its callback. */
@@ -73,13 +73,17 @@ export class Stream {
     return this.end((status) => request.oncomplete(status));
   }
 
-  writeBuffer(request, data) {
+  /** Returns the status, or else a request to which the library adds `oncomplete`. It passes no request itself. */
+  writeBuffer(_request, data) {
     const bytes = asBytes(data);
-    const status = this.send(bytes, (result) => request.oncomplete(result));
+    const request = { writeStatus: null };
+    const status = this.send(bytes, (result) => {
+      if (request.oncomplete) request.oncomplete(result);
+      else request.writeStatus = result;
+    });
     this.bytesWritten += bytes.length;
     streamBaseState[kBytesWritten] = bytes.length;
-    streamBaseState[kLastWriteWasAsync] = status === PENDING ? 1 : 0;
-    return status === PENDING ? 0 : status;
+    return status === PENDING ? request : status;
   }
 
   /** Unless all chunks are buffers, each is followed by its encoding. */
@@ -113,7 +117,7 @@ function encodeChunk(chunk, encoding) {
 }
 
 export function streamWrap() {
-  return { ShutdownWrap: Request, WriteWrap: Request, streamBaseState };
+  return { ShutdownWrap: Request, streamBaseState };
 }
 
 /** Lets TLS run over any duplex stream, such as a proxy's tunnel. */

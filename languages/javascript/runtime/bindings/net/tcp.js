@@ -130,7 +130,7 @@ class TCP extends Stream {
   #adopt(socket, input, output) {
     this.#socket = socket;
     this.#streams = new SocketStreams(input, output);
-    this.#reader = this.#watch(input, () => this.#read());
+    this.#reader = this.#watch(input, () => this.#receive(this.#streams.read()));
     if (this.#isReading) this.#reader.start();
   }
 
@@ -162,8 +162,16 @@ class TCP extends Stream {
     return 0;
   }
 
-  #read() {
+  /** An HTTP agent closes an idle connection that has input. WASI cannot check for input without reading it. */
+  hasPendingRead() {
+    if (!this.#streams) return false;
     const input = this.#streams.read();
+    if (input.length === 0) return false;
+    defer(() => this.#isClosed || this.#receive(input));
+    return true;
+  }
+
+  #receive(input) {
     if (typeof input === 'number') this.readStop();
     if (input.length !== 0) this.emitRead(input);
   }
@@ -251,10 +259,12 @@ class TCP extends Stream {
     return 0;
   }
 
-  setKeepAlive(isEnabled, seconds) {
+  setKeepAlive(isEnabled, seconds, intervalSeconds, count) {
     this.#configure = () => {
       this.#socket.setKeepAliveEnabled(isEnabled);
       if (isEnabled && seconds > 0) this.#socket.setKeepAliveIdleTime(seconds * 1e9);
+      if (isEnabled && intervalSeconds > 0) this.#socket.setKeepAliveInterval(intervalSeconds * 1e9);
+      if (isEnabled && count > 0) this.#socket.setKeepAliveCount(count);
     };
     return this.#socket ? statusOf(this.#configure) : 0;
   }

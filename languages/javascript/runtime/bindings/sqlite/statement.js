@@ -1,5 +1,7 @@
-// `StatementSync`. The host has no prepared statements or cursors, so each call sends the SQL and reads all rows.
+// `Statement`. The host has no prepared statements or cursors, so each call sends the SQL and reads all rows.
+import { asBytes } from '../../engine.js';
 import { unsupported } from '../../errors.js';
+import { checks } from '../types.js';
 import { nulls } from './connection.js';
 import { SQLITE_RANGE, checkType, invalidState, invalidType, nodeError, sqliteError } from './errors.js';
 
@@ -8,7 +10,7 @@ export const INTERNAL = Symbol('internal');
 
 const WRITES = ['INSERT', 'UPDATE', 'DELETE', 'REPLACE'];
 
-export class StatementSync {
+export class Statement {
   #connection;
   #statement;
   #options;
@@ -26,7 +28,7 @@ export class StatementSync {
   }
 
   get expandedSQL() {
-    throw unsupported('sqlite.StatementSync.expandedSQL');
+    throw unsupported('sqlite.Statement.expandedSQL');
   }
 
   all(...parameters) {
@@ -55,7 +57,7 @@ export class StatementSync {
     if (!this.#columns) {
       const isWrite = tokens.some((token, index) => WRITES.includes(token) && tokens[index + 1] !== '(');
       if (tokens[0] === 'PRAGMA' || tokens.includes('RETURNING')) {
-        throw unsupported('sqlite.StatementSync.columns of a PRAGMA or RETURNING statement that has not run');
+        throw unsupported('sqlite.Statement.columns of a PRAGMA or RETURNING statement that has not run');
       }
       if (isWrite || !['SELECT', 'VALUES', 'WITH', 'EXPLAIN'].includes(tokens[0])) return [];
       // Unlike null, zero is also valid in a LIMIT clause.
@@ -63,6 +65,23 @@ export class StatementSync {
       this.#columns = this.#connection.execute(this.#statement, zeros).columns;
     }
     return this.#columns.map((name) => new Column(name));
+  }
+
+  close() {
+    this.#check();
+    this.#statement = undefined;
+  }
+
+  [Symbol.dispose]() {
+    this.#statement = undefined;
+  }
+
+  stat() {
+    throw unsupported('sqlite.Statement.stat');
+  }
+
+  resetStats() {
+    throw unsupported('sqlite.Statement.resetStats');
   }
 
   setAllowBareNamedParameters(enabled) {
@@ -118,7 +137,7 @@ class Column {
     for (const property of ['column', 'database', 'table', 'type']) {
       Object.defineProperty(Column.prototype, property, {
         get() {
-          throw unsupported(`sqlite.StatementSync.columns()[].${property}`);
+          throw unsupported(`sqlite.Statement.columns()[].${property}`);
         },
       });
     }
@@ -131,9 +150,7 @@ function bind(statement, parameters, options) {
   const values = nulls(statement);
 
   const [first] = parameters;
-  if (typeof first === 'object' && first !== null && !ArrayBuffer.isView(first)) {
-    // Node.js treats an ArrayBuffer as an object without names, and so stores null.
-    if (first instanceof ArrayBuffer) throw cannotBind(0);
+  if (typeof first === 'object' && first !== null && !isBlob(first)) {
     for (const [key, value] of Object.entries(parameters.shift())) {
       const index = findParameter(names, key, options);
       if (index >= 0) values[index] = toValue(value, index);
@@ -164,16 +181,15 @@ function findParameter(names, key, { allowBareNamedParameters }) {
   return names.indexOf(name);
 }
 
-const cannotBind = (index) => invalidType(`Provided value cannot be bound to SQLite parameter ${index + 1}.`);
+const isBlob = (value) => ArrayBuffer.isView(value) || checks.isAnyArrayBuffer(value);
 
 function toValue(value, index) {
   if (typeof value === 'string') return { tag: 'text', val: value };
   if (typeof value === 'number') return { tag: 'real', val: value };
-  if (value === null) return { tag: 'null' };
-  if (ArrayBuffer.isView(value)) {
-    return { tag: 'blob', val: new Uint8Array(value.buffer, value.byteOffset, value.byteLength) };
-  }
-  if (typeof value !== 'bigint') throw cannotBind(index);
+  if (typeof value === 'boolean') return { tag: 'integer', val: BigInt(value) };
+  if (value === null || value === undefined) return { tag: 'null' };
+  if (isBlob(value)) return { tag: 'blob', val: asBytes(value) };
+  if (typeof value !== 'bigint') throw invalidType(`Provided value cannot be bound to SQLite parameter ${index + 1}.`);
   if (BigInt.asIntN(64, value) !== value) {
     throw nodeError(TypeError, 'ERR_INVALID_ARG_VALUE', 'BigInt value is too large to bind.');
   }

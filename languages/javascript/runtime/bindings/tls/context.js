@@ -50,6 +50,10 @@ class SecureContext {
     this.#usesRoots = true;
   }
 
+  useOwnCA() {
+    this.#usesRoots = false;
+  }
+
   setCert(pem) {
     this.#chain = toText(pem);
   }
@@ -111,6 +115,7 @@ const UNSUPPORTED_OPTIONS = {
   getTicketKeys: 'ticketKeys',
   loadPKCS12: 'pfx',
   setAllowPartialTrustChain: 'allowPartialTrustChain',
+  setCertificateCompression: 'certificateCompression',
   setDHParam: 'dhparam',
   setSigalgs: 'sigalgs',
   setTicketKeys: 'ticketKeys',
@@ -122,6 +127,7 @@ for (const [name, option] of Object.entries(UNSUPPORTED_OPTIONS))
 export const secureContextBinding = {
   SecureContext,
   getBundledRootCertificates: () => splitPem(systemRoots()),
+  getCertificateCompressionAlgorithms: () => [],
   getExtraCACertificates: () => splitPem(extraRoots()),
   getSystemCACertificates: () => splitPem(systemRoots()),
   getUserRootCertificates: () => splitPem(roots),

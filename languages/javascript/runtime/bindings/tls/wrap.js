@@ -201,8 +201,12 @@ export default function tlsWrap({ require }) {
     }
 
     verifyError() {
-      if (this.#verification !== 'none' && this.#negotiated?.chain.length > 0) return null;
+      if (this.#verification !== 'none' && this.hasPeerCertificate()) return null;
       return codedError(Error, 'UNABLE_TO_GET_ISSUER_CERT', 'the peer has no verified certificate');
+    }
+
+    hasPeerCertificate() {
+      return this.#negotiated?.chain.length > 0;
     }
 
     getPeerCertificate(isDetailed) {

@@ -37,7 +37,7 @@ async function checkSignature(subtle, { pkcs8, spki, jwkDigest }, { algorithm, s
   same((await subtle.exportKey('jwk', pair.publicKey)).d, undefined);
   const copy = await load('raw', await subtle.exportKey('raw', pair.publicKey), 'verify');
   same(await subtle.verify(algorithm, copy, await subtle.sign(algorithm, pair.privateKey, data), data), true);
-  await rejects('InvalidAccessException', subtle.exportKey('jwk', pair.privateKey));
+  await rejects('InvalidAccessError', subtle.exportKey('jwk', pair.privateKey));
 }
 
 async function checkSecrets(subtle) {
@@ -65,7 +65,7 @@ async function checkSecrets(subtle) {
     same(await subtle.verify('HMAC', verifier, decode(expected.mac), data), true);
     same(await subtle.verify('HMAC', verifier, decode(expected.mac).subarray(0, 16), data), false);
     await rejects('InvalidAccessError', subtle.sign('HMAC', verifier, data));
-    await rejects('InvalidAccessException', subtle.wrapKey('raw', verifier, wrapper, gcm));
+    await rejects('InvalidAccessError', subtle.wrapKey('raw', verifier, wrapper, gcm));
     await rejects('InvalidAccessError', subtle.decrypt(gcm, wrapper, wrapped));
   }
   await rejects('NotSupportedError', subtle.importKey('raw', data, 'unknown', false, ['sign']));

@@ -6,6 +6,7 @@ const UNSUPPORTED = {
   child_process: (module) => module.execFileSync('node'),
   cluster: (module) => module.fork(module.setupPrimary({ exec: 'a.js' })),
   domain: (module) => module.create(),
+  ffi: (module) => module.dlopen('a.so'),
   http2: (module) => module.getPackedSettings({ enablePush: false }),
   inspector: (module) => module.open(),
   repl: (module) => module.start(),

@@ -1,4 +1,5 @@
-// `node:crypto`. The expected values come from Node.js, in which this script passes up to its last section.
+// `node:crypto`. The expected values come from Node.js, in which this script passes up to its last section,
+// except that Node.js 26.15 accepts a ChaCha20-Poly1305 message without a tag.
 import assert from 'node:assert/strict';
 import crypto from 'node:crypto';
 
@@ -67,6 +68,7 @@ for (const [name, ivLength, expected] of [
   const decipher = () => crypto.createDecipheriv(...parameters);
   assert.ok(run(hasTag ? decipher().setAuthTag(tag) : decipher(), encrypted).equals(message), name);
   if (hasTag) {
+    assert.throws(() => decipher().setAuthTag(tag.subarray(0, 8)), { code: 'ERR_CRYPTO_INVALID_AUTH_TAG' });
     assert.throws(() => run(decipher(), encrypted), /unable to authenticate/);
     assert.throws(() => run(decipher().setAuthTag(tag), encrypted.subarray(1)), /unable to authenticate/);
   } else if (!name.endsWith('ctr')) {
@@ -115,6 +117,19 @@ const counterKey = await crypto.subtle.importKey('raw', secret, 'AES-CTR', true,
 assert.equal(summary(await crypto.subtle.encrypt(counter, counterKey, long.subarray(0, 40))), 'cc404a6ace683fa9');
 const wrapper = await crypto.subtle.importKey('raw', secret, 'AES-KW', false, ['wrapKey']);
 assert.equal(summary(await crypto.subtle.wrapKey('raw', counterKey, wrapper, 'AES-KW')), '80079911b1caf53a');
+
+for (const [algorithm, rawBytes] of [
+  [{ name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' }, 65],
+  [{ name: 'Ed25519' }, 32],
+]) {
+  const { publicKey, privateKey } = await crypto.subtle.generateKey(algorithm, false, ['sign', 'verify']);
+  assert.deepEqual([publicKey.extractable, privateKey.extractable, privateKey.usages], [true, false, ['sign']]);
+  assert.equal((await crypto.subtle.exportKey('raw', publicKey)).byteLength, rawBytes);
+  const jwk = structuredClone(crypto.KeyObject.from(publicKey)).export({ format: 'jwk' });
+  const imported = await crypto.subtle.importKey('jwk', jwk, algorithm, true, ['verify']);
+  const proof = await crypto.subtle.sign(algorithm, structuredClone(privateKey), secret);
+  assert.equal(await crypto.subtle.verify(algorithm, imported, proof, secret), true);
+}
 
 assert.throws(() => crypto.createHash('ripemd160'), /ripemd160/);
 assert.throws(() => crypto.createCipheriv('des-ede3-cbc', secret, secret), /des-ede3-cbc/);

@@ -32,7 +32,17 @@ fs.utimesSync('a/copy', 1, 2.5);
 assert.equal(fs.statSync('a/copy').mtimeMs, 2500);
 fs.cpSync('a', 'c', { recursive: true });
 assert.deepEqual(fs.readdirSync('c', { recursive: true }).sort(), ['b', 'b/secret', 'copy', 'large']);
+await promises.cp('a/b', 'c/d', { recursive: true });
+const entries = await promises.readdir('c', { recursive: true, withFileTypes: true });
+const secrets = entries.filter(({ name }) => name === 'secret');
+assert.deepEqual(secrets.map(({ parentPath }) => parentPath), ['c/b', 'c/d']);
 fs.rmSync('c', { recursive: true });
+
+const temporary = await promises.mkstemp('temporary-');
+await temporary.handle.writeFile('a');
+await temporary.handle.close();
+assert.equal(await promises.readFile(temporary.path, 'utf8'), 'a');
+await assert.rejects(promises.readFile('a'), { syscall: 'read' });
 
 assert.throws(() => fs.readFileSync('c'), { code: 'ENOENT', message: "ENOENT: no such file or directory, open 'c'" });
 assert.throws(() => fs.mkdirSync('a/large/d', { recursive: true }), { code: 'ENOTDIR' });

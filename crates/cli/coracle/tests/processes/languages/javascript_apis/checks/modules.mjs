@@ -21,7 +21,10 @@ const files = {
   'missing.mjs': 'import "./absent.mjs";',
   'throws.mjs': 'throw new Error("thrown");',
   'imports-throws.mjs': 'import "./throws.mjs";',
-  'waits.mjs': 'await new Promise((resolve) => setTimeout(resolve));',
+  'waits.mjs': 'await new Promise((resolve) => setTimeout(resolve)); export default "waited";',
+  'imports-waits.mjs': 'export { default } from "./waits.mjs";',
+  'rejects.mjs': 'await 0; throw new Error("rejected");',
+  'meta.mjs': 'export default [import.meta.main, import.meta.dirname, import.meta.resolve("dual")];',
 };
 fs.mkdirSync(`${root}/node_modules/.store/dual`, { recursive: true });
 fs.symlinkSync('.store/dual', `${root}/node_modules/dual`);
@@ -41,6 +44,11 @@ await assert.rejects(load('./missing.mjs'), { code: 'ERR_MODULE_NOT_FOUND' });
 await assert.rejects(load('./imports-throws.mjs'), /thrown/);
 assert.throws(() => require('./throws.mjs'), /thrown/);
 assert.throws(() => require('./waits.mjs'), { code: 'ERR_REQUIRE_ASYNC_MODULE' });
+assert.throws(() => require('./imports-waits.mjs'), { code: 'ERR_REQUIRE_ASYNC_MODULE' });
+assert.equal((await load('./imports-waits.mjs')).default, 'waited');
+await assert.rejects(load('./rejects.mjs'), /rejected/);
+assert.deepEqual(require('./meta.mjs').default, [false, root, `file://${store}/a.mjs`]);
+assert.equal(import.meta.main, true);
 assert.equal((await import('wasi:random/random')).getRandomBytes(3).length, 3);
 
 const sandbox = vm.createContext({ a: 1 });

@@ -59,6 +59,17 @@ assert.deepEqual(pipelined.match(/x-seen.*/g), ['x-seen: GET /1 undefined', 'x-s
 assert.equal(await exchange('GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: b\r\n\r\nrest'), 'rest');
 assert.match(await exchange(`POST / HTTP/1.1\r\n${closing}Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n`), /^HTTP\/1.1 400/);
 assert.match(await exchange(`GET / HTTP/1.1\r\n${closing}X-Sent: ${'a'.repeat(20_000)}\r\n\r\n`), /^HTTP\/1.1 431/);
+assert.match(await exchange(`GET / HTTP/1.1\r\n${closing}${'a: b\r\n'.repeat(2001)}\r\n`), /^HTTP\/1.1 431/);
+
+// Relaxed validation must not turn on the insecure parser.
+const relaxed = await listen(http.createServer({ httpValidation: 'relaxed' }, (_request, response) => response.end()));
+const smuggled = `POST / HTTP/1.1\r\n${closing}Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n`;
+assert.match(await text(net.connect(relaxed).end(smuggled)), /^HTTP\/1.1 400/);
+
+const blocked = new net.BlockList();
+blocked.addCIDRs(net.BlockList.PRIVATE_RANGES);
+blocked.removeCIDR('10.0.0.0/8');
+assert.deepEqual(['192.168.0.1', '10.0.0.1', 'invalid'].map((address) => blocked.check(address)), [true, false, false]);
 
 await assert.rejects(once(net.connect(1, '127.0.0.1'), 'connect'), { code: 'ECONNREFUSED' });
 await assert.rejects(once(net.createServer().listen(port), 'listening'), { code: 'EADDRINUSE' });

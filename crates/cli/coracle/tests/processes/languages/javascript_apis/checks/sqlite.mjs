@@ -1,8 +1,8 @@
 // Checks `node:sqlite`.
 import assert from 'node:assert/strict';
-import { DatabaseSync } from 'node:sqlite';
+import { Database } from 'node:sqlite';
 
-const db = new DatabaseSync('/data/other.db');
+const db = new Database('/data/other.db');
 checkValues(db);
 checkTransactions(db);
 checkErrors(db);
@@ -23,7 +23,12 @@ function checkValues(db) {
   assert.deepEqual(named.get({ a: 1, $c: 3 }, 2), { __proto__: null, a: 1, b: 2, c: 3, d: 1, e: null });
   assert.throws(() => named.get({ f: 1 }), /Unknown named parameter 'f'/);
   assert.throws(() => named.get(1, 2, 3), { errcode: 25 });
-  assert.throws(() => named.get(true), { code: 'ERR_INVALID_ARG_TYPE' });
+  assert.throws(() => named.get(Symbol()), { code: 'ERR_INVALID_ARG_TYPE' });
+
+  const converted = db.prepare('SELECT ?, ?, ?', { returnArrays: true });
+  assert.deepEqual(converted.get(new ArrayBuffer(1), true, undefined), [new Uint8Array(1), 1, null]);
+  converted.close();
+  assert.throws(() => converted.get(), { code: 'ERR_INVALID_STATE' });
 
   const rows = db.prepare('VALUES (1), (2)');
   assert.equal(rows.columns()[0].name, 'column1');
@@ -51,7 +56,7 @@ function checkErrors(db) {
 function checkDifferences(db) {
   assert.equal(db.prepare('PRAGMA journal_mode = WAL').get().journal_mode, 'truncate');
   assert.throws(() => db.exec('PRAGMA writable_schema = ON'), { errcode: 23, message: /writable_schema/ });
-  assert.throws(() => db.function('one', () => 1), /DatabaseSync.function/);
-  assert.throws(() => new DatabaseSync(':memory:'), /in-memory/);
-  assert.throws(() => new DatabaseSync('other.db'), { errcode: 14, message: /expected NAME or \/data\/NAME.db/ });
+  assert.throws(() => db.function('one', () => 1), /Database.function/);
+  assert.throws(() => new Database(':memory:'), /in-memory/);
+  assert.throws(() => new Database('other.db'), { errcode: 14, message: /expected NAME or \/data\/NAME.db/ });
 }

@@ -17,6 +17,8 @@ assert.equal(Buffer.from('eda080c3', 'hex').toString(), '\ufffd'.repeat(4));
 assert.equal(Buffer.from('YQ\n*-_=x', 'base64').toString('hex'), '610fbf');
 assert.equal(Buffer.alloc(4).write('aa€'), 2);
 assert.deepEqual([Buffer.from('abab').indexOf('ab', 1), Buffer.from('abab').lastIndexOf('ba')], [2, 1]);
+assert.deepEqual([Buffer.from('abab').indexOf('ab', 1, 3), Buffer.from('abab').lastIndexOf(98, -1, 3)], [-1, 1]);
+assert.equal(Buffer.stringLength(Buffer.from(text)), text.length);
 assert.throws(() => new TextDecoder('utf-8', { fatal: true }).decode(Buffer.of(0xff)), TypeError);
 assert.throws(() => Buffer.prototype.hexSlice.call({}, 0, 100), { code: 'ERR_INVALID_ARG_TYPE' });
 

@@ -11,7 +11,8 @@ import tls from 'node:tls';
 
 const [key, cert] = ['key.txt', 'certificate.txt'].map((name) => readFileSync(new URL(name, import.meta.url)));
 let requests = 0;
-const server = https.createServer({ key, cert }, (request, response) => {
+// `fetch` must not negotiate HTTP/2, which this server prefers.
+const server = https.createServer({ key, cert, ALPNProtocols: ['h2', 'http/1.1'] }, (request, response) => {
   requests++;
   if (request.url === '/drop') request.socket.destroy();
   else request.pipe(response);

@@ -34,6 +34,9 @@ for (const [compress, decompress, fromNode] of [
 
 const member = zlib.gzipSync('ab');
 assert.equal(zlib.unzipSync(Buffer.concat([member, member, Buffer.alloc(3)])).toString(), 'abab');
+assert.throws(() => zlib.gunzipSync(Buffer.concat([member, member]), { rejectGarbageAfterEnd: true }), {
+  code: 'ERR_TRAILING_JUNK_AFTER_STREAM_END',
+});
 assert.throws(() => zlib.gunzipSync(member.subarray(0, -1)), { code: 'Z_BUF_ERROR' });
 assert.throws(() => zlib.gunzipSync('plain text'), { code: 'Z_DATA_ERROR', message: 'incorrect header check' });
 assert.equal((await once(zlib.createGunzip().end('plain text'), 'error'))[0].code, 'Z_DATA_ERROR');
@@ -50,3 +53,4 @@ await new Promise((resolve) => stream.flush(Z_SYNC_FLUSH, resolve));
 assert.equal(zlib.inflateRawSync(stream.read(), { finishFlush: Z_SYNC_FLUSH }).toString(), 'first');
 
 assert.equal(zlib.crc32(text.subarray(10), zlib.crc32(text.subarray(0, 10))), 254209776);
+assert.equal(zlib.crc32c('6789', zlib.crc32c('12345')), 0xe3069283);
