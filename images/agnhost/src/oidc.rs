@@ -5,7 +5,7 @@ use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64ct::{Base64UrlUnpadded, Encoding as _};
-use p256::EncodedPoint;
+use p256::Sec1Point;
 use p256::ecdsa::signature::Verifier as _;
 use p256::ecdsa::{Signature, VerifyingKey};
 use serde_json::Value;
@@ -83,10 +83,9 @@ fn verify(header: &Value, keys: &Value, signed: &str, signature: &str) -> Result
         let bytes = bytes(key[name].as_str().unwrap_or_default())?;
         <[u8; 32]>::try_from(bytes).map_err(|_| format!("invalid {name} coordinate in the issuer's key"))
     };
-    let point =
-        EncodedPoint::from_affine_coordinates(&coordinate("x")?.into(), &coordinate("y")?.into(), false);
+    let point = Sec1Point::from_affine_coordinates(&coordinate("x")?.into(), &coordinate("y")?.into(), false);
     let failed = |error: p256::ecdsa::Error| format!("failed to verify signature: {error}");
-    let key = VerifyingKey::from_encoded_point(&point).map_err(failed)?;
+    let key = VerifyingKey::from_sec1_point(&point).map_err(failed)?;
     let signature = Signature::from_slice(&bytes(signature)?).map_err(failed)?;
     key.verify(signed.as_bytes(), &signature).map_err(failed)
 }

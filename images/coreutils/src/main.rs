@@ -8,10 +8,11 @@ mod awk;
 mod diff;
 mod gzip;
 mod host;
-mod sigpipe;
 mod unzip;
 
 use std::ffi::OsString;
+
+use posix_io as _;
 
 fn main() {
     // WASI has no working directory, so initialize the emulated one from `PWD`.

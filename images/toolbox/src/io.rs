@@ -8,17 +8,10 @@ use std::mem::ManuallyDrop;
 use std::os::fd::FromRawFd as _;
 use std::rc::Rc;
 
-use wasip2::cli::{stderr, stdout};
-use wasip2::io::streams::StreamError;
+use posix_io::WRITE_BYTES_MAX;
 
 use crate::host::{InputStream, OutputStream, Pipe, processes};
 use crate::paths::error_message;
-
-/// The exit code of a process killed by SIGPIPE.
-const SIGPIPE_EXIT_CODE: u8 = 141;
-/// Maximum size of one blocking WASI write. Larger writes are split, and a failure in a later chunk closes
-/// the stream, which would make a full disk look like a closed pipe.
-const STREAM_BYTES_MAX: usize = 4096;
 
 /// A tool's standard streams, and any additional descriptors opened by the shell.
 #[derive(Clone)]
@@ -182,27 +175,15 @@ impl Read for Input {
     }
 }
 
-/// Emulates SIGPIPE: exits if a write failed because stdout or stderr is closed. A full disk produces the
-/// same error, so this checks the underlying stream.
-fn checked<T>(done: io::Result<T>, is_output: bool) -> io::Result<T> {
-    if done.is_err() {
-        let stream = if is_output { stdout::get_stdout() } else { stderr::get_stderr() };
-        if matches!(stream.check_write(), Err(StreamError::Closed)) {
-            wasip2::cli::exit::exit_with_code(SIGPIPE_EXIT_CODE);
-        }
-    }
-    done
-}
-
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(STREAM_BYTES_MAX)];
         match self {
-            Self::Standard => checked(io::stdout().write(piece), true),
-            Self::Stderr => checked(io::stderr().write(piece), false),
+            Self::Standard => io::stdout().write(bytes),
+            Self::Stderr => io::stderr().write(bytes),
             Self::File { file, .. } => (&**file).write(bytes),
             Self::Null | Self::Pipe(_) => Ok(bytes.len()),
             Self::Stream(stream) => {
+                let piece = &bytes[..bytes.len().min(WRITE_BYTES_MAX)];
                 stream.blocking_write_and_flush(piece).map_err(|_| io::ErrorKind::BrokenPipe)?;
                 Ok(piece.len())
             }
@@ -211,7 +192,7 @@ impl Write for Output {
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Self::Standard => checked(io::stdout().flush(), true),
+            Self::Standard => io::stdout().flush(),
             _ => Ok(()),
         }
     }

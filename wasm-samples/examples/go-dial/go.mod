@@ -1,3 +1,3 @@
 module coracle.dev/dial
 
-go 1.24
+go 1.27

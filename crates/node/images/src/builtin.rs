@@ -138,9 +138,8 @@ mod tests {
     const MODULE_BYTES_MAX: u64 = 400 << 10;
     /// Size limit of the toolbox and curl, including third-party tools.
     const TOOLBOX_BYTES_MAX: u64 = 5 << 20;
-    /// A stand-in for a Kubernetes conformance test image. Its module is in `images/conformance` and is
-    /// not embedded.
-    const NOT_EMBEDDED: &str = "agnhost";
+    /// `agnhost` replaces a Kubernetes conformance test image, and `posix-io` is a library.
+    const NOT_EMBEDDED: [&str; 2] = ["agnhost", "posix-io"];
 
     #[test]
     fn recorded_digests_match_the_modules() {
@@ -164,8 +163,9 @@ mod tests {
             .into_iter()
             .flat_map(|group| fs::read_dir(Path::new(env!("CORACLE_ROOT")).join(group)).unwrap())
             .map(|entry| entry.unwrap())
-            .filter(|entry| entry.path().join("Cargo.toml").exists() && entry.file_name() != NOT_EMBEDDED)
+            .filter(|entry| entry.path().join("Cargo.toml").exists())
             .map(|entry| entry.file_name().to_string_lossy().into_owned())
+            .filter(|name| !NOT_EMBEDDED.contains(&name.as_str()))
             .collect();
         assert_eq!(packages, ALL.iter().map(|embedded| embedded.name.to_owned()).collect());
     }

@@ -206,7 +206,9 @@ mod tests {
             hello.exports.iter().any(|name| name.starts_with("wasi:http/incoming-handler@")),
             "{hello:?}"
         );
-        assert!(hello.languages.iter().any(|language| language.starts_with("Rust")), "{hello:?}");
+        // The other samples are stripped of their `producers` sections.
+        let crash = of("crash");
+        assert!(crash.languages.iter().any(|language| language.starts_with("Rust")), "{crash:?}");
     }
 
     #[test]

@@ -14,20 +14,7 @@ pub(super) fn expand(text: &str) -> Result<Vec<String>, String> {
     let pieces =
         word::parse_brace_expansions(text, &ParserOptions::default()).map_err(|error| error.to_string())?;
     let Some(pieces) = pieces else { return Ok(vec![text.to_owned()]) };
-
-    let words = combinations(&pieces)?;
-    if words.len() > 1 && has_padded_sequence(text) {
-        return Err(format!("{text}: sequences with leading zeros are not supported"));
-    }
-    Ok(words)
-}
-
-/// The parser drops leading zeros, which in Bash set the width of the numbers.
-fn has_padded_sequence(text: &str) -> bool {
-    let is_padded =
-        |number: &str| matches!(number.trim_start_matches('-').as_bytes(), [b'0', b'0'..=b'9', ..]);
-    let mut bodies = text.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
-    bodies.any(|body| body.contains("..") && body.split("..").any(is_padded))
+    combinations(&pieces)
 }
 
 fn combinations(pieces: &[BraceExpressionOrText]) -> Result<Vec<String>, String> {
@@ -56,8 +43,9 @@ fn combinations(pieces: &[BraceExpressionOrText]) -> Result<Vec<String>, String>
 fn alternatives(member: &BraceExpressionMember) -> Result<Vec<String>, String> {
     Ok(match *member {
         BraceExpressionMember::Child(ref pieces) => combinations(pieces)?,
-        BraceExpressionMember::NumberSequence { start, end, increment } => {
-            sequence(start, end, increment).map(|number| number.to_string()).collect()
+        BraceExpressionMember::NumberSequence { start, end, increment, zero_padded_width } => {
+            let width = zero_padded_width.unwrap_or(0);
+            sequence(start, end, increment).map(|number| format!("{number:0width$}")).collect()
         }
         BraceExpressionMember::CharSequence { start, end, increment } => {
             let codes = sequence(u32::from(start).into(), u32::from(end).into(), increment);

@@ -228,17 +228,6 @@ impl Shell {
                 self.functions.insert(function.fname.value.clone(), Function { source, number });
                 self.status = 0;
             }
-            Command::ExtendedTest(test, redirects) => {
-                if self.apply_redirects(redirects.as_ref(), &mut child_io) {
-                    match self.eval_extended_test(&test.expr, &mut child_io) {
-                        Ok(is_true) => self.status = u8::from(!is_true),
-                        Err(reason) => {
-                            self.fail(&reason, io);
-                            self.status = 2;
-                        }
-                    }
-                }
-            }
         }
     }
 
@@ -321,6 +310,13 @@ impl Shell {
                     self.fail(&reason, io);
                 }
             }
+            CompoundCommand::ExtendedTest(test) => match self.eval_extended_test(&test.expr, io) {
+                Ok(is_true) => self.status = u8::from(!is_true),
+                Err(reason) => {
+                    self.fail(&reason, io);
+                    self.status = 2;
+                }
+            },
             CompoundCommand::Coprocess(_) => self.fail("coprocesses are not supported", io),
         }
     }

@@ -53,7 +53,7 @@ fn add_command<'a>(command: &'a Command, all: &mut Vec<Node<'a>>) {
     match command {
         Command::Compound(compound, _) => add_compound(compound, all),
         Command::Function(function) => add_compound(&function.body.0, all),
-        Command::Simple(_) | Command::ExtendedTest(..) => {}
+        Command::Simple(_) => {}
     }
 }
 
@@ -78,7 +78,8 @@ fn add_compound<'a>(compound: &'a CompoundCommand, all: &mut Vec<Node<'a>>) {
                 add_list(&otherwise.body, all);
             }
         }
-        CompoundCommand::Arithmetic(_) | CompoundCommand::Coprocess(_) => {}
+        CompoundCommand::Arithmetic(_) | CompoundCommand::Coprocess(_) | CompoundCommand::ExtendedTest(_) => {
+        }
     }
 }
 

@@ -80,12 +80,16 @@ fn samples() -> Vec<Recipe> {
 
 fn images() -> Vec<Recipe> {
     let image = |package, arguments| Recipe::member("images", package, cargo(WASIP2, arguments));
+    let with_posix_io = |mut recipe: Recipe| {
+        recipe.shared.push("images/posix-io".into());
+        recipe
+    };
     vec![
-        image("coreutils", SMALLEST),
+        with_posix_io(image("coreutils", SMALLEST)),
         image("curl", SMALLEST),
         image("nginx", &[]),
         image("pause", &[]),
-        image("toolbox", SMALLEST),
+        with_posix_io(image("toolbox", SMALLEST)),
         Recipe::new("images", "conformance/agnhost.wasm", "agnhost", cargo(WASIP2, &[])),
     ]
 }

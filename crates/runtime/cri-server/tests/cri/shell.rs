@@ -3,7 +3,7 @@
 use crate::support::{Node, container, exec, idle_container};
 
 /// A script, and what it prints on both streams.
-const SCRIPTS: [(&str, &str); 75] = [
+const SCRIPTS: [(&str, &str); 76] = [
     // The shell.
     ("(exit 3); x=$?; echo $x $?; y=$(exit 4); echo $?; false; $none; echo $?", "3 0\n4\n0\n"),
     (
@@ -14,7 +14,7 @@ const SCRIPTS: [(&str, &str); 75] = [
         r#"echo {a,b}; bash -c 'x=1; echo p{"a b",x{3..1..2}} "{c,d}" ${x} {} $(echo {a..c})'"#,
         "{a,b}\npa b px3 px1 {c,d} 1 {} a b c\n",
     ),
-    ("bash -c 'echo {01..3}'", "sh: {01..3}: sequences with leading zeros are not supported\n"),
+    ("bash -c 'echo {01..3}'", "01 02 03\n"),
     ("f() { local x=in; echo \"$1 $x\"; return 3; }; x=out; f a; echo $? $x", "a in\n3 out\n"),
     ("x=1; while [ $x -lt 4 ]; do x=$((x * 2)); done; echo $x", "4\n"),
     ("for ((i = 0; i < 3; i++)); do printf $i; done; echo", "012\n"),
@@ -40,6 +40,7 @@ const SCRIPTS: [(&str, &str); 75] = [
         "echo one > /tmp/o; echo two >> /tmp/o; cat < /tmp/o; cat /none 2>/dev/null || echo no",
         "one\ntwo\nno\n",
     ),
+    (": > /tmp/grows; exec 3< /tmp/grows; read x <&3; echo b >> /tmp/grows; read x <&3; echo $x", "b\n"),
     ("{ echo a; echo b >&2; } 2>&1 | sort -r", "b\na\n"),
     (
         "cd /tmp && mkdir -p g && touch g/1.txt g/2.txt && echo g/*.txt /t*p/g/1*",

@@ -1,6 +1,6 @@
 module coracle.dev/guest
 
-go 1.24
+go 1.27
 
 require coracle.dev/dial v0.0.0
 

@@ -42,7 +42,7 @@ impl Guest for Handler {
         }
         let (mut writer, body) = wit_stream::new();
         let (finish, trailers) = wit_future::new(|| Ok(None));
-        wasip3::spawn(async move {
+        wasip3::spawn_local(async move {
             if is_stream {
                 writer.write_all(b"first".to_vec()).await;
                 wait_for(number * MILLISECOND).await;
