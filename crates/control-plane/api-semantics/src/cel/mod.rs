@@ -146,7 +146,7 @@ impl From<&Type<'_>> for OutputType {
 /// # Errors
 /// If the expression is invalid.
 pub fn type_of<'s>(source: &str, variables: &[(&str, Type<'s>)]) -> Result<Type<'s>, ExpressionError> {
-    let (expression, findings) = parse_and_check(source, variables, macros::expand, None)?;
+    let (expression, _, findings) = parse_and_check(source, variables, macros::expand, None)?;
     match lower::lower(&expression, &findings) {
         (_, Some(error)) => Err(ExpressionError::Constant(error)),
         (_, None) => Ok(findings.ty),
@@ -392,6 +392,15 @@ mod tests {
         for (start, link) in [("[1]", ".map(x, x)"), ("optional.of(1)", ".optMap(x, x)")] {
             let error = run(&format!("{start}{}", link.repeat(900)), &Value::Null).unwrap_err();
             assert!(error.contains("max recursion depth exceeded"), "{error:.80}");
+        }
+    }
+
+    #[test]
+    fn accepts_leading_dots_and_repeated_negations() {
+        for source in
+            [".self.a == 1", ".size([1]) == 1", "!!true", "! ! !false", "1 - - - 1 == 0", "--1 == 1"]
+        {
+            assert_eq!(run(source, &json!({"a": 1})), Ok(CelValue::Bool(true)), "{source}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use cel::common::ast::{IdedExpr, SourceInfo};
+use cel::common::ast::{CallExpr, Expr, IdedExpr, SourceInfo};
 use cel::parser::Parser;
 
 use super::{macros, position, tokens};
@@ -17,16 +17,16 @@ const STACK_BYTES: usize = 64 << 20;
 /// # Errors
 /// A report in the format of cel-go.
 pub(super) fn parse(source: &str) -> Result<(IdedExpr, SourceInfo), String> {
-    let preprocessed = tokens::without_double_negations(source).map_err(|(offset, message)| {
+    tokens::check(source).map_err(|(offset, message)| {
         let location = offset.and_then(|offset| position::from_offset(source, offset));
         position::format_error(source, location, &message)
     })?;
 
     let parse = || {
         let parser = Parser::new().enable_optional_syntax(true).max_recursion_depth(DEPTH_MAX);
-        parser.parse_with_source_info(&preprocessed)
+        parser.parse_with_source_info(source)
     };
-    let parsed = stacker::grow(STACK_BYTES, || catch_unwind(parse));
+    let parsed = catch_unwind(|| stacker::grow(STACK_BYTES, parse));
     let parsed = parsed.map_err(|_| "unable to parse the expression".to_owned())?;
 
     let too_deep = || position::format_error(source, None, "max recursion depth exceeded");
@@ -38,10 +38,22 @@ pub(super) fn parse(source: &str) -> Result<(IdedExpr, SourceInfo), String> {
     if is_too_deep(&mut expression, 0) {
         return Err(too_deep());
     }
+
+    remove_leading_dots(&mut expression);
     Ok((expression, offsets))
 }
 
 fn is_too_deep(expression: &mut IdedExpr, depth: u16) -> bool {
     depth > DEPTH_MAX
         || macros::subexpressions(&mut expression.expr).into_iter().any(|part| is_too_deep(part, depth + 1))
+}
+
+/// A leading dot selects the root namespace, which is the only one in Kubernetes.
+fn remove_leading_dots(expression: &mut IdedExpr) {
+    if let Expr::Ident(name) | Expr::Call(CallExpr { func_name: name, .. }) = &mut expression.expr
+        && name.starts_with('.')
+    {
+        name.remove(0);
+    }
+    macros::subexpressions(&mut expression.expr).into_iter().for_each(remove_leading_dots);
 }

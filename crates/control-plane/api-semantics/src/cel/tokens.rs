@@ -1,7 +1,7 @@
-//! Preprocessing that works around limitations of the parser.
+//! Checks an expression's tokens before it is parsed.
 //!
-//! The parser treats `!!x` as `!x` and visits the operand twice, so nesting takes exponential time. It also
-//! reads a whole chain such as `a.b.c` or `1 + 1 + 1` before it applies its depth limit, which can take seconds.
+//! The parser reads a whole chain such as `a.b.c` or `1 + 1 + 1` before it applies its depth limit, which can take
+//! seconds.
 
 use std::sync::LazyLock;
 
@@ -11,8 +11,6 @@ use regex::Regex;
 const LINKS_MAX: usize = 1_000;
 /// Operators that extend a chain.
 const LINKS: [&str; 14] = [".", "[", "+", "-", "*", "/", "%", "<", "<=", ">", ">=", "==", "!=", "in"];
-/// Other tokens that are followed by an operand.
-const OPENINGS: [&str; 8] = ["(", "{", ",", "?", ":", "&&", "||", "!"];
 
 /// Matches one CEL token. Of alternatives with a common prefix, the longer comes first.
 static TOKEN: LazyLock<Option<Regex>> = LazyLock::new(|| {
@@ -33,48 +31,28 @@ static TOKEN: LazyLock<Option<Regex>> = LazyLock::new(|| {
     Regex::new(&tokens.join("|")).ok()
 });
 
-/// Replaces pairs of unary `!` or `-` with spaces, preserving all offsets.
+/// Counts the chain links outside of strings and comments.
 ///
 /// # Errors
 /// On an invalid token, with its byte offset, or if there are too many chain links.
-pub(super) fn without_double_negations(source: &str) -> Result<String, (Option<usize>, String)> {
-    let mut out = String::with_capacity(source.len());
+pub(super) fn check(source: &str) -> Result<(), (Option<usize>, String)> {
+    let mut end = 0;
     let mut links = 0;
-    let mut is_after_value = false;
-    // The offset of the unary operator that is still unpaired.
-    let mut sign: Option<usize> = None;
     for token in TOKEN.iter().flat_map(|token| token.find_iter(source)) {
-        if token.start() > out.len() {
+        if token.start() > end {
             break;
         }
-        let text = token.as_str();
-        if text.starts_with([' ', '\t', '\r', '\n', '\u{c}']) || text.starts_with("//") {
-            out.push_str(text);
-        } else if matches!(text, "!" | "-") && !is_after_value {
-            let other = sign.filter(|at| out[*at..].starts_with(text));
-            sign = other.is_none().then_some(out.len());
-            match other {
-                Some(at) => {
-                    out.replace_range(at..=at, " ");
-                    out.push(' ');
-                }
-                None => out.push_str(text),
-            }
-        } else {
-            out.push_str(text);
-            sign = None;
-            let is_link = LINKS.contains(&text);
-            links += usize::from(is_link);
-            is_after_value = !is_link && !OPENINGS.contains(&text);
-        }
+        end = token.end();
+        links += usize::from(LINKS.contains(&token.as_str()));
     }
-    if let Some(unexpected) = source[out.len()..].chars().next() {
-        return Err((Some(out.len()), format!("Syntax error: token recognition error at: '{unexpected}'")));
+
+    if let Some(unexpected) = source[end..].chars().next() {
+        return Err((Some(end), format!("Syntax error: token recognition error at: '{unexpected}'")));
     }
     if links > LINKS_MAX {
         return Err((None, format!("expression recursion limit exceeded: {LINKS_MAX}")));
     }
-    Ok(out)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -82,28 +60,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removes_double_negations() {
-        let rows = [
-            ("!!a", "  a"),
-            ("! ! !a", "    !a"),
-            ("a - - - b--c", "a -     b--c"),
-            ("a[-1] - 1 // !!", "a[-1] - 1 // !!"),
-            (r"'!!' + r'\' + !!b", r"'!!' + r'\' +   b"),
-            (r#""""!!"x" """ + '\'--'"#, r#""""!!"x" """ + '\'--'"#),
-        ];
-        for (source, want) in rows {
-            assert_eq!(without_double_negations(source).unwrap(), want, "{source}");
-        }
-    }
-
-    #[test]
     fn rejects_input_unsafe_for_parser() {
         let chain = |link: &str| format!("a{}", link.repeat(LINKS_MAX + 1));
         for source in
             ["a # b", "'a", r"'\q'", "a = b", &chain(".a"), &chain("[0]"), &chain(" + a"), &chain(" in a")]
         {
-            assert!(without_double_negations(source).is_err(), "{source:.20}");
+            assert!(check(source).is_err(), "{source:.20}");
         }
-        assert!(without_double_negations(&format!("a in [{}]", "'x, y', ".repeat(2 * LINKS_MAX))).is_ok());
+        assert!(check(&format!("a in [{}]", "'x, y', ".repeat(2 * LINKS_MAX))).is_ok());
     }
 }
