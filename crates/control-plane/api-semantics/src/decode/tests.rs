@@ -154,6 +154,12 @@ fn distinguishes_options_from_other_bodies() {
 }
 
 #[test]
+fn yaml_integers_beyond_64_bits_are_floats_or_strings() {
+    let parsed = parse::yaml(b"[100000000000000000000, 0x10000000000000000]").unwrap();
+    assert_eq!(parsed.value, json!([1e20, "0x10000000000000000"]));
+}
+
+#[test]
 fn parses_yaml_1_1() {
     let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: octal}\nspec:\n  automountServiceAccountToken: no\n  containers:\n  - {name: one, image: &i \"a:1\"}\n  - {name: two, image: *i}\n  volumes:\n  - name: v\n    secret: {secretName: s, defaultMode: 0400}\n";
     let pod =
