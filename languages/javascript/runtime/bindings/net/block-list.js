@@ -54,7 +54,8 @@ export default function blockList({ binding }) {
     }
 
     removeAddress(address) {
-      remove(this.#addresses, addressRule(address));
+      // An IPv4 address and its IPv4-mapped form have the same value.
+      this.#addresses = this.#addresses.filter(({ first }) => first !== address.value);
     }
 
     removeRange(first, last) {

@@ -70,6 +70,9 @@ const blocked = new net.BlockList();
 blocked.addCIDRs(net.BlockList.PRIVATE_RANGES);
 blocked.removeCIDR('10.0.0.0/8');
 assert.deepEqual(['192.168.0.1', '10.0.0.1', 'invalid'].map((address) => blocked.check(address)), [true, false, false]);
+blocked.addAddress('1.2.3.4');
+blocked.removeAddress('::ffff:1.2.3.4', 'ipv6');
+assert.equal(blocked.check('1.2.3.4'), false);
 
 await assert.rejects(once(net.connect(1, '127.0.0.1'), 'connect'), { code: 'ECONNREFUSED' });
 await assert.rejects(once(net.createServer().listen(port), 'listening'), { code: 'EADDRINUSE' });
