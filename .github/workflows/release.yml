@@ -218,6 +218,10 @@ jobs:
         with:
           python-version-file: .python-version
 
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
+
       - name: Run the quick start, a device join and a signed upgrade from each package
         run: |
           sudo apt-get update
