@@ -127,6 +127,11 @@ pub(crate) fn validate_name(
     }
 }
 
+/// Validates the beginning of a URL path segment. Unlike a whole segment, it can be `.` or `..`.
+pub(crate) fn path_segment_prefix(prefix: &str) -> Vec<String> {
+    if matches!(prefix, "." | "..") { Vec::new() } else { names::path_segment(prefix) }
+}
+
 /// Returns the validation messages for a string.
 type Rule = fn(&str) -> Vec<String>;
 
@@ -134,7 +139,7 @@ type Rule = fn(&str) -> Vec<String>;
 /// resource.
 pub(crate) fn validate_embedded(object: &Value, errors: &mut FieldErrors) {
     let rules: [(&str, Rule); 3] = [
-        ("generateName", names::path_segment),
+        ("generateName", path_segment_prefix),
         ("name", names::path_segment),
         ("namespace", names::dns1123_label),
     ];

@@ -69,8 +69,8 @@ impl Kind for Event {
         common(object, "reportingComponent", errors);
     }
 
-    fn name_errors(&self, name: &str) -> Vec<String> {
-        names::path_segment(name)
+    fn name_errors(&self, _name: &str) -> Vec<String> {
+        Vec::new()
     }
 
     fn field_names(&self) -> &'static [&'static str] {

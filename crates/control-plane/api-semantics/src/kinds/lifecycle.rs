@@ -208,10 +208,10 @@ fn common_update_errors(resource: &Resource, new: &Value, old: &Value) -> FieldE
     errors
 }
 
-/// Validates the name or the `generateName` of an object as a segment of a URL path. Only a prefix can be `.` or `..`.
+/// Validates the name or the `generateName` of an object as a segment of a URL path.
 fn path_segment_errors(object: &Value, name: &str) -> Vec<String> {
     let is_prefix = name != coracle_api::meta::name(object);
-    if is_prefix && matches!(name, "." | "..") { Vec::new() } else { names::path_segment(name) }
+    if is_prefix { metadata::path_segment_prefix(name) } else { names::path_segment(name) }
 }
 
 fn metadata_changes(resource: &Resource, new: &Value, old: &Value, errors: &mut FieldErrors) {

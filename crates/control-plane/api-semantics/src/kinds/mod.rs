@@ -171,6 +171,8 @@ pub trait Kind: Sync {
     }
 
     /// Validates a name. For a `generateName` prefix, a trailing dash has already been removed.
+    ///
+    /// Every name must also be a valid URL path segment, which is checked separately.
     fn name_errors(&self, name: &str) -> Vec<String> {
         names::dns1123_subdomain(name)
     }

@@ -1,6 +1,6 @@
 //! `policy/v1 PodDisruptionBudget`.
 
-use coracle_api::{FieldError, FieldErrors, FieldPath, names};
+use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, counts, deployment, selector};
@@ -42,8 +42,8 @@ impl Kind for PodDisruptionBudget {
         true
     }
 
-    fn name_errors(&self, name: &str) -> Vec<String> {
-        names::path_segment(name)
+    fn name_errors(&self, _name: &str) -> Vec<String> {
+        Vec::new()
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
