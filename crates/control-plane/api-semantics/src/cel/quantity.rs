@@ -19,6 +19,8 @@ const NANO: i32 = -9;
 pub struct QuantityValue {
     pub(super) exact: Quantity,
     small: Option<Scaled>,
+    /// The exponent of the big form, which applies only if there is no small form.
+    big_exponent: i32,
     /// Whether it is the result of `add` or `sub`.
     pub(super) is_computed: bool,
 }
@@ -33,12 +35,18 @@ struct Scaled {
 impl QuantityValue {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let exact: Quantity = text.parse().map_err(|error| format!("{error}"))?;
-        Ok(Self { exact, small: Scaled::parse(text), is_computed: false })
+
+        // Parsing rounds to the smallest unit, but the cap of binary quantities is a whole number.
+        let binary_cap = Quantity::from_units(i64::MAX, Format::Binary);
+        let is_capped = exact.format() == Format::Binary && exact.nano().abs() == binary_cap.nano();
+        let big_exponent = if is_capped { 0 } else { NANO };
+        Ok(Self { exact, small: Scaled::parse(text), big_exponent, is_computed: false })
     }
 
     pub(super) fn from_integer(digits: i64) -> Self {
         let small = Some(Scaled { digits, exponent: 0 });
-        Self { exact: Quantity::from_units(digits, Format::Decimal), small, is_computed: false }
+        let exact = Quantity::from_units(digits, Format::Decimal);
+        Self { exact, small, big_exponent: 0, is_computed: false }
     }
 
     pub(super) fn as_integer(&self) -> Option<i64> {
@@ -52,17 +60,33 @@ impl QuantityValue {
             (self.exact.plus(other.exact), other.small)
         };
         let small = self.small.zip(addend).and_then(|(one, other)| one.plus(other));
-        Self { exact, small, is_computed: true }
+        let big_exponent = self.exponent().min(other.exponent());
+        Self { exact, small, big_exponent, is_computed: true }
     }
 
     /// Multiplies as Go does, so that the rounding errors are the same.
     pub(super) fn approximate(&self) -> f64 {
         let (digits, exponent) = match self.small {
             Some(small) => (small.digits as f64, small.exponent),
-            None => (self.exact.nano() as f64, NANO),
+            None => self.big_form(),
         };
         let power = 10_f64.powi(exponent.abs());
         digits * if exponent < 0 { power.recip() } else { power }
+    }
+
+    fn exponent(&self) -> i32 {
+        self.small.map_or(self.big_exponent, |small| small.exponent)
+    }
+
+    /// Returns the digits and the exponent of the big form.
+    fn big_form(&self) -> (f64, i32) {
+        let mut digits = self.exact.nano();
+        let mut exponent = NANO;
+        while exponent < self.big_exponent && digits != 0 && digits % 10 == 0 {
+            digits /= 10;
+            exponent += 1;
+        }
+        (digits as f64, exponent)
     }
 }
 
