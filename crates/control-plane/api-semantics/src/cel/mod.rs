@@ -396,6 +396,16 @@ mod tests {
     }
 
     #[test]
+    fn limits_the_length_of_an_expression_in_code_points() {
+        let literal = |length: usize| format!("'{}'", "é".repeat(length - 2));
+        assert!(run(&literal(100_000), &Value::Null).is_ok());
+
+        let error = run(&literal(100_001), &Value::Null).unwrap_err();
+        let expected = "<input>:-1:0: expression code point size exceeds limit: size: 100001, limit 100000";
+        assert!(error.contains(expected), "{error:.120}");
+    }
+
+    #[test]
     fn accepts_leading_dots_and_repeated_negations() {
         for source in
             [".self.a == 1", ".size([1]) == 1", "!!true", "! ! !false", "1 - - - 1 == 0", "--1 == 1"]

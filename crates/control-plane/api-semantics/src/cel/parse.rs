@@ -7,6 +7,8 @@ use cel::parser::Parser;
 
 use super::{macros, position, tokens};
 
+/// The length of an expression that cel-go's parser allows.
+const CODE_POINTS_MAX: usize = 100_000;
 /// The depth of an expression that cel-go's parser allows.
 const DEPTH_MAX: u16 = 250;
 /// The parser's own stack. In a debug build, each level of nesting takes about 150 KiB.
@@ -17,6 +19,13 @@ const STACK_BYTES: usize = 64 << 20;
 /// # Errors
 /// A report in the format of cel-go.
 pub(super) fn parse(source: &str) -> Result<(IdedExpr, SourceInfo), String> {
+    let size = source.chars().count();
+    if size > CODE_POINTS_MAX {
+        let message =
+            format!("expression code point size exceeds limit: size: {size}, limit {CODE_POINTS_MAX}");
+        return Err(position::format_error(source, None, &message));
+    }
+
     tokens::check(source).map_err(|(offset, message)| {
         let location = offset.and_then(|offset| position::from_offset(source, offset));
         position::format_error(source, location, &message)

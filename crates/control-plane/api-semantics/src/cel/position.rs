@@ -13,7 +13,7 @@ pub(super) type SourcePosition = (usize, usize);
 
 /// Formats an error message with its position, if known.
 pub(super) fn format_error(source: &str, position: Option<SourcePosition>, message: &str) -> String {
-    let Some((line, column)) = position else { return format!("ERROR: <input>: {message}") };
+    let Some((line, column)) = position else { return format!("ERROR: <input>:-1:0: {message}") };
     let text = source.split('\n').nth(line.saturating_sub(1)).unwrap_or_default().replace('\t', " ");
     let is_wide = |letter: char| letter.len_utf8() > 1;
     let mut letters = text.chars();
