@@ -15,7 +15,7 @@ pub(super) fn evict(snapshot: &Snapshot, now: Timestamp, plan: &mut Plan) {
     if taints.is_empty() {
         return;
     }
-    for pod in snapshot.pods.iter().filter(|pod| object::is_active(pod)) {
+    for pod in snapshot.pods.iter().filter(|pod| is_evictable(pod)) {
         match eviction_time(pod, &taints, snapshot.tainted_at) {
             None => {}
             Some(at) if at > now => plan.requeue(at),
@@ -30,13 +30,24 @@ pub(super) fn record_cancellations(snapshot: &Snapshot, plan: &mut Plan) {
     if taints.is_empty() {
         return;
     }
-    for pod in snapshot.pods.iter().filter(|pod| object::is_active(pod)) {
+    for pod in snapshot.pods.iter().filter(|pod| is_evictable(pod)) {
         if eviction_time(pod, &taints, snapshot.tainted_at).is_some() {
             let (namespace, name) = names(pod);
             let message = format!("Cancelling deletion of Pod {namespace}/{name}");
             plan.event(object::reference(&**pod), Severity::Normal, "TaintManagerEviction", message);
         }
     }
+}
+
+/// Whether a taint can still evict a pod.
+///
+/// As in Kubernetes, this includes a terminating pod, which gets its condition even if its DaemonSet reacts to the
+/// taint first. Unlike in Kubernetes, finished pods are retained, because they hold the results of application runs.
+fn is_evictable(pod: &Pod) -> bool {
+    let disruption = object::pod_condition(pod, "DisruptionTarget");
+    let is_disrupted = disruption.is_some_and(|condition| condition.status == "True");
+    let is_evicted = is_disrupted && object::is_deleting(&pod.metadata);
+    !is_evicted && !object::is_finished(pod)
 }
 
 fn no_execute(snapshot: &Snapshot) -> Vec<&Taint> {

@@ -1,7 +1,7 @@
 //! Table tests of node decisions.
 
 use coracle_objects::action::Action;
-use k8s_openapi::api::core::v1::{NodeSpec, NodeStatus, Toleration};
+use k8s_openapi::api::core::v1::{NodeSpec, NodeStatus, PodCondition, Toleration};
 
 use super::*;
 use crate::testing::{MakePod, at, meta};
@@ -108,6 +108,26 @@ fn unresponsive_node_is_marked_unknown_tainted_and_drained() {
     assert_eq!(third.requeue_at, Some(at(400)));
     let fourth = plan(&snapshot(tainted, 50, pods[1..].to_vec()), at(400));
     assert_eq!(writes(&fourth), ["patch later", "delete later"]);
+}
+
+#[test]
+fn evicts_terminating_pods_once_and_retains_finished_pods() {
+    let terminating = |name| {
+        let pod = MakePod::new(name).node("n").phase("Running");
+        pod.with(|pod| pod.metadata.deletion_timestamp = Some(Time(at(130))))
+    };
+    let disruption =
+        PodCondition { type_: "DisruptionTarget".into(), status: "True".into(), ..PodCondition::default() };
+    let pods = vec![
+        MakePod::new("finished").node("n").phase("Succeeded").build(),
+        terminating("terminating").build(),
+        terminating("evicted")
+            .with(|pod| pod.status.as_mut().unwrap().conditions = Some(vec![disruption]))
+            .build(),
+    ];
+
+    let plan = plan(&snapshot(node("True", &[("special", NO_EXECUTE)]), 90, pods), at(100));
+    assert_eq!(writes(&plan), ["patch terminating", "delete terminating"]);
 }
 
 #[test]
