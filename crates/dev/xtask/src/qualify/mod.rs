@@ -285,6 +285,7 @@ fn check_same_sources(root: &Path, built_from: &str) -> Result<()> {
         ":!docs",
         ":!tests",
         ":!crates/dev/bench",
+        ":!crates/dev/differential",
         ":(exclude,glob)crates/*/*/tests/**",
         ":(exclude,glob)*.md",
     ];
@@ -326,6 +327,7 @@ mod tests {
             ("tests/tests/jobs.rs", true),
             ("crates/cli/coracle/tests/processes/up.rs", true),
             ("crates/dev/bench/src/page/text/http.md", true),
+            ("crates/dev/differential/regressions/rules.jsonl", true),
             ("crates/cli/coracle/src/main.rs", false),
             ("Cargo.lock", false),
             ("ui/src/main.tsx", false),
