@@ -103,8 +103,15 @@ impl<'a> Tally<'a> {
 
     /// An empty tally with the indexes that `status` records and those that have failed since.
     fn with_indexes(spec: &JobSpec, pods: &[&Pod], status: &JobStatus) -> Self {
-        let completed = indexes::parse(status.completed_indexes.as_deref().unwrap_or_default());
-        let mut failed_indexes = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
+        // Scaling down an elastic Indexed Job removes its highest indexes.
+        let recorded = |text: Option<&str>| {
+            let mut recorded = indexes::parse(text.unwrap_or_default());
+            recorded.retain(|index| is_in_range(*index, spec));
+            recorded
+        };
+        let completed = recorded(status.completed_indexes.as_deref());
+        let mut failed_indexes = recorded(status.failed_indexes.as_deref());
+
         if let Some(limit) = per_index::backoff_limit(spec)
             && outcome::recorded_verdict(status).is_none()
         {

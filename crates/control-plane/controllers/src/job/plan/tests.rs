@@ -197,6 +197,18 @@ fn indexed_jobs_fill_their_gaps() {
 }
 
 #[test]
+fn scaling_down_forgets_the_removed_indexes() {
+    let mut three = change(job(3, Some(3)), |spec| spec.completion_mode = Some("Indexed".into()));
+    let pods = vec![indexed(pod(&three, "b", "Succeeded"), 1), indexed(pod(&three, "c", "Succeeded"), 2)];
+    step(&mut three, pods, 10);
+
+    let mut two = change(three, |spec| spec.completions = Some(2));
+    let (_, writes) = step(&mut two, Vec::new(), 11);
+    assert_eq!(writes, ["update-status job", "create job-0-"]);
+    assert_eq!(two.status.unwrap().completed_indexes.as_deref(), Some("1"));
+}
+
+#[test]
 fn failure_policy_ignores_or_fails_immediately() {
     let rule = |action: &str, code: i32| PodFailurePolicyRule {
         action: action.into(),
