@@ -26,6 +26,7 @@ pub(super) fn validate(taint: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
     check::report_invalid(key, names::qualified_name(key), &path.child("key"), errors);
     check::report_invalid(value, names::label_value(value), &path.child("value"), errors);
     check::required_one_of(taint, "effect", &EFFECTS, path, errors);
+    validate_effect_release(taint, path, errors);
 }
 
 /// Validates the tolerations of a request or an allocation result.
@@ -48,5 +49,14 @@ pub(super) fn validate_tolerations(request: &Value, path: &FieldPath<'_>, errors
             _ => check::required_one_of(one, "operator", &["Equal", "Exists"], &item, errors),
         }
         check::one_of(one, "effect", &EFFECTS, &item, errors);
+        validate_effect_release(one, &item, errors);
+    }
+}
+
+/// Rejects the effect `None` before Kubernetes 1.35, which added it.
+fn validate_effect_release(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if text(object, "effect") == "None" {
+        let error = FieldError::not_supported(path.child("effect"), "None", &["NoExecute", "NoSchedule"]);
+        errors.push(error.before(35));
     }
 }
