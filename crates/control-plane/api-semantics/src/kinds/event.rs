@@ -69,10 +69,6 @@ impl Kind for Event {
         common(object, "reportingComponent", errors);
     }
 
-    fn name_errors(&self, _name: &str) -> Vec<String> {
-        Vec::new()
-    }
-
     fn field_names(&self) -> &'static [&'static str] {
         &FIELDS
     }
