@@ -57,7 +57,8 @@ pub fn validate_status(
 ) -> FieldErrors {
     let mut errors = FieldErrors::new();
     if let (Some(status), Some(field)) = (object.get("status"), schema.field("status")) {
-        let old = old.and_then(|old| old.get("status"));
+        // A missing status counts as null, so a status that a webhook has set to null is unchanged.
+        let old = old.map(|old| &old["status"]);
         Subject::Resource.validate(status, old, field.schema(), &FieldPath::new("status"), &mut errors);
     }
     retain_distinct(version, &mut errors);

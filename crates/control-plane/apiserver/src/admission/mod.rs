@@ -121,6 +121,12 @@ struct OutputState {
     managed_fields: Option<Value>,
 }
 
+impl OutputState {
+    fn webhook_snapshots(&mut self) -> impl Iterator<Item = &mut Value> {
+        self.snapshots.iter_mut().filter(|(id, _)| id.starts_with("webhook ")).map(|(_, snapshot)| snapshot)
+    }
+}
+
 impl AdmissionOutput {
     /// Adds a warning for the client.
     pub(crate) fn warn(&self, warning: String) {
@@ -149,8 +155,15 @@ impl AdmissionOutput {
     pub(super) fn require_reinvocation(&self) {
         let mut state = self.0.lock();
         state.is_mutated = true;
-        let webhooks = state.snapshots.iter_mut().filter(|(id, _)| id.starts_with("webhook "));
-        webhooks.for_each(|(_, snapshot)| *snapshot = Value::Null);
+        state.webhook_snapshots().for_each(|snapshot| *snapshot = Value::Null);
+    }
+
+    /// Records that `object` is the decoded form of the last patch, which is no reason to reinvoke a webhook.
+    fn record_decoding(&self, object: &Value) {
+        let mut state = self.0.lock();
+        for snapshot in state.webhook_snapshots().filter(|snapshot| !snapshot.is_null()) {
+            snapshot.clone_from(object);
+        }
     }
 
     /// Adds the stray metadata to an object, except for the fields that the server has set since.

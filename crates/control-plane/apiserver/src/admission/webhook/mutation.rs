@@ -207,6 +207,7 @@ pub(super) fn finish_pass(attributes: &Attributes<'_>, object: &mut Value) -> Re
             decode::check_type(&mut patched, &gvk).map_err(|status| Status::internal(status.message))?;
             decode::check_merged(&mut patched, schema).map_err(Status::internal)?;
             attributes.apply_mutation(object, normalize_mutated(attributes, patched)?.0);
+            attributes.output.record_decoding(object);
         }
     }
 
