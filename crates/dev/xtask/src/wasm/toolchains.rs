@@ -34,7 +34,7 @@ impl Toolchains {
         // A private home, because the build script of uutils reads whichever crates are unpacked next to it.
         let home = self.0.join("cargo-home");
         let cargo = |subcommand| {
-            let mut cargo = isolated(bin.join("cargo"));
+            let mut cargo = self.outside_checkout(&bin.join("cargo"));
             cargo.current_dir(dir).args([subcommand, "--quiet", "--locked"]);
             cargo.env("RUSTC", bin.join("rustc")).env("CARGO_HOME", &home);
             cargo.env("CARGO_TARGET_DIR", self.0.join("cargo-target"));
@@ -91,6 +91,15 @@ impl Toolchains {
             npm_install(prefix, &format!("@assemblyscript/wasi-shim@{ASSEMBLYSCRIPT_WASI_SHIM}"))?;
             expect_version(isolated(prefix.join("node_modules/.bin/asc")).arg("--version"), ASSEMBLYSCRIPT)
         })
+    }
+
+    /// Returns a command for which this directory is not part of a Git repository.
+    ///
+    /// The build script of spin-sdk would otherwise embed the checkout's commit, because Cargo unpacks it here.
+    fn outside_checkout(&self, program: &Path) -> Command {
+        let mut command = isolated(program);
+        command.env("GIT_CEILING_DIRECTORIES", &self.0);
+        command
     }
 
     /// Returns the `bin` directory of a private rustup toolchain.
@@ -170,4 +179,26 @@ fn isolated(program: impl AsRef<Path>) -> Command {
         }
     }
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn build_scripts_do_not_find_the_checkout() -> Result<()> {
+        let checkout = tempfile::tempdir()?;
+        crate::dist::git(checkout.path(), &["init", "--quiet"])?;
+        let toolchains = Toolchains(checkout.path().canonicalize()?.join("target/wasm"));
+        let package = toolchains.0.join("cargo-home/package");
+        fs::create_dir_all(&package)?;
+
+        let finds_checkout = |mut git: Command| {
+            let output = git.current_dir(&package).args(["rev-parse", "--git-dir"]).output()?;
+            anyhow::Ok(output.status.success())
+        };
+        assert!(finds_checkout(isolated("git"))?);
+        assert!(!finds_checkout(toolchains.outside_checkout(Path::new("git")))?);
+        Ok(())
+    }
 }
