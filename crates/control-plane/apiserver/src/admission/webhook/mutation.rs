@@ -28,7 +28,8 @@ pub(super) fn apply(
         return Err(Status::internal("Object 'Kind' is missing in the patched object"));
     }
     if attributes.row.is_custom() && attributes.subresource == "scale" {
-        if patched != current {
+        // In kube-apiserver, the first patch of such a request counts as a change even if it has no effect.
+        if !attributes.output.is_mutated() || patched != current {
             attributes.output.require_reinvocation();
         }
         // This Scale is decoded only after all webhooks.
