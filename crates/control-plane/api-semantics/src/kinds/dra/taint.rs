@@ -10,6 +10,8 @@ use crate::view::{list, text};
 /// Maximum number of taints per device.
 const TAINTS_MAX: usize = 16;
 const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
+/// The effects before Kubernetes 1.35, which added `None`.
+const EARLIER_EFFECTS: [&str; 2] = ["NoExecute", "NoSchedule"];
 
 /// Validates a device's taints.
 pub(super) fn validate_taints(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
@@ -25,8 +27,8 @@ pub(super) fn validate(taint: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
     let value = text(taint, "value");
     check::report_invalid(key, names::qualified_name(key), &path.child("key"), errors);
     check::report_invalid(value, names::label_value(value), &path.child("value"), errors);
-    check::required_one_of(taint, "effect", &EFFECTS, path, errors);
-    validate_effect_release(taint, path, errors);
+    check::required(taint, "effect", path, errors);
+    validate_effect(taint, path, errors);
 }
 
 /// Validates the tolerations of a request or an allocation result.
@@ -48,15 +50,20 @@ pub(super) fn validate_tolerations(request: &Value, path: &FieldPath<'_>, errors
             "Equal" => check::report_invalid(value, names::label_value(value), &at_value, errors),
             _ => check::required_one_of(one, "operator", &["Equal", "Exists"], &item, errors),
         }
-        check::one_of(one, "effect", &EFFECTS, &item, errors);
-        validate_effect_release(one, &item, errors);
+        validate_effect(one, &item, errors);
     }
 }
 
-/// Rejects the effect `None` before Kubernetes 1.35, which added it.
-fn validate_effect_release(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    if text(object, "effect") == "None" {
-        let error = FieldError::not_supported(path.child("effect"), "None", &["NoExecute", "NoSchedule"]);
-        errors.push(error.before(35));
+/// Validates the effect of a taint or a toleration, if it has one.
+fn validate_effect(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let effect = text(object, "effect");
+    if effect.is_empty() {
+        return;
+    }
+    if !EARLIER_EFFECTS.contains(&effect) {
+        errors.push(FieldError::not_supported(path.child("effect"), effect, &EARLIER_EFFECTS).before(35));
+    }
+    if !EFFECTS.contains(&effect) {
+        errors.push(FieldError::not_supported(path.child("effect"), effect, &EFFECTS).since(35));
     }
 }
