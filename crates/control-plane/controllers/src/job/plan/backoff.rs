@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobSpec;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
-use super::tally::{is_failed, is_tracked};
+use super::tally::{has_invalid_index, is_failed, is_tracked};
 
 /// The backoff after a failed pod; it doubles with each consecutive failure.
 const BACKOFF_MIN_S: i64 = 10;
@@ -30,8 +30,8 @@ impl Backoff {
     /// Adds the pods that have ended since the last call. Each is seen, because it stays tracked until a plan counts it.
     pub fn record(&mut self, spec: &JobSpec, pods: &[&Pod]) {
         let has_ended = |pod: &&Pod| is_failed(spec, pod) || object::phase(pod) == "Succeeded";
-        let mut ended: Vec<&Pod> =
-            pods.iter().copied().filter(|pod| is_tracked(pod)).filter(has_ended).collect();
+        let is_counted = |pod: &&Pod| is_tracked(pod) && !has_invalid_index(spec, pod);
+        let mut ended: Vec<&Pod> = pods.iter().copied().filter(is_counted).filter(has_ended).collect();
         // A success outweighs a failure in the same second.
         ended.sort_by_cached_key(|pod| (finished_at(pod), !is_failed(spec, pod)));
 

@@ -168,8 +168,7 @@ impl<'a> Tally<'a> {
 
 /// Whether a pod that has terminated, or is terminating, without success adds to `status.failed`.
 fn counts_as_failure(spec: &JobSpec, pod: &Pod, verdict: Option<&Verdict>) -> bool {
-    let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
-    if is_indexed && !index_of(pod).is_some_and(|index| is_in_range(index, spec)) {
+    if has_invalid_index(spec, pod) {
         return false;
     }
     let has_succeeded = verdict.is_some_and(|verdict| verdict.success);
@@ -208,6 +207,12 @@ pub(super) fn index_of(pod: &Pod) -> Option<u32> {
 /// Whether an index is one of the Job's.
 pub(super) fn is_in_range(index: u32, spec: &JobSpec) -> bool {
     i64::from(index) < i64::from(spec.completions.unwrap_or(0))
+}
+
+/// Whether a pod of an Indexed Job has none of its indexes, for example because the Job was scaled down.
+pub(super) fn has_invalid_index(spec: &JobSpec, pod: &Pod) -> bool {
+    let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
+    is_indexed && !index_of(pod).is_some_and(|index| is_in_range(index, spec))
 }
 
 /// Whether a terminating pod is replaced only once it has failed (KEP-3939).

@@ -209,6 +209,14 @@ fn scaling_down_forgets_the_removed_indexes() {
 }
 
 #[test]
+fn a_removed_index_causes_no_backoff() {
+    let mut two = change(job(2, Some(2)), |spec| spec.completion_mode = Some("Indexed".into()));
+    let removed = indexed(exited(pod(&two, "c", "Failed"), 1, 10), 2);
+    let (_, writes) = step(&mut two, vec![removed], 11);
+    assert!(writes.contains(&"create job-0-".to_owned()), "{writes:?}");
+}
+
+#[test]
 fn failure_policy_ignores_or_fails_immediately() {
     let rule = |action: &str, code: i32| PodFailurePolicyRule {
         action: action.into(),
