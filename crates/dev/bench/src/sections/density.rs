@@ -37,7 +37,7 @@ async fn measure(build: &Build, sizes: &Sizes, results: &mut Comparison) -> Resu
     // An extra application pays the one-time costs, such as loading the binary's pages.
     deploy(&api, sizes.applications).await?;
     wait_until_idle(&server, &api, sizes).await?;
-    let memory_before = system.memory()?.proportional;
+    let memory_before = system.memory()?;
     let disk_before = disk_use_mb(&data_dir)?;
 
     system.lap()?;
@@ -57,10 +57,12 @@ async fn measure(build: &Build, sizes: &Sizes, results: &mut Comparison) -> Resu
     let started_at = Instant::now();
     sleep(sizes.ticks(30.0)).await;
     let cores = system.lap()? / started_at.elapsed().as_secs_f64();
-    let memory = system.memory()?.proportional;
-    add("Memory per application", Unit::Kilobytes, (memory - memory_before) * 1e3 / count);
+    let memory = system.memory()?;
+    // The kernel may reclaim idle pages of the binary during a round, which would hide an increase in the PSS.
+    let anonymous_mb = memory.anonymous - memory_before.anonymous;
+    add("Anonymous memory per application", Unit::Kilobytes, anonymous_mb * 1e3 / count);
     add("Disk use per application", Unit::Kilobytes, (disk_use_mb(&data_dir)? - disk_before) * 1e3 / count);
-    add("Idle memory with all applications", Unit::Megabytes, memory);
+    add("Idle memory with all applications", Unit::Megabytes, memory.proportional);
     add("Idle CPU with all applications", Unit::PercentOfCore, cores * 100.0);
 
     let mut latencies = Vec::new();
