@@ -73,10 +73,6 @@ fn text(section: Section, record: &Record) -> String {
         Section::Scheduling => include_str!("text/scheduling.md"),
         Section::Pods => include_str!("text/pods.md"),
         Section::Density => include_str!("text/density.md"),
-        // Results that were saved without this size have no rows for static files or the NetworkPolicy.
-        Section::Http if record.sizes.contains_key("small_file_kb") => {
-            concat!(include_str!("text/http.md"), include_str!("text/http-gateway.md"))
-        }
         Section::Http => include_str!("text/http.md"),
         Section::Templates => include_str!("text/templates.md"),
         Section::Waiting => include_str!("text/waiting.md"),

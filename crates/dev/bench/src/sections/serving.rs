@@ -19,7 +19,14 @@ use crate::servers::{Server, create_namespace, run_coracle, start_nginx, start_w
 use crate::statistics::{elapsed_ms, median, percentile};
 use crate::system::{RELAXED, System};
 
-pub const SUMMARY: &[&str] = &[COLD_START, "HTTP request CPU, direct", "HTTP p99 latency, direct"];
+pub const SUMMARY: &[&str] = &[
+    COLD_START,
+    "HTTP request CPU, direct",
+    "HTTP p99 latency, direct",
+    "HTTP request CPU, against a native server",
+    "HTTP request CPU, small file",
+    "HTTP request CPU, large file",
+];
 
 const COLD_START: &str = "Cold start latency";
 /// The application that is loaded, and its host name.

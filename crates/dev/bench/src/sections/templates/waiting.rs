@@ -10,7 +10,12 @@ use crate::sections::Round;
 use crate::servers::Server;
 use crate::statistics::{median, percentile};
 
-const SUMMARY: &[&str] = &["Waiting Python throughput", "Waiting JavaScript throughput"];
+const SUMMARY: &[&str] = &[
+    "Waiting Python throughput",
+    "Waiting Python request CPU",
+    "Waiting JavaScript throughput",
+    "Waiting JavaScript request CPU",
+];
 
 const SETTINGS: &str = "name = 'app'\nmemory = '256Mi'\n";
 
