@@ -232,9 +232,13 @@ fn serves_static_site() {
     assert!(get("/a.css", "Accept:").ends_with("second\n"));
 
     for (range, expected) in [("192.0.2.0/24", " 502 "), ("127.0.0.0/8", "\r\nage: ")] {
-        let spec = format!("{{podSelector: {{}}, ingress: [{{from: [{{ipBlock: {{cidr: {range}}}}}]}}]}}");
-        let header = "apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p}";
-        cluster.run(&format!("echo '{{{header}, spec: {spec}}}' | kubectl apply -f -"));
+        let policy = serde_json::json!({
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": {"name": "p"},
+            "spec": {"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": range}}]}]},
+        });
+        cluster.run(&format!("echo '{policy}' | kubectl apply -f -"));
         wait_for(expected);
     }
 }
