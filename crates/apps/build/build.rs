@@ -55,7 +55,7 @@ fn main() -> Result<()> {
 
 /// Returns an expression with the relative path and the content of each file.
 fn javascript_sources() -> Result<String> {
-    let root = Path::new(JAVASCRIPT_DIR).canonicalize()?;
+    let root = Path::new(JAVASCRIPT_DIR);
     let mut files = Vec::new();
     for source in JAVASCRIPT_SOURCES {
         println!("cargo::rerun-if-changed={JAVASCRIPT_DIR}/{source}");
@@ -63,18 +63,20 @@ fn javascript_sources() -> Result<String> {
         for entry in walker.filter_entry(|entry| !entry.path().ends_with("wit/deps")) {
             let path = entry?.into_path();
             if path.is_file() {
-                files.push((path.strip_prefix(&root)?.to_owned(), path));
+                files.push((path.strip_prefix(root)?.to_owned(), path));
             }
         }
     }
     for source in JAVASCRIPT_WIT {
-        let path = Path::new(RUNTIME_DIR).join(source).canonicalize()?;
+        let path = Path::new(RUNTIME_DIR).join(source);
         files.push((Path::new("wit/deps").join(path.file_name().unwrap_or_default()), path));
     }
 
     let mut rows = String::new();
     for (name, path) in files {
-        writeln!(rows, "({:?}, include_bytes!({:?})),", name.to_string_lossy(), path.to_string_lossy())?;
+        // Cargo reuses this output after the checkout has moved, so it must not contain absolute paths.
+        let path = format!(r#"concat!(env!("CARGO_MANIFEST_DIR"), "/", {:?})"#, path.to_string_lossy());
+        writeln!(rows, "({:?}, include_bytes!({path})),", name.to_string_lossy())?;
     }
     Ok(format!("&[\n{rows}]"))
 }
