@@ -22,6 +22,8 @@ CORACLE = Path(os.environ.get("CORACLE_BIN") or ROOT / "target/debug/coracle").a
 IS_REAL = bool(os.environ.get("CORACLE_RELEASE"))
 VERSION, REPOSITORY = "1.2.3-rc.1", "https://localhost/acme/boat"
 CONSOLE = "<title>Console</title>"
+#: The Rust tests set these. Without the shared code cache, each cluster would compile the samples again.
+INHERITED_VARIABLES = ("CORACLE_CODE_CACHE_DIR", "CORACLE_SKIP_LOG")
 
 collect_ignore = [] if IS_REAL else ["test_release.py"]
 
@@ -31,7 +33,7 @@ def home(monkeypatch):
     """An empty home and working directory, with a path short enough for Unix sockets."""
     with tempfile.TemporaryDirectory() as directory:
         for name in [name for name in os.environ if name.startswith(("CORACLE_", "XDG_")) or name == "KUBECONFIG"]:
-            if name != "CORACLE_SKIP_LOG":
+            if name not in INHERITED_VARIABLES:
                 monkeypatch.delenv(name)
         monkeypatch.setenv("HOME", directory)
         monkeypatch.setenv("no_proxy", "*")

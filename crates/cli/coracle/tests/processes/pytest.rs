@@ -1,4 +1,7 @@
 //! Runs the Python test suites against the built binary.
+//!
+//! Each test here is one pytest run, and must stay far below the time limit of `cargo xtask test`. The packaging tests
+//! together take several minutes of CPU time, so each file that starts clusters has a separate test.
 
 use std::process::Command;
 
@@ -6,8 +9,14 @@ use coracle_test_support::{isolated, python_client, skip};
 
 use crate::harness::coracle_binary;
 
-/// Runs pytest on a path in the checkout, without writing to it.
-fn pytest(path: &str) {
+const ADDON_GUIDES: &str = "packaging/tests/test_addon_guides.py";
+const CI_SCRIPTS: &str = "packaging/tests/test_ci.py";
+const DOCUMENTATION: &str = "packaging/tests/test_docs.py";
+const INSTALLERS: &str = "packaging/tests/test_install.py";
+const OPENAPI: &str = "packaging/tests/test_openapi.py";
+
+/// Runs pytest in the checkout, without writing to it.
+fn pytest(arguments: &[&str]) {
     let Some(python) = python_client() else { return };
     let tools = Command::new(&python).args(["-c", "import psutil, pytest, xdist"]).output().unwrap();
     if !tools.status.success() {
@@ -16,7 +25,9 @@ fn pytest(path: &str) {
     }
     let scratch = tempfile::tempdir().unwrap();
     let ran = isolated(&python)
-        .args(["-m", "pytest", "-q", path, "--basetemp"])
+        .args(["-m", "pytest", "-q"])
+        .args(arguments)
+        .arg("--basetemp")
         .arg(scratch.path().join("tests"))
         .current_dir(env!("CORACLE_ROOT"))
         .env("CORACLE_BIN", coracle_binary())
@@ -28,11 +39,41 @@ fn pytest(path: &str) {
 }
 
 #[test]
-fn the_python_library_and_its_fixtures() {
-    pytest("sdk/python/tests");
+fn python_sdk() {
+    pytest(&["sdk/python/tests"]);
 }
 
 #[test]
-fn packages_ci_scripts_and_the_site() {
-    pytest("packaging/tests");
+fn addon_guides() {
+    pytest(&[ADDON_GUIDES]);
+}
+
+#[test]
+fn ci_scripts() {
+    pytest(&[CI_SCRIPTS]);
+}
+
+#[test]
+fn documentation() {
+    pytest(&[DOCUMENTATION]);
+}
+
+#[test]
+fn installers() {
+    pytest(&[INSTALLERS]);
+}
+
+#[test]
+fn openapi() {
+    pytest(&[OPENAPI]);
+}
+
+/// Runs all other files, so that a new one cannot be left out.
+#[test]
+fn packaging() {
+    let mut arguments = vec!["packaging/tests"];
+    for file in [ADDON_GUIDES, CI_SCRIPTS, DOCUMENTATION, INSTALLERS, OPENAPI] {
+        arguments.extend(["--ignore", file]);
+    }
+    pytest(&arguments);
 }
