@@ -101,8 +101,10 @@ impl Embedded {
             return Err(error);
         }
         let peers = config.peers.as_ref().map(|to| Peers::new(config.node_id, to.net.clone(), dir.clone()));
-        let network = Network { peers: peers.clone(), inline: settings.inline };
         let raft_config = raft_config(config.peers.as_ref())?;
+        // openraft uses the maximum election timeout as the leader's lease.
+        let heartbeat_timeout = Duration::from_millis(raft_config.election_timeout_max);
+        let network = Network { peers: peers.clone(), inline: settings.inline, heartbeat_timeout };
         let machine = StateMachine::new(store.clone());
         let raft = Raft::new(config.node_id, Arc::new(raft_config), network, log.clone(), machine).await;
         let raft = raft.map_err(|e| OpenError::Raft(e.to_string()))?;

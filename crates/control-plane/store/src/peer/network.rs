@@ -53,6 +53,11 @@ pub(crate) struct Network {
     pub(crate) peers: Option<Peers>,
     /// Read files on the calling thread.
     pub(crate) inline: bool,
+    /// How long to wait for the response to a heartbeat: the duration of the lease that it renews.
+    ///
+    /// openraft suggests the heartbeat interval, but accepts later responses. With the interval as the timeout, a longer
+    /// round trip would let the lease expire, and the leader would reject all writes.
+    pub(crate) heartbeat_timeout: Duration,
 }
 
 /// openraft's RPC client for one member.
@@ -60,19 +65,19 @@ pub(crate) struct Connection {
     target: u64,
     peers: Option<Peers>,
     inline: bool,
-    /// Whether this client sends only heartbeats, without pipelining.
-    heartbeat: bool,
+    /// Set if this client sends only heartbeats, without pipelining.
+    heartbeat_timeout: Option<Duration>,
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type AppendResult = Rpc<openraft::raft::AppendResult<TypeConfig>>;
 
 impl Network {
-    fn connection(&self, target: u64, member: &Member, heartbeat: bool) -> Connection {
+    fn connection(&self, target: u64, member: &Member, heartbeat_timeout: Option<Duration>) -> Connection {
         if let Some(peers) = &self.peers {
             peers.set_address(target, &member.peer_address);
         }
-        Connection { target, peers: self.peers.clone(), inline: self.inline, heartbeat }
+        Connection { target, peers: self.peers.clone(), inline: self.inline, heartbeat_timeout }
     }
 }
 
@@ -80,11 +85,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, member: &Member) -> Connection {
-        self.connection(target, member, false)
+        self.connection(target, member, None)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> Connection {
-        self.connection(target, member, true)
+        self.connection(target, member, Some(self.heartbeat_timeout))
     }
 }
 
@@ -140,15 +145,15 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Rpc<BoxStream<'s, AppendResult>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            if self.heartbeat {
+            if let Some(timeout) = self.heartbeat_timeout {
                 let Some(rpc) = input.next().await else { return Ok(stream::empty().boxed()) };
-                let appended = self.append(&rpc, option.hard_ttl()).await;
+                let appended = self.append(&rpc, timeout).await;
                 return Ok(stream::once(std::future::ready(appended)).boxed());
             }
             // Poll `input` before connecting: openraft applies its backoff there.

@@ -32,11 +32,12 @@ type Cuts = BTreeSet<(u64, u64)>;
 pub struct Fabric {
     listeners: Arc<Mutex<BTreeMap<String, (u64, Incoming)>>>,
     cuts: watch::Sender<Cuts>,
+    latency: Arc<Mutex<Duration>>,
 }
 
 impl Fabric {
     fn new() -> Self {
-        Self { listeners: Arc::default(), cuts: watch::Sender::default() }
+        Self { listeners: Arc::default(), cuts: watch::Sender::default(), latency: Arc::default() }
     }
 
     /// Cuts every connection between the two groups.
@@ -50,6 +51,11 @@ impl Fabric {
 
     pub fn heal(&self) {
         self.cuts.send_modify(BTreeSet::clear);
+    }
+
+    /// Delays data in each direction by at least `latency`, and by up to twice that on a busy connection.
+    pub fn set_latency(&self, latency: Duration) {
+        *self.latency.lock().unwrap() = latency;
     }
 
     fn net(&self, me: u64, address: &str) -> MemoryNet {
@@ -69,11 +75,16 @@ async fn pass(
     mut from: ReadHalf<DuplexStream>,
     mut to: WriteHalf<DuplexStream>,
     pair: (u64, u64),
-    cuts: watch::Sender<Cuts>,
+    fabric: Fabric,
 ) {
     let mut buffer = vec![0; 1 << 16];
-    let mut cuts = cuts.subscribe();
+    let mut cuts = fabric.cuts.subscribe();
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
+        let latency = *fabric.latency.lock().unwrap();
+        if !latency.is_zero() {
+            tokio::time::sleep(latency).await;
+        }
+
         let open = cuts.wait_for(|cuts| !cuts.contains(&pair)).await.is_ok();
         if !open || to.write_all(&buffer[..n]).await.is_err() {
             break;
@@ -95,8 +106,8 @@ impl PeerNet for MemoryNet {
             let (far, theirs) = tokio::io::duplex(1 << 16);
             let (near_read, near_write) = tokio::io::split(near);
             let (far_read, far_write) = tokio::io::split(far);
-            tokio::spawn(pass(near_read, far_write, pair, self.fabric.cuts.clone()));
-            tokio::spawn(pass(far_read, near_write, (them, self.me), self.fabric.cuts.clone()));
+            tokio::spawn(pass(near_read, far_write, pair, self.fabric.clone()));
+            tokio::spawn(pass(far_read, near_write, (them, self.me), self.fabric.clone()));
             incoming.send(Box::new(theirs)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(Box::new(mine) as Box<dyn PeerStream>)
         })

@@ -137,6 +137,26 @@ async fn transfers_leadership_on_request() {
 
 /// Runs in virtual time, because a stalled machine could trigger an election and change the term.
 #[tokio::test(start_paused = true)]
+async fn serves_requests_when_a_round_trip_exceeds_the_heartbeat_interval() {
+    for latency_ms in [60, 125] {
+        let mut cluster = Cluster::start_seeded(3, 1).await;
+        let leader = cluster.leader().await;
+        let term = cluster.members[&leader].term();
+
+        // Without writes, only heartbeats renew the leader's lease.
+        cluster.fabric.set_latency(Duration::from_millis(latency_ms));
+        tokio::time::sleep(Duration::from_secs(10)).await;
+
+        for (id, member) in &cluster.members {
+            put(member, "/a", &id.to_string()).await.unwrap();
+            assert_eq!(get(member, "/a").await.unwrap(), Some(id.to_string()));
+            assert_eq!(member.term(), term, "there should have been no election");
+        }
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn minority_rejects_requests_and_rejoins() {
     let mut cluster = Cluster::start_seeded(3, 1).await;
     let leader = cluster.leader().await;
