@@ -1,4 +1,6 @@
-//! A mock server and a client for testing outbound calls.
+//! Test fixtures: a mock server and a client for outbound calls, and a store with faults.
+
+mod shared_store;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -18,6 +20,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::outbound::Outbound;
 use crate::registry::{self, Registry};
+
+pub(crate) use shared_store::SharedStore;
 
 /// The outbound client of an API server with an empty store.
 pub(crate) async fn outbound() -> Outbound {

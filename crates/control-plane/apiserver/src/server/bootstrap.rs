@@ -17,12 +17,14 @@ mod service_range;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use coracle_api::meta;
 use coracle_api::status::Status;
 use futures::future::try_join_all;
 use ipnet::IpNet;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::loopback::{self, ResourcePath};
 use crate::registry::Registry;
@@ -35,6 +37,10 @@ pub(crate) use reconciler::Reconciler;
 
 /// Maximum attempts of a write that conflicts with another server's.
 const ATTEMPTS_MAX: usize = 5;
+/// How long a step is retried while the datastore is slow or unavailable, as in kube-apiserver's
+/// `rbac/bootstrap-roles` hook.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Each server's host address, by fabric address.
 pub(crate) type ServerLeases = BTreeMap<Ipv4Addr, SocketAddr>;
@@ -87,10 +93,7 @@ pub(crate) async fn run(config: &Config, registry: &Registry, servers: &ServerLe
     let rest = try_join_all(rest.map(|desired| ensure(registry, desired)));
     let (written, ()) = tokio::join!(rest, ensure_name_server(config, registry));
     written?;
-    service_range::mark_ready(registry).await.or_else(skip_corrupt).map_err(|status| Error::Bootstrap {
-        what: "the default ServiceCIDR".to_owned(),
-        message: status.message,
-    })
+    run_step("the default ServiceCIDR".to_owned(), || service_range::mark_ready(registry)).await
 }
 
 /// Ensures the DNS Service. Failure is only logged, since another Service may own its address.
@@ -104,10 +107,29 @@ async fn ensure_name_server(config: &Config, registry: &Registry) {
 }
 
 async fn ensure(registry: &Registry, desired: RequiredObject) -> Result<(), Error> {
-    ensure_with_retry(registry, &desired)
-        .await
-        .or_else(skip_corrupt)
-        .map_err(|status| Error::Bootstrap { what: desired.describe(), message: status.message })
+    run_step(desired.describe(), || ensure_with_retry(registry, &desired)).await
+}
+
+/// Runs an idempotent step, and repeats it if the datastore does not respond.
+///
+/// All steps share one task. On a busy machine, a request can therefore time out while the other steps run.
+async fn run_step<F>(what: String, step: impl Fn() -> F) -> Result<(), Error>
+where
+    F: Future<Output = Result<(), Status>>,
+{
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    let mut was_unavailable = false;
+    while let Err(status) = step().await.or_else(skip_corrupt) {
+        // A write that timed out can still be applied, and make a later attempt fail with any other error.
+        was_unavailable |= matches!(status.code, 503 | 504);
+        if !was_unavailable || Instant::now() >= deadline {
+            return Err(Error::Bootstrap { what, message: status.message });
+        }
+
+        tracing::debug!(%status, "retrying bootstrap of {what}");
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    Ok(())
 }
 
 /// Ignores a failure caused by a corrupt object, which an administrator can only delete once the server runs.
@@ -147,5 +169,30 @@ async fn create_or_update(registry: &Registry, desired: &RequiredObject) -> Resu
             loopback::create_as(registry, path, &desired.value, desired.manager).await.map(drop)
         }
         Err(status) => Err(status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use coracle_store::RevisionTracking;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::registry;
+    use crate::testing::SharedStore;
+
+    #[tokio::test(start_paused = true)]
+    async fn retries_datastore_timeouts_for_a_limited_time() {
+        for (timeouts, succeeds) in [(5, true), (usize::MAX, false)] {
+            let store = SharedStore::open(RevisionTracking::Progress).await;
+            let registry = Registry::new(store.clone(), registry::Config::default());
+            registry.start(CancellationToken::new()).await.unwrap();
+            store.write_timeouts.store(timeouts, Ordering::Relaxed);
+
+            let result = ensure(&registry, objects::priority_classes().remove(0)).await;
+            assert_eq!(result.is_ok(), succeeds, "{timeouts} timeouts: {result:?}");
+        }
     }
 }

@@ -1,116 +1,15 @@
 //! The registry over a shared store, such as an external etcd: consistent reads stay current even though
 //! foreign writes never reach the caches.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coracle_store::{
-    Error, Lease, LeaseInfo, Op, PutRequest, RangeRequest, RangeResponse, RevisionTracking, StoreStatus,
-    TxnRequest, TxnResponse, WatchRequest, WatchStream,
-};
-use futures::future::BoxFuture;
-use tokio::sync::{mpsc, watch};
+use coracle_store::RevisionTracking;
 use tokio::time::timeout;
 
 use super::*;
 use crate::loopback::{self, ResourcePath};
-
-/// A shared store whose watches can be paused.
-struct SharedStore {
-    inner: Arc<Embedded>,
-    tracking: RevisionTracking,
-    flowing: watch::Sender<bool>,
-    /// Without a quorum, only serializable reads succeed.
-    has_quorum: AtomicBool,
-}
-
-impl SharedStore {
-    async fn open(tracking: RevisionTracking) -> Arc<Self> {
-        let inner = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-        Arc::new(Self {
-            inner,
-            tracking,
-            flowing: watch::Sender::new(true),
-            has_quorum: AtomicBool::new(true),
-        })
-    }
-
-    /// Writes a key outside the registry and returns the revision.
-    async fn write_foreign_key(&self) -> i64 {
-        let put = Op::Put(PutRequest::new("/somebody/else", "v"));
-        self.inner.txn(TxnRequest { success: vec![put], ..TxnRequest::default() }).await.unwrap().revision
-    }
-}
-
-impl Kv for SharedStore {
-    fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, Error>> {
-        if !request.serializable && !self.has_quorum.load(Ordering::Relaxed) {
-            return Box::pin(async { Err(Error::NoLeader) });
-        }
-        self.inner.range(request)
-    }
-
-    fn txn(&self, request: TxnRequest) -> BoxFuture<'_, Result<TxnResponse, Error>> {
-        self.inner.txn(request)
-    }
-
-    fn watch(&self, mut request: WatchRequest) -> BoxFuture<'_, Result<WatchStream, Error>> {
-        request.progress_notify = false;
-        let mut flowing = self.flowing.subscribe();
-        Box::pin(async move {
-            let mut stream = self.inner.watch(request).await?;
-            let (sender, receiver) = mpsc::channel(1_000);
-            tokio::spawn(async move {
-                while let Some(message) = stream.recv().await {
-                    let gone = flowing.wait_for(|flowing| *flowing).await.is_err();
-                    if gone || sender.send(message).await.is_err() {
-                        return;
-                    }
-                }
-            });
-            Ok(receiver)
-        })
-    }
-
-    fn watch_progress(&self, group: u64) -> BoxFuture<'_, Result<(), Error>> {
-        match self.tracking {
-            RevisionTracking::Progress => self.inner.watch_progress(group),
-            RevisionTracking::Everything | RevisionTracking::Reads => Box::pin(async { Ok(()) }),
-        }
-    }
-
-    fn tracking(&self) -> RevisionTracking {
-        self.tracking
-    }
-
-    fn lease_grant(&self, id: i64, ttl_s: i64) -> BoxFuture<'_, Result<Lease, Error>> {
-        self.inner.lease_grant(id, ttl_s)
-    }
-
-    fn lease_revoke(&self, id: i64) -> BoxFuture<'_, Result<(), Error>> {
-        self.inner.lease_revoke(id)
-    }
-
-    fn lease_keep_alive(&self, id: i64) -> BoxFuture<'_, Result<Lease, Error>> {
-        self.inner.lease_keep_alive(id)
-    }
-
-    fn lease_time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<LeaseInfo, Error>> {
-        self.inner.lease_time_to_live(id, keys)
-    }
-
-    fn lease_list(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
-        self.inner.lease_list()
-    }
-
-    fn compact(&self, revision: i64) -> BoxFuture<'_, Result<(), Error>> {
-        self.inner.compact(revision)
-    }
-
-    fn status(&self) -> BoxFuture<'_, Result<StoreStatus, Error>> {
-        self.inner.status()
-    }
-}
+use crate::testing::SharedStore;
 
 fn version_of(list: &Value) -> i64 {
     list["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
@@ -232,13 +131,7 @@ async fn watch_does_not_replay_changes_already_read() {
 async fn serves_crd_from_another_server_before_its_watch_event() {
     let store = SharedStore::open(RevisionTracking::Reads).await;
     let (one, _shutdown) = registry_over(store.clone()).await;
-    let flowing = watch::Sender::new(true);
-    let other_store = Arc::new(SharedStore {
-        inner: store.inner.clone(),
-        tracking: RevisionTracking::Reads,
-        flowing,
-        has_quorum: AtomicBool::new(true),
-    });
+    let other_store = SharedStore::over(store.inner.clone(), RevisionTracking::Reads);
     let other = Registry::new(other_store.clone(), Config::default());
     let shutdown = CancellationToken::new();
     other.start(shutdown.clone()).await.unwrap();
