@@ -1,7 +1,7 @@
 //! Tests the binary as `etcd` and `kube-apiserver`, with the files and arguments of controller-runtime's envtest
 //! (v0.24). Only the ports differ: envtest picks free ones, while these tests let the OS assign them.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,6 +14,7 @@ use http::Method;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Patch, PatchParams};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha512};
 
@@ -92,7 +93,7 @@ impl Environment {
     fn start(&self, line: &str, variables: &[(&str, &str)]) -> ControlPlane {
         let (etcd, etcd_url) = spawn_until_line(self.command("etcd", ETCD), "etcd API: ");
         let mut command = self.command("kube-apiserver", &line.replace("ETCD", &etcd_url));
-        command.envs(variables.iter().copied()).stderr(File::create(self.dir.path().join("log")).unwrap());
+        command.envs(variables.iter().copied());
         let (api_server, url) = spawn_until_line(command, "API server: ");
         ControlPlane { api_server, etcd, etcd_url, url }
     }
@@ -116,11 +117,11 @@ impl Environment {
 }
 
 impl ControlPlane {
-    /// Stops both servers as envtest does.
-    fn stop(self) {
-        for process in [self.api_server, self.etcd] {
-            assert!(process.stop().success());
-        }
+    /// Stops both servers as envtest does, and returns the API server's output.
+    fn stop(mut self) -> String {
+        assert!(self.api_server.stop_with(Signal::TERM).success());
+        assert!(self.etcd.stop().success());
+        self.api_server.final_output().unwrap()
     }
 }
 
@@ -221,12 +222,8 @@ async fn accepts_envtest_arguments_and_keys() {
     let admin = environment.user(&plane, "admin", "system:masters").await;
     assert_eq!(names(&get(&admin, "/api/v1/serviceaccounts").await.unwrap()), ["robot"]);
     assert_eq!(names(&get(&admin, "/api/v1/services").await.unwrap()), ["kubernetes"]);
-    assert!(
-        !fs::read_to_string(environment.dir.path().join("log"))
-            .unwrap()
-            .contains("ignoring unsupported flags")
-    );
-    plane.stop();
+    let log = plane.stop();
+    assert!(!log.contains("ignoring unsupported flags"), "{log}");
 }
 
 #[tokio::test]
@@ -238,9 +235,6 @@ async fn extra_flags_are_applied_or_reported_once() {
     let plane = environment.start(line, &[]);
     environment.serving_ca_pem =
         fs::read_to_string(environment.dir.path().join("new/apiserver.crt")).unwrap();
-    let log = fs::read_to_string(environment.dir.path().join("log")).unwrap();
-    assert!(log.contains("ignoring unsupported flags: --profiling, --watch-cache-sizes\n"), "{log}");
-    assert_eq!(log.matches("--watch-cache-sizes").count(), 1, "{log}");
 
     // Without an authorization mode everything is allowed, except to anonymous users.
     let anonymous = environment.client(&plane, json!({})).await;
@@ -257,7 +251,10 @@ async fn extra_flags_are_applied_or_reported_once() {
     post(&eve, &format!("{DEFAULT}/resourcequotas"), quota).await;
     let claim = post(&eve, &format!("{DEFAULT}/persistentvolumeclaims"), claim()).await;
     assert_eq!(claim["metadata"]["finalizers"], Value::Null);
-    plane.stop();
+
+    let log = plane.stop();
+    assert!(log.contains("ignoring unsupported flags: --profiling, --watch-cache-sizes\n"), "{log}");
+    assert_eq!(log.matches("--watch-cache-sizes").count(), 1, "{log}");
 }
 
 #[tokio::test]

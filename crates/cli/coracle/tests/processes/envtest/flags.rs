@@ -170,8 +170,7 @@ async fn serves_with_only_the_required_apis() {
     assert_eq!(get(&admin, "/apis").await.unwrap()["groups"].as_array().unwrap().len(), 1);
     post(&admin, &format!("{DEFAULT}/services"), service("a", json!({}))).await;
     send(&admin, Method::DELETE, &format!("{DEFAULT}/services/a"), Value::Null).await.unwrap();
-    plane.stop();
-    let log = fs::read_to_string(environment.dir.path().join("log")).unwrap();
+    let log = plane.stop();
     assert!(!log.contains("failed to"), "{log}");
 }
 
@@ -190,6 +189,6 @@ fn unsupported_settings_fail_unless_allowed() {
     assert!(!rejected.status.success() && error.contains(&settings.join(", ")), "{error}");
     assert!(error.contains("CORACLE_ALLOW_UNSUPPORTED"), "{error}");
     environment.start(&format!("{line} --allow-unsupported"), &[]).stop();
-    environment.start(&line, &[("CORACLE_ALLOW_UNSUPPORTED", "true")]).stop();
-    assert!(fs::read_to_string(environment.dir.path().join("log")).unwrap().contains(&settings.join(", ")));
+    let log = environment.start(&line, &[("CORACLE_ALLOW_UNSUPPORTED", "true")]).stop();
+    assert!(log.contains(&settings.join(", ")), "{log}");
 }
