@@ -88,7 +88,27 @@ fn disabling_console_disables_plain_http() {
 }
 
 #[test]
-fn browser_tests() {
+fn browser_tests_1() {
+    run_browser_tests("1/4");
+}
+
+#[test]
+fn browser_tests_2() {
+    run_browser_tests("2/4");
+}
+
+#[test]
+fn browser_tests_3() {
+    run_browser_tests("3/4");
+}
+
+#[test]
+fn browser_tests_4() {
+    run_browser_tests("4/4");
+}
+
+/// Runs one shard of the Playwright tests. On a slow machine, all of them together would exceed a test's time limit.
+fn run_browser_tests(shard: &str) {
     let ui = Path::new(env!("CORACLE_ROOT")).join("ui");
     let playwright = ui.join("node_modules/@playwright/test/cli.js");
     let (Some(node), Some(_)) = (tool("node"), tool("chromium")) else { return };
@@ -98,7 +118,7 @@ fn browser_tests() {
     let scratch = tempfile::tempdir().unwrap();
     let ran = isolated(node)
         .arg(playwright)
-        .arg("test")
+        .args(["test", "--shard", shard])
         .current_dir(ui)
         .env("CORACLE_BIN", coracle_binary())
         .envs(home_variables(scratch.path()))
