@@ -43,7 +43,7 @@ def sh(script, **options):
 def background(script):
     """Runs a shell command and terminates it and its children when the block exits."""
     with subprocess.Popen(
-        ["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
+        ["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, process_group=0
     ) as process:
         try:
             yield process
