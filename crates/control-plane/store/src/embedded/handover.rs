@@ -1,7 +1,8 @@
 //! Transfers leadership away from a leader that can send heartbeats but cannot serve writes.
 //!
-//! Raft replaces only a silent leader. One whose disk is full or hung, or whose peer port is blocked, would lead
-//! forever. Followers therefore probe the leader, and the leader polls them for the result.
+//! Raft replaces only a silent leader. One whose disk is full or hung, whose peer port is blocked, or whose link is
+//! too slow to renew its lease would lead forever. Followers therefore probe the leader, and the leader polls them for
+//! the result.
 
 use std::{
     sync::{
@@ -12,10 +13,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
 
 use super::{
-    Embedded,
+    Embedded, LEADER_WAIT,
     health::{MemberStatus, query_status},
 };
 use crate::{disk_health::DiskHealth, peer::pool::Peers, state_machine::RaftHandle};
@@ -80,7 +81,15 @@ impl Handover {
         let others = voters.into_iter().filter(|id| *id != self.own_id);
         let followers =
             join_all(others.map(|id| async move { (id, query_status(&self.peers, id).await) })).await;
-        let Some((to, reason)) = choose_successor(self.disk_health.problem().is_some(), &followers) else {
+
+        // If a partition or a pause has just ended, the next heartbeat renews the lease.
+        if self.is_unacknowledged() {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+
+        let has_disk_error = self.disk_health.problem().is_some();
+        let Some((to, reason)) = choose_successor(has_disk_error, self.is_unacknowledged(), &followers)
+        else {
             return;
         };
         let term = self.raft.metrics().borrow_watched().current_term;
@@ -92,12 +101,20 @@ impl Handover {
             tracing::debug!(%error, "failed to transfer leadership");
         }
     }
+
+    /// Whether a majority has acknowledged this leader, but not within [`LEADER_WAIT`].
+    fn is_unacknowledged(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() >= LEADER_WAIT)
+    }
 }
 
 /// Returns the voter that should lead instead, and the reason. `followers` are all other voters, with `None`
 /// for those that are unreachable.
 fn choose_successor(
     has_disk_error: bool,
+    is_unacknowledged: bool,
     followers: &[(u64, Option<MemberStatus>)],
 ) -> Option<(u64, &'static str)> {
     let reachable = || followers.iter().filter_map(|(id, status)| Some((*id, status.as_ref()?)));
@@ -107,6 +124,8 @@ fn choose_successor(
         "this server cannot write to its disk"
     } else if cut_off > 0 && served * 2 <= followers.len() + 1 {
         "the other servers cannot connect to this server's peer port"
+    } else if is_unacknowledged && served * 2 > followers.len() + 1 {
+        "the other servers' heartbeat responses reach this server too late"
     } else {
         return None;
     };
@@ -134,8 +153,21 @@ mod tests {
             (false, [cut_off(5), None], Some(2)),
         ] {
             let followers = [(2, second), (3, third)];
-            let chosen = choose_successor(has_disk_error, &followers).map(|(id, _)| id);
+            let chosen = choose_successor(has_disk_error, false, &followers).map(|(id, _)| id);
             assert_eq!(chosen, expected, "{has_disk_error} {followers:?}");
+        }
+    }
+
+    #[test]
+    fn unacknowledged_leader_hands_over_only_within_a_majority() {
+        for (reachable, expected) in [(0, false), (1, false), (2, true), (4, true)] {
+            let followers: Vec<_> =
+                (1..=4).map(|id| (id, (id <= reachable).then(MemberStatus::default))).collect();
+            assert_eq!(
+                choose_successor(false, true, &followers).is_some(),
+                expected,
+                "{reachable} reachable"
+            );
         }
     }
 }

@@ -32,12 +32,12 @@ type Cuts = BTreeSet<(u64, u64)>;
 pub struct Fabric {
     listeners: Arc<Mutex<BTreeMap<String, (u64, Incoming)>>>,
     cuts: watch::Sender<Cuts>,
-    latency: Arc<Mutex<Duration>>,
+    latencies: Arc<Mutex<BTreeMap<u64, Duration>>>,
 }
 
 impl Fabric {
     fn new() -> Self {
-        Self { listeners: Arc::default(), cuts: watch::Sender::default(), latency: Arc::default() }
+        Self { listeners: Arc::default(), cuts: watch::Sender::default(), latencies: Arc::default() }
     }
 
     /// Cuts every connection between the two groups.
@@ -53,9 +53,9 @@ impl Fabric {
         self.cuts.send_modify(BTreeSet::clear);
     }
 
-    /// Delays data in each direction by at least `latency`, and by up to twice that on a busy connection.
-    pub fn set_latency(&self, latency: Duration) {
-        *self.latency.lock().unwrap() = latency;
+    /// Delays the data that a member sends by at least `latency`, and by up to twice that on a busy connection.
+    pub fn set_latency(&self, member: u64, latency: Duration) {
+        self.latencies.lock().unwrap().insert(member, latency);
     }
 
     fn net(&self, me: u64, address: &str) -> MemoryNet {
@@ -80,8 +80,8 @@ async fn pass(
     let mut buffer = vec![0; 1 << 16];
     let mut cuts = fabric.cuts.subscribe();
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
-        let latency = *fabric.latency.lock().unwrap();
-        if !latency.is_zero() {
+        let latency = fabric.latencies.lock().unwrap().get(&pair.0).copied();
+        if let Some(latency) = latency {
             tokio::time::sleep(latency).await;
         }
 

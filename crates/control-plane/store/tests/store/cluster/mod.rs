@@ -135,16 +135,17 @@ async fn transfers_leadership_on_request() {
     cluster.stop().await;
 }
 
-/// Runs in virtual time, because a stalled machine could trigger an election and change the term.
 #[tokio::test(start_paused = true)]
 async fn serves_requests_when_a_round_trip_exceeds_the_heartbeat_interval() {
-    for latency_ms in [60, 125] {
+    for latency_ms in [60, 100] {
         let mut cluster = Cluster::start_seeded(3, 1).await;
         let leader = cluster.leader().await;
         let term = cluster.members[&leader].term();
 
         // Without writes, only heartbeats renew the leader's lease.
-        cluster.fabric.set_latency(Duration::from_millis(latency_ms));
+        for id in cluster.members.keys() {
+            cluster.fabric.set_latency(*id, Duration::from_millis(latency_ms));
+        }
         tokio::time::sleep(Duration::from_secs(10)).await;
 
         for (id, member) in &cluster.members {
@@ -152,10 +153,30 @@ async fn serves_requests_when_a_round_trip_exceeds_the_heartbeat_interval() {
             assert_eq!(get(member, "/a").await.unwrap(), Some(id.to_string()));
             assert_eq!(member.term(), term, "there should have been no election");
         }
+
+        cluster.kill(leader).await;
+        cluster.leader().await;
+        put(&cluster.any(), "/a", "after the failover").await.unwrap();
         cluster.stop().await;
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn leader_with_a_slow_link_hands_over() {
+    let mut cluster = Cluster::start_seeded(3, 1).await;
+    let slow = cluster.leader().await;
+    let follower = cluster.members[&cluster.follower().await].clone();
+
+    // The heartbeats arrive often enough to prevent an election, but too late to renew the lease.
+    cluster.fabric.set_latency(slow, Duration::from_millis(550));
+    tokio::time::sleep(Duration::from_secs(15)).await;
+
+    put(&follower, "/a", "1").await.unwrap();
+    assert_ne!(follower.leader(), Some(slow));
+    cluster.stop().await;
+}
+
+/// Runs in virtual time, because a stalled machine could trigger an election and change the term.
 #[tokio::test(start_paused = true)]
 async fn minority_rejects_requests_and_rejoins() {
     let mut cluster = Cluster::start_seeded(3, 1).await;
