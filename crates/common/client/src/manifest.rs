@@ -16,8 +16,8 @@ use serde_json::Value;
 
 use crate::Api;
 
-/// Largest manifest file, in bytes: the API server's own limit for a body.
-pub const FILE_BYTES_MAX: u64 = 3 * 1024 * 1024;
+/// Largest manifest file, in bytes, which bounds the memory for its objects.
+pub const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// How long to wait for a Gateway API kind to appear in discovery before rejecting its document.
 const GATEWAY_API_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ pub struct Document {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
-    #[error("failed to read {}: {source}", file.display())]
+    #[error("failed to read {}", file.display())]
     Read {
         /// The file.
         file: PathBuf,
@@ -56,6 +56,9 @@ pub enum Error {
         /// The file.
         file: PathBuf,
     },
+    /// A directory has no manifest.
+    #[error("no manifests in {}: expected files that end in .json, .yaml or .yml", .0.display())]
+    EmptyDirectory(PathBuf),
     /// The text is not valid YAML.
     #[error("{}: {message}", file.display())]
     Syntax {
@@ -90,38 +93,79 @@ pub enum Error {
     },
 }
 
-/// Reads all documents of a file, expanding a `List` into its items.
+/// Reads all documents of a file, expanding lists into their items. As with kubectl, a directory stands for its
+/// manifests in name order, without those in subdirectories.
 ///
 /// # Errors
 /// See [`Error`].
-pub fn read(file: &Path) -> Result<Vec<Document>, Error> {
+pub fn read(path: &Path) -> Result<Vec<Document>, Error> {
+    if !path.is_dir() {
+        return read_file(path);
+    }
+
+    let failed = |source| Error::Read { file: path.to_owned(), source };
+    let mut files = Vec::new();
+    for entry in path.read_dir().map_err(failed)? {
+        files.push(entry.map_err(failed)?.path());
+    }
+    files.retain(|file| has_manifest_extension(file) && !file.is_dir());
+    files.sort();
+    if files.is_empty() {
+        return Err(Error::EmptyDirectory(path.to_owned()));
+    }
+
+    let mut documents = Vec::new();
+    for file in &files {
+        documents.extend(read_file(file)?);
+    }
+    Ok(documents)
+}
+
+/// Whether a file in a directory of manifests is read.
+#[must_use]
+pub fn has_manifest_extension(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "json" || extension == "yaml" || extension == "yml")
+}
+
+fn read_file(file: &Path) -> Result<Vec<Document>, Error> {
     let failed = |source| Error::Read { file: file.to_owned(), source };
     if std::fs::metadata(file).map_err(failed)?.len() > FILE_BYTES_MAX {
         return Err(Error::TooLarge { file: file.to_owned() });
     }
-    parse(file, &std::fs::read_to_string(file).map_err(failed)?)
+    parse(file, &coracle_util::text::read(file).map_err(failed)?)
 }
 
 fn parse(file: &Path, text: &str) -> Result<Vec<Document>, Error> {
-    let values =
-        yaml::parse_all(text).map_err(|e| Error::Syntax { file: file.to_owned(), message: e.to_string() })?;
+    let values = yaml::parse_manifests(text)
+        .map_err(|error| Error::Syntax { file: file.to_owned(), message: error.to_string() })?;
     let mut documents = Vec::new();
     for (index, value) in values.into_iter().enumerate() {
-        let number = index + 1;
-        match value {
-            Value::Null => {}
-            Value::Object(mut map) if map.get("kind").is_some_and(|k| k == "List") => {
-                let Some(Value::Array(items)) = map.remove("items") else {
-                    return Err(object_error(file, number, "items", "is required for a List"));
-                };
-                for item in items {
-                    documents.push(document(file, number, item)?);
-                }
-            }
-            other => documents.push(document(file, number, other)?),
+        for object in expand_list(value) {
+            documents.push(document(file, index + 1, object)?);
         }
     }
     Ok(documents)
+}
+
+/// Returns the items of a list, or any other value itself. The items of a typed list, such as a `PodList`, can omit
+/// their type.
+fn expand_list(mut value: Value) -> Vec<Value> {
+    let Some(kind) = value["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(Value::from)
+    else {
+        return vec![value];
+    };
+    let mut items = match value.get_mut("items") {
+        Some(Value::Array(items)) => std::mem::take(items),
+        Some(Value::Null) => Vec::new(),
+        _ => return vec![value],
+    };
+    for item in items.iter_mut().filter_map(Value::as_object_mut) {
+        if !item.contains_key("kind") && !item.contains_key("apiVersion") {
+            item.insert("kind".to_owned(), kind.clone());
+            item.insert("apiVersion".to_owned(), value["apiVersion"].clone());
+        }
+    }
+    items
 }
 
 fn document(file: &Path, number: usize, value: Value) -> Result<Document, Error> {
@@ -241,5 +285,32 @@ mod tests {
         let text =
             "apiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: Secret, metadata: {name: s}}\n";
         assert_eq!(read_text(text).unwrap()[0].gvk.kind, "Secret");
+
+        let typed = "apiVersion: v1\nkind: SecretList\nitems:\n- metadata: {name: s}\n";
+        assert_eq!(read_text(typed).unwrap()[0].gvk.kind, "Secret");
+        assert!(read_text("apiVersion: v1\nkind: List\nitems:\n").unwrap().is_empty());
+
+        let custom = "apiVersion: a.test/v1\nkind: AllowList\nmetadata: {name: a}\n";
+        assert_eq!(read_text(custom).unwrap()[0].gvk.kind, "AllowList");
+    }
+
+    #[test]
+    fn reads_the_manifests_of_a_directory_in_name_order() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(matches!(read(dir.path()), Err(Error::EmptyDirectory(_))));
+
+        std::fs::create_dir(dir.path().join("nested.yaml")).unwrap();
+        for name in ["b.yml", "c.json", "a.yaml", "README.md", "nested.yaml/d.yaml"] {
+            let text =
+                format!("\u{feff}apiVersion: v1\r\nkind: Pod\r\nmetadata: {{name: {name}}}\r\nmode: 0400");
+            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            std::fs::write(dir.path().join(name), utf16).unwrap();
+        }
+
+        let documents = read(dir.path()).unwrap();
+        let names: Vec<_> =
+            documents.iter().filter_map(|document| document.object.metadata.name.as_deref()).collect();
+        assert_eq!(names, ["a.yaml", "b.yml", "c.json"]);
+        assert_eq!(documents[0].object.data["mode"], 0o400);
     }
 }

@@ -1,6 +1,5 @@
 //! The cluster's certificate authorities, and certificate issuance.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -488,7 +487,7 @@ fn random_serial() -> SerialNumber {
 }
 
 fn read(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(|source| io_error("read", path, source))
+    coracle_util::text::read(path).map_err(|source| io_error("read", path, source))
 }
 
 /// Writes files with mode 0600, each atomically and durably.
@@ -509,6 +508,8 @@ fn certificate_error(subject: &str, source: rcgen::Error) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use rustls::pki_types::{CertificateDer, pem::PemObject};
 

@@ -305,7 +305,7 @@ impl Variable {
 
     fn file(&self) -> Result<Option<String>, ConfigError> {
         let Some(path) = &self.value else { return Ok(None) };
-        let text = std::fs::read_to_string(path);
+        let text = coracle_util::text::read(path);
         text.map(Some).map_err(|error| self.invalid(format!("failed to read {path}: {error}")))
     }
 

@@ -29,4 +29,5 @@ pub mod sealed;
 pub mod supervised;
 pub mod tasks;
 mod temporary;
+pub mod text;
 pub mod usage;
