@@ -7,9 +7,26 @@ use std::ops::Range;
 use serde_json::Value;
 
 use crate::Version;
+use crate::excerpt::{
+    CAUSE_BYTES_MAX, CAUSES_BYTES_MAX, CAUSES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX, shorten,
+};
 
 /// The errors of one object, in validation order.
 pub type FieldErrors = Vec<FieldError>;
+
+/// Whether a status has no space for further errors in any release, so that expensive checks can be skipped.
+pub fn is_full(errors: &[FieldError]) -> bool {
+    let mut count = 0;
+    let mut bytes = 0;
+    for error in errors.iter().filter(|error| error.releases == Version::ALL) {
+        count += 1;
+        bytes += error.detail.len() + error.value.as_ref().and_then(Value::as_str).map_or(0, str::len);
+        if count > CAUSES_MAX || bytes > CAUSES_BYTES_MAX {
+            return true;
+        }
+    }
+    false
+}
 
 /// The type of a field error (upstream's `field.ErrorType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,14 +101,21 @@ pub struct FieldError {
 }
 
 impl FieldError {
-    /// An error that every release reports.
+    /// An error that every release reports. Long texts are [shortened](crate::excerpt).
     pub fn new(
         path: impl fmt::Display,
         kind: ErrorType,
         value: Option<Value>,
         detail: impl Into<String>,
     ) -> Self {
-        Self { path: path.to_string(), kind, value, detail: detail.into(), releases: Version::ALL }
+        let path = shorten(path.to_string(), NAME_BYTES_MAX).into_owned();
+        let value = value.map(|value| match value {
+            Value::String(text) => Value::String(shorten(text, VALUE_BYTES_MAX).into_owned()),
+            other => other,
+        });
+        let detail: String = detail.into();
+        let detail = shorten(detail, CAUSE_BYTES_MAX).into_owned();
+        Self { path, kind, value, detail, releases: Version::ALL }
     }
 
     /// Limits the rule to Kubernetes 1.`minor` and later.
@@ -191,7 +215,7 @@ impl FieldError {
             text.push_str(": ");
             text.push_str(&self.detail);
         }
-        text
+        shorten(text, CAUSE_BYTES_MAX).into_owned()
     }
 }
 
@@ -215,7 +239,8 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// A field path as a linked list on the caller's stack. It allocates nothing until it is formatted.
+/// A field path as a linked list on the caller's stack. It allocates nothing until it is formatted, which
+/// shortens long names.
 #[derive(Clone, Copy, Debug)]
 pub struct FieldPath<'a> {
     parent: Option<&'a FieldPath<'a>>,
@@ -261,7 +286,7 @@ impl<'a> FieldPath<'a> {
             if !out.is_empty() {
                 out.push('.');
             }
-            out.push_str(name);
+            out.push_str(&shorten(name, NAME_BYTES_MAX));
         }
         out
     }
@@ -275,7 +300,7 @@ impl<'a> FieldPath<'a> {
                 if !out.is_empty() {
                     out.push('.');
                 }
-                out.push_str(name);
+                out.push_str(&shorten(name, NAME_BYTES_MAX));
             }
             Segment::Index(index) => out.push_str(&format!("[{index}]")),
         }
@@ -294,10 +319,12 @@ impl fmt::Display for FieldPath<'_> {
         }
         match self.segment {
             Segment::Root => Ok(()),
-            Segment::Field(name) if self.parent.is_none_or(FieldPath::is_root) => f.write_str(name),
-            Segment::Field(name) => write!(f, ".{name}"),
+            Segment::Field(name) if self.parent.is_none_or(FieldPath::is_root) => {
+                f.write_str(&shorten(name, NAME_BYTES_MAX))
+            }
+            Segment::Field(name) => write!(f, ".{}", shorten(name, NAME_BYTES_MAX)),
             Segment::Index(index) => write!(f, "[{index}]"),
-            Segment::Key(key) => write!(f, "[{key}]"),
+            Segment::Key(key) => write!(f, "[{}]", shorten(key, NAME_BYTES_MAX)),
         }
     }
 }
@@ -316,6 +343,22 @@ mod tests {
         let labels = FieldPath::ROOT;
         let meta = labels.child("metadata");
         assert_eq!(meta.key("a/b").to_string(), "metadata[a/b]");
+    }
+
+    #[test]
+    fn errors_do_not_retain_long_input() {
+        let long = "x".repeat(1 << 20);
+        let labels = FieldPath::new("labels");
+        assert!(labels.key(&long).to_string().len() < 2 * NAME_BYTES_MAX);
+
+        let error = FieldError::invalid(labels.key(&long), long.as_str(), format!("{long} is invalid"));
+        assert!(format!("{error:?}").len() < 2 * CAUSE_BYTES_MAX);
+        assert!(error.to_string().ends_with("x is invalid"));
+
+        let mut errors = vec![error.clone().since(99); 100];
+        assert!(!is_full(&errors));
+        errors.extend(vec![error; 100]);
+        assert!(is_full(&errors));
     }
 
     #[test]

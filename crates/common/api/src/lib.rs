@@ -9,6 +9,7 @@
 pub mod cron;
 pub mod csr;
 pub mod encoding;
+pub mod excerpt;
 pub mod faults;
 pub mod field;
 pub mod history;

@@ -1,16 +1,15 @@
 //! `metav1.Status`, the response to every request that returns no object, with kube-apiserver's codes,
-//! reasons and messages. All failures are converted to a status here.
+//! reasons and messages. All failures are converted to a status here, which [limits their size](crate::excerpt).
 
 use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::excerpt::{
+    CAUSE_BYTES_MAX, CAUSES_BYTES_MAX, CAUSES_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, shorten,
+};
 use crate::field::FieldError;
-
-/// Size limit for the errors listed in a response: above what honest mistakes produce, yet small enough for
-/// many concurrent responses. Further errors are only counted.
-const ERRORS_BYTES_MAX: usize = 4 << 20;
 
 /// A `metav1.Status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
@@ -86,6 +85,33 @@ pub struct Cause {
     pub field: String,
 }
 
+impl Cause {
+    /// A cause whose long texts are shortened.
+    pub fn new(reason: &str, message: impl Into<String>, field: impl Into<String>) -> Self {
+        let message: String = message.into();
+        let field: String = field.into();
+        Self {
+            reason: reason.to_owned(),
+            message: shorten(message, CAUSE_BYTES_MAX).into_owned(),
+            field: shorten(field, NAME_BYTES_MAX).into_owned(),
+        }
+    }
+}
+
+/// Takes as many causes as a status may list.
+fn limit_causes(causes: impl Iterator<Item = Cause>) -> Vec<Cause> {
+    let mut listed = Vec::new();
+    let mut bytes = 0;
+    for cause in causes.take(CAUSES_MAX) {
+        bytes += cause.message.len() + cause.field.len();
+        listed.push(cause);
+        if bytes > CAUSES_BYTES_MAX {
+            break;
+        }
+    }
+    listed
+}
+
 /// `plural.group`, or `plural` in the core group.
 fn qualified(group: &str, name: &str) -> String {
     if group.is_empty() { name.to_owned() } else { format!("{name}.{group}") }
@@ -94,12 +120,13 @@ fn qualified(group: &str, name: &str) -> String {
 impl Status {
     /// A failure with a custom code and reason. The constructors below cover the usual ones.
     pub fn failure(code: u16, reason: &str, message: impl Into<String>) -> Self {
+        let message: String = message.into();
         Self {
             kind: "Status".to_owned(),
             api_version: "v1".to_owned(),
             metadata: Map::new(),
             status: "Failure".to_owned(),
-            message: message.into(),
+            message: shorten(message, MESSAGE_BYTES_MAX).into_owned(),
             reason: reason.to_owned(),
             details: None,
             code,
@@ -113,20 +140,21 @@ impl Status {
 
     fn with_object(mut self, group: &str, kind: &str, name: &str) -> Self {
         let details = self.details.get_or_insert_default();
-        details.group = group.to_owned();
-        details.kind = kind.to_owned();
-        details.name = name.to_owned();
+        details.group = shorten(group, NAME_BYTES_MAX).into_owned();
+        details.kind = shorten(kind, NAME_BYTES_MAX).into_owned();
+        details.name = shorten(name, NAME_BYTES_MAX).into_owned();
         self
     }
 
     /// Adds one cause.
     pub fn with_cause(mut self, reason: &str, message: impl Into<String>, field: impl Into<String>) -> Self {
-        let details = self.details.get_or_insert_default();
-        details.causes.push(Cause {
-            reason: reason.to_owned(),
-            message: message.into(),
-            field: field.into(),
-        });
+        self.details.get_or_insert_default().causes.push(Cause::new(reason, message, field));
+        self
+    }
+
+    /// Sets the causes, up to a size limit.
+    pub fn with_causes(mut self, causes: impl Iterator<Item = Cause>) -> Self {
+        self.details.get_or_insert_default().causes = limit_causes(causes);
         self
     }
 
@@ -174,31 +202,25 @@ impl Status {
         Self::conflict(group, plural, name, detail)
     }
 
-    /// 422: validation failed. Lists all errors, up to a size limit.
-    pub fn invalid(group: &str, kind: &str, name: &str, mut errors: Vec<FieldError>) -> Self {
-        let mut texts = Vec::new();
-        let mut bytes = 0;
-        for text in errors.iter().map(ToString::to_string) {
-            if bytes > ERRORS_BYTES_MAX {
-                break;
-            }
-            bytes += text.len();
-            texts.push(text);
-        }
-        let omitted = errors.len() - texts.len();
-        errors.truncate(texts.len());
+    /// 422: validation failed. Lists all errors up to a size limit, and counts the others.
+    pub fn invalid(group: &str, kind: &str, name: &str, errors: Vec<FieldError>) -> Self {
+        let to_cause = |error: &FieldError| {
+            Cause::new(error.kind.reason(), error.message_without_path(), error.path.as_str())
+        };
+        let causes = limit_causes(errors.iter().map(to_cause));
+
+        let mut texts: Vec<String> = errors.iter().take(causes.len()).map(ToString::to_string).collect();
+        let omitted = errors.len() - causes.len();
         if omitted > 0 {
             texts.push(format!("and {omitted} more"));
         }
         let mut seen = HashSet::new();
         let unique: Vec<&str> = texts.iter().map(String::as_str).filter(|text| seen.insert(*text)).collect();
         let all = if let [one] = unique[..] { one.to_owned() } else { format!("[{}]", unique.join(", ")) };
+
+        let name = shorten(name, NAME_BYTES_MAX);
         let message = format!("{} {name:?} is invalid: {all}", qualified(group, kind));
-        let mut status = Self::failure(422, "Invalid", message).with_object(group, kind, name);
-        for error in errors {
-            status = status.with_cause(error.kind.reason(), error.message_without_path(), error.path);
-        }
-        status
+        Self::failure(422, "Invalid", message).with_object(group, kind, &name).with_causes(causes.into_iter())
     }
 
     /// 400: the request is malformed.
@@ -288,12 +310,8 @@ impl Status {
     /// 500: an internal server error.
     pub fn internal(message: impl std::fmt::Display) -> Self {
         let text = message.to_string();
-        let mut status = Self::failure(500, "InternalError", format!("Internal error occurred: {text}"));
-        status.details = Some(Box::new(Details {
-            causes: vec![Cause { message: text, ..Cause::default() }],
-            ..Details::default()
-        }));
-        status
+        Self::failure(500, "InternalError", format!("Internal error occurred: {text}"))
+            .with_cause("", text, "")
     }
 }
 
@@ -331,11 +349,29 @@ mod tests {
 
     #[test]
     fn counts_omitted_causes() {
-        let long = "x".repeat(ERRORS_BYTES_MAX / 2);
-        let errors = (0..9).map(|i| FieldError::invalid(format!("spec[{i}]"), long.as_str(), "no")).collect();
+        let errors = (0..CAUSES_MAX + 7).map(|i| FieldError::required(format!("spec[{i}]"), "")).collect();
         let status = Status::invalid("apps", "Deployment", "d", errors);
         assert!(status.message.ends_with(", and 7 more]"));
-        assert_eq!(status.details.unwrap().causes.len(), 2);
+        assert_eq!(status.details.unwrap().causes.len(), CAUSES_MAX);
+    }
+
+    #[test]
+    fn size_does_not_depend_on_the_input() {
+        let long = "x".repeat(1 << 20);
+        let size = |status: &Status| serde_json::to_vec(status).unwrap().len();
+        let error = FieldError::invalid(&long, json!([long]), "must be short");
+        for status in [
+            Status::bad_request(format!("invalid selector {long:?}")),
+            Status::not_found("", "pods", &long),
+            Status::internal(&long),
+            Status::invalid("", "Pod", &long, vec![error.clone()]),
+        ] {
+            assert!(size(&status) < 2 * MESSAGE_BYTES_MAX, "{:.80}", status.message);
+        }
+
+        let many = Status::invalid("", "Pod", "p", vec![error; 20]);
+        assert!(size(&many) < CAUSES_BYTES_MAX + 2 * MESSAGE_BYTES_MAX);
+        assert!(many.message.contains("must be short"));
     }
 
     #[test]
