@@ -123,17 +123,21 @@ impl std::fmt::Display for Verb {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
-/// Maximum number of query parameters parsed; the rest are ignored. No verb uses more than twenty, and the
-/// limit bounds the work that a client can cause.
+/// Maximum number of query parameters, which bounds the memory that a request holds. A request with more gets 400.
 pub const QUERY_PARAMETERS_MAX: usize = 256;
 
 impl Query {
-    /// Decodes a query string (`+` and percent escapes).
+    /// Decodes a query string (`+` and percent escapes). It stops at the first parameter beyond the limit.
     #[must_use]
     pub fn parse(raw: &str) -> Self {
+        Self::parse_without(raw, None)
+    }
+
+    fn parse_without(raw: &str, skipped: Option<&str>) -> Self {
         Self(
             form_urlencoded::parse(raw.as_bytes())
-                .take(QUERY_PARAMETERS_MAX)
+                .filter(|(name, _)| Some(&**name) != skipped)
+                .take(QUERY_PARAMETERS_MAX + 1)
                 .map(|(k, v)| (k.into_owned(), v.into_owned()))
                 .collect(),
         )
@@ -260,8 +264,23 @@ impl RequestInfo {
         info.is_resource = true;
         info.verb = Verb::for_resource(method);
         info.parse_resource_path(tail);
+        if info.subresource.as_deref() == Some("exec") {
+            // A command can have any number of arguments, and clients send the other options after them.
+            info.query = Query::parse_without(query.unwrap_or_default(), Some("command"));
+        }
         info.refine_verb();
         info
+    }
+
+    /// Checks that the whole query was parsed, unless the request is proxied with its query unchanged.
+    ///
+    /// # Errors
+    /// 400 beyond [`QUERY_PARAMETERS_MAX`].
+    pub(crate) fn check_query(&self) -> Result<(), Status> {
+        if self.query.0.len() <= QUERY_PARAMETERS_MAX || self.subresource.as_deref() == Some("proxy") {
+            return Ok(());
+        }
+        Err(Status::bad_request(format!("invalid query: expected at most {QUERY_PARAMETERS_MAX} parameters")))
     }
 
     /// Reads `[watch/][namespaces/<ns>/]<plural>[/<name>[/<subresource>[/…]]]`.
@@ -625,6 +644,25 @@ mod tests {
         assert!(q.integer("timeoutSeconds").is_err());
         assert_eq!(q.integer("absent").unwrap(), None);
         assert_eq!(q.all("limit").count(), 2);
+    }
+
+    #[test]
+    fn query_parameters_are_never_ignored() {
+        let padded = |path: &str, count| {
+            info(Method::POST, &format!("{path}?{}container=b", "command=a&".repeat(count)))
+        };
+        let full = padded("/api/v1/pods", QUERY_PARAMETERS_MAX - 1);
+        full.check_query().unwrap();
+        assert_eq!(full.query.get("container"), Some("b"));
+
+        for path in ["/api/v1/pods", "/coracle/v1/namespaces/a/apps/shop"] {
+            assert_eq!(padded(path, QUERY_PARAMETERS_MAX).check_query().unwrap_err().code, 400, "{path}");
+        }
+        padded("/api/v1/namespaces/a/pods/p/proxy/", 1000).check_query().unwrap();
+
+        let exec = padded("/api/v1/namespaces/a/pods/p/exec", 1000);
+        exec.check_query().unwrap();
+        assert_eq!(exec.query.get("container"), Some("b"));
     }
 
     #[test]

@@ -317,6 +317,7 @@ impl HandlerChain {
             return Ok(frontend::serve(self, frontend, parts, body).await);
         }
         check_origin_unless_proxied(parts)?;
+        info.check_query()?;
         if let Some(mount) = self.mount(&info.path) {
             return mount::serve(self, mount, parts, info, body).await;
         }
