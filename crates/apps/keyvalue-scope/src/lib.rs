@@ -14,6 +14,9 @@ const NAME_LABELS: [&str; 4] = [OVERRIDE, "core.spinkube.dev/app-name", "app.kub
 const OVERRIDE: &str = "keyvalue.coracle.dev/application";
 /// Distinguishes installations of one application, such as Helm releases.
 const INSTANCE: &str = "app.kubernetes.io/instance";
+/// How far the creation of a CronJob's pod can be from its scheduled time, in minutes. A Job with a number beyond that
+/// in its name, such as a date, is its own application.
+const SCHEDULE_DISTANCE_MINUTES_MAX: u64 = 31 * 24 * 60;
 
 /// Whether a pod selects the node-local stores.
 ///
@@ -39,14 +42,25 @@ pub fn application_name(pod: &ObjectMeta) -> String {
         };
     }
     // Unlike labels and object names, the names in owner references are not validated.
-    let controller = controller_of(pod)
-        .map(|owner| owner.name.as_str())
-        .filter(|name| name.len() <= 253 && !name.contains('/'));
-    let Some(controller) = controller else { return pod.name.clone().unwrap_or_default() };
+    let owner = controller_of(pod).filter(|owner| owner.name.len() <= 253 && !owner.name.contains('/'));
+    let Some(owner) = owner else { return pod.name.clone().unwrap_or_default() };
+    let controller = owner.name.as_str();
+    if owner.kind == "Job" {
+        return cron_job_name(controller, pod).unwrap_or(controller).to_owned();
+    }
     // A Deployment names its ReplicaSets after itself and the hash.
     let deployment =
         label("pod-template-hash").and_then(|hash| controller.strip_suffix(hash)?.strip_suffix('-'));
     deployment.unwrap_or(controller).to_owned()
+}
+
+/// A CronJob names its Jobs after itself and their scheduled time, in minutes since the Unix epoch. Only the name can
+/// tell, because a node cannot read Jobs, and a pod can outlive its Job.
+fn cron_job_name<'a>(job: &'a str, pod: &ObjectMeta) -> Option<&'a str> {
+    let (name, suffix) = job.rsplit_once('-')?;
+    let scheduled: i64 = suffix.parse().ok()?;
+    let created = pod.creation_timestamp.as_ref()?.0.as_second() / 60;
+    (created.abs_diff(scheduled) <= SCHEDULE_DISTANCE_MINUTES_MAX).then_some(name)
 }
 
 #[cfg(test)]
@@ -70,6 +84,24 @@ mod tests {
         ] {
             let owner = |name| json!([{"apiVersion": "v1", "kind": "K", "uid": "u", "name": name, "controller": true}]);
             let pod = json!({"name": "pod", "labels": labels, "ownerReferences": controller.map(owner)});
+            assert_eq!(application_name(&serde_json::from_value(pod).unwrap()), expected);
+        }
+    }
+
+    #[test]
+    fn runs_of_a_cron_job_share_their_stores() {
+        // The pod is created in minute 31,557,600.
+        for (kind, controller, expected) in [
+            ("Job", "daily-report-31557600", "daily-report"),
+            ("Job", "daily-report-31556160", "daily-report"),
+            ("Job", "import-20300101", "import-20300101"),
+            ("Job", "import-2", "import-2"),
+            ("Job", "import", "import"),
+            ("StatefulSet", "db-31557600", "db-31557600"),
+        ] {
+            let owner =
+                json!({"apiVersion": "v1", "kind": kind, "uid": "u", "name": controller, "controller": true});
+            let pod = json!({"creationTimestamp": "2030-01-01T00:00:05Z", "ownerReferences": [owner]});
             assert_eq!(application_name(&serde_json::from_value(pod).unwrap()), expected);
         }
     }
