@@ -248,6 +248,26 @@ async fn another_registry_cannot_claim_a_cached_private_layer() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn archive_is_loaded_past_a_linux_image() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut archive = Archive::new();
+    let config = json!({"os": "linux", "architecture": "amd64", "config": {"Cmd": ["/bin/sh"]}});
+    let shell = tar(&[("bin/sh".to_owned(), b"\x7fELF")])?;
+    archive.image("a.test/linux:v1", (CONFIG, &config), &[(LAYER, shell)]);
+    let config = json!({"os": "wasip1", "architecture": "wasm", "config": {"Entrypoint": ["/app.wasm"]}});
+    let module = tar(&[("app.wasm".to_owned(), CLI)])?;
+    archive.image("a.test/wasm:v1", (CONFIG, &config), &[(LAYER, module)]);
+    let path = dir.path().join("mixed.tar");
+    archive.write(&path)?;
+
+    let puller = Puller::from(Store::open(None)?);
+    let error = puller.load_archive(&path, None).await.err().context("a Linux image was accepted")?;
+    ensure!(error.is_linux_image(), "{error}");
+    ensure!(puller.store().resolve("a.test/wasm:v1").is_some());
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runs_layered_images_and_rejects_linux_images() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };

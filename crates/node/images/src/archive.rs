@@ -11,7 +11,7 @@ use oci_spec::image::{ANNOTATION_REF_NAME, Descriptor, ImageIndex, MediaType};
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
 
-use crate::form::{self, Purpose};
+use crate::form::{self, FormatError, Purpose};
 use crate::oci::{DOCUMENT_BYTES_MAX, Document, annotation, digest_of};
 use crate::pull::assemble::assemble;
 use crate::pull::blobs::Fetcher;
@@ -38,6 +38,14 @@ pub enum ArchiveError {
     /// One of its images could not be imported.
     #[error(transparent)]
     Image(#[from] PullError),
+}
+
+impl ArchiveError {
+    /// Whether an image was rejected because it is not WebAssembly.
+    #[must_use]
+    pub fn is_linux_image(&self) -> bool {
+        matches!(self, Self::Image(PullError::NoModule | PullError::Format(FormatError::NativePlatform(_))))
+    }
 }
 
 impl From<DiskError> for ArchiveError {
@@ -112,7 +120,8 @@ impl Puller {
     /// a single image.
     ///
     /// # Errors
-    /// See [`ArchiveError`]. Images before the failing one stay imported.
+    /// See [`ArchiveError`]. Images before the failing one stay imported. A Linux image is reported only after all
+    /// other images are imported.
     pub fn load_archive<'a>(
         &'a self,
         path: &'a Path,
@@ -138,14 +147,21 @@ impl Puller {
             return Err(ArchiveError::NoImage("the archive contains several images; load it without a name"));
         }
         let mut loaded = Vec::new();
+        let mut rejected = None;
         for entry in entries {
             let Some(name) = name.cloned().or_else(|| name_of(&entry)) else {
                 return Err(ArchiveError::NoImage(
                     "the archive does not name its image; specify a name with a tag",
                 ));
             };
-            let image = self.import_image(&entry, &name).await?;
-            loaded.push((name, image));
+            match self.import_image(&entry, &name).await.map_err(ArchiveError::from) {
+                Ok(image) => loaded.push((name, image)),
+                Err(error) if error.is_linux_image() => rejected = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        if let Some(error) = rejected {
+            return Err(error);
         }
         if loaded.is_empty() {
             Err(ArchiveError::NoImage("the archive contains no images"))

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use coracle_cli_support::terminal;
 use coracle_hint::WithHint as _;
 use coracle_image_rules::{GUIDE, ImageRules};
-use coracle_images::{ArchiveError, FormatError, PullError};
+use coracle_images::ArchiveError;
 use coracle_named_clusters::named::Record;
 use tempfile::NamedTempFile;
 
@@ -55,7 +55,7 @@ pub(super) fn run(load: &Load, status: impl Fn(String), cli: &dyn Cli) -> Result
                 match import(seekable(archive)?.as_ref().map_or(archive.as_path(), |copy| copy.path())) {
                     Err(error) if is_linux_image(&error) && record.image_rules.is_some() => {
                         terminal::warning(format!(
-                            "stopped loading {} at a Linux image, which can only run through an image rule",
+                            "skipped the Linux images in {}, which can only run through an image rule",
                             archive.display()
                         ))
                     }
@@ -129,8 +129,5 @@ fn seekable(path: &Path) -> Result<Option<NamedTempFile>> {
 }
 
 fn is_linux_image(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref::<ArchiveError>(),
-        Some(ArchiveError::Image(PullError::NoModule | PullError::Format(FormatError::NativePlatform(_))))
-    )
+    error.downcast_ref::<ArchiveError>().is_some_and(ArchiveError::is_linux_image)
 }
