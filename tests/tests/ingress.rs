@@ -47,7 +47,7 @@ spec: {{selector: {{app: hello}}, ports: [{{name: http, port: 80, targetPort: 80
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata: {{name: hello}}
+metadata: {{name: hello, annotations: {{nginx.ingress.kubernetes.io/ssl-redirect: 'false'}}}}
 spec:
   tls: [{{hosts: [{HOST}], secretName: hello-tls}}]
   rules:

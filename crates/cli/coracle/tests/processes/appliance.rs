@@ -33,7 +33,7 @@ spec: {type: NodePort, publishNotReadyAddresses: true, selector: {app: web}, por
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata: {name: web}
+metadata: {name: web, annotations: {nginx.ingress.kubernetes.io/ssl-redirect: 'false'}}
 spec:
   tls: [{hosts: [shop.test], secretName: shop}]
   rules:

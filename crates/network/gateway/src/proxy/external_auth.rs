@@ -105,8 +105,7 @@ impl AuthRequest<'_> {
         let host = self.variables.host;
         let route = self.router.route(self.listener, host, head)?;
         let rule = &route.rule;
-        let authenticates =
-            rule.access.as_ref().is_some_and(|access| access.basic.is_some() || access.external.is_some());
+        let authenticates = rule.access.as_ref().is_some_and(|access| access.authenticates());
         if authenticates || rule.source.namespace != self.rule.source.namespace {
             return None;
         }

@@ -7,6 +7,7 @@ use std::time::Instant;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use coracle_routing::gateway::htpasswd::Passwords;
+use coracle_routing::gateway::private_paths;
 use coracle_routing::gateway::table::{Access, BasicAuth};
 use coracle_routing::gateway::template::Variables;
 use http::header::{AUTHORIZATION, LOCATION, SET_COOKIE, WWW_AUTHENTICATE};
@@ -46,6 +47,11 @@ impl Guard<'_> {
     /// Rejects the request, or replaces its credentials with what the backend should see.
     pub(super) async fn admit(&self, head: &mut Parts, admission: &mut Admission) -> Result<(), Refusal> {
         let Self { connection, router, listener, rule, access, .. } = *self;
+        let is_private = |uri: &Uri| private_paths::contains(&access.private_paths, uri.path());
+        if is_private(self.uri) || (head.uri.path() != self.uri.path() && is_private(&head.uri)) {
+            return Err(Refusal::new(StatusCode::FORBIDDEN, "this path is not public"));
+        }
+
         let client = connection.client_address(&head.headers);
         let client = client.ok_or(Refusal::bad_request("invalid X-Forwarded-For header"))?;
 

@@ -250,7 +250,11 @@ impl Filters<'_> {
         let Self { route, connection, target, is_last_hop, mirrors } = self;
         for filter in filters {
             // Such a request never reaches the application, and a redirect would hide whether the route is ready.
-            if *is_last_hop && matches!(filter, Filter::RequireTls) {
+            // Credentials are never requested without TLS, however.
+            if *is_last_hop
+                && matches!(filter, Filter::RequireTls)
+                && !route.rule.access.as_ref().is_some_and(|access| access.authenticates())
+            {
                 continue;
             }
             let origin = Origin {

@@ -8,5 +8,6 @@ pub mod htpasswd;
 pub mod ingress;
 mod ownership;
 pub mod pattern;
+pub mod private_paths;
 pub mod table;
 pub mod template;

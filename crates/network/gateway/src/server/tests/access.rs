@@ -70,6 +70,19 @@ async fn basic_authentication_follows_its_secret() {
 }
 
 #[tokio::test]
+async fn private_paths_never_reach_the_backend() {
+    let mut ingress =
+        ingress_for("a/", "web", &[("allowlist-source-range", "0.0.0.0/0"), ("satisfy", "any")]);
+    ingress["metadata"]["annotations"]["gateway.coracle.dev/private-paths"] = "/cleanup".into();
+    let gateway = Gateway::with_ingresses(&[ingress]).await;
+    for path in ["/cleanup", "/cleanup?a", "/x/../%43leanup/", "//cleanup;a", "//a/cleanup"] {
+        assert_eq!(status(&gateway.get("a", path, "").await), 403, "{path}");
+    }
+    assert_eq!(gateway.paths_seen(), [""; 0]);
+    assert_eq!(status(&gateway.get("a", "/cleanups", "").await), 200);
+}
+
+#[tokio::test]
 async fn satisfy_combines_the_checks() {
     let allow = ("allowlist-source-range", "192.0.2.1");
     let deny = ("denylist-source-range", "192.0.2.1");

@@ -1,6 +1,8 @@
 //! The ingress-nginx annotations for access control. An Ingress whose access control is invalid or unsupported
 //! fails closed, since serving it would expose what its author meant to protect.
 
+use std::collections::BTreeMap;
+
 use coracle_host_ownership::nginx::{PREFIX, annotations, boolean, is_canary};
 use coracle_objects::object;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -8,12 +10,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::reader::Reader;
 use super::{external_auth, foreign};
+use crate::gateway::private_paths;
 use crate::gateway::table::{Access, BasicAuth, RateLimits, Reference, ReferenceKind, SourceRanges};
 
 /// Maximum ranges per list, which each request searches. An Ingress with more is closed.
 const RANGES_MAX: usize = 4096;
 /// Maximum ranges of a list times the routes of its Ingress, since a checkpoint has a copy per route.
 const RANGE_COPIES_MAX: usize = 128 << 10;
+/// Maximum size of the list of private paths, and of its copies for all routes. An Ingress with more is closed.
+const PRIVATE_BYTES_MAX: usize = 64 << 10;
+const PRIVATE_COPIES_BYTES_MAX: usize = 4 << 20;
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
 /// Maximum annotations that one event names.
 const NAMES_MAX: usize = 8;
@@ -37,6 +43,7 @@ pub(super) fn parse(reader: &mut Reader<'_>, meta: &ObjectMeta, routes: usize) -
         basic: basic_auth(reader, meta),
         external: external_auth::parse(reader),
         satisfies_any: reader.take_strict("satisfy", "any or all", satisfy).unwrap_or(false),
+        private_paths: private(reader, meta, routes),
     };
     let own = reader.take_names(restricts_access).into_iter().map(|name| format!("{PREFIX}{name}"));
     let others = foreign::protections(meta).map(|(key, _)| key.to_owned());
@@ -47,6 +54,23 @@ pub(super) fn parse(reader: &mut Reader<'_>, meta: &ObjectMeta, routes: usize) -
         reader.close("UnsupportedAccessControl", &cause);
     }
     Some(access).filter(|access| *access != Access::default())
+}
+
+/// The annotations that decide which requests an Ingress admits, whether gateways support them or not.
+pub fn access_annotations(meta: &ObjectMeta) -> BTreeMap<String, String> {
+    let is_selected = |name: &str, value: &str| {
+        restricts_access(name, value)
+            || name == "satisfy"
+            || name.starts_with("limit-")
+            || (name == "force-ssl-redirect" && boolean(value) == Some(true))
+    };
+    let own = annotations(meta).filter(|(name, value)| is_selected(name, value));
+    let own = own.map(|(name, value)| (format!("{PREFIX}{name}"), value));
+
+    let paths =
+        object::annotation(meta, private_paths::ANNOTATION).map(|list| (private_paths::ANNOTATION, list));
+    let others = foreign::protections(meta).chain(paths).map(|(key, value)| (key.to_owned(), value));
+    own.chain(others).map(|(key, value)| (key, value.to_owned())).collect()
 }
 
 /// The Secret with the password hashes that an Ingress needs.
@@ -122,6 +146,20 @@ fn basic_auth(reader: &mut Reader<'_>, meta: &ObjectMeta) -> Option<BasicAuth> {
     let realm = reader.take_strict("auth-realm", "one line of text", line).unwrap_or_default();
     let secret = Reference { kind: kind.unwrap_or(ReferenceKind::PasswordFile), namespace, name: name? };
     Some(BasicAuth { secret, realm })
+}
+
+fn private(reader: &mut Reader<'_>, meta: &ObjectMeta, routes: usize) -> Vec<String> {
+    let list = object::annotation(meta, private_paths::ANNOTATION).unwrap_or_default();
+    let bytes_max = PRIVATE_BYTES_MAX.min(PRIVATE_COPIES_BYTES_MAX / routes.max(1));
+    let is_path = |path: &str| path.starts_with('/');
+    if list.len() > bytes_max || !list.split_whitespace().all(is_path) {
+        let key = private_paths::ANNOTATION;
+        let cause =
+            format!("invalid {key}: expected at most {bytes_max} bytes of paths, separated by spaces");
+        reader.close("InvalidAccessControl", &cause);
+        return Vec::new();
+    }
+    list.split_whitespace().map(private_paths::canonical).collect()
 }
 
 fn rate_limits(reader: &mut Reader<'_>, ranges_max: usize) -> Option<RateLimits> {

@@ -29,8 +29,8 @@ pub(super) struct Annotations {
     pub(super) access: Option<Arc<Access>>,
     /// Whether all requests are rejected, because the access control is invalid or unsupported.
     pub(super) is_closed: bool,
-    /// `ssl-redirect`: for the hosts of `spec.tls`.
-    ssl_redirect: bool,
+    /// `ssl-redirect`: for the hosts of `spec.tls`. By default, those with a certificate are redirected.
+    ssl_redirect: Option<bool>,
     /// `force-ssl-redirect`: for all hosts.
     force_ssl_redirect: bool,
     /// Filters that apply to every rule.
@@ -51,9 +51,12 @@ impl Annotations {
     }
 
     /// The filters for a rule; `has_tls` is whether `spec.tls` covers its host.
-    pub(super) fn filters(&self, has_tls: bool) -> Vec<Filter> {
-        let redirect =
-            (self.force_ssl_redirect || (self.ssl_redirect && has_tls)).then_some(Filter::RequireTls);
+    pub(super) fn filters(&self, has_tls: bool, redirects_by_default: bool) -> Vec<Filter> {
+        let redirects = match self.ssl_redirect {
+            Some(is_enabled) => is_enabled && (has_tls || redirects_by_default),
+            None => redirects_by_default,
+        };
+        let redirect = (self.force_ssl_redirect || redirects).then_some(Filter::RequireTls);
         redirect.into_iter().chain(self.filters.iter().cloned()).collect()
     }
 
@@ -93,7 +96,7 @@ impl Reader<'_> {
             backend_has_tls,
             access,
             is_closed: self.is_closed(),
-            ssl_redirect: self.flag("ssl-redirect").unwrap_or(false) || foreign::redirects_tls_hosts(meta),
+            ssl_redirect: self.flag("ssl-redirect").max(foreign::redirects_tls_hosts(meta)),
             force_ssl_redirect: self.flag("force-ssl-redirect").unwrap_or(false)
                 || foreign::requires_tls(meta),
             filters: [self.redirect(), self.cors(), self.forwarded_prefix()].into_iter().flatten().collect(),

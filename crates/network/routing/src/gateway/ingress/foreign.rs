@@ -51,9 +51,10 @@ pub(super) fn protections(meta: &ObjectMeta) -> impl Iterator<Item = (&str, &str
         .map(|(key, _, value)| (key, value))
 }
 
-/// Whether the hosts of `spec.tls` must be redirected to HTTPS.
-pub(super) fn redirects_tls_hosts(meta: &ObjectMeta) -> bool {
-    annotations(meta).any(|(_, name, value)| name == "ssl-redirect" && !is_off(value))
+/// Whether the hosts of `spec.tls` must be redirected to HTTPS, if an annotation specifies that.
+pub(super) fn redirects_tls_hosts(meta: &ObjectMeta) -> Option<bool> {
+    let settings = annotations(meta).filter(|(_, name, _)| *name == "ssl-redirect");
+    settings.map(|(_, _, value)| !is_off(value)).max()
 }
 
 /// Whether no host may be served without TLS.

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coracle_host_ownership::nginx::{annotations, boolean};
 use coracle_host_ownership::owners::{Claimant, HostOwners};
+use coracle_host_ownership::served::HOSTS_MAX;
 use k8s_openapi::api::networking::v1::Ingress;
 
 use super::access::{protects_hosts, verifies_backends};
+use super::{certificates, covers};
 use crate::gateway::ownership::host_name;
 use crate::gateway::table::Host;
 
@@ -19,6 +21,8 @@ pub(super) struct HostSettings {
     pub(super) is_closed: bool,
     /// Whether the certificates of TLS backends must be verified, which is not supported.
     pub(super) verifies_backends: bool,
+    /// Whether a Secret is named for the host's certificate.
+    pub(super) has_certificate: bool,
 }
 
 /// The settings of all hosts that have any.
@@ -41,14 +45,17 @@ impl<'a> Hosts<'a> {
             }),
             is_closed: protects_hosts(meta),
             verifies_backends: annotations(meta).any(|(name, value)| verifies_backends(name, value)),
+            has_certificate: false,
         };
-        if own == HostSettings::default() {
+        let certified: BTreeSet<Host> = certificates(ingress).take(HOSTS_MAX).map(|(host, _)| host).collect();
+        if own == HostSettings::default() && certified.is_empty() {
             return;
         }
         let namespace = meta.namespace.as_deref().unwrap_or_default();
         let is_permitted =
             |host: &Host| owners.check(&host_name(host), Claimant::namespace(namespace)).is_ok();
         for host in hosts.into_iter().filter(is_permitted) {
+            let has_certificate = covers(&certified, &host);
             let settings = match host {
                 Host::Any => self.by_namespace.entry(namespace).or_default(),
                 named => self.named.entry(named).or_default(),
@@ -56,6 +63,7 @@ impl<'a> Hosts<'a> {
             settings.uses_regex |= own.uses_regex;
             settings.is_closed |= own.is_closed;
             settings.verifies_backends |= own.verifies_backends;
+            settings.has_certificate |= has_certificate;
         }
     }
 

@@ -23,7 +23,7 @@ use coracle_objects::object;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass};
 
-pub use self::access::{ignored_access_control, password_secret};
+pub use self::access::{access_annotations, ignored_access_control, password_secret};
 use self::annotations::Annotations;
 pub use self::foreign::service_protection;
 use self::hosts::Hosts;
@@ -43,6 +43,9 @@ pub const BY_SERVICE: &str = "service";
 
 /// The response status for a missing backend, as in ingress-nginx.
 const NO_BACKEND: u16 = 503;
+
+/// A route for this path belongs to an ACME client, and is not redirected to HTTPS by default.
+const ACME_CHALLENGES: &str = "/.well-known/acme-challenge";
 
 /// Maximum problems reported per Ingress.
 const PROBLEMS_MAX: usize = 32;
@@ -339,9 +342,11 @@ impl<'a> Translator<'a> {
         let primary = Backend { weight: 1, target: self.target(backend), filters: Vec::new() };
         let (canary, alternative) =
             self.canary(key).filter(|_| self.service_protection(backend).is_none()).unzip();
+        let is_challenge = key.1.is_some_and(|(_, path, _)| path.starts_with(ACME_CHALLENGES));
+        let redirects_by_default = self.hosts.get(host, self.namespace()).has_certificate && !is_challenge;
         Rule {
             source: self.source(),
-            filters: self.annotations.filters(self.has_tls(host)),
+            filters: self.annotations.filters(self.has_tls(host), redirects_by_default),
             backends: [primary].into_iter().chain(alternative).collect(),
             timeouts: self.annotations.timeouts,
             body_bytes_max: self.annotations.body_bytes_max,
@@ -442,11 +447,7 @@ impl<'a> Translator<'a> {
     }
 
     fn has_tls(&self, host: &Host) -> bool {
-        let Some(hosts) = &self.tls_hosts else { return true };
-        let domain =
-            if let Host::Exact(name) = host { name.split_once('.').map(|parts| parts.1) } else { None };
-        hosts.contains(host)
-            || domain.is_some_and(|domain| hosts.contains(&Host::OneLabel(domain.to_owned())))
+        self.tls_hosts.as_ref().is_none_or(|hosts| covers(hosts, host))
     }
 
     fn namespace(&self) -> &'a str {
@@ -482,6 +483,12 @@ fn certificates(ingress: &Ingress) -> impl Iterator<Item = (Host, Reference)> {
         }
         hosts.into_iter().map(move |host| (host_pattern(host), secret.clone()))
     })
+}
+
+/// Whether a host, or the wildcard for its domain, is among `hosts`.
+fn covers(hosts: &BTreeSet<Host>, host: &Host) -> bool {
+    let domain = if let Host::Exact(name) = host { name.split_once('.').map(|parts| parts.1) } else { None };
+    hosts.contains(host) || domain.is_some_and(|domain| hosts.contains(&Host::OneLabel(domain.to_owned())))
 }
 
 fn tls_hosts(ingress: &Ingress) -> Option<BTreeSet<Host>> {

@@ -128,6 +128,30 @@ fn annotations_become_limits_and_filters() {
 }
 
 #[test]
+fn host_with_a_certificate_redirects_to_https() {
+    let certified = json!([{"hosts": ["*.test"], "secretName": "tls"}]);
+    for (tls, annotations, expected) in [
+        (certified.clone(), &[][..], &["a", "admin"][..]),
+        (certified, &[("ssl-redirect", "false")], &["admin"]),
+        (json!([{"hosts": ["b.test"], "secretName": "tls"}]), &[], &[]),
+        (json!([{"hosts": ["a.test"]}]), &[], &[]),
+    ] {
+        let mut main = ingress("a", &[("Prefix", "/")], annotations);
+        main.spec.as_mut().unwrap().tls = serde_json::from_value(tls.clone()).unwrap();
+        let admin = ingress("admin", &[("Prefix", "/admin")], &[]);
+        let solver = ingress("solver", &[("Exact", "/.well-known/acme-challenge/token")], &[]);
+        let classes = [class("ours", CONTROLLER, true)];
+        let table = table(&[main, admin, solver].map(Arc::new), &classes, &services, &HostOwners::default());
+
+        let rules = table.ingress_routes.iter().map(|route| &route.rule);
+        let redirecting = rules.filter(|rule| rule.filters == [Filter::RequireTls]);
+        let mut names: Vec<&str> = redirecting.map(|rule| rule.source.name.as_str()).collect();
+        names.sort_unstable();
+        assert_eq!(names, expected, "{tls} {annotations:?}");
+    }
+}
+
+#[test]
 fn wildcard_origin_never_allows_credentials() {
     let allows = |annotations| matches!(&annotated(annotations).0.filters[..], [Filter::Cors(cors)] if cors.allows_credentials);
     assert!(!allows(&[("enable-cors", "true")]));

@@ -25,9 +25,17 @@ pub struct Access {
     pub external: Option<ExternalAuth>,
     /// Whether one successful check suffices. Otherwise all must succeed.
     pub satisfies_any: bool,
+    /// Paths that no client may request, in their [canonical](crate::gateway::private_paths::canonical) form.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub private_paths: Vec<String>,
 }
 
 impl Access {
+    /// Whether clients may be asked for credentials.
+    pub fn authenticates(&self) -> bool {
+        self.basic.is_some() || self.external.is_some()
+    }
+
     /// The result of the address check; `None` if no range decides, which does not satisfy `satisfies_any`.
     pub fn allows(&self, client: IpAddr) -> Option<bool> {
         if self.denied.contains(client) {
