@@ -97,7 +97,7 @@ test("an access token for one application shows its earlier traffic and imports 
   await page.getByRole("button", { name: "Import .env" }).click();
   const chooser = page.waitForEvent("filechooser");
   await page.getByRole("button", { name: "Choose a file" }).click();
-  const buffer = Buffer.from('# Keys\nFIRST=1\nexport SECOND="two words"\n');
+  const buffer = Buffer.from('\uFEFF# Keys\r\nFIRST=My Shop\r\nexport SECOND="two words"\r\n', "utf16le");
   await (await chooser).setFiles({ name: ".env", mimeType: "", buffer });
   await confirm(page, "Update");
   await expect(page.getByRole("region", { name: "Settings" })).toContainText("FIRST, SECOND");

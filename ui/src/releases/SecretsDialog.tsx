@@ -69,12 +69,25 @@ export function SecretsDialog({ app, onClose }: { app: App; onClose: () => void 
   );
 }
 
+/** Unlike `File.text`, a `FileReader` also decodes UTF-16 with a byte order mark. Both replace invalid bytes. */
+async function readText(file: File): Promise<string> {
+  const reader = new FileReader();
+  await new Promise((resolve, reject) => {
+    reader.onload = resolve;
+    reader.onerror = () => reject(reader.error);
+    reader.readAsText(file);
+  });
+  const text = reader.result as string;
+  if (text.includes("\uFFFD")) throw new Error(`${file.name} is not valid text. Save the file as UTF-8.`);
+  return text;
+}
+
 function DotenvField({ text, onChange }: { text: string; onChange: (text: string) => void }) {
   const reading = useAction();
   const read = async (file: File | undefined) => {
     if (!file) return;
     if (file.size > MAX_FILE_BYTES) throw new Error(`${file.name} is larger than 1 MiB.`);
-    onChange(await file.text());
+    onChange(await readText(file));
   };
   const chooseFile = () => {
     const input = Object.assign(document.createElement("input"), { type: "file" });

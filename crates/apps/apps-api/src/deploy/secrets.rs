@@ -3,6 +3,8 @@
 //!
 //! The Secret is written with the server's permissions, so a user who may change the App needs none for Secrets.
 
+mod env_file;
+
 use std::collections::BTreeMap;
 
 use coracle_api::status::Status;
@@ -21,8 +23,6 @@ use crate::invalid::invalid;
 
 /// The Secrets of one App, including those that the controller has yet to delete. Further changes get 429.
 const SECRETS_MAX: usize = 64;
-/// The longest run of whitespace in a `.env` file. A longer one gets 400.
-const BLANK_BYTES_MAX: usize = 256;
 
 /// New values of secret variables.
 pub(crate) struct SecretChanges {
@@ -47,30 +47,12 @@ impl SecretChanges {
 
     /// Parses a `.env` file. References to other variables are not expanded, and errors never contain a value.
     pub(crate) fn from_env_file(body: &[u8]) -> Result<Self, Status> {
-        let text = std::str::from_utf8(body).ok().filter(|text| !text.contains('\0'));
-        let text = text.ok_or_else(|| Status::bad_request("invalid .env file: expected UTF-8 text"))?;
-        // The parser skips an entry's indentation again for each of its lines.
-        if text.split(|character: char| !character.is_whitespace()).any(|blank| blank.len() > BLANK_BYTES_MAX)
-        {
-            let message =
-                format!("invalid .env file: expected at most {BLANK_BYTES_MAX} consecutive blank characters");
-            return Err(Status::bad_request(message));
-        }
-        // The parser would replace `$NAME` with a variable of the server.
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('$', "\0");
-
-        let mut values = BTreeMap::new();
-        let mut position = "the first entry".to_owned();
-        for entry in dotenvy::from_read_iter(text.as_bytes()) {
-            let (name, value) = entry.map_err(|_| {
-                let message = Message::new(format!("invalid .env file: expected NAME=VALUE in {position}"));
-                let hint = "put values with spaces, quotes or backslashes in single quotes";
-                Status::bad_request(message.hint(hint).to_string())
-            })?;
-            position = format!("the entry after {name}");
-            values.insert(name, Some(value.replace('\0', "$")));
-        }
-        Self::new(values)
+        let invalid_file = |error: &(dyn std::error::Error + 'static)| {
+            Status::bad_request(format!("invalid .env file: {}", Message::from_error(error)))
+        };
+        let text = coracle_util::text::decode(body).map_err(|error| invalid_file(&error))?;
+        let values = env_file::parse(&text).map_err(|error| invalid_file(&error))?;
+        Self::new(values.into_iter().map(|(name, value)| (name, Some(value))).collect())
     }
 
     /// The secret variables that `app` has with this template; `None` if there are none.
@@ -208,15 +190,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_env_files_without_expanding_variables() {
-        let file =
-            "\u{feff}# Comment\r\nexport A=pa$PATH # note\r\nB=\"two\nlines ${PATH}\"\n\nC='a \\ b'\nD=\n";
-        let changes = SecretChanges::from_env_file(file.as_bytes()).unwrap();
-        let values: Vec<_> = changes.values.values().flatten().collect();
-        assert_eq!(values, ["pa$PATH", "two\nlines ${PATH}", "a \\ b", ""]);
+    fn reads_env_files_as_windows_saves_them() {
+        let file: Vec<u8> = "\u{feff}A=My Shop\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(SecretChanges::from_env_file(&file).unwrap().values["A"].as_deref(), Some("My Shop"));
 
-        let error = SecretChanges::from_env_file(b"A=1\nB=top secret").err().unwrap();
-        assert!(error.message.contains("the entry after A") && !error.message.contains("top"), "{error}");
-        assert!(SecretChanges::from_env_file(format!("{}A=1", " ".repeat(1000)).as_bytes()).is_err());
+        let error = SecretChanges::from_env_file(b"A=caf\xe9").err().unwrap();
+        assert!(error.message.contains("save the file as UTF-8"), "{error}");
+        let error = SecretChanges::from_env_file(b"A=1\nB=a#b").err().unwrap();
+        assert!(error.message.starts_with("invalid .env file: line 2: "), "{error}");
     }
 }
