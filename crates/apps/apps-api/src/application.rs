@@ -37,6 +37,9 @@ pub struct Application {
     pub image: String,
     /// The settings that a partial change builds on, under the names of the App's fields.
     pub options: AppSpec,
+    /// Identifies the project that `coracle deploy` last deployed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// The number of its latest release, or of the one that the request created or waited for; 0 if there is none.
     pub release: u32,
     /// The number of the latest release that became healthy.
@@ -197,7 +200,9 @@ impl Application {
             urls: status.hosts.iter().flat_map(|host| host.urls.clone()).collect(),
             hosts: hosts.clone(),
             image: base.template.image.clone(),
+            project: base.project,
             options: AppSpec {
+                project: None,
                 template: settings_of(base.template),
                 suspend: false,
                 restarted_at: None,
@@ -240,7 +245,14 @@ impl ReleaseSummary {
 
 /// Removes the fields that are not settings.
 fn settings_of(template: Template) -> Template {
-    Template { image: String::new(), secret_variables: None, revision: None, from_release: None, ..template }
+    Template {
+        image: String::new(),
+        secret_variables: None,
+        revision: None,
+        from_release: None,
+        restore_secrets: false,
+        ..template
+    }
 }
 
 /// Whether a condition with this reason code is false only until something in progress has finished.

@@ -91,7 +91,6 @@ fn copy(original: &AppSpec, expires_at: Timestamp, copies_secrets: bool) -> Resu
     if original.template.volume_claim.is_some() || original.template.host_path.is_some() {
         spec.template.volume = Some(VOLUME_SIZE.to_owned());
     }
-    spec.template.from_release = None;
     Ok(AppSpec { expires_at: Some(expires_at), suspend: false, restarted_at: None, ..spec })
 }
 

@@ -1,6 +1,6 @@
 //! Reads what a new release is made of: the image behind its tag, and its Secrets and ConfigMaps.
 
-use coracle_apps_types::{App, History, ImageTraits, Template, names, reason};
+use coracle_apps_types::{App, History, ImageTraits, Release, Template, names, reason};
 use coracle_client::Api;
 use coracle_client::driver::SnapshotError;
 use coracle_images::{CLUSTER_REGISTRY, Digest, Document, Reference, builtin, spin_application};
@@ -60,12 +60,20 @@ impl Reader<'_> {
         // Pods use this one directly, since it is immutable.
         self.optional_secret(template.secret_variables.as_deref()).await?;
 
-        if let Some(earlier) = plan::reusable_release(template, history) {
+        let earlier = plan::reusable_release(template, history);
+        let config_maps = match earlier.and_then(Release::config_maps_copy) {
+            Some(copy) => self.optional_secret(Some(copy)).await?,
+            None => self.config_maps(template).await?,
+        };
+        if let Some(earlier) = earlier
+            && template.restore_secrets
+        {
             let variables = self.optional_secret(earlier.spec.variables_copy.as_deref()).await?;
             let runtime_config = self.optional_secret(earlier.spec.runtime_config_copy.as_deref()).await?;
-            return Ok(Inputs { image, traits, variables, runtime_config });
+            return Ok(Inputs { image, traits, variables, config_maps, runtime_config });
         }
-        let variables = self.variables(template).await?;
+
+        let variables = self.variables(template, config_maps.clone()).await?;
         let mut runtime_config = self.optional_secret(template.runtime_config.as_deref()).await?;
         runtime_config.retain(|key, _| key == names::RUNTIME_CONFIG_KEY);
         if let Some(name) = &template.runtime_config
@@ -74,17 +82,22 @@ impl Reader<'_> {
             let message = format!("Secret {name} has no key {}", names::RUNTIME_CONFIG_KEY);
             return Err(Problem::new(reason::SOURCE_NOT_FOUND, message).into());
         }
-        Ok(Inputs { image, traits, variables, runtime_config })
+        Ok(Inputs { image, traits, variables, config_maps, runtime_config })
     }
 
-    /// Secrets take precedence over ConfigMaps, and later ones over earlier ones.
-    async fn variables(&self, template: &Template) -> Result<SecretData, Error> {
+    /// Later ConfigMaps take precedence over earlier ones.
+    async fn config_maps(&self, template: &Template) -> Result<SecretData, Error> {
         let mut variables = SecretData::new();
         for name in &template.config_maps {
             let found = Api::<ConfigMap>::namespaced(self.client.clone(), self.namespace).get_opt(name).await;
             let data = require("ConfigMap", name, found)?.data.into_iter().flatten();
             variables.extend(data.map(|(key, value)| (key, ByteString(value.into_bytes()))));
         }
+        Ok(variables)
+    }
+
+    /// Adds the Secrets to the variables from ConfigMaps. Later values take precedence over earlier ones.
+    async fn variables(&self, template: &Template, mut variables: SecretData) -> Result<SecretData, Error> {
         for name in &template.secrets {
             variables.extend(self.optional_secret(Some(name)).await?);
         }

@@ -30,7 +30,7 @@ pub struct App {
     #[schemars(skip)]
     pub metadata: ObjectMeta,
     /// The code and the settings. Changing hosts, issuer, replicas, scaleToZero, maxReplicas, targetCpu, schedules,
-    /// runOverrides, expiresAt, suspend or restartedAt starts no release, and a rollback keeps them. Changing any other
+    /// runOverrides, expiresAt, suspend, restartedAt or project starts no release, and a rollback keeps them. Changing any other
     /// field starts a release.
     pub spec: AppSpec,
     /// The most recently observed state.
@@ -82,6 +82,10 @@ pub struct AppSpec {
     /// Any text, usually a time. Changing it replaces the pods without starting a release.
     #[serde(skip_serializing_if = "is_default")]
     pub restarted_at: Option<String>,
+    /// Identifies the project that `coracle deploy` last deployed, so that another project with the same default name
+    /// does not replace it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub project: Option<String>,
 }
 
 /// The code of an application and the settings that its pods depend on.
@@ -186,10 +190,13 @@ pub struct Template {
     /// Any text. Changing it starts a release, which picks up a moved tag and changed Secrets and ConfigMaps.
     #[serde(skip_serializing_if = "is_default")]
     pub revision: Option<String>,
-    /// The number of a release whose copies of Secrets and ConfigMaps are reused, if all other fields are that
-    /// release's. A rollback sets this field.
+    /// The number of a release whose copy of ConfigMaps is reused, if the other fields are that release's, except for
+    /// secrets and storage. A rollback sets this field.
     #[serde(skip_serializing_if = "is_default")]
     pub from_release: Option<u32>,
+    /// With fromRelease, also reuses that release's copies of Secrets instead of their current values.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restore_secrets: bool,
 }
 
 /// How an application runs.

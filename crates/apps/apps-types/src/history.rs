@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use crate::app::Template;
-use crate::release::Release;
+use crate::release::{ImageTraits, Release};
 
 /// How many of the latest releases are retained among those that served, and among the others.
 const SERVED_MAX: usize = 10;
@@ -46,13 +46,21 @@ impl History {
         self.iter().find(|release| release.has_served())
     }
 
-    /// The release that a rollback returns to by default: the last healthy one before the one that is serving. Releases
-    /// that are the same as the serving one are skipped, because returning to them would change nothing.
+    /// What an image declares, if a release has it.
     #[must_use]
-    pub fn previous(&self) -> Option<&Release> {
+    pub fn traits_of(&self, image: &str) -> Option<ImageTraits> {
+        let release = self.iter().find(|release| release.image() == image);
+        release.map(|release| release.spec.traits)
+    }
+
+    /// The release that a rollback returns to by default: the last healthy one before the one that is serving. Releases
+    /// that differ from the serving one only in what the rollback keeps are skipped, because returning to them would
+    /// change nothing.
+    #[must_use]
+    pub fn previous(&self, restores_secrets: bool) -> Option<&Release> {
         let mut served = self.iter().filter(|release| release.has_served());
         let serving = served.next()?;
-        served.find(|release| !is_same(release, serving))
+        served.find(|release| !is_same(release, serving, restores_secrets))
     }
 
     /// The releases beyond the retention limits.
@@ -64,10 +72,18 @@ impl History {
 }
 
 /// Whether two releases run the same code with the same settings and variables.
-fn is_same(one: &Release, other: &Release) -> bool {
-    let settings =
-        |release: &Release| Template { revision: None, from_release: None, ..release.rollback_template() };
-    settings(one) == settings(other) && one.secret_names().eq(other.secret_names())
+fn is_same(one: &Release, other: &Release, compares_secrets: bool) -> bool {
+    if compares_secrets && !one.secret_names().eq(other.secret_names()) {
+        return false;
+    }
+    let settings = |release: &Release| {
+        let mut template = Template { revision: None, from_release: None, ..release.rollback_template() };
+        if !compares_secrets {
+            template.keep_secrets(&Template::default());
+        }
+        template.without_storage()
+    };
+    settings(one) == settings(other) && one.config_maps_copy() == other.config_maps_copy()
 }
 
 #[cfg(test)]
@@ -76,12 +92,13 @@ mod tests {
 
     use super::*;
 
-    /// Each word is a release, oldest first: its image, and `+` if it served.
+    /// Each word is a release, oldest first: its image, optionally its secret, and `+` if it served.
     fn history(text: &str) -> History {
         let release = |(word, number): (&str, u32)| {
             let mut release = Release::default();
             release.spec.number = number;
             release.spec.image = word[..1].to_owned();
+            release.spec.template.secret_variables = word.get(1..word.len() - 1).map(str::to_owned);
             release.status.served_at = word.ends_with('+').then_some(Timestamp::UNIX_EPOCH);
             Arc::new(release)
         };
@@ -101,8 +118,15 @@ mod tests {
             ("a+ b+ c- b+", Some(1)),
             ("a+ b+ a+", Some(2)),
         ] {
-            assert_eq!(history(text).previous().map(|release| release.spec.number), expected, "{text}");
+            assert_eq!(history(text).previous(false).map(|release| release.spec.number), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn rollback_skips_a_change_of_secrets_unless_it_restores_them() {
+        let history = history("a1+ b1+ b2+");
+        assert_eq!(history.previous(false).unwrap().spec.number, 1);
+        assert_eq!(history.previous(true).unwrap().spec.number, 2);
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub mod run;
 mod run_summary;
 pub mod settings;
 mod status;
+mod succession;
 pub mod validation;
 
 use coracle_definitions::{impl_resource, is_default};

@@ -45,6 +45,9 @@ pub struct ReleaseSpec {
     /// The Secret with a copy of the variables from the template's Secrets and ConfigMaps.
     #[serde(skip_serializing_if = "is_default")]
     pub variables_copy: Option<String>,
+    /// The Secret with a copy of only the template's ConfigMaps, if it also has Secrets. A rollback reuses it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub config_maps_copy: Option<String>,
     /// The Secret with a copy of the template's runtime configuration.
     #[serde(skip_serializing_if = "is_default")]
     pub runtime_config_copy: Option<String>,
@@ -225,14 +228,29 @@ impl Release {
         Template {
             image: self.image().to_owned(),
             from_release: Some(self.spec.number),
+            restore_secrets: false,
             ..self.spec.template.clone()
         }
     }
 
-    /// The names of the Secrets that its pods use.
+    /// The Secret with the values that its ConfigMaps had, and no others.
+    #[must_use]
+    pub fn config_maps_copy(&self) -> Option<&str> {
+        match self.spec.template.secrets.is_empty() {
+            true => self.spec.variables_copy.as_deref(),
+            false => self.spec.config_maps_copy.as_deref(),
+        }
+    }
+
+    /// The names of the Secrets that its pods or a rollback to it use.
     pub fn secret_names(&self) -> impl Iterator<Item = &str> {
         let spec = &self.spec;
-        let names = [&spec.variables_copy, &spec.runtime_config_copy, &spec.template.secret_variables];
+        let names = [
+            &spec.variables_copy,
+            &spec.config_maps_copy,
+            &spec.runtime_config_copy,
+            &spec.template.secret_variables,
+        ];
         names.into_iter().filter_map(|name| name.as_deref())
     }
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use crate::app::{AppSpec, Schedule};
-use crate::release::VOLUME_DEFAULT;
 use crate::validation::InvalidSetting;
 
 /// A field of the spec that users set.
@@ -289,6 +288,23 @@ impl Change {
         self.set.iter().any(|(one, _)| *one == setting)
     }
 
+    /// Whether the change sets or removes the field with this name.
+    #[must_use]
+    pub fn names(&self, field: &str) -> bool {
+        self.unsets(field) || self.set.iter().any(|(setting, _)| setting.field == field)
+    }
+
+    /// Makes each list that the change sets replace the current one. A node selector counts as a list.
+    pub fn replace_lists(&mut self) {
+        for setting in ALL {
+            let is_list =
+                matches!(setting.shape, Shape::List | Shape::Schedules) || setting.field == "eachNode";
+            if is_list && self.sets(setting) {
+                self.unset.push((setting, None));
+            }
+        }
+    }
+
     /// Whether the change removes all or part of the field with this name.
     #[must_use]
     pub fn unsets(&self, field: &str) -> bool {
@@ -346,16 +362,6 @@ impl Change {
         let mut changed: AppSpec = serde_json::from_value(fields.into())
             .map_err(|error| InvalidSetting::new("spec", "", format!("valid settings: {error}")))?;
 
-        // The application still needs its data after the setting that implied the volume is removed.
-        let template = &mut changed.template;
-        let had_implied_volume = spec.template.has_database() && !spec.template.names_storage();
-        if had_implied_volume
-            && !template.has_database()
-            && !template.names_storage()
-            && !self.unsets("volume")
-        {
-            template.volume = Some(VOLUME_DEFAULT.to_owned());
-        }
         // A limit has no meaning after the last autoscaler is removed.
         if !changed.is_autoscaled() && spec.is_autoscaled() && changed.max_replicas == spec.max_replicas {
             changed.max_replicas = None;
@@ -438,8 +444,6 @@ pub(crate) mod tests {
             ("env=A=1&env=B=2&cpu=1", "unset=env:A&unset=cpu&unset=memory", "env=B=2"),
             ("host=a&host=b&arg=1", "unset=host&host=c&arg=2", "host=c&arg=2"),
             ("schedule=@daily /a&schedule=@daily /b", "unset=schedule:@daily /a", "schedule=@daily /b"),
-            ("migrations=sql", "unset=migrations", "volume=1Gi"),
-            ("migrations=sql", "unset=migrations&unset=volume", ""),
             ("replicas=2", "scaleToZero=1m", "scaleToZero=1m"),
             ("scaleToZero=1m&maxReplicas=3", "replicas=2", "replicas=2"),
             ("replicas=2&targetCpu=1", "eachNode=site=a", "eachNode=site=a"),

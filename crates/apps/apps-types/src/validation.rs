@@ -117,6 +117,9 @@ pub fn validate_values(spec: &AppSpec) -> Result {
     check_list("hosts", &spec.hosts, HOSTS_MAX)?;
     check("scaleToZero", &spec.scale_to_zero, "a duration of at least 1s, such as 5m", within(IDLE_TIMES))?;
     check("targetCpu", &spec.target_cpu, "a quantity of at least 1m, such as 250m", at_least("1m"))?;
+    check("project", &spec.project, "up to 1,024 printable ASCII characters", |text| {
+        text.len() <= TEXT_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic())
+    })?;
     check_count("maxReplicas", spec.max_replicas.map(u32::from), u16::MAX.into())?;
 
     spec.schedules.iter().try_for_each(validate_schedule)?;

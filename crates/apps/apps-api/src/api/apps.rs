@@ -26,6 +26,7 @@ use crate::application::{self, Application, ReleaseSummary};
 use crate::caller::{Caller, collection_path, decode};
 use crate::data;
 use crate::deploy::precondition::Precondition;
+use crate::deploy::rollback::Rollback;
 use crate::deploy::secrets::SecretChanges;
 use crate::deploy::update::Update;
 use crate::deploy::{self, Edit, WriteOptions, Written, wait};
@@ -43,10 +44,10 @@ const PREVIEW_LIFETIMES: RangeInclusive<Duration> =
 pub(super) fn routes() -> ApiRouter {
     let app = get_with(get, |operation| named(operation, "getApp", "Get an application"))
         .put_with(replace, |operation| {
-            creating(named(operation, "deployApp", "Create an application, or replace its code and settings"))
+            creating(named(operation, "deployApp", "Create an application, or replace its code"))
                 .description(
-                    "Requires a body or image. Omitted settings return to their defaults, except for replicas. \
-                     Secret variables and suspension are retained.",
+                    "Requires a body or image. Omitted settings are retained. Parameters replace lists and eachNode, \
+                     and add to env and podAnnotations.",
                 )
         })
         .patch_with(update, |operation| {
@@ -148,6 +149,20 @@ struct ImageOption {
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct ReplaceOption {
+    /// Returns omitted settings to their defaults, except for the number of pods and the location of data.
+    replace: bool,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct ProjectOption {
+    /// Identifies the project that the code is from. `coracle deploy` sets it.
+    project: Option<String>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 struct DryRunOption {
     /// With All, checks the request without changing anything.
@@ -173,7 +188,7 @@ struct CopySecretsOption {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct ReleaseOption {
-    /// The number of a release. The default is the latest one, or for a rollback, the previous healthy one.
+    /// The number of a release. The default is the latest one.
     #[schemars(range(min = 1, max = 4_294_967_295_u32))]
     release: Option<u32>,
 }
@@ -285,6 +300,9 @@ async fn get(
 async fn replace(
     id: AppId,
     Settings(change): Settings,
+    Parameters(UnsetOption { unset }): Parameters<UnsetOption>,
+    Parameters(ReplaceOption { replace }): Parameters<ReplaceOption>,
+    Parameters(ProjectOption { project }): Parameters<ProjectOption>,
     Parameters(ImageOption { image }): Parameters<ImageOption>,
     Parameters(dry_run): Parameters<DryRunOption>,
     Wait(timeout): Wait,
@@ -293,9 +311,17 @@ async fn replace(
     content: Content<Code>,
 ) -> Result<Reply<Application>> {
     let options = WriteOptions { precondition, is_dry_run: dry_run.is_set(timeout)? };
+    let mut change = with_unset(change, &unset)?;
+    change.replace_lists();
     caller.may_change(&id).await?;
-    let mut update = Update { image, change, replaces_settings: true, ..Update::default() };
+    let mut update = Update { image, change, replaces_settings: replace, project, ..Update::default() };
     receive_code(&caller, &id, &mut update, content).boxed().await?;
+    if update.package.is_none() && update.image.is_none() {
+        return Err(Status::bad_request(
+            "the request has no body: expected a WebAssembly module, a tar archive, or the parameter image",
+        )
+        .into());
+    }
     submit(&caller, &id, Edit::Update(Box::new(update)), &options, timeout).await
 }
 
@@ -305,6 +331,7 @@ async fn update(
     Settings(change): Settings,
     Parameters(UnsetOption { unset }): Parameters<UnsetOption>,
     Parameters(CopySecretsOption { copy_secrets_from }): Parameters<CopySecretsOption>,
+    Parameters(ProjectOption { project }): Parameters<ProjectOption>,
     Parameters(ImageOption { image }): Parameters<ImageOption>,
     Parameters(dry_run): Parameters<DryRunOption>,
     Wait(timeout): Wait,
@@ -313,7 +340,7 @@ async fn update(
     mut content: Content<CodeOrPatch>,
 ) -> Result<Reply<Application>> {
     let options = WriteOptions { precondition, is_dry_run: dry_run.is_set(timeout)? };
-    let mut update = Update { image, change: with_unset(change, &unset)?, ..Update::default() };
+    let mut update = Update { image, change: with_unset(change, &unset)?, project, ..Update::default() };
     caller.may_change(&id).await?;
     if let Some(name) = copy_secrets_from {
         // A caller who may change an application can read its secrets by deploying code.
@@ -388,12 +415,12 @@ async fn list_releases(
 
 async fn roll_back(
     id: AppId,
-    Parameters(ReleaseOption { release }): Parameters<ReleaseOption>,
+    Parameters(rollback): Parameters<Rollback>,
     Wait(timeout): Wait,
     precondition: Precondition,
     caller: Caller,
 ) -> Result<Reply<Application>> {
-    act(&caller, &id, Edit::Rollback(release), precondition, timeout).await
+    act(&caller, &id, Edit::Rollback(rollback), precondition, timeout).await
 }
 
 async fn restart(
@@ -481,7 +508,7 @@ fn with_unset(mut change: Change, unset: &[String]) -> std::result::Result<Chang
     Ok(change)
 }
 
-/// Adds the code in a request's body to an update. A full replacement needs either that or an image.
+/// Adds the code in a request's body to an update.
 async fn receive_code<F>(
     caller: &Caller,
     id: &AppId,
@@ -497,7 +524,7 @@ async fn receive_code<F>(
     if has_code && update.image.is_some() {
         return Err(Status::bad_request("parameter image cannot be combined with a body").into());
     }
-    if has_code || (update.replaces_settings && update.image.is_none()) {
+    if has_code {
         let uploads = &caller.shared.uploads;
         let upload = uploads.receive(caller, id, &mut content.body).await?;
         update.package = Some(uploads.package(caller, id, upload).await?);

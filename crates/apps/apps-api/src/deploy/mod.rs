@@ -2,12 +2,14 @@
 //!
 //! - `images` keeps the images of releases in the registry.
 //! - `update` derives a new spec from a request, and `secrets` the Secret for secret variables.
+//! - `rollback` derives a spec from an earlier release.
 //! - `precondition` evaluates `If-Match`.
 //! - `wait` watches the App's status, and `probe` confirms that a gateway routes to it.
 
 pub(crate) mod images;
 pub(crate) mod precondition;
 mod probe;
+pub(crate) mod rollback;
 pub(crate) mod secrets;
 pub(crate) mod update;
 pub(crate) mod wait;
@@ -29,12 +31,12 @@ use kube::core::PartialObjectMeta;
 use serde_json::json;
 
 use self::precondition::Precondition;
+use self::rollback::Rollback;
 use self::secrets::SecretChanges;
 use self::update::Update;
-use crate::application::{self, not_found};
+use crate::application::not_found;
 use crate::caller::{Caller, Client, collection_path, decode, object_path};
 use crate::id::AppId;
-use crate::invalid::invalid_setting;
 use crate::reason::NAME_CONFLICT;
 
 /// Attempts to write an App that others are changing too, as the controller does its status; 409 after that.
@@ -49,8 +51,8 @@ pub(crate) enum Edit {
     Update(Box<Update>),
     /// Changes secret variables.
     Secrets(SecretChanges),
-    /// Returns to the release with this number, or else to the previous healthy one.
-    Rollback(Option<u32>),
+    /// Returns to an earlier release.
+    Rollback(Rollback),
     /// Replaces the pods.
     Restart,
     /// Stops the application, or starts it again.
@@ -162,8 +164,8 @@ async fn attempt(
             };
             secrets::prepare(caller, current.insert(app), changes, &mut warnings).await?
         }
-        Edit::Rollback(number) => {
-            roll_back(caller, current.as_ref().ok_or_else(|| not_found(id))?, *number).await?
+        Edit::Rollback(rollback) => {
+            rollback.prepare(caller, current.as_ref().ok_or_else(|| not_found(id))?).await?
         }
         Edit::Restart => {
             let app = current.as_ref().ok_or_else(|| not_found(id))?;
@@ -175,36 +177,6 @@ async fn attempt(
     };
     let app = save(caller, id, current.as_ref(), spec, is_dry_run).await?;
     Ok(Written { app, is_new, starts_no_release, warnings })
-}
-
-async fn roll_back(caller: &Caller, app: &App, number: Option<u32>) -> Result<AppSpec, Status> {
-    let history = application::history(caller, app).await?;
-    let target = match number {
-        Some(number) => history.get(number),
-        None => history.previous(),
-    };
-    let target = target.ok_or_else(|| {
-        let missing =
-            number.map_or("previous release that served".to_owned(), |number| format!("release {number}"));
-        Status::failure(
-            404,
-            "NotFound",
-            format!("application {} has no {missing}", object::name(&app.metadata)),
-        )
-    })?;
-    if !target.has_served() {
-        return Err(crate::invalid::invalid(
-            "release",
-            &target.spec.number.to_string(),
-            "a release that has served",
-        ));
-    }
-
-    let mut spec = AppSpec { template: target.rollback_template(), ..app.spec.clone() };
-    update::retry_if_failed(&mut spec.template, app);
-    coracle_apps_types::validation::validate_for_image(&spec, target.spec.traits)
-        .map_err(|error| invalid_setting(&error))?;
-    Ok(spec)
 }
 
 /// Creates the App, or replaces the spec of exactly this version of it. A dry run checks admission for any version.

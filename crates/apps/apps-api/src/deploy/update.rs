@@ -5,9 +5,9 @@
 
 use axum::body::Body;
 use coracle_api::status::Status;
-use coracle_apps_types::settings::Change;
+use coracle_apps_types::settings::{self, Change};
 use coracle_apps_types::validation::{InvalidSetting, validate, validate_for_image};
-use coracle_apps_types::{App, AppSpec, Template, names};
+use coracle_apps_types::{App, AppSpec, History, ImageTraits, Template, names};
 use coracle_images::{CLUSTER_REGISTRY, Digest, Reference, builtin};
 use http::Request;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -31,8 +31,10 @@ pub(crate) struct Update {
     /// The reference of an existing image.
     pub(crate) image: Option<String>,
     pub(crate) change: Change,
-    /// Whether omitted settings return to their defaults.
+    /// Whether omitted settings return to their defaults, except for the number of pods and the location of data.
     pub(crate) replaces_settings: bool,
+    /// The project that the code is from.
+    pub(crate) project: Option<String>,
     /// The spec to start from instead of the App's own. The App keeps its secret variables.
     pub(crate) origin: Option<AppSpec>,
     /// Secret variables that replace the App's.
@@ -63,8 +65,12 @@ impl Update {
             None if self.new_image().is_some() || self.origin.is_some() => AppSpec::default(),
             None => return Err(not_found(id)),
         };
-        let mut spec = self.apply(&base).map_err(|error| invalid_setting(&error))?;
-        self.check(caller, current, &spec).await?;
+        let history = match current {
+            Some(app) => application::history(caller, app).await?,
+            None => History::default(),
+        };
+        let mut spec = self.apply(&base, &history).map_err(|error| invalid_setting(&error))?;
+        self.check(current, &history, &spec)?;
         warnings.extend(self.warnings(id, current, &base, &spec));
         if self.starts_no_release() {
             return Ok(spec);
@@ -85,7 +91,7 @@ impl Update {
         self.package.as_ref().map(|package| &package.image).or(self.image.as_ref())
     }
 
-    fn apply(&self, base: &AppSpec) -> Result<AppSpec, InvalidSetting> {
+    fn apply(&self, base: &AppSpec, history: &History) -> Result<AppSpec, InvalidSetting> {
         let mut base = base.clone();
         if let Some(origin) = &self.origin {
             let Template { secret_variables, revision, .. } = base.template;
@@ -95,37 +101,60 @@ impl Update {
             };
         }
 
-        let mut spec = if self.replaces_settings {
-            let mut spec = self.change.apply(&AppSpec::default())?;
-            spec.suspend = base.suspend;
-            spec.expires_at = base.expires_at;
-            spec.restarted_at.clone_from(&base.restarted_at);
-            spec.template.secret_variables.clone_from(&base.template.secret_variables);
-            spec.template.revision.clone_from(&base.template.revision);
-            // The number of pods is retained wherever it still applies.
-            let scaled = AppSpec { replicas: spec.replicas.or(base.replicas), ..spec.clone() };
-            if validate(&scaled).is_ok() { scaled } else { spec }
-        } else {
-            self.change.apply(&base)?
-        };
+        let kept = if self.replaces_settings { reset(&base)? } else { base.clone() };
+        let mut spec = self.change.apply(&kept)?;
         spec.template.image = self.new_image().unwrap_or(&base.template.image).clone();
+        spec.project = self.project.clone().or(spec.project);
+        if self.starts_no_release() {
+            return Ok(spec);
+        }
+
+        if !self.replaces_volume(&base.template) {
+            let traits = self.traits(history, &spec.template.image).unwrap_or_default();
+            spec.template.keep_volume(
+                traits,
+                &base.template,
+                history.traits_of(&base.template.image).unwrap_or_default(),
+            );
+        }
+        if self.replaces_settings && !self.change.names("replicas") {
+            // The number of pods is retained wherever it still applies.
+            let scaled = AppSpec { replicas: base.replicas, ..spec.clone() };
+            if validate(&scaled).is_ok() {
+                spec = scaled;
+            }
+        }
         Ok(spec)
     }
 
-    async fn check(&self, client: &Client, current: Option<&App>, spec: &AppSpec) -> Result<(), Status> {
-        let traits = match (&self.package, current) {
-            (Some(package), _) => Some(package.traits),
-            (None, Some(app)) if self.image.is_none() => {
-                let release = application::release(client, app, app.status.serving_release).await?;
-                release
-                    .filter(|release| release.image() == spec.template.image)
-                    .map(|release| release.spec.traits)
-            }
-            // The controller reads what other images declare.
-            (None, _) => None,
+    /// Whether the request names other storage for `/data`, or removes the storage that `base` has.
+    fn replaces_volume(&self, base: &Template) -> bool {
+        let in_use = match (&base.volume_claim, &base.host_path) {
+            (Some(_), _) => "volumeClaim",
+            (_, Some(_)) => "hostPath",
+            _ => "volume",
         };
+        let mut named = self.change.set.iter().map(|(setting, _)| setting.field);
+        self.change.unsets(in_use)
+            || named.any(|field| ["volume", "volumeClaim", "hostPath"].contains(&field))
+    }
+
+    /// What the next image declares, if that is known. The controller reads what other images declare.
+    fn traits(&self, history: &History, image: &str) -> Option<ImageTraits> {
+        match &self.package {
+            Some(package) => Some(package.traits),
+            None => history.traits_of(image),
+        }
+    }
+
+    fn check(&self, current: Option<&App>, history: &History, spec: &AppSpec) -> Result<(), Status> {
         validate(spec).map_err(|error| invalid_setting(&error))?;
-        if let Some(traits) = traits {
+        if let Some(traits) = self.traits(history, &spec.template.image) {
+            if let Some(serving) = history.serving()
+                && !self.starts_no_release()
+            {
+                serving.check_successor(&spec.template, traits).map_err(|error| invalid_setting(&error))?;
+            }
             validate_for_image(spec, traits).map_err(|error| invalid_setting(&error))?;
         }
 
@@ -184,6 +213,12 @@ impl Update {
     }
 }
 
+/// Returns a spec without its settings, except for the location of its key-value data.
+fn reset(spec: &AppSpec) -> Result<AppSpec, InvalidSetting> {
+    let removed = settings::ALL.iter().filter(|setting| setting.field != "keyValueStore");
+    Change { unset: removed.map(|setting| (setting, None)).collect(), set: Vec::new() }.apply(spec)
+}
+
 /// Makes a template pick up the current image, Secrets and ConfigMaps. 400 if one of the latter does not exist.
 pub(super) async fn refresh(
     privileged: &Client,
@@ -205,6 +240,7 @@ pub(super) async fn refresh(
         template.revision = Some(digest);
     }
     template.from_release = None;
+    template.restore_secrets = false;
     if let Some(app) = current {
         retry_if_failed(template, app);
     }

@@ -35,11 +35,11 @@ pub(crate) fn needs_release(app: &App, history: &History) -> bool {
 /// changes, except for the new revision with which a failed rollback is retried.
 pub(crate) fn reusable_release<'a>(template: &Template, history: &'a History) -> Option<&'a Release> {
     let release = history.get(template.from_release?)?;
-    let mut rollback = release.rollback_template();
+    let mut template = template.clone();
     if history.latest().is_some_and(|latest| !latest.has_served()) {
-        rollback.revision.clone_from(&template.revision);
+        template.revision.clone_from(&release.spec.template.revision);
     }
-    (rollback == *template).then_some(release)
+    release.is_restored_by(&template).then_some(release)
 }
 
 /// Takes the next step toward a Release for the spec, if one is needed. Returns what prevents that.
@@ -48,7 +48,7 @@ pub(super) fn create(context: &Context<'_>, changes: &mut Changes<'_>) -> Option
         Ok(inputs) => inputs,
         Err(problem) => return Some(problem.clone()),
     };
-    if let Err(problem) = check(context.app, inputs) {
+    if let Err(problem) = check(context, inputs) {
         return Some(problem);
     }
 
@@ -60,8 +60,12 @@ pub(super) fn create(context: &Context<'_>, changes: &mut Changes<'_>) -> Option
     let number = context.snapshot.history.latest().map_or(1, |latest| latest.spec.number.saturating_add(1));
     let variables = ensure_copy(context, changes, &format!("{number}-variables"), &inputs.variables);
     let config = ensure_copy(context, changes, &format!("{number}-config"), &inputs.runtime_config);
+    let template = &context.app.spec.template;
+    let config_maps = match template.secrets.is_empty() {
+        true => None,
+        false => ensure_copy(context, changes, &format!("{number}-config-maps"), &inputs.config_maps),
+    };
     if !changes.writes_kind("Secret") {
-        let template = &context.app.spec.template;
         let author = object::annotation(&context.app.metadata, names::AUTHOR).unwrap_or_default();
         let spec = ReleaseSpec {
             app: context.name.to_owned(),
@@ -70,6 +74,7 @@ pub(super) fn create(context: &Context<'_>, changes: &mut Changes<'_>) -> Option
             image: inputs.image.clone(),
             traits: inputs.traits,
             variables_copy: variables,
+            config_maps_copy: config_maps,
             runtime_config_copy: config,
             description: describe(template, &inputs.image, &context.snapshot.history),
             author: author.to_owned(),
@@ -80,11 +85,17 @@ pub(super) fn create(context: &Context<'_>, changes: &mut Changes<'_>) -> Option
     changes.problem(|_| true)
 }
 
-fn check(app: &App, inputs: &Inputs) -> Result<(), Problem> {
-    validate_for_image(&app.spec, inputs.traits)
-        .map_err(|error| Problem::new(reason::INVALID_SETTINGS, error))?;
+fn check(context: &Context<'_>, inputs: &Inputs) -> Result<(), Problem> {
+    let spec = &context.app.spec;
+    let template = &spec.template;
+    let invalid = |error| Problem::new(reason::INVALID_SETTINGS, error);
+    if let Some(serving) = context.serving
+        && reusable_release(template, &context.snapshot.history).is_none()
+    {
+        serving.check_successor(template, inputs.traits).map_err(invalid)?;
+    }
+    validate_for_image(spec, inputs.traits).map_err(invalid)?;
 
-    let template = &app.spec.template;
     let has_trial = !template.is_per_node() && template.type_ != Some(AppType::Job);
     if !has_trial && !pods::is_pinned(&inputs.image) {
         let message = format!("image {} has no digest, which a job or eachNode requires", inputs.image);

@@ -72,6 +72,8 @@ pub(crate) struct Inputs {
     pub(crate) image: String,
     pub(crate) traits: ImageTraits,
     pub(crate) variables: SecretData,
+    /// The variables from ConfigMaps, before Secrets have overridden them.
+    pub(crate) config_maps: SecretData,
     pub(crate) runtime_config: SecretData,
 }
 

@@ -49,14 +49,17 @@ pub enum AppCommand {
     Releases(AppName),
     /// Deploy the code and settings of an earlier release.
     ///
-    /// A rollback keeps the hosts, the scaling and the schedules. It does not change data or undo SQL migrations.
+    /// A rollback keeps the secrets, the volume, the hosts, the scaling and the schedules. It does not change data or undo SQL migrations.
     Rollback {
         /// The application.
         #[command(flatten)]
         name: AppName,
-        /// Number of the release to return to [default: the last healthy release before the serving one].
+        /// Number of the release to return to [default: the last healthy release with other code or settings].
         #[arg(long, value_name = "NUMBER")]
         release: Option<u32>,
+        /// Also restore the secrets that the release had, including those that you have since rotated.
+        #[arg(long)]
+        restore_secrets: bool,
         /// How long to wait.
         #[command(flatten)]
         wait: WaitArgs,

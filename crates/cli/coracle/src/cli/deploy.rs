@@ -13,7 +13,7 @@ pub struct DeployArgs {
     /// Project directory, directory of static files, .wasm file, spin.toml, or image name.
     #[arg(value_name = "DIR|FILE|IMAGE", default_value = ".")]
     pub source: String,
-    /// Application name [default: from coracle.toml, or the directory, file or image name].
+    /// Application name [default: from coracle.toml, or the project, file or image name].
     #[arg(long)]
     pub name: Option<String>,
     /// Namespace to deploy to [default: from coracle.toml or the kubeconfig].

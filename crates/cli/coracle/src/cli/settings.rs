@@ -101,7 +101,8 @@ pub struct SettingArgs {
     /// Remove a setting or one item of it, e.g. `memory`, `env:DEBUG` or `host:old.example.com` (repeatable).
     #[arg(long, value_name = "SETTING[:ITEM]")]
     pub unset: Vec<String>,
-    /// Remove all settings that the flags and coracle.toml do not specify, except for the number of pods.
+    /// Remove all settings that the flags and coracle.toml do not specify, except for the number of pods and the
+    /// location of data.
     #[arg(long)]
     pub replace: bool,
     /// Arguments to pass to the application.

@@ -70,8 +70,8 @@ async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
         AppCommand::Status(_) => status::show(&client()?, output).await,
         AppCommand::Releases(_) => status::releases(&client()?, output).await,
         AppCommand::Logs(flags) => logs::print(&client()?, &flags, output).await,
-        AppCommand::Rollback { release, wait, .. } => {
-            settings::roll_back(&client()?, release, wait, output).await
+        AppCommand::Rollback { release, restore_secrets, wait, .. } => {
+            settings::roll_back(&client()?, release, restore_secrets, wait, output).await
         }
         AppCommand::Scale { scale, wait, .. } => settings::scale(&client()?, &scale, wait, output).await,
         AppCommand::Restart(flags) => lifecycle::start(&client()?, "restart", flags.wait, output).await,

@@ -24,10 +24,12 @@ use crate::terminal;
 pub(super) async fn roll_back(
     client: &AppClient,
     release: Option<u32>,
+    restores_secrets: bool,
     wait: WaitArgs,
     format: AppOutput,
 ) -> Result<()> {
-    let query = release.map(|number| format!("?release={number}")).unwrap_or_default();
+    let mut query = format!("?restoreSecrets={restores_secrets}");
+    query.extend(release.map(|number| format!("&release={number}")));
     let response = client.call::<Application>(Method::POST, &format!("/rollback{query}")).await;
     // The description names the target. The rollback continues even if that cannot be read.
     if let Ok(app) = &response

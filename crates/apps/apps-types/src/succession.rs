@@ -1,0 +1,112 @@
+//! What a release takes over from the one before it, unless a user asks otherwise: its data, its secrets and its type.
+
+use crate::app::{AppType, Template};
+use crate::release::{ImageTraits, Release, VOLUME_DEFAULT};
+use crate::validation::InvalidSetting;
+
+impl Template {
+    /// Mounts the data that `previous` mounts at `/data`, if it mounts any. The traits are those of the two images.
+    pub fn keep_volume(&mut self, traits: ImageTraits, previous: &Self, previous_traits: ImageTraits) {
+        if !previous.mounts_data(previous_traits) {
+            return;
+        }
+        if previous.names_storage() {
+            self.volume.clone_from(&previous.volume);
+        }
+        self.volume_claim.clone_from(&previous.volume_claim);
+        self.host_path.clone_from(&previous.host_path);
+
+        // A database has implied the volume so far.
+        if !self.mounts_data(traits) {
+            self.volume = Some(VOLUME_DEFAULT.to_owned());
+        }
+    }
+
+    /// Uses the secret variables, the Secrets and the runtime configuration of `previous`.
+    pub fn keep_secrets(&mut self, previous: &Self) {
+        self.secret_variables.clone_from(&previous.secret_variables);
+        self.secrets.clone_from(&previous.secrets);
+        self.runtime_config.clone_from(&previous.runtime_config);
+    }
+
+    /// Removes the settings that locate data. A rollback does not restore them.
+    pub(crate) fn without_storage(self) -> Self {
+        Self { volume: None, volume_claim: None, host_path: None, key_value_store: None, ..self }
+    }
+
+    fn mounts_data(&self, traits: ImageTraits) -> bool {
+        self.names_storage() || self.has_database() || traits.sqlite
+    }
+}
+
+impl Release {
+    /// Checks that a release with this template and an image with these traits may replace this one.
+    ///
+    /// # Errors
+    /// If only its image would turn a service into a worker.
+    pub fn check_successor(&self, template: &Template, traits: ImageTraits) -> Result<(), InvalidSetting> {
+        if self.app_type() == AppType::Service && template.type_.is_none() && traits.cannot_serve {
+            let expected =
+                "a module that serves HTTP, or the type worker or job, because the application is a service";
+            return Err(InvalidSetting::new("image", &template.image, expected));
+        }
+        Ok(())
+    }
+
+    /// Whether `template` is a rollback to this release, without changes other than those that a rollback makes.
+    #[must_use]
+    pub fn is_restored_by(&self, template: &Template) -> bool {
+        let mut own = Template { restore_secrets: template.restore_secrets, ..self.rollback_template() };
+        if !template.restore_secrets {
+            own.keep_secrets(template);
+            // A rollback omits the variables that have since become secrets.
+            own.env.retain(|name, _| template.env.contains_key(name));
+        }
+        own.without_storage() == template.clone().without_storage()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::tests::spec;
+
+    /// A template and its image. `+` at the end stands for an image that declares a database.
+    fn version(text: &str) -> (Template, ImageTraits) {
+        let traits = ImageTraits { sqlite: text.ends_with('+'), ..ImageTraits::default() };
+        (spec(text.trim_end_matches('+')).unwrap().template, traits)
+    }
+
+    #[test]
+    fn data_stays_mounted() {
+        for (previous, next, expected) in [
+            ("", "volume=2Gi", "volume=2Gi"),
+            ("volume=5Gi", "", "volume=5Gi"),
+            ("volume=5Gi", "sqlite=a", "volume=5Gi&sqlite=a"),
+            ("volumeClaim=new", "volumeClaim=old", "volumeClaim=new"),
+            ("hostPath=/srv", "volume=1Gi", "hostPath=/srv"),
+            ("migrations=sql", "", "volume=1Gi"),
+            ("migrations=sql", "sqlite=a", "sqlite=a"),
+            ("sqlite=a", "volumeClaim=old", "volume=1Gi"),
+            ("+", "", "volume=1Gi"),
+            ("+", "+", ""),
+        ] {
+            let (previous_template, previous_traits) = version(previous);
+            let (mut template, traits) = version(next);
+            template.keep_volume(traits, &previous_template, previous_traits);
+            assert_eq!(template, version(expected).0, "{previous} {next}");
+        }
+    }
+
+    #[test]
+    fn only_an_explicit_type_turns_a_service_into_a_worker() {
+        let command = ImageTraits { cannot_serve: true, ..ImageTraits::default() };
+        let mut release = Release::default();
+        release.check_successor(&version("").0, command).unwrap_err();
+        release.check_successor(&version("type=worker").0, command).unwrap();
+        release.check_successor(&version("").0, ImageTraits::default()).unwrap();
+
+        release.spec.traits = command;
+        release.check_successor(&version("").0, command).unwrap();
+    }
+}
