@@ -9,6 +9,7 @@ pub mod action;
 pub mod address_ranges;
 pub mod autonomy;
 pub mod cluster_defaults;
+pub mod data_generation;
 pub mod device;
 pub mod gateway;
 pub mod node_grant;
