@@ -13,8 +13,9 @@ use crate::unpack::Meter;
 pub(super) struct Summary {
     /// The digest of the uncompressed archive.
     pub(super) diff_id: Digest,
-    /// The directories that directly contain files, with a trailing slash. The root is the empty string.
-    pub(super) directories: BTreeSet<String>,
+    /// The directories that directly contain files, with a trailing slash. The root is the empty string. Also the SQL
+    /// files, which may be migrations.
+    pub(super) names: BTreeSet<String>,
     size: Size,
 }
 
@@ -39,10 +40,13 @@ pub(super) fn summarize(layer: &[u8], total: &mut Size, bytes_max: u64) -> Resul
 fn read(layer: &[u8], bytes_max: u64) -> Result<Summary, PackError> {
     let mut tar = Meter::new(MultiGzDecoder::new(layer), bytes_max);
     let mut size = Size::default();
-    let mut directories = BTreeSet::new();
+    let mut names = BTreeSet::new();
     let entries = for_each_file(&mut tar, |name, _| {
         let path = check_path(name)?;
-        directories.insert(path.trim_end_matches(|character: char| character != '/').to_owned());
+        names.insert(path.trim_end_matches(|character: char| character != '/').to_owned());
+        if path.ends_with(".sql") {
+            names.insert(path.clone());
+        }
         size.name_bytes += path.len();
         size.check(bytes_max)
     });
@@ -50,7 +54,7 @@ fn read(layer: &[u8], bytes_max: u64) -> Result<Summary, PackError> {
     size.bytes = bytes;
     size.check(bytes_max)?;
     size.entries = entries?;
-    Ok(Summary { diff_id, directories, size })
+    Ok(Summary { diff_id, names, size })
 }
 
 impl Size {

@@ -51,7 +51,7 @@ pub struct AppImage {
     pub manifest: Bytes,
     /// The configuration and the layers.
     pub blobs: Vec<(Digest, Bytes)>,
-    /// The relative paths of the files in the tar layer, and of the directories in embedded layers.
+    /// The relative paths of the files in the tar layer, and of the directories and SQL files in embedded layers.
     names: Vec<String>,
 }
 
@@ -134,10 +134,22 @@ impl AppImage {
     /// Whether there are files below `path`, which is absolute or relative to the project's directory.
     #[must_use]
     pub fn has_directory(&self, path: &str) -> bool {
+        self.names_below(path).next().is_some()
+    }
+
+    /// Whether the directory `path` has SQL files in its subdirectories, but none of its own.
+    #[must_use]
+    pub fn has_only_nested_sql(&self, path: &str) -> bool {
+        let files: Vec<_> = self.names_below(path).filter(|name| name.ends_with(".sql")).collect();
+        !files.is_empty() && files.iter().all(|name| name.contains('/'))
+    }
+
+    /// The names below a directory, relative to it.
+    fn names_below(&self, path: &str) -> impl Iterator<Item = &str> {
         let path = Path::new(project_directory(&self.names)).join(path);
         let path = normalize(&path.to_string_lossy());
         let prefix = if path.is_empty() { path } else { format!("{path}/") };
-        self.names.iter().any(|name| name.starts_with(&prefix))
+        self.names.iter().filter_map(move |name| name.strip_prefix(prefix.as_str()))
     }
 
     /// By default, the files are in the root, because wasi-libc resolves relative paths there, whatever the working directory.
@@ -197,7 +209,7 @@ impl AppImage {
         for layer in embedded {
             let digest = Digest::of(&layer);
             let summary = layers::summarize(&layer, &mut total, module_bytes_max() as u64)?;
-            names.extend(summary.directories);
+            names.extend(summary.names);
             diff_ids.push(summary.diff_id);
             blobs.push((media::FILES, digest, layer));
         }

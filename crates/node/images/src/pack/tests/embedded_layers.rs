@@ -93,6 +93,23 @@ async fn rejects_hostile_and_misplaced_layers() {
 }
 
 #[test]
+fn detects_migrations_that_are_only_in_subdirectories() {
+    for (names, expected) in [
+        ("m/init/up.sql m/lock.toml", true),
+        ("m/1.sql m/archive/0.sql", false),
+        ("m/meta/journal.json other/a/1.sql", false),
+    ] {
+        let mut files: Vec<_> = names.split(' ').map(|name| (name, &b""[..])).collect();
+        let embedded = AppImage::from_body(module(&[layer(&files)])).unwrap();
+        assert_eq!(embedded.has_only_nested_sql("m"), expected, "{names}");
+
+        files.push(("app.wasm", COMPONENT));
+        let archive = AppImage::from_body(layer(&files).into()).unwrap();
+        assert_eq!(archive.has_only_nested_sql("m"), expected, "{names}");
+    }
+}
+
+#[test]
 fn directories_are_relative_to_the_project() {
     let files = [("app/m/1.sql", &b""[..]), ("app/.coracle/project", b"")];
     assert!(AppImage::from_body(module(&[layer(&files)])).unwrap().has_directory("m"));
