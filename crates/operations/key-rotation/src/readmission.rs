@@ -7,6 +7,7 @@ use coracle_api::status::Status;
 use coracle_bootstrap::expired_certs::RenewalRequest;
 use coracle_client::Api;
 use coracle_objects::cluster_defaults::CERTIFICATE_LIFETIME_S;
+use coracle_objects::device::NAMESPACES;
 use coracle_objects::restore::{READMISSION, Restore};
 use coracle_pki::tls;
 use k8s_openapi::ByteString;
@@ -70,7 +71,8 @@ pub(crate) async fn certificate(
         return Err(rejected("was rejected"));
     }
     let message = format!(
-        "the cluster was restored without Node {name}: run `kubectl certificate approve {request_name}` to readmit it"
+        "the cluster was restored without Node {name}: run `kubectl certificate approve {request_name}` to readmit it, \
+         and list its namespaces in the Node's annotation {NAMESPACES}"
     );
     Err(Status::failure(403, "Forbidden", message))
 }

@@ -19,6 +19,10 @@ pub(super) const CREATED_FOR: &str = "coracle.dev/created-for-request";
 pub(super) fn new_node(request: &CertificateSigningRequest, name: String) -> Node {
     let mut annotations = vec![(CREATED_FOR.to_owned(), object::name(&request.metadata).to_owned())];
     annotations.extend(granting_token(request).map(|id| (JOIN_TOKEN.to_owned(), id.to_owned())));
+    // The namespaces that the machine served were lost with its Node, so an administrator must list them again.
+    if token_id(request).is_none() && is_readmission(request) {
+        annotations.push((device::NAMESPACES.to_owned(), String::new()));
+    }
     let annotations = Some(annotations.into_iter().collect());
     let metadata = ObjectMeta { name: Some(name), annotations, ..ObjectMeta::default() };
 
@@ -42,6 +46,13 @@ pub(super) fn conflict(
     let name = object::name(&node.metadata);
     if grant(request).is_device && !device::is_device(node) {
         return Some(format!("Node {name} is not a device: delete it, or choose another node name"));
+    }
+    // The backup has the Node of an earlier join, which may serve more namespaces than the one that was lost.
+    let created_for = object::annotation(&node.metadata, CREATED_FOR);
+    if token_id(request).is_none()
+        && created_for.is_some_and(|other| other != object::name(&request.metadata))
+    {
+        return Some(format!("Node {name} is from an earlier join: delete it, and then delete this request"));
     }
     if is_entitled || object::annotation(&node.metadata, JOIN_TOKEN) == granting_token(request) {
         return None;
@@ -146,6 +157,22 @@ mod tests {
             let node = new_node(creator, "n".to_owned());
             assert_eq!(conflict(joining, &node, is_entitled).is_none(), is_signed, "row {row}");
         }
+    }
+
+    #[test]
+    fn a_readmitted_device_serves_no_namespace() {
+        let annotations = json!({coracle_objects::restore::READMISSION: "true"});
+        let readmission = json!({
+            "metadata": {"name": "readmit-n-1", "annotations": annotations},
+            "spec": {"request": "", "signerName": ""},
+        });
+        let readmission: CertificateSigningRequest = serde_json::from_value(readmission).unwrap();
+        let node = new_node(&readmission, "n".to_owned());
+        assert_eq!(device::exclusion(&node, "default", true), Some(device::Exclusion::Namespace));
+        assert_eq!(conflict(&readmission, &node, true), None);
+
+        let earlier = new_node(&device_request("device"), "n".to_owned());
+        assert!(conflict(&readmission, &earlier, true).is_some());
     }
 
     #[test]
