@@ -96,6 +96,7 @@ impl Backup {
 /// The volume backups of the whole cluster. Callers must have authorized the request.
 ///
 /// Backups belong to a claim's name, so they can be listed and opened after the claim is deleted or recreated.
+/// Deleting an application's data ends that.
 pub trait VolumeBackups: Send + Sync {
     /// Lists a claim's backups, newest first.
     fn list<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Vec<Backup>, Status>>;

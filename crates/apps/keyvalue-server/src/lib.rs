@@ -30,6 +30,8 @@ use coracle_host_interfaces::keyvalue::KEY_BYTES_MAX;
 pub use coracle_host_interfaces::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 use coracle_host_interfaces::keyvalue::cluster::{self, Operation, PATH_PREFIX, VALUE_BYTES_MAX};
 use coracle_keyvalue_scope::application_name;
+use coracle_objects::data_generation::DATA_DELETED;
+use coracle_objects::object::annotation;
 use coracle_objects::pod::is_mirror;
 use coracle_store::Kv;
 use coracle_util::fair::Turns;
@@ -189,6 +191,9 @@ impl KeyValueApi {
         match pods.get(Some(namespace), name).filter(is_on_node) {
             Some(pod) if is_mirror(&pod) => {
                 Err(forbidden("static pods may not use the cluster's key-value stores"))
+            }
+            Some(pod) if annotation(&pod.metadata, DATA_DELETED).is_some() => {
+                Err(forbidden("the application's data was deleted"))
             }
             Some(pod) if pod.metadata.uid.as_deref() == Some(uid) => {
                 self.owner(namespace, application_name(&pod.metadata)).await

@@ -4,7 +4,8 @@ use coracle_api::names::dns1123_subdomain;
 use coracle_api::status::Status;
 use coracle_apps_types::{App, names};
 use coracle_local_path as local_path;
-use coracle_objects::object::{label, name, uid};
+use coracle_objects::data_generation::DATA_DELETED;
+use coracle_objects::object::{annotation, label, name, uid};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::caller::{Client, collection_path};
@@ -51,6 +52,9 @@ pub(crate) async fn claim(client: &Client, app: &App) -> Result<PersistentVolume
     let claim = read(client, Some(&id.namespace), name).await?;
     let claim: PersistentVolumeClaim =
         claim.ok_or_else(|| conflict(format!("PersistentVolumeClaim {name:?} does not exist")))?;
+    if annotation(&claim.metadata, DATA_DELETED).is_some() {
+        return Err(conflict(format!("PersistentVolumeClaim {name:?} is being deleted")));
+    }
     check_access(app, &claim).map(|()| claim)
 }
 

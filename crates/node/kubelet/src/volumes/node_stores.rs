@@ -1,6 +1,7 @@
-//! The directories of node-local key-value stores: `key-value/<namespace>_<namespace UID>/_<application>`.
+//! The directories of node-local key-value stores: `key-value/<namespace>_<namespace UID>[.<generation>]/_<application>`.
 //!
-//! They belong to an application and not to a pod, so the kubelet deletes them only on request.
+//! They belong to an application and not to a pod, so the kubelet deletes them only on request, or when a pod of a later
+//! [generation](coracle_objects::data_generation) starts.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -48,11 +49,26 @@ pub(crate) fn mount(state_dir: &Path, pod: &ObjectMeta) -> io::Result<Option<Mou
 fn create(state_dir: &Path, dir: &Path, disk_bytes: u64) -> io::Result<()> {
     let _mounting = MOUNTING.lock();
     if !dir.try_exists()? {
+        let (own_namespace, own_generation) = scope_of(dir);
+        let mut node_count = 0_usize;
+        let mut namespace_count = 0_usize;
+        for (.., other) in find_all(state_dir)? {
+            let (namespace, generation) = scope_of(&other);
+            let is_in_namespace = namespace == own_namespace;
+            if is_in_namespace && other.file_name() == dir.file_name() && generation < own_generation {
+                remove_tree(&other)?;
+                // This fails while other applications have stores there.
+                let _ = fs::remove_dir(durable::parent(&other));
+            } else {
+                node_count += 1;
+                namespace_count += usize::from(is_in_namespace);
+            }
+        }
+
         let node_max = APPLICATIONS_MIN.max(disk_bytes / DISK_BYTES_PER_APPLICATION);
-        for (scope, count, max) in [
-            ("node", find_all(state_dir)?.len(), node_max),
-            ("namespace", names(durable::parent(dir))?.len(), node_max / 2),
-        ] {
+        for (scope, count, max) in
+            [("node", node_count, node_max), ("namespace", namespace_count, node_max / 2)]
+        {
             if count as u64 >= max {
                 return Err(io::Error::other(format!(
                     "the {scope} has reached its limit of {max} applications with stores; \
@@ -62,6 +78,15 @@ fn create(state_dir: &Path, dir: &Path, disk_bytes: u64) -> io::Result<()> {
         }
     }
     create_directory(dir)
+}
+
+/// The namespace with its UID, and the generation, of an application's directory.
+fn scope_of(dir: &Path) -> (&str, Option<u64>) {
+    let scope = durable::parent(dir).file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    match scope.split_once('.') {
+        Some((namespace, generation)) => (namespace, generation.parse().ok()),
+        None => (scope, None),
+    }
 }
 
 /// The namespace, name and directory of every application.
@@ -199,11 +224,28 @@ mod tests {
     }
 
     #[test]
+    fn a_generation_replaces_only_earlier_stores_of_its_application() {
+        let dir = tempfile::tempdir().unwrap();
+        let all = ["a_1/_web", "a_1/_other", "a_2/_web", "a_1.9/_web", "a_1.10/_web", "a_1.8/_web"];
+        let all = all.map(|name| dir.path().join(ROOT).join(name));
+        for stores in &all {
+            create(dir.path(), stores, 1 << 40).unwrap();
+        }
+        assert_eq!(all.map(|stores| stores.exists()), [false, true, true, false, true, true]);
+    }
+
+    #[test]
     fn new_applications_are_limited_per_namespace_and_node() {
         let dir = tempfile::tempdir().unwrap();
-        for (name, fits) in
-            [("a_/_1", true), ("a_/_2", false), ("b_/_1", true), ("c_/_1", false), ("a_/_1", true)]
-        {
+        for (name, fits) in [
+            ("a_/_1", true),
+            ("a_/_2", false),
+            ("a_.1/_2", false),
+            ("b_/_1", true),
+            ("c_/_1", false),
+            ("a_/_1", true),
+            ("a_.1/_1", true),
+        ] {
             assert_eq!(
                 create(dir.path(), &dir.path().join(ROOT).join(name), 1 << 30).is_ok(),
                 fits,

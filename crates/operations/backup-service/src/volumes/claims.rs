@@ -3,11 +3,12 @@
 use coracle_api::status::Status;
 use coracle_client::{Api, api_message};
 use coracle_local_path as local_path;
+use coracle_objects::data_generation::{self, BACKUPS, DATA_DELETED};
 use coracle_objects::object::{annotation, name, uid};
 use coracle_objects::storage::LAST_BACKUP;
 use coracle_objects::storage::claim::{is_bound, volume_of};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim};
 use kube::Client;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -32,6 +33,10 @@ impl Volume {
         let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace);
         let claim =
             claims.get_opt(claim).await.map_err(unavailable)?.ok_or_else(|| conflict("does not exist"))?;
+        // Its contents must not become a backup of the next generation.
+        if annotation(&claim.metadata, DATA_DELETED).is_some() {
+            return Err(conflict("is being deleted"));
+        }
         if !is_bound(&claim) || !is_name(volume_of(&claim)) {
             return Err(unbound());
         }
@@ -49,6 +54,19 @@ impl Volume {
         }
         Ok(Self { name: name(&volume.metadata).to_owned(), node: node.to_owned() })
     }
+}
+
+/// The current generation of a claim's backups. Only the claim of an application, `NAME-data`, can have one.
+pub(super) async fn generation(
+    client: Client,
+    namespace_uid: &str,
+    claim: &str,
+) -> Result<Option<u64>, Status> {
+    let Some(application) = claim.strip_suffix("-data") else { return Ok(None) };
+    let records = Api::<ConfigMap>::namespaced(client, data_generation::NAMESPACE);
+    let record = records.get_opt(&data_generation::record_name(namespace_uid, application)).await;
+    data_generation::read(&record.map_err(unavailable)?.unwrap_or_default(), BACKUPS)
+        .map_err(Status::internal)
 }
 
 /// The time in a claim's [`LAST_BACKUP`] annotation.

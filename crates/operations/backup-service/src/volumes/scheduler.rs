@@ -11,6 +11,7 @@ use coracle_backup::volumes::{ClaimId, Kind};
 use coracle_client::events::{Recorder, Type};
 use coracle_client::{Api, Informer, Informers, ObjectKey};
 use coracle_metrics::{Component, Exposition, MetricSet as _, Registry, Source, metrics};
+use coracle_objects::data_generation::DATA_DELETED;
 use coracle_objects::object::{annotation, reference, uid};
 use coracle_objects::storage::BACKUP_ENABLED;
 use coracle_objects::storage::claim::is_bound;
@@ -22,7 +23,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::claims::{last_backup, record_backup, unavailable};
+use super::claims::{generation, last_backup, record_backup, unavailable};
 use super::service::VolumeBackupService;
 use crate::config::Config;
 use crate::scheduler::{RETRY_DELAY, START_DELAY, cluster_id};
@@ -94,9 +95,11 @@ impl VolumeScheduler {
 
     async fn watch_claims(&self, informers: &Informers) {
         let Some(interval) = self.interval else { return };
-        let claims = informers
-            .get::<PersistentVolumeClaim>()
-            .filtered(|claim| is_bound(claim) && annotation(&claim.metadata, BACKUP_ENABLED) == Some("true"));
+        let claims = informers.get::<PersistentVolumeClaim>().filtered(|claim| {
+            is_bound(claim)
+                && annotation(&claim.metadata, BACKUP_ENABLED) == Some("true")
+                && annotation(&claim.metadata, DATA_DELETED).is_none()
+        });
         let _registration = self.metrics.register(Component::ApiServer, LastBackups(claims.clone()));
         let events = Recorder::new((*self.client).clone(), "backup-scheduler", &self.server);
         let mut changes = claims.subscribe();
@@ -204,7 +207,8 @@ impl VolumeScheduler {
             let namespace = namespaces.get_opt(&id.namespace).await.map_err(unavailable)?;
             let claims = Api::<PersistentVolumeClaim>::namespaced((*self.client).clone(), &id.namespace);
             let exists = namespace.is_some_and(|namespace| uid(&namespace.metadata) == id.namespace_uid)
-                && claims.get_opt(&id.claim).await.map_err(unavailable)?.is_some();
+                && claims.get_opt(&id.claim).await.map_err(unavailable)?.is_some()
+                && generation((*self.client).clone(), &id.namespace_uid, &id.claim).await? == id.generation;
             // A failure is logged, and must not hold up the other claims.
             let _ = self.service.with_store(move |store| store.expire(&id, exists, Timestamp::now())).await;
         }

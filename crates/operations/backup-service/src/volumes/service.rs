@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use super::claims::{Volume, is_name, unavailable};
+use super::claims::{Volume, generation, is_name, unavailable};
 use super::peers::Peers;
 use crate::config::Config;
 use crate::scheduler::cluster_id;
@@ -105,7 +105,14 @@ impl VolumeBackupService {
         let uid = found.and_then(|found| found.metadata.uid);
         let namespace_uid = uid.ok_or_else(|| Status::not_found("", "namespaces", namespace))?;
         let cluster = cluster_id(&namespaces).await.map_err(unavailable)?;
-        Ok(ClaimId { cluster, namespace: namespace.to_owned(), namespace_uid, claim: claim.to_owned() })
+        let generation = generation(self.client()?, &namespace_uid, claim).await?;
+        Ok(ClaimId {
+            cluster,
+            namespace: namespace.to_owned(),
+            namespace_uid,
+            claim: claim.to_owned(),
+            generation,
+        })
     }
 
     /// Runs a short, blocking operation on the destination.

@@ -1,9 +1,10 @@
 //! Stores the backups of volumes. Each is the kubelet's `.tar.gz` archive, encrypted like the cluster's archives:
 //!
-//! `volumes/CLUSTER/NAMESPACE_UID/CLAIM/TIME-KIND-SERVER.tar.gz[.age]`
+//! `volumes/CLUSTER/NAMESPACE_UID/CLAIM[_GENERATION]/TIME-KIND-SERVER.tar.gz[.age]`
 //!
 //! The path has the UID of the namespace but not of the claim, so a recreated claim inherits the backups and a
-//! recreated namespace does not. Each server rotates its scheduled and its manual backups separately.
+//! recreated namespace does not. Neither does a claim whose application's data was deleted, because that starts a new
+//! generation. Each server rotates its scheduled and its manual backups separately.
 
 mod manifest;
 #[cfg(test)]
@@ -45,6 +46,8 @@ pub struct ClaimId {
     pub namespace_uid: String,
     /// The name of the claim.
     pub claim: String,
+    /// Changes when the data of the claim's application is deleted; `None` until then.
+    pub generation: Option<u64>,
 }
 
 /// Why a backup is created.
@@ -104,12 +107,20 @@ impl ClaimId {
         for cluster in root.directories()? {
             for name in root.join(&cluster).directories()? {
                 let Some((namespace, uid)) = name.split_once('_') else { continue };
-                all.extend(root.join(&cluster).join(&name).directories()?.into_iter().map(|claim| Self {
-                    cluster: cluster.clone(),
-                    namespace: namespace.to_owned(),
-                    namespace_uid: uid.to_owned(),
-                    claim,
-                }));
+                for directory in root.join(&cluster).join(&name).directories()? {
+                    let (claim, generation) = match directory.split_once('_') {
+                        Some((claim, generation)) => (claim, Some(generation)),
+                        None => (directory.as_str(), None),
+                    };
+                    let Ok(generation) = generation.map(str::parse::<u64>).transpose() else { continue };
+                    all.push(Self {
+                        cluster: cluster.clone(),
+                        namespace: namespace.to_owned(),
+                        namespace_uid: uid.to_owned(),
+                        claim: claim.to_owned(),
+                        generation,
+                    });
+                }
             }
         }
         Ok(all)
@@ -135,7 +146,11 @@ impl ClaimId {
     /// The directory of the claim's backups in a destination.
     #[must_use]
     pub fn directory_in(&self, destination: &Location) -> Location {
-        self.namespace_in(destination).join(&self.claim)
+        let namespace = self.namespace_in(destination);
+        match self.generation {
+            Some(generation) => namespace.join(&format!("{}_{generation}", self.claim)),
+            None => namespace.join(&self.claim),
+        }
     }
 
     fn namespace_in(&self, destination: &Location) -> Location {

@@ -10,7 +10,13 @@ fn store(dir: &TempDir, server: &str) -> VolumeStore {
 }
 
 fn id() -> ClaimId {
-    ClaimId { cluster: "c".into(), namespace: "n".into(), namespace_uid: "1".into(), claim: "data".into() }
+    ClaimId {
+        cluster: "c".into(),
+        namespace: "n".into(),
+        namespace_uid: "1".into(),
+        claim: "data".into(),
+        generation: None,
+    }
 }
 
 fn day(number: i64) -> Timestamp {
@@ -85,6 +91,24 @@ fn recreated_namespace_has_no_backups() {
     let store = store(&dir, "s");
     save(&store, Kind::Manual, 1, 0).unwrap();
     assert!(times(&store, &ClaimId { namespace_uid: "2".into(), ..id() }).is_empty());
+}
+
+#[test]
+fn new_generation_has_no_backups_and_expires_separately() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store(&dir, "s");
+    save(&store, Kind::Manual, 1, 0).unwrap();
+    let later = ClaimId { generation: Some(7), ..id() };
+    assert!(times(&store, &later).is_empty());
+
+    let mut backup = store.create(&later, Kind::Manual, day(2), None).unwrap();
+    backup.append(&GzEncoder::new(Vec::new(), Default::default()).finish().unwrap()).unwrap();
+    backup.commit().unwrap();
+    assert_eq!(times(&store, &id()), [day(1)]);
+    for number in [3, 34] {
+        store.expire(&id(), false, day(number)).unwrap();
+    }
+    assert_eq!(ClaimId::all_in(store.location()).unwrap(), [later]);
 }
 
 #[test]
