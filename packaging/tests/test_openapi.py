@@ -247,6 +247,7 @@ def valid_requests(http):
         "deployApp": request("changed", query=job),
         "updateApp": request("changed", {"options": {"cpu": "1"}}, "application/merge-patch+json", wait),
         "updateSecrets": request("changed", {"KEY": "value"}, json_type, wait),
+        "setPassword": request("changed", {"user": "ann", "password": "secret"}, json_type, wait),
         **dict.fromkeys(["listSecrets", "rollBackApp", "restartApp", "stopApp", "startApp"], request("changed")),
         "deleteApp": request("deleted"),
         "listAppStores": request("web"),

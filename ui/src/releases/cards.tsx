@@ -13,11 +13,13 @@ import { useStore } from "../store";
 import { chooseCode } from "../wasm/DropTarget";
 import { type App, appPath, lastChange, type Release } from "./api";
 import { RollbackReleaseDialog, SettingsDialog } from "./dialogs";
+import { PasswordDialog } from "./PasswordDialog";
 import { SecretsDialog } from "./SecretsDialog";
 import { FIELDS, fieldText, SETTINGS } from "./settings";
 import { type AppObject, PREVIEW_LABEL } from "./types";
 
 const LOG_LINES_PER_POD = 200;
+const EDITORS = { settings: SettingsDialog, secrets: SecretsDialog, password: PasswordDialog };
 const TONES = { Pending: "info", Serving: "ok", Retired: "neutral", Failed: "error", Superseded: "neutral" } as const;
 
 const useCanChange = ({ namespace, name }: App) => useCan("patch", APPS, { namespace, name });
@@ -115,13 +117,14 @@ export function ReleasesCard({ app }: { app: App }) {
 /** Shows the settings and the names of the secrets. */
 export function SettingsCard({ app }: { app: App }) {
   const canChange = useCanChange(app);
-  const [open, setOpen] = useState<"settings" | "secrets">();
-  const Editor = open === "secrets" ? SecretsDialog : SettingsDialog;
+  const [open, setOpen] = useState<keyof typeof EDITORS>();
+  const Editor = EDITORS[open ?? "settings"];
   const entries = FIELDS.map((field): [string, string] => [SETTINGS[field].label, fieldText(app.options, field)]);
   const actions = canChange && (
     <div className="row">
       <Button onPress={() => setOpen("settings")}>Edit settings</Button>
       <Button onPress={() => setOpen("secrets")}>Edit secrets</Button>
+      <Button onPress={() => setOpen("password")}>Set password</Button>
     </div>
   );
   return (

@@ -28,6 +28,13 @@ const TABLE = {
     label: "Certificate issuer",
     choices: { "": "None (self-signed)", Cluster: "Cluster (.localhost, .test)", ACME: "ACME" },
   },
+  allowedAddresses: {
+    label: "Allowed addresses",
+    placeholder: "All; e.g. 192.0.2.0/24",
+    parameter: "allowedAddress",
+    shape: "List",
+  },
+  passwordSecret: { label: "Password file", placeholder: "None; name of a Secret" },
   replicas: { label: "Replicas" },
   maxReplicas: { label: "Maximum replicas", placeholder: "10 when autoscaling" },
   scaleToZero: { label: "Scale to zero after", placeholder: "e.g. 5m" },
@@ -70,7 +77,7 @@ const TABLE = {
   },
   schedules: {
     label: "Schedules",
-    placeholder: "One per line, e.g. 0 3 * * * for a job, or 0 3 * * * /cleanup for a service",
+    placeholder: "One per line, e.g. 0 3 * * * for a job, or 0 3 * * * /cleanup [public] for a service",
     parameter: "schedule",
     shape: "Schedules",
     multiline: true,
@@ -107,9 +114,9 @@ export function fieldText(spec: AppSpec, field: Field): string {
   return quoted.join(SETTINGS[field].multiline ? "\n" : ", ");
 }
 
-/** Returns `CRON` or `CRON PATH`. */
-export function scheduleText({ cron, path }: Schedule): string {
-  return path ? `${cron} ${path}` : cron;
+/** Returns `CRON`, `CRON PATH` or `CRON PATH public`. */
+export function scheduleText(schedule: Schedule): string {
+  return [schedule.cron, schedule.path, schedule.public && "public"].filter(Boolean).join(" ");
 }
 
 /** Returns the server's explanation if it rejected this field. Admission reports paths such as `spec.hosts[0]`. */

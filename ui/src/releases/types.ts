@@ -39,6 +39,8 @@ export type AppType = "Service" | "Worker" | "Job";
 export interface Schedule {
   cron: string;
   path?: string;
+  /** Whether visitors may request the path too. */
+  public?: boolean;
 }
 
 /** The observed state. */

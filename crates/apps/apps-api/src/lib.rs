@@ -6,6 +6,7 @@
 //! - `uploads` stores a module. `deploy` writes the App and watches its status, and `previews` copies one.
 //! - `application` describes an App and its releases, and `traffic` its requests.
 //! - `runs` runs a job, a command or a module to completion, as a Job.
+//! - `password` stores the password for visitors.
 //! - `tokens` manages access tokens, which are ServiceAccounts.
 //! - `logs` and `data` reach what is on nodes and in the store.
 //!
@@ -29,6 +30,7 @@ mod deploy;
 mod id;
 mod invalid;
 mod logs;
+mod password;
 mod previews;
 mod request;
 mod runs;

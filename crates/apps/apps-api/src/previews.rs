@@ -82,9 +82,11 @@ pub(crate) async fn write(
     Box::pin(deploy::write(caller, id, Edit::Update(Box::new(update)), &options)).await
 }
 
-/// The spec of a preview without changes.
+/// The spec of a preview without changes. The controller applies the current access control of the original.
 fn copy(original: &AppSpec, expires_at: Timestamp, copies_secrets: bool) -> Result<AppSpec, Status> {
-    let omitted = settings::ALL.iter().filter(|setting| !setting.is_in_preview(copies_secrets));
+    let omitted = settings::ALL
+        .iter()
+        .filter(|setting| setting.is_access_control() || !setting.is_in_preview(copies_secrets));
     let change = Change { unset: omitted.map(|setting| (setting, None)).collect(), set: Vec::new() };
     let mut spec = change.apply(original).map_err(Status::internal)?;
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use coracle_apps_types::names::{APP_LABEL, restore};
+use coracle_apps_types::names::{self, APP_LABEL, restore};
 use coracle_apps_types::{App, ConditionStatus, Release};
 use coracle_client::{Informer, Informers, Object, ObjectKey};
 use coracle_host_ownership::index;
@@ -77,7 +77,7 @@ impl Caches {
             services: informers.get(),
             // An EndpointSlice has the labels of its Service.
             endpoint_slices: by_label(informers.get()),
-            ingresses: informers.get(),
+            ingresses: by_label(informers.get()),
             classes: informers.get(),
             certificates: informers.get_filtered(None, Some("type=kubernetes.io/tls")),
             events: informers.get_filtered(None, Some("involvedObject.kind=Ingress,type=Warning")),
@@ -141,6 +141,11 @@ impl Caches {
         self.apps.by_index(BY_INTEREST, UNSETTLED)
     }
 
+    /// The previews in a namespace.
+    pub(crate) fn previews(&self, namespace: &str) -> Vec<Arc<App>> {
+        self.apps.by_index(BY_INTEREST, &previews_key(namespace))
+    }
+
     /// The Apps whose status names this claim or certificate.
     pub(crate) fn apps_using(&self, key: &ObjectKey) -> Vec<Arc<App>> {
         self.apps.by_index(BY_INTEREST, &key.to_string())
@@ -193,5 +198,12 @@ fn interests(app: &App) -> Vec<String> {
     if status.released() == ConditionStatus::Unknown {
         keys.push(UNSETTLED.to_owned());
     }
+    if names::original_of(object::name(&app.metadata)).is_some() {
+        keys.push(previews_key(namespace));
+    }
     keys
+}
+
+fn previews_key(namespace: &str) -> String {
+    format!("previews in {namespace}")
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use coracle_apps_types::{App, History, Phase, Release, Strategy, names};
+use coracle_apps_types::{App, GROUP, History, Phase, Release, Strategy, names};
 use coracle_client::driver::{Controller, Driver, PlanOutcome, Queue, SnapshotError};
 use coracle_client::{Api, Delta, Informers, Object, ObjectKey};
 use coracle_objects::action::Plan;
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use crate::caches::{self, Caches, of_app};
 use crate::inputs;
-use crate::plan::{self, Capacity, Decision, NodeUsage, Rejection, Routing, Snapshot, Timer};
+use crate::plan::{self, Capacity, Decision, NodeUsage, Original, Rejection, Routing, Snapshot, Timer};
 
 /// The rejected writes that are remembered for one App. Older ones are forgotten.
 const REJECTIONS_MAX: usize = 32;
@@ -52,9 +52,10 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
     };
     let [for_ingresses, for_classes, for_certificates, for_claims, for_nodes, for_rejections, for_volumes] =
         std::array::from_fn(|_| caches.clone());
+    let for_apps = caches.clone();
     Driver::new(client.clone(), controller)
         .clock(clock)
-        .watch(&caches.apps, enqueue_same_name)
+        .watch(&caches.apps, move |change, queue| on_app(&for_apps, change, queue))
         .watch(&caches.releases, enqueue_labeled)
         // Of two informers of one kind, the later one observes the controller's writes.
         .watch(&caches.certificates, move |change, queue| enqueue_users(&for_certificates, change, queue))
@@ -100,9 +101,32 @@ fn enqueue_all(apps: Vec<Arc<App>>, queue: &Queue<ObjectKey>) {
     apps.iter().for_each(|app| queue.add(ObjectKey::of(&**app)));
 }
 
-/// An Ingress that is deleted or changed can free a host.
+/// Enqueues the previews of the App with this key.
+fn enqueue_previews(caches: &Caches, original: &ObjectKey, queue: &Queue<ObjectKey>) {
+    let mut previews = caches.previews(&original.namespace);
+    previews.retain(|app| names::original_of(object::name(&app.metadata)) == Some(original.name.as_str()));
+    enqueue_all(previews, queue);
+}
+
+/// Previews follow the settings of their original.
+fn on_app(caches: &Caches, change: &Delta<App>, queue: &Queue<ObjectKey>) {
+    enqueue_same_name(change, queue);
+    if !matches!(change, Delta::Updated { old, new } if old.spec == new.spec) {
+        enqueue_previews(caches, &ObjectKey::of(&**change.object()), queue);
+    }
+}
+
+/// An Ingress can protect the original of a preview. One that is deleted or changed can free a host.
 fn on_ingress(caches: &Caches, change: &Delta<Ingress>, queue: &Queue<ObjectKey>) {
     enqueue_same_name(change, queue);
+    enqueue_labeled(change, queue);
+    let key = ObjectKey::of(&**change.object());
+    if is_from_user(change.object()) {
+        enqueue_all(caches.previews(&key.namespace), queue);
+    } else {
+        enqueue_previews(caches, &key, queue);
+    }
+
     let may_free_hosts = match change {
         Delta::Updated { old, new } => {
             old.spec != new.spec || old.metadata.annotations != new.metadata.annotations
@@ -113,6 +137,10 @@ fn on_ingress(caches: &Caches, change: &Delta<Ingress>, queue: &Queue<ObjectKey>
     if may_free_hosts {
         enqueue_all(caches.conflicted_apps(), queue);
     }
+}
+
+fn is_from_user(ingress: &Ingress) -> bool {
+    object::controller_of(&ingress.metadata).is_none_or(|owner| !owner.api_version.starts_with(GROUP))
 }
 
 fn on_pod_rejection(caches: &Caches, change: &Delta<Event>, queue: &Queue<ObjectKey>) {
@@ -256,7 +284,9 @@ impl Apps {
             service: caches.services.get_key(key),
             endpoint_slices: of_app(&caches.endpoint_slices, key),
             ingress: caches.ingresses.get_key(key),
+            labeled_ingresses: of_app(&caches.ingresses, key),
             routing: self.routing(key, &app),
+            original: self.original(key),
             claims,
             volumes,
             rejections: self.rejections.lock().get(key).cloned().unwrap_or_default(),
@@ -264,6 +294,28 @@ impl Apps {
             app,
             ..Snapshot::default()
         }
+    }
+
+    fn original(&self, preview: &ObjectKey) -> Option<Original> {
+        let caches = &self.caches;
+        let name = names::original_of(&preview.name)?;
+        let key = ObjectKey::new(preview.namespace.as_str(), name);
+        let app = caches.apps.get_key(&key);
+        let hosts = app.as_ref().map(|app| plan::candidate_hosts(app, &self.routing(&key, app)));
+        let hosts = hosts.unwrap_or_default();
+
+        let mut other_ingresses = caches.overlapping_ingresses(&hosts);
+        other_ingresses.retain(|ingress| {
+            ingress.metadata.namespace.as_deref() == key.namespace() && is_from_user(ingress)
+        });
+        Some(Original {
+            name: name.to_owned(),
+            app,
+            ingress: caches.ingresses.get_key(&key),
+            secrets: of_app(&caches.secrets, &key),
+            hosts,
+            other_ingresses,
+        })
     }
 
     fn claims(

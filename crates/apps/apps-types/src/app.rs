@@ -29,9 +29,9 @@ pub struct App {
     /// The standard object metadata.
     #[schemars(skip)]
     pub metadata: ObjectMeta,
-    /// The code and the settings. Changing hosts, issuer, replicas, scaleToZero, maxReplicas, targetCpu, schedules,
-    /// runOverrides, expiresAt, suspend, restartedAt or project starts no release, and a rollback keeps them. Changing any other
-    /// field starts a release.
+    /// The code and the settings. Changing hosts, issuer, allowedAddresses, passwordSecret, replicas, scaleToZero,
+    /// maxReplicas, targetCpu, schedules, runOverrides, expiresAt, suspend, restartedAt or project starts no release,
+    /// and a rollback keeps them. Changing any other field starts a release.
     pub spec: AppSpec,
     /// The most recently observed state.
     pub status: AppStatus,
@@ -52,6 +52,13 @@ pub struct AppSpec {
     /// The issuer of each host's TLS certificate. The default is a self-signed certificate.
     #[serde(skip_serializing_if = "is_default")]
     pub issuer: Option<Issuer>,
+    /// The only IP addresses and CIDRs from which visitors may reach a service and its previews. The default is all.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allowed_addresses: Vec<String>,
+    /// A Secret whose key auth has the users and password hashes, in htpasswd format, that visitors of a service and
+    /// its previews log in with. `coracle app password set` creates one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub password_secret: Option<String>,
     /// The number of pods, or the minimum with targetCpu. The default is 1.
     #[serde(skip_serializing_if = "is_default")]
     pub replicas: Option<u16>,
@@ -239,6 +246,9 @@ pub struct Schedule {
     /// The path to request with GET. Required for a service, and not allowed for a job.
     #[serde(skip_serializing_if = "is_default")]
     pub path: Option<String>,
+    /// Allows visitors to request the path too. Otherwise they get 403, unless it is / or the health path.
+    #[serde(skip_serializing_if = "is_default")]
+    pub public: bool,
 }
 
 impl App {
@@ -316,21 +326,35 @@ impl Issuer {
 }
 
 impl Schedule {
-    /// Parses `CRON` or `CRON PATH`. The result is not validated.
+    /// The last word in the text of a public schedule.
+    pub const PUBLIC: &str = "public";
+
+    /// Parses `CRON`, `CRON PATH` or `CRON PATH public`. The result is not validated.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut words: Vec<&str> = text.split_whitespace().collect();
+        let public = words.pop_if(|word| *word == Self::PUBLIC).is_some();
         let path = words.pop_if(|word| word.starts_with('/')).map(str::to_owned);
-        Self { cron: words.join(" "), path }
+        Self { cron: words.join(" "), path, public }
+    }
+
+    /// `CRON` or `CRON PATH`, which identifies it among the schedules of an App.
+    #[must_use]
+    pub fn name(&self) -> String {
+        match &self.path {
+            Some(path) => format!("{} {path}", self.cron),
+            None => self.cron.clone(),
+        }
     }
 }
 
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.path {
-            Some(path) => write!(f, "{} {path}", self.cron),
-            None => f.write_str(&self.cron),
+        f.write_str(&self.name())?;
+        if self.public {
+            write!(f, " {}", Self::PUBLIC)?;
         }
+        Ok(())
     }
 }
 

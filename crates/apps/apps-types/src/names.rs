@@ -105,6 +105,18 @@ pub fn claim(app: &str) -> String {
     format!("{app}-data")
 }
 
+/// The name of the Secret with the hash from `coracle app password set`. Like the data, it outlives the App.
+#[must_use]
+pub fn password(app: &str) -> String {
+    format!("{app}.password")
+}
+
+/// The name of the Secret that records an App's access control for a later App with the same name and data.
+#[must_use]
+pub fn access_record(app: &str) -> String {
+    format!("{app}.access")
+}
+
 /// The name of a preview of an application.
 #[must_use]
 pub fn preview(original: &str, suffix: &str) -> String {

@@ -3,7 +3,7 @@
 //! A setting has one name everywhere. A query parameter of the REST API is that name, in the singular if it adds one
 //! item to a list. A flag is the parameter in kebab case, and a key of `coracle.toml` is the field in kebab case.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
@@ -36,7 +36,7 @@ pub enum Shape {
     List,
     /// `NAME=VALUE` pairs, which are merged by name.
     Map,
-    /// `CRON` or `CRON PATH`, which are added to the current ones.
+    /// `CRON`, `CRON PATH` or `CRON PATH public`, which are merged by their time and path.
     Schedules,
     /// Strings, which replace the current ones.
     Arguments,
@@ -66,6 +66,8 @@ pub const ALL: &[Setting] = &[
     repeated("devices", "device", Shape::List),
     single("requestsPerInstance", Shape::Number(1_000_000)),
     single("issuer", Shape::Choice(&["Cluster", "ACME"])),
+    repeated("allowedAddresses", "allowedAddress", Shape::List),
+    single("passwordSecret", Shape::Text),
     single("healthPath", Shape::Text),
     single("healthTimeout", Shape::Text),
     single("unhealthyTimeout", Shape::Text),
@@ -143,17 +145,27 @@ impl Setting {
         }
     }
 
+    /// Whether it restricts who may reach the application. Such a setting is removed only on request.
+    #[must_use]
+    pub fn is_access_control(&self) -> bool {
+        matches!(self.field, "allowedAddresses" | "passwordSecret")
+    }
+
     /// Whether single items can be added and removed.
     #[must_use]
     pub fn has_items(&self) -> bool {
         matches!(self.shape, Shape::List | Shape::Map | Shape::Schedules)
     }
 
-    /// The part of an item's text that identifies it: the name of a pair, or else all of it.
+    /// The part of an item's text that identifies it: the name of a pair or a schedule, or else all of it.
     #[must_use]
     pub fn item_name<'a>(&self, text: &'a str) -> &'a str {
         match text.split_once('=') {
             Some((name, _)) if self.shape == Shape::Map => name,
+            _ if self.shape == Shape::Schedules => match text.rsplit_once(' ') {
+                Some((name, Schedule::PUBLIC)) => name,
+                _ => text,
+            },
             _ => text,
         }
     }
@@ -314,9 +326,11 @@ impl Change {
     /// Whether the change names only fields that start no release, and at least one.
     #[must_use]
     pub fn starts_no_release(&self) -> bool {
-        const FIELDS: [&str; 8] = [
+        const FIELDS: [&str; 10] = [
             "hosts",
             "issuer",
+            "allowedAddresses",
+            "passwordSecret",
             "replicas",
             "scaleToZero",
             "maxReplicas",
@@ -376,8 +390,15 @@ impl Change {
             current.clear();
         }
         let removals = self.unset.iter().filter(|(one, _)| *one == setting);
-        let removed: BTreeSet<Option<&str>> = removals.map(|(_, item)| item.as_deref()).collect();
+        let removed: BTreeSet<Option<&str>> =
+            removals.map(|(_, item)| item.as_deref().map(|item| setting.item_name(item))).collect();
         current.retain(|text| !removed.contains(&None) && !removed.contains(&Some(setting.item_name(text))));
+
+        if setting.shape == Shape::Schedules {
+            let texts = self.set.iter().filter(|(one, _)| *one == setting).map(|(_, text)| text.as_str());
+            let named: BTreeMap<&str, &str> = texts.map(|text| (setting.item_name(text), text)).collect();
+            current.retain(|old| named.get(setting.item_name(old)).is_none_or(|text| *text == old.as_str()));
+        }
 
         let existing: BTreeSet<String> = current.iter().cloned().collect();
         let mut added = BTreeSet::new();
@@ -444,6 +465,8 @@ pub(crate) mod tests {
             ("env=A=1&env=B=2&cpu=1", "unset=env:A&unset=cpu&unset=memory", "env=B=2"),
             ("host=a&host=b&arg=1", "unset=host&host=c&arg=2", "host=c&arg=2"),
             ("schedule=@daily /a&schedule=@daily /b", "unset=schedule:@daily /a", "schedule=@daily /b"),
+            ("schedule=@daily /a", "schedule=@daily /a public", "schedule=@daily /a public"),
+            ("schedule=@daily /a public", "unset=schedule:@daily /a", ""),
             ("replicas=2", "scaleToZero=1m", "scaleToZero=1m"),
             ("scaleToZero=1m&maxReplicas=3", "replicas=2", "replicas=2"),
             ("replicas=2&targetCpu=1", "eachNode=site=a", "eachNode=site=a"),

@@ -10,6 +10,7 @@ use coracle_api::names::{
 };
 use coracle_api::quantity::Quantity;
 use coracle_api::time::parse_duration;
+use ipnet::IpNet;
 use serde_json::json;
 
 use crate::app::{AppSpec, AppType, Schedule, Template};
@@ -17,6 +18,7 @@ use crate::release::ImageTraits;
 use crate::{names, settings};
 
 const HOSTS_MAX: usize = 100;
+const ADDRESSES_MAX: usize = 256;
 /// Maximum Secrets, ConfigMaps, schedules and devices. Each takes further requests to release.
 const ITEMS_MAX: usize = 16;
 /// The maximum size of a spec as JSON. Each retained release holds a copy.
@@ -115,6 +117,14 @@ pub fn validate_values(spec: &AppSpec) -> Result {
         (is_name(text) || wildcard_dns1123_subdomain(text).is_empty()) && text.parse::<IpAddr>().is_err()
     })?;
     check_list("hosts", &spec.hosts, HOSTS_MAX)?;
+    check(
+        "allowedAddresses",
+        &spec.allowed_addresses,
+        "an IP address or a CIDR such as 192.0.2.0/24",
+        |text| text.parse::<IpNet>().is_ok() || text.parse::<IpAddr>().is_ok(),
+    )?;
+    check_list("allowedAddresses", &spec.allowed_addresses, ADDRESSES_MAX)?;
+    check("passwordSecret", &spec.password_secret, "the name of a Secret", is_name)?;
     check("scaleToZero", &spec.scale_to_zero, "a duration of at least 1s, such as 5m", within(IDLE_TIMES))?;
     check("targetCpu", &spec.target_cpu, "a quantity of at least 1m, such as 250m", at_least("1m"))?;
     check("project", &spec.project, "up to 1,024 printable ASCII characters", |text| {
@@ -123,7 +133,7 @@ pub fn validate_values(spec: &AppSpec) -> Result {
     check_count("maxReplicas", spec.max_replicas.map(u32::from), u16::MAX.into())?;
 
     spec.schedules.iter().try_for_each(validate_schedule)?;
-    let schedules: Vec<String> = spec.schedules.iter().map(Schedule::to_string).collect();
+    let schedules: Vec<String> = spec.schedules.iter().map(Schedule::name).collect();
     check_list("schedules", &schedules, ITEMS_MAX)?;
 
     validate_program(&spec.template)?;
@@ -194,6 +204,9 @@ fn validate_schedule(schedule: &Schedule) -> Result {
     }
     if !schedule.path.as_deref().is_none_or(is_path) {
         return invalid("a percent-encoded path");
+    }
+    if schedule.public && schedule.path.is_none() {
+        return invalid("a path, because only a path can be public");
     }
     if schedule.cron.contains("TZ") {
         return invalid("a schedule in UTC, without a time zone");
@@ -387,6 +400,9 @@ mod tests {
             ("memory=64", "memory"),
             ("host=10.0.0.1", "hosts"),
             ("host=", "hosts"),
+            ("allowedAddress=10.0.0.0/33", "allowedAddresses"),
+            ("passwordSecret=other/users", "passwordSecret"),
+            ("type=job&schedule=@daily public", "schedules"),
             ("secret=../a", "secrets"),
             ("healthPath=up", "healthPath"),
             ("migrations=../a", "migrations"),

@@ -25,6 +25,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
             "host-ownership",
             "images",
             "local-path",
+            "routing",
             "store",
             "traffic",
             "wasi",

@@ -17,7 +17,7 @@ use kube::api::ObjectList;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 
-use super::content::{Content, Format};
+use super::content::{Content, Format, Json};
 use super::merge_patch::{self, ApplicationPatch, MERGE_PATCH};
 use super::parameters::{Page, Paging, Parameters, Path, Settings, Wait};
 use super::reply::{BINARY, JSON, JsonObject, Outcome, Reply, Text, binary_schema};
@@ -33,6 +33,7 @@ use crate::deploy::{self, Edit, WriteOptions, Written, wait};
 use crate::id::{AppId, valid_label};
 use crate::invalid::{invalid, invalid_setting, parse_duration};
 use crate::logs::{self, LogOptions, LogRequest};
+use crate::password::{self, Credentials};
 use crate::previews::{self, Preview};
 use crate::request::read_body;
 use crate::traffic::{self, Traffic};
@@ -68,6 +69,15 @@ pub(super) fn routes() -> ApiRouter {
     let routes = [
         ("", app),
         ("/secrets", secrets),
+        (
+            "/password",
+            put_with(set_password, |operation| {
+                creating(named(operation, "setPassword", "Require a password from visitors")).description(
+                    "Replaces the previous user and password, for previews too, and starts no release. To remove the \
+                     password, unset passwordSecret.",
+                )
+            }),
+        ),
         (
             "/releases",
             get_with(list_releases, |operation| {
@@ -151,7 +161,7 @@ struct ImageOption {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct ReplaceOption {
-    /// Returns omitted settings to their defaults, except for the number of pods and the location of data.
+    /// Returns omitted settings to their defaults, except for the number of pods, access control and the location of data.
     replace: bool,
 }
 
@@ -396,6 +406,7 @@ async fn delete(
     // The key-value stores of an unrelated workload with the same name must not be deleted.
     if deletes_data && deploy::name_conflict(&privileged, &id).await?.is_none() {
         has_existed |= data::delete(&privileged, &*caller.shared.key_values, &id).await?;
+        password::forget(&privileged, &id).await?;
     }
     if !has_existed {
         return Err(application::not_found(&id).into());
@@ -472,6 +483,19 @@ async fn update_secrets(
         _ => SecretChanges::from_json(&body)?,
     };
     act(&caller, &id, Edit::Secrets(changes), precondition, timeout).await
+}
+
+async fn set_password(
+    id: AppId,
+    Wait(timeout): Wait,
+    precondition: Precondition,
+    caller: Caller,
+    mut content: Content<Json<Credentials>>,
+) -> Result<Reply<Application>> {
+    caller.may_change(&id).await?;
+    let credentials = Credentials::from_json(&read_body(&mut content.body).await?)?;
+    let written = password::set(&caller, &id, credentials, precondition).boxed().await?;
+    respond(&caller, written, timeout).await
 }
 
 async fn read_logs(id: AppId, Parameters(options): Parameters<LogOptions>, caller: Caller) -> Result<Text> {

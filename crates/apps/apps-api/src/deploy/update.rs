@@ -35,7 +35,7 @@ pub(crate) struct Update {
     pub(crate) replaces_settings: bool,
     /// The project that the code is from.
     pub(crate) project: Option<String>,
-    /// The spec to start from instead of the App's own. The App keeps its secret variables.
+    /// The spec to start from instead of the App's own. The App keeps its secret variables and its access control.
     pub(crate) origin: Option<AppSpec>,
     /// Secret variables that replace the App's.
     pub(crate) secrets: Option<SecretChanges>,
@@ -72,6 +72,13 @@ impl Update {
         let mut spec = self.apply(&base, &history).map_err(|error| invalid_setting(&error))?;
         self.check(current, &history, &spec)?;
         warnings.extend(self.warnings(id, current, &base, &spec));
+        // Without this Secret, gateways would reject every request.
+        if let Some(name) = &spec.password_secret
+            && spec.password_secret != base.password_secret
+        {
+            super::save(caller, id, current, spec.clone(), true).await?;
+            version::<Secret>(&caller.privileged(), id, "passwordSecret", name).await?;
+        }
         if self.starts_no_release() {
             return Ok(spec);
         }
@@ -97,6 +104,8 @@ impl Update {
             let Template { secret_variables, revision, .. } = base.template;
             base = AppSpec {
                 template: Template { secret_variables, revision, ..origin.template.clone() },
+                allowed_addresses: base.allowed_addresses,
+                password_secret: base.password_secret,
                 ..origin.clone()
             };
         }
@@ -213,9 +222,11 @@ impl Update {
     }
 }
 
-/// Returns a spec without its settings, except for the location of its key-value data.
+/// Returns a spec without its settings, except for its access control and the location of its key-value data.
 fn reset(spec: &AppSpec) -> Result<AppSpec, InvalidSetting> {
-    let removed = settings::ALL.iter().filter(|setting| setting.field != "keyValueStore");
+    let removed = settings::ALL
+        .iter()
+        .filter(|setting| setting.field != "keyValueStore" && !setting.is_access_control());
     Change { unset: removed.map(|setting| (setting, None)).collect(), set: Vec::new() }.apply(spec)
 }
 

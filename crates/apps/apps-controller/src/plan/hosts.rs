@@ -31,8 +31,6 @@ pub(super) struct Hosts {
     pub(super) defaults: Vec<String>,
     /// The issuer in the spec, or else the cluster's default.
     pub(super) issuer: Option<Issuer>,
-    /// Whether the cluster redirects HTTP requests for hosts with a certificate.
-    pub(super) requires_https: bool,
 }
 
 #[derive(Debug)]
@@ -65,7 +63,7 @@ impl Hosts {
         };
         let all =
             if app.spec.hosts.is_empty() { &defaults } else { &app.spec.hosts }.iter().map(host).collect();
-        Self { all, defaults, issuer, requires_https: requires_https(routing) }
+        Self { all, defaults, issuer }
     }
 
     /// The hosts that the Ingress has.

@@ -108,7 +108,7 @@ pub(super) fn may_run(context: &Context<'_>) -> bool {
 pub(super) fn schedule_statuses(context: &Context<'_>) -> Vec<ScheduleStatus> {
     let runs = runs(context);
     let status = |schedule: &Schedule| {
-        let name = cron_job_name(context.name, &schedule.to_string());
+        let name = cron_job_name(context.name, &schedule.name());
         let is_own =
             |job: &&&Job| object::controller_of(&job.metadata).is_some_and(|owner| owner.name == name);
         ScheduleStatus {
@@ -180,7 +180,7 @@ fn cron_jobs(context: &Context<'_>, release: &Release) -> BTreeMap<String, CronJ
             }
             _ => continue,
         };
-        specs.insert(cron_job_name(context.name, &schedule.to_string()), spec);
+        specs.insert(cron_job_name(context.name, &schedule.name()), spec);
     }
     specs
 }

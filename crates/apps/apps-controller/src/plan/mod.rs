@@ -5,6 +5,7 @@
 //!   `capacity`.
 //! - `storage`, `restore`, `routes`, `workloads`, `trial` and `jobs` derive the other objects from the spec and from the
 //!   phases that are already stored. `pods` builds their pod templates.
+//! - `access` and `preview_routes` decide who may reach a service.
 //! - `status` reports the result.
 //!
 //! # Invariants
@@ -12,15 +13,18 @@
 //! - A plan that changes a phase does nothing else. The next plan acts on the stored phase, so a new leader continues
 //!   where the previous one stopped.
 //! - A Deployment gets pods only from a release that has passed its trial.
-//! - An object is updated or deleted only if the App controls it, by UID. The exception is the claim, which outlives the
-//!   App and is recognized by its label.
+//! - An object is updated or deleted only if the App controls it, by UID. The exceptions are the claim and the record
+//!   of its access control, which outlive the App and are recognized by their label.
+//! - An Ingress is created with all of its access control.
 
+mod access;
 mod capacity;
 mod changes;
 mod context;
 mod hosts;
 mod jobs;
 mod pods;
+mod preview_routes;
 mod progress;
 mod release_command;
 mod releases;
@@ -46,7 +50,7 @@ pub(crate) use self::hosts::{candidate_hosts, certificate_secret, issuer};
 use self::progress::Progress;
 pub(crate) use self::releases::{needs_release, reusable_release};
 pub(crate) use self::snapshot::{
-    Capacity, Inputs, NodeUsage, Problem, Rejection, Routing, SecretData, Snapshot, Timer,
+    Capacity, Inputs, NodeUsage, Original, Problem, Rejection, Routing, SecretData, Snapshot, Timer,
 };
 
 /// How often an App is planned again while it lacks something whose arrival is not watched, in seconds.
@@ -67,6 +71,14 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     let context = Context::new(snapshot, now);
     let mut changes = Changes::new(snapshot);
 
+    // Any other write of the App would conflict with this one. If it is rejected, the Ingress is still protected.
+    if let Some(write) = access::restore_settings(&context)
+        && changes.rejection(&write).is_none()
+    {
+        changes.write(write);
+        return Decision { plan: changes.into_plan(Plan::default()), timer: None };
+    }
+
     let creation_problem = releases::create(&context, &mut changes);
     if creation_problem.is_none() && needs_release(&snapshot.app, &snapshot.history) {
         // The status is written once the Release exists, so that it can name it.
@@ -76,6 +88,7 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     storage::sync(&context, &mut changes);
     restore::sync(&context, &mut changes);
     routes::sync(&context, &mut changes);
+    access::sync_record(&context, &mut changes);
     workloads::sync(&context, &mut changes);
     jobs::sync(&context, &mut changes);
     release_command::sync(&context, &mut changes);

@@ -15,17 +15,16 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
+use super::access::{self, Annotations, SSL_REDIRECT};
 use super::changes::{Changes, set_annotation};
 use super::context::Context;
 use super::hosts::Host;
 use super::snapshot::Problem;
 use super::status::{self, State};
-use super::workloads;
+use super::{preview_routes, workloads};
 
 /// On an issued certificate's Secret: its issuer. A certificate that a user has provided lacks it.
 const ISSUER_NAME: &str = "cert-manager.io/issuer-name";
-/// On an Ingress: whether HTTP requests for hosts with a certificate are redirected.
-const SSL_REDIRECT: &str = "nginx.ingress.kubernetes.io/ssl-redirect";
 /// The reasons of the events that explain a missing certificate.
 const ISSUANCE_FAILURES: [&str; 4] = ["CannotIssue", "IssuingFailed", "OrderDelayed", "HostConflict"];
 /// How long after the creation of its Ingress an App waits for a gateway to open its ports, in seconds.
@@ -40,14 +39,19 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
         changes.ensure(snapshot.service.as_deref(), |live| service(context, live));
     }
     // Annotations can restrict access, and must still be there when the App is a service again.
-    let is_annotated = snapshot
-        .ingress
-        .as_deref()
-        .is_some_and(|live| context.owns(live) && has_user_annotations(context, live));
+    let is_annotated =
+        snapshot.ingress.as_deref().is_some_and(|live| context.owns(live) && has_user_annotations(live));
+    let annotations = access::annotations(context);
+    preview_routes::sync(context, changes, &annotations);
+    // A preview gets its hosts only once their protected paths have routes.
+    let is_held = changes.writes_kind("Ingress");
     if context.hosts.all.is_empty() && !is_annotated {
         changes.remove(snapshot.ingress.as_deref());
     } else {
-        changes.ensure(snapshot.ingress.as_deref(), |live| ingress(context, live));
+        let live = snapshot.ingress.as_deref();
+        if live.is_some() || !is_held {
+            changes.ensure(live, |live| ingress(context, live, annotations));
+        }
     }
 
     // The issuer would replace a certificate while the Ingress still asks for it.
@@ -61,11 +65,10 @@ pub(super) fn sync(context: &Context<'_>, changes: &mut Changes<'_>) {
     }
 }
 
-fn has_user_annotations(context: &Context<'_>, ingress: &Ingress) -> bool {
-    let mut keys = ingress.metadata.annotations.iter().flat_map(|all| all.keys());
-    keys.any(|key| {
-        key != ISSUER && key != CLAIMED_AT && !(key == SSL_REDIRECT && context.hosts.requires_https)
-    })
+fn has_user_annotations(ingress: &Ingress) -> bool {
+    access::user_annotations(ingress)
+        .iter()
+        .any(|(key, value)| key != ISSUER && key != CLAIMED_AT && !(key == SSL_REDIRECT && value == "true"))
 }
 
 /// Whether a Secret still has the certificate that the issuer stored, rather than a user's.
@@ -118,6 +121,7 @@ fn route_state(context: &Context<'_>, changes: &Changes<'_>, host: &Host) -> Sta
         return State::failed(Problem::new(reason::HOST_CONFLICT, message));
     }
     let ingress = context.snapshot.ingress.as_deref().filter(|ingress| context.owns(*ingress));
+    let ingress = ingress.filter(|ingress| access::is_applied(context, ingress));
     let mut rules =
         ingress.iter().flat_map(|ingress| ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()));
     if !rules.any(|rule| rule.host.as_ref() == Some(&host.name)) {
@@ -182,8 +186,7 @@ fn service(context: &Context<'_>, live: Option<&Service>) -> Service {
     service
 }
 
-/// Other annotations of an existing Ingress, such as those for access control, are left to users.
-fn ingress(context: &Context<'_>, live: Option<&Ingress>) -> Ingress {
+fn ingress(context: &Context<'_>, live: Option<&Ingress>, annotations: Annotations) -> Ingress {
     let port = ServiceBackendPort { name: Some(PORT_NAME.to_owned()), number: None };
     let service = IngressServiceBackend { name: context.name.to_owned(), port: Some(port) };
     let path = HTTPIngressPath {
@@ -215,10 +218,7 @@ fn ingress(context: &Context<'_>, live: Option<&Ingress>) -> Ingress {
         tls: (!tls.is_empty()).then_some(tls),
         default_backend: None,
     });
+    ingress.metadata.annotations = Some(annotations);
     set_annotation(&mut ingress, ISSUER, context.hosts.issuer.map(|issuer| issuer.annotation().to_owned()));
-    // A user can set it to `false`.
-    if context.hosts.requires_https && object::annotation(&ingress.metadata, SSL_REDIRECT).is_none() {
-        set_annotation(&mut ingress, SSL_REDIRECT, Some("true".to_owned()));
-    }
     ingress
 }

@@ -43,7 +43,11 @@ pub(crate) struct Snapshot {
     pub(crate) service: Option<Arc<Service>>,
     pub(crate) endpoint_slices: Vec<Arc<EndpointSlice>>,
     pub(crate) ingress: Option<Arc<Ingress>>,
+    /// The Ingresses with its label, which include those that a preview has of its original.
+    pub(crate) labeled_ingresses: Vec<Arc<Ingress>>,
     pub(crate) routing: Routing,
+    /// `None` unless the App is a preview.
+    pub(crate) original: Option<Original>,
 
     /// The App's own claim, and the others that its releases mount.
     pub(crate) claims: Vec<Arc<PersistentVolumeClaim>>,
@@ -90,6 +94,21 @@ pub(crate) struct Routing {
     pub(crate) certificates: Vec<Arc<Secret>>,
     /// The warnings about the App's Ingress.
     pub(crate) events: Vec<Arc<Event>>,
+}
+
+/// What protects the original of a preview.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Original {
+    pub(crate) name: String,
+    /// `None` if it was deleted.
+    pub(crate) app: Option<Arc<App>>,
+    /// The Ingress with its name, regardless of its owner.
+    pub(crate) ingress: Option<Arc<Ingress>>,
+    /// The Secrets with its label.
+    pub(crate) secrets: Vec<Arc<Secret>>,
+    pub(crate) hosts: Vec<String>,
+    /// The Ingresses that users have created in its namespace, and whose hosts overlap with those.
+    pub(crate) other_ingresses: Vec<Arc<Ingress>>,
 }
 
 /// What limits the pods of an App.

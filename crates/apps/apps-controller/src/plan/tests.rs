@@ -1,5 +1,7 @@
 //! Table tests of `plan`, against a list of objects to which its writes are applied. No other controller runs.
 
+mod access;
+
 use std::sync::Arc;
 
 use coracle_apps_types::names::{APP_LABEL, restore};
@@ -15,7 +17,7 @@ use jiff::Timestamp;
 use k8s_openapi::Resource;
 use serde_json::{Value, json};
 
-use super::{Inputs, Rejection, Routing, Snapshot, Timer, needs_release, plan};
+use super::{Inputs, Original, Rejection, Routing, Snapshot, Timer, needs_release, plan};
 
 const UID: &str = "11111111-uid";
 const IMAGE: &str = "coracle.local/samples/hello";
@@ -32,6 +34,8 @@ struct World {
     rejected: &'static str,
     rejections: Vec<Rejection>,
     routing: Routing,
+    /// Makes the App a preview.
+    original: Option<Original>,
 }
 
 impl World {
@@ -51,6 +55,7 @@ impl World {
             rejected: "",
             rejections: Vec::new(),
             routing: Routing::default(),
+            original: None,
         }
     }
 
@@ -171,7 +176,10 @@ impl World {
             cron_jobs: self.all(),
             pods: self.all(),
             service: self.all().pop(),
-            ingress: self.all().pop(),
+            ingress: serde_json::from_value(self.get("Ingress/web").clone()).ok().map(Arc::new),
+            labeled_ingresses: self.all(),
+            secrets: self.all(),
+            original: self.original.clone(),
             claims: self.all(),
             volumes: self.all(),
             jobs: self.all(),

@@ -114,6 +114,9 @@ pub enum AppCommand {
     /// Manage host names.
     #[command(subcommand)]
     Host(HostCommand),
+    /// Manage the password that visitors of an application and its previews need.
+    #[command(subcommand)]
+    Password(PasswordCommand),
     /// Read and write key-value data.
     Kv {
         /// Name of the key-value store.
@@ -274,6 +277,21 @@ pub struct HostArgs {
     /// How long to wait.
     #[command(flatten)]
     pub wait: WaitArgs,
+}
+
+/// `coracle app password`.
+#[derive(Debug, Subcommand)]
+pub enum PasswordCommand {
+    /// Require a password, which is read from stdin. It replaces the previous user and password.
+    Set {
+        /// User name that visitors log in with.
+        user: String,
+        /// How long to wait.
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Stop requiring a password.
+    Unset(WaitArgs),
 }
 
 /// `coracle app kv`.

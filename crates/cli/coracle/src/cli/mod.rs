@@ -78,7 +78,7 @@ pub use admin::AdminCommand;
 #[cfg(feature = "server")]
 pub use app::{
     AppArgs, AppCommand, AppName, EnvCommand, HostArgs, HostCommand, KvCommand, LifecycleArgs, LogsArgs,
-    SecretCommand, SqlArgs, UnsetArgs,
+    PasswordCommand, SecretCommand, SqlArgs, UnsetArgs,
 };
 #[cfg(feature = "server")]
 pub use app_backup::AppBackupCommand;

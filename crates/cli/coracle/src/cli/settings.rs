@@ -53,6 +53,12 @@ pub struct SettingArgs {
     /// configures [default: self-signed].
     #[arg(long)]
     pub issuer: Option<String>,
+    /// Admit only visitors from this IP address or CIDR, also to previews (repeatable) [default: all].
+    #[arg(long = "allowed-address", value_name = "CIDR")]
+    pub allowed_addresses: Vec<String>,
+    /// Require a password from the htpasswd file in this Secret's key `auth`. See also `coracle app password`.
+    #[arg(long, value_name = "NAME")]
+    pub password_secret: Option<String>,
     /// Path that must respond successfully before a release receives traffic, e.g. `/healthz`.
     #[arg(long, value_name = "PATH")]
     pub health_path: Option<String>,
@@ -90,6 +96,8 @@ pub struct SettingArgs {
     #[arg(long)]
     pub spa: bool,
     /// Run a job, or request a path of a service, on a cron schedule in UTC, e.g. `"0 3 * * * /cleanup"` (repeatable).
+    ///
+    /// Visitors cannot request the path, unless the word `public` follows it.
     #[arg(long = "schedule", value_name = "CRON [PATH]")]
     pub schedules: Vec<String>,
     /// Run as this ServiceAccount, and mount its token [default: no token].
@@ -101,8 +109,8 @@ pub struct SettingArgs {
     /// Remove a setting or one item of it, e.g. `memory`, `env:DEBUG` or `host:old.example.com` (repeatable).
     #[arg(long, value_name = "SETTING[:ITEM]")]
     pub unset: Vec<String>,
-    /// Remove all settings that the flags and coracle.toml do not specify, except for the number of pods and the
-    /// location of data.
+    /// Remove all settings that the flags and coracle.toml do not specify, except for the number of pods, access
+    /// control and the location of data.
     #[arg(long)]
     pub replace: bool,
     /// Arguments to pass to the application.
@@ -167,6 +175,8 @@ impl SettingArgs {
             ("devices", &self.devices),
             ("requestsPerInstance", self.requests_per_instance.as_slice()),
             ("issuer", self.issuer.as_slice()),
+            ("allowedAddresses", &self.allowed_addresses),
+            ("passwordSecret", self.password_secret.as_slice()),
             ("healthPath", self.health_path.as_slice()),
             ("healthTimeout", self.health_timeout.as_slice()),
             ("unhealthyTimeout", self.unhealthy_timeout.as_slice()),

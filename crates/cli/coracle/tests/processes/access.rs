@@ -1,4 +1,4 @@
-//! Access tokens and previews.
+//! Access tokens, previews, and the access control of applications.
 
 use serde_json::json;
 
@@ -140,4 +140,71 @@ async fn previews_are_isolated_copies() {
     api.expect(404, "GET apps/shop--pr/keyvalue/default/key", "");
     api.expect(200, "DELETE apps/shop--pr", "");
     assert_eq!(cluster.run("coracle app kv get -a shop key"), "value");
+}
+
+const DEPLOY: &str = "coracle deploy coracle.local/samples/hello --name shop";
+
+/// A script that prints the status of a request for a path of an application's first host, without TLS.
+fn visit(app: &str, path: &str, flags: &str) -> String {
+    let url = format!("$(kubectl get app {app} -o 'jsonpath={{.status.hosts[0].urls[1]}}')");
+    format!("url={url}; curl -s --path-as-is -o /dev/null -w '%{{http_code}}' {flags} \"${{url%/}}{path}\"")
+}
+
+#[tokio::test]
+async fn password_protects_previews_and_retained_data() {
+    const LOGIN: &str = "-u ann:s3cret";
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    cluster.run("echo s3cret | coracle app password set ann -a shop");
+    cluster.run(&format!(
+        "{DEPLOY} -e A=1; {DEPLOY} --replace; coracle app rollback shop; {DEPLOY} --preview pr"
+    ));
+    for app in ["shop", "shop--pr"] {
+        assert_eq!(cluster.run(&visit(app, "/", "")), "401");
+        cluster.until(&visit(app, "/", LOGIN), "200").await;
+    }
+    let visible = cluster.run("kubectl get apps,releases,ingresses -o yaml; coracle app status shop -o json");
+    assert!(!visible.contains("s3cret") && !visible.contains("$2b$"), "{visible}");
+
+    cluster.run(&format!("{DEPLOY} --allowed-address 192.0.2.0/24"));
+    cluster.until(&visit("shop--pr", "/", LOGIN), "403").await;
+    cluster.run(&format!("coracle app delete shop; {DEPLOY}"));
+    for app in ["shop", "shop--pr"] {
+        assert_eq!(cluster.run(&visit(app, "/", LOGIN)), "403");
+    }
+
+    cluster.run(&format!("{DEPLOY} --unset allowed-address"));
+    cluster.until(&visit("shop", "/", ""), "401").await;
+    cluster.run("coracle app password unset -a shop");
+    cluster.until(&visit("shop--pr", "/", ""), "200").await;
+
+    cluster.run("echo other | coracle app password set bob -a shop");
+    cluster.run(&format!("coracle app delete shop --delete-data; {DEPLOY}"));
+    cluster.until(&visit("shop", "/", ""), "200").await;
+}
+
+#[tokio::test]
+async fn scheduled_paths_annotations_and_certificates_protect_an_application() {
+    let Some(cluster) = Cluster::local(&[], &[]) else { return };
+    cluster.run(&format!("{DEPLOY} --schedule '@every 2s /cleanup'; {DEPLOY} --preview pr"));
+    for (app, path) in [("shop", "/cleanup"), ("shop", "//a/../%43leanup/;b?c"), ("shop--pr", "/cleanup")] {
+        assert_eq!(cluster.run(&visit(app, path, "")), "403", "{app} {path}");
+    }
+    assert_eq!(cluster.run(&visit("shop", "/", "")), "200");
+    cluster
+        .until("kubectl get app shop -o 'jsonpath={.status.schedules[0].lastRun.result}'", "Succeeded")
+        .await;
+    cluster.run(&format!("{DEPLOY} --schedule '@every 2s /cleanup public'"));
+    cluster.until(&visit("shop", "/cleanup", ""), "200").await;
+
+    cluster.run(
+        "kubectl create secret generic users --from-literal 'auth=ann:{PLAIN}secret'
+         kubectl annotate ingress shop nginx.ingress.kubernetes.io/auth-type=basic \
+           nginx.ingress.kubernetes.io/auth-secret=users",
+    );
+    cluster.until(&visit("shop--pr", "/", ""), "401").await;
+
+    cluster.run(&format!("{DEPLOY} --issuer cluster --unset schedule"));
+    cluster.until(&visit("shop", "/", ""), "308").await;
+    assert_eq!(cluster.run(&visit("shop", "/", "-X OPTIONS -H 'Max-Forwards: 0'")), "308");
+    assert_eq!(cluster.run(&visit("shop", "/", "-kL")), "401");
 }

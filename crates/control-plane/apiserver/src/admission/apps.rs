@@ -123,6 +123,7 @@ async fn check_app(attributes: &Attributes<'_>, app: &Value, handles: &Handles) 
     request.check_sources(&spec.template, &granted).await?;
     request.check_image(&spec.template, &granted).await?;
     request.check_pod_access(&spec.template, &granted).await?;
+    request.check_password(&spec, &old).await?;
     request.check_hosts(&spec, &old).await
 }
 
@@ -263,6 +264,23 @@ impl Request<'_> {
             self.require("create", ("apps", "daemonsets"), None, "changing eachNode").await?;
         }
         Ok(())
+    }
+
+    /// Gateways would let the user test guesses against the hashes in a Secret.
+    async fn check_password(&self, new: &AppSpec, old: &AppSpec) -> Result<(), Status> {
+        let Some(name) = added(&new.password_secret, &old.password_secret).next() else { return Ok(()) };
+        let own = meta::name(self.app);
+        if *name == names::password(own) || self.is_password_of_original(name).await? {
+            return Ok(());
+        }
+        self.require("get", ("", "secrets"), Some(name), &format!("adding Secret {name:?}")).await
+    }
+
+    async fn is_password_of_original(&self, secret: &str) -> Result<bool, Status> {
+        let Some(name) = names::original_of(meta::name(self.app)) else { return Ok(false) };
+        let stored = self.handles.lister.get_cached_or_latest(GROUP, "apps", self.attributes.namespace, name);
+        let original = stored.await?.and_then(|original| original.value());
+        Ok(original.is_some_and(|original| original["spec"]["passwordSecret"] == secret))
     }
 
     /// The gateway keeps namespaces apart. Within one, a host or a wildcard could divert the requests of others.

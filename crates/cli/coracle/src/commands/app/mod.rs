@@ -88,6 +88,7 @@ async fn dispatch(arguments: &AppArgs, command: AppCommand) -> Result<()> {
         AppCommand::Env(command) => settings::env(&client()?, command, output).await,
         AppCommand::Secret(command) => settings::secret(&client()?, command, output).await,
         AppCommand::Host(command) => settings::host(&client()?, command, output).await,
+        AppCommand::Password(command) => settings::password(&client()?, command, output).await,
         AppCommand::Kv { store, command } => data::key_value(&client()?, &store, command, output).await,
         AppCommand::Backup(command) => backup::run(&client()?, command, output).await,
         AppCommand::Restore { flags, .. } => restore::run(&client()?, &flags, output).await,

@@ -15,8 +15,8 @@ use super::change::{self, UserChange};
 use super::client::{AppClient, decode};
 use super::{input, output, rollout};
 use crate::cli::{
-    AppOutput, EnvCommand, HostArgs, HostCommand, ScaleArgs, SecretCommand, UnsetArgs, WaitArgs,
-    setting_values,
+    AppOutput, EnvCommand, HostArgs, HostCommand, PasswordCommand, ScaleArgs, SecretCommand, UnsetArgs,
+    WaitArgs, setting_values,
 };
 use crate::commands::connection::status_of;
 use crate::terminal;
@@ -122,6 +122,18 @@ pub(super) async fn secret(client: &AppClient, command: SecretCommand, format: A
     finish(client, client.call_with(Method::PATCH, "/secrets", &patch).await, wait, format).await
 }
 
+pub(super) async fn password(client: &AppClient, command: PasswordCommand, format: AppOutput) -> Result<()> {
+    match command {
+        PasswordCommand::Set { user, wait } => {
+            let credentials = json!({"user": user, "password": read_value("the password")?});
+            finish(client, client.call_with(Method::PUT, "/password", &credentials).await, wait, format).await
+        }
+        PasswordCommand::Unset(wait) => {
+            finish(client, client.call(Method::PATCH, "?unset=passwordSecret").await, wait, format).await
+        }
+    }
+}
+
 async fn secret_names(client: &AppClient) -> Result<Vec<String>> {
     Ok(client.list::<String>("/secrets").await?.items)
 }
@@ -141,13 +153,18 @@ fn read_secrets<'a>(operands: &'a [String], files: &'a [String]) -> Result<BTree
             secrets.insert(name, value.to_owned());
             continue;
         }
-        let text = input::secret(&format!("the value of {operand}"))?;
-        let value = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(&text);
-        // A failed command in a pipeline must not erase a secret.
-        ensure!(!value.is_empty(), "failed to read the value of {operand}: stdin is empty");
-        secrets.insert(operand.as_str(), value.to_owned());
+        secrets.insert(operand.as_str(), read_value(&format!("the value of {operand}"))?);
     }
     Ok(secrets)
+}
+
+/// Reads a secret from stdin, without the final line break.
+fn read_value(what: &str) -> Result<String> {
+    let text = input::secret(what)?;
+    let value = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(&text);
+    // A failed command in a pipeline must not erase a secret.
+    ensure!(!value.is_empty(), "failed to read {what}: stdin is empty");
+    Ok(value.to_owned())
 }
 
 fn warn_if_missing(kind: &str, names: &[String], current: &[String]) {
