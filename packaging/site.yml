@@ -47,7 +47,7 @@ nav:
       - SQL databases: guides/applications/databases.md
       - Blob storage: guides/applications/blobs.md
       - Ingress: guides/applications/gateway.md
-      - Ingress access control: guides/applications/access-control.md
+      - Access control: guides/applications/access-control.md
       - Gateway API: guides/applications/gateway-api.md
       - TLS certificates: guides/applications/certificates.md
       - Pod certificates and trust bundles: guides/applications/pod-certificates.md
