@@ -13,6 +13,7 @@ pub mod go;
 mod javascript;
 mod obstacle;
 pub mod processes;
+mod procfile;
 pub mod project;
 mod python;
 pub mod report;

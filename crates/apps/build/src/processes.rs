@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::artifact::{self, write_layer};
 use crate::obstacle::Obstacle;
 use crate::tool::{generate, read_optional};
-use crate::{Language, report};
+use crate::{Language, procfile, report};
 
 /// The process type that serves HTTP.
 pub const WEB: &str = DEFAULT_PROCESS;
@@ -50,8 +50,8 @@ struct Process {
 impl Processes {
     /// Reads the files in `dir`. `overrides` take precedence, and an empty one removes its process type.
     pub(crate) fn read(dir: &Path, language: Language, overrides: &BTreeMap<String, String>) -> Result<Self> {
-        let (origin, commands) = if let Some(text) = read_optional(&dir.join("Procfile"))? {
-            ("Procfile", parse_procfile(&text))
+        let (origin, commands) = if let Some(commands) = procfile::read(dir)? {
+            (procfile::FILE_NAME, commands)
         } else if let Some(text) = read_optional(&dir.join(BLUEPRINT))? {
             (BLUEPRINT, parse_blueprint(&text, language).context("failed to parse render.yaml")?)
         } else {
@@ -238,13 +238,6 @@ fn skip_words(mut text: &str, count: usize) -> &str {
         text = text.trim_start().trim_start_matches(|character: char| !" \t\n;&".contains(character));
     }
     text.trim_start_matches(' ')
-}
-
-/// As on Heroku, a line that does not start with a process type and a colon is ignored.
-fn parse_procfile(text: &str) -> BTreeMap<String, String> {
-    let entries = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split_once(':'));
-    let entries = entries.map(|(name, command)| (name.trim().to_owned(), command.trim().to_owned()));
-    entries.filter(|(name, command)| is_process_type(name) && !command.is_empty()).collect()
 }
 
 /// Reads the first web service and the first worker that Render builds from this directory.

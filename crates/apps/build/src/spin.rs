@@ -8,7 +8,7 @@ use coracle_spin::Manifest;
 use futures::future::LocalBoxFuture;
 
 use crate::report;
-use crate::tool::Tool;
+use crate::tool::{self, Tool};
 
 /// Returns the manifest in `dir`, if there is one.
 pub fn manifest_in(dir: &Path) -> Option<PathBuf> {
@@ -17,8 +17,7 @@ pub fn manifest_in(dir: &Path) -> Option<PathBuf> {
 
 /// Reads and parses a manifest.
 pub fn read(path: &Path) -> Result<Manifest> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))?;
-    Ok(Manifest::parse(&text)?)
+    Ok(Manifest::parse(&tool::read(path)?)?)
 }
 
 /// Runs the build commands of every component, as `spin build` does.

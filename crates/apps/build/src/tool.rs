@@ -68,9 +68,14 @@ pub(crate) fn generate(dir: &Path, name: &str, content: &str) -> Result<PathBuf>
     Ok(path)
 }
 
+/// Reads a text file of a project.
+pub(crate) fn read(path: &Path) -> Result<String> {
+    coracle_util::text::read(path).with_context(|| format!("failed to read {}", path.display()))
+}
+
 /// Reads a file that a project does not need to have.
 pub(crate) fn read_optional(path: &Path) -> Result<Option<String>> {
-    match std::fs::read_to_string(path) {
+    match coracle_util::text::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         read => read.map(Some).with_context(|| format!("failed to read {}", path.display())),
     }

@@ -172,7 +172,7 @@ fn update(path: &Path, edit: impl FnOnce(&mut Value)) -> Result<()> {
 }
 
 fn read(path: &Path) -> Result<Value> {
-    let parsed = crate::yaml::parse(&fs::read_to_string(path)?)?;
+    let parsed = crate::yaml::parse(&coracle_util::text::read(path)?)?;
     let config = if parsed.is_null() { json!({}) } else { parsed };
     ensure!(config.is_object(), "invalid kubeconfig: expected a mapping");
     match LISTS.into_iter().find(|list| !config[list].is_null() && !config[list].is_array()) {

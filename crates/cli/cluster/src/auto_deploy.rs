@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use coracle_client::manifest;
+use coracle_hint::Message;
 use futures::future::BoxFuture;
 
 /// How often the directory is read.
@@ -59,7 +60,10 @@ impl AutoDeployer {
             let outcome = if before.as_ref() == Some(&applied) {
                 applied
             } else {
-                self.apply(&file).await.map_or_else(|error| Outcome::Failed(error.to_string()), |()| applied)
+                self.apply(&file).await.map_or_else(
+                    |error| Outcome::Failed(Message::from_error(&error).to_string()),
+                    |()| applied,
+                )
             };
             if let Outcome::Failed(why) = &outcome
                 && before.as_ref() != Some(&outcome)
@@ -90,11 +94,9 @@ impl AutoDeployer {
             if stem.starts_with('.') || self.disabled.iter().any(|name| *name == stem) {
                 continue;
             }
-            let is_manifest =
-                path.extension().is_some_and(|end| end == "yaml" || end == "yml" || end == "json");
             if path.is_dir() && depth > 0 {
                 files.extend(self.files(&path, depth - 1));
-            } else if is_manifest && !path.with_added_extension("skip").exists() {
+            } else if manifest::has_manifest_extension(&path) && !path.with_added_extension("skip").exists() {
                 files.push(path);
             }
         }

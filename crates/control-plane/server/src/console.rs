@@ -110,7 +110,7 @@ fn oidc(config: &ConsoleConfig, configuration: Option<&AuthenticationConfigurati
 
 fn read(file: Option<&Path>) -> Result<Option<String>> {
     let read = |file: &Path| {
-        std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))
+        coracle_util::text::read(file).with_context(|| format!("failed to read {}", file.display()))
     };
     Ok(file.map(read).transpose()?.map(|text| text.trim().to_owned()))
 }

@@ -37,7 +37,7 @@ impl Datastore {
 
 fn read(flag: &str, file: Option<&Path>) -> Result<Option<String>> {
     file.map(|file| {
-        std::fs::read_to_string(file).with_context(|| format!("failed to read {flag} {}", file.display()))
+        coracle_util::text::read(file).with_context(|| format!("failed to read {flag} {}", file.display()))
     })
     .transpose()
 }

@@ -1,6 +1,5 @@
 //! Translates the kube-apiserver security flags into API server settings.
 
-use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -78,7 +77,7 @@ pub fn parse_authentication(text: &str) -> Result<AuthenticationConfiguration> {
 }
 
 fn read(path: &Path) -> Result<String> {
-    read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
+    coracle_util::text::read(path).with_context(|| format!("failed to read {}", path.display()))
 }
 
 fn text(path: Option<&PathBuf>) -> Result<Option<String>> {

@@ -265,6 +265,8 @@ fn is_unreadable(error: &io::Error) -> bool {
 enum FileError {
     #[error("file size of {size} bytes exceeds the limit of {FILE_BYTES_MAX}")]
     TooLarge { size: u64 },
+    #[error("expected one document, found {0}")]
+    Documents(usize),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -278,9 +280,10 @@ fn read_pod(path: &Path, node: &str) -> Result<Pod, FileError> {
     if size > FILE_BYTES_MAX {
         return Err(FileError::TooLarge { size });
     }
-    let text = fs::read_to_string(path)?;
-    let manifest = yaml::parse(&text)?;
-    Ok(from_manifest(&manifest, node)?)
+    match &yaml::parse_manifests(&coracle_util::text::read(path)?)?[..] {
+        [manifest] => Ok(from_manifest(manifest, node)?),
+        documents => Err(FileError::Documents(documents.len())),
+    }
 }
 
 #[cfg(test)]

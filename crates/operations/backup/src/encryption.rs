@@ -1,7 +1,6 @@
 //! Encryption of archives with [age](https://age-encryption.org/v1). Servers know only public keys.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -52,7 +51,8 @@ impl Identities {
     /// # Errors
     /// If the file cannot be read or contains anything but keys and comments.
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let parsed = File::open(path).and_then(|file| IdentityFile::from_buffer(BufReader::new(file)));
+        let parsed =
+            coracle_util::text::read(path).and_then(|text| IdentityFile::from_buffer(text.as_bytes()));
         let identities = parsed.and_then(|file| file.into_identities().map_err(io::Error::other));
         identities.map(Self).map_err(Error::io("read identity file", path.display()))
     }

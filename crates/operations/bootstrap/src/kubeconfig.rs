@@ -123,7 +123,7 @@ fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>, Error> 
         let bytes = decode_base64(data).ok();
         return bytes.and_then(|bytes| String::from_utf8(bytes).ok()).map(Some).ok_or(Error::InvalidData);
     }
-    file.map(|file| std::fs::read_to_string(file).map_err(|source| Error::Read(file.to_owned(), source)))
+    file.map(|file| coracle_util::text::read(file).map_err(|source| Error::Read(file.to_owned(), source)))
         .transpose()
 }
 

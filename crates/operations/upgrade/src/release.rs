@@ -1,7 +1,7 @@
 //! Release verification: `SHA256SUMS` must have a minisign signature from a locally trusted key. That file
 //! binds each tarball's digest to its name, and thus to a version and target.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
@@ -92,7 +92,7 @@ fn compatible_targets(variant: BuildVariant) -> Vec<String> {
 /// compromised server cannot run arbitrary binaries on the machines.
 fn trusted_keys(data_dir: &Path) -> Result<Vec<PublicKey>> {
     let path = data_dir.join(KEYS_FILE);
-    let text = match fs::read_to_string(&path) {
+    let text = match coracle_util::text::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.with_context(|| path.display().to_string())?,
     };

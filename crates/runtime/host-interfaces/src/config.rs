@@ -42,7 +42,9 @@ impl RuntimeConfig {
     }
 
     pub(crate) fn parse(text: &[u8]) -> Result<Self, ConfigError> {
-        toml::from_slice(text).map_err(|error| ConfigError::Invalid(error.message().to_owned()))
+        let text =
+            coracle_util::text::decode(text).map_err(|error| ConfigError::Invalid(error.to_string()))?;
+        toml::from_str(&text).map_err(|error| ConfigError::Invalid(error.message().to_owned()))
     }
 }
 

@@ -121,7 +121,7 @@ impl ImageRules {
                 return Self::parse("rules: [{builtin: [busybox, pause, nginx, curl]}]", Path::new(""));
             }
             let absolute = std::path::absolute(path)?;
-            Self::parse(&std::fs::read_to_string(path)?, absolute.parent().unwrap_or(&absolute))
+            Self::parse(&coracle_util::text::read(path)?, absolute.parent().unwrap_or(&absolute))
         };
         load().map_err(|cause| LoadError { path: path.to_owned(), cause: Box::new(cause) })
     }

@@ -131,8 +131,8 @@ async fn send(
         database.as_deref().or(release.spec.template.sqlite.as_deref()).unwrap_or(DEFAULT_DATABASE);
     let mut command = Command { database, config: None, mounts: vec![(names::DATA_PATH, Some(""))], action };
     if let Some(file) = super::runtime_config(privileged, &AppId::of(app), &release).await? {
-        let text = String::from_utf8(file)
-            .map_err(|_| conflict(format!("invalid {}: expected UTF-8", names::RUNTIME_CONFIG_KEY)));
+        let text = coracle_util::text::decode(&file)
+            .map_err(|error| conflict(format!("failed to read {}: {error}", names::RUNTIME_CONFIG_KEY)));
         command.config = Some(text?);
         command.mounts.push((names::RUNTIME_CONFIG_PATH, None));
     } else {

@@ -18,7 +18,7 @@ impl Manifest {
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(FILE_NAME);
         let Some(text) = read_optional(&path)? else { return Ok(Self::default()) };
-        let parsed = serde_json::from_str(text.trim_start_matches('\u{feff}'));
+        let parsed = serde_json::from_str(&text);
         parsed.map(Self).with_context(|| format!("failed to parse {}", path.display()))
     }
 

@@ -266,13 +266,12 @@ impl Database {
 /// Reads a file in TOML, or in JSON with comments, if it exists.
 fn parse<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     let Some(text) = read_optional(path)? else { return Ok(None) };
-    let text = text.trim_start_matches('\u{feff}');
     let context = || format!("failed to parse {}", path.display());
     if path.extension().is_some_and(|extension| extension == "toml") {
-        return toml::from_str(text).with_context(context).map(Some);
+        return toml::from_str(&text).with_context(context).map(Some);
     }
     let options = jsonc_parser::ParseOptions::default();
-    jsonc_parser::parse_to_serde_value(text, &options).with_context(context).map(Some)
+    jsonc_parser::parse_to_serde_value(&text, &options).with_context(context).map(Some)
 }
 
 /// Whether a value declares nothing, like `{"bindings": []}`.

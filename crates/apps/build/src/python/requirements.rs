@@ -7,9 +7,8 @@ use coracle_hint::WithHint as _;
 
 use super::locks::{self, POETRY_HINT};
 use super::version;
-use crate::artifact;
 use crate::report;
-use crate::tool::{Tool, read_optional};
+use crate::tool::{Tool, read, read_optional};
 
 const REQUIREMENTS: &str = "requirements.txt";
 const UV_LOCK: &str = "uv.lock";
@@ -80,7 +79,7 @@ impl Requirements {
 
     fn include(&mut self, file: &Path, depth: usize) -> Result<()> {
         ensure!(depth > 0, "failed to read {}: the requirements files include each other", file.display());
-        for line in logical_lines(&decode(&artifact::read(file)?)) {
+        for line in logical_lines(&read(file)?) {
             let local_argument = |flags: [&str; 2]| {
                 let name =
                     flags.iter().find_map(|flag| line.strip_prefix(flag))?.trim_start_matches([' ', '=']);
@@ -89,7 +88,7 @@ impl Requirements {
             if let Some(included) = local_argument(["--requirement", "-r"]) {
                 self.include(&included, depth - 1)?;
             } else if let Some(constraints) = local_argument(["--constraint", "-c"]) {
-                self.constraints.push(decode(&artifact::read(&constraints)?));
+                self.constraints.push(read(&constraints)?);
                 self.lines.push(format!("-c {:?}", constraints.to_string_lossy()));
             } else {
                 self.lines.push(line);
@@ -129,17 +128,6 @@ pub(super) fn name_of(line: &str) -> String {
         String::new()
     } else {
         name.to_ascii_lowercase().replace(['_', '.'], "-")
-    }
-}
-
-/// `pip freeze` writes UTF-16 in Windows PowerShell.
-fn decode(bytes: &[u8]) -> String {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => {
-            let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
-            String::from_utf16_lossy(&units)
-        }
-        _ => String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned(),
     }
 }
 

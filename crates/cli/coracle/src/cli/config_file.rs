@@ -59,10 +59,10 @@ pub(super) fn flags(root: &Command, arguments: &[OsString]) -> Result<Vec<String
 }
 
 fn read(path: &Path) -> Result<String> {
-    let mut text = String::new();
-    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
-    ensure!(text.len() as u64 <= FILE_BYTES_MAX, "the file is larger than {FILE_BYTES_MAX} bytes");
-    Ok(text)
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "the file is larger than {FILE_BYTES_MAX} bytes");
+    Ok(coracle_util::text::decode(&bytes)?)
 }
 
 fn convert(text: &str, command: &Command, matches: &ArgMatches) -> Result<Vec<String>> {

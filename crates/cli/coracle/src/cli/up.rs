@@ -90,7 +90,7 @@ pub struct Up {
     /// Start from a snapshot saved by `coracle cluster snapshot`; requires `--ephemeral`.
     #[arg(long, value_name = "SNAPSHOT", requires = "ephemeral", help_heading = "Testing")]
     pub from: Option<PathBuf>,
-    /// Manifest to apply once the cluster is ready (repeatable).
+    /// Manifest, or directory of manifests, to apply once the cluster is ready (repeatable).
     #[arg(short = 'f', long = "filename", value_name = "MANIFEST")]
     pub manifests: Vec<PathBuf>,
     /// Discard all state on exit.

@@ -85,7 +85,7 @@ impl AcmeArgs {
             (None, None) => return Ok(None),
         };
         let read = |path: &PathBuf| {
-            std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
+            coracle_util::text::read(path).with_context(|| format!("failed to read {}", path.display()))
         };
         let ca_pem = self.acme_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
         Ok(Some(AcmeConfig {

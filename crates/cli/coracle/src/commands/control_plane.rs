@@ -34,7 +34,7 @@ pub(super) async fn run_controller_manager(arguments: StandaloneControllerManage
     config.acme = acme.config()?;
     if let Some(key) = key {
         let pem =
-            std::fs::read_to_string(&key).with_context(|| format!("failed to read {}", key.display()))?;
+            coracle_util::text::read(&key).with_context(|| format!("failed to read {}", key.display()))?;
         let signer =
             Signer::new(&pem, LEGACY_ISSUER).context("invalid --service-account-private-key-file")?;
         config.token_signer = Some(legacy_token_signer(signer));

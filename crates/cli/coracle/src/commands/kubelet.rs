@@ -36,7 +36,7 @@ pub(super) async fn run(arguments: cli::StandaloneKubelet) -> Result<()> {
 
 pub(super) fn print_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
     let path = arguments.dir.data_dir.join("kubeconfig");
-    let text = std::fs::read_to_string(&path)
+    let text = coracle_util::text::read(&path)
         .with_context(|| format!("failed to read the kubeconfig in {}", arguments.dir.data_dir.display()))
         .hint("start a cluster with `coracle up`, or select another --data-dir")?;
     let Some(node) = &arguments.node else {

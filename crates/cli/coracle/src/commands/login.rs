@@ -54,7 +54,7 @@ pub(super) async fn run(arguments: ClusterLoginArgs) -> Result<()> {
 async fn trusted_ca(arguments: &ClusterLoginArgs) -> Result<Option<String>> {
     if let Some(file) = &arguments.certificate_authority {
         let pem =
-            std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
+            coracle_util::text::read(file).with_context(|| format!("failed to read {}", file.display()))?;
         return Ok(Some(pem));
     }
     let Some(hash) = &arguments.ca_cert_hash else { return Ok(None) };

@@ -48,7 +48,7 @@ impl ProjectFile {
             let path = parent.join(FILE_NAME);
             let context = || format!("failed to read {}", path.display());
             if path.try_exists().with_context(context)? {
-                let text = std::fs::read_to_string(&path).with_context(context)?;
+                let text = coracle_util::text::read(&path).with_context(context)?;
                 return Self::parse(parent, &text).map(Some).with_context(context);
             }
             if parent.join(".git").exists() {

@@ -223,7 +223,7 @@ fn ready_text(cluster: &Cluster, progress: Progress, has_console: bool) -> Strin
 }
 
 fn read_fake_spec(file: &std::path::Path) -> Result<coracle_kubelet::FakeSpec> {
-    let read = || anyhow::Ok(std::fs::read_to_string(file)?.parse()?);
+    let read = || anyhow::Ok(coracle_util::text::read(file)?.parse()?);
     read().map_err(|error| error.context(format!("failed to read {}", file.display())))
 }
 

@@ -126,7 +126,7 @@ fn read_pem(section: &Value, key: &'static str, directory: &Path) -> Result<Stri
         return Ok(String::new());
     }
     let path = directory.join(file);
-    std::fs::read_to_string(&path).map_err(|source| KubeconfigError::File { path, source })
+    coracle_util::text::read(&path).map_err(|source| KubeconfigError::File { path, source })
 }
 
 #[cfg(test)]

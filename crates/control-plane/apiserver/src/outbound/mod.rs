@@ -297,7 +297,7 @@ impl Outbound {
         let token = match &server.auth {
             ServerAuth::Token(token) => Some(token.clone()),
             ServerAuth::TokenFile(path) => {
-                let token = std::fs::read_to_string(path);
+                let token = coracle_util::text::read(path);
                 Some(token.map_err(|source| CallError::TokenFile { path: path.clone(), source })?)
             }
             _ => None,

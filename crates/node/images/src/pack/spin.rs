@@ -41,7 +41,7 @@ impl Bundle {
 }
 
 async fn read(path: &Path, exclude: &[String]) -> Result<Bundle, PackError> {
-    let text = std::fs::read_to_string(path).map_err(DiskError::new("read", path))?;
+    let text = coracle_util::text::read(path).map_err(DiskError::new("read", path))?;
     let manifest = Manifest::parse(&text)?;
     let selector = Selector::new(path.parent().unwrap_or(path), exclude)?;
     let mut bundle = Bundle::default();
@@ -89,7 +89,8 @@ pub(super) fn pack(bundle: &Bundle, text: &[u8]) -> Result<Packed, PackError> {
     if text.len() > MANIFEST_BYTES_MAX {
         return Err(PackError::TooLarge { what: FILE_NAME, max: MANIFEST_BYTES_MAX as u64 });
     }
-    let manifest = Manifest::parse(&String::from_utf8_lossy(text))?;
+    let text = coracle_util::text::decode(text).map_err(DiskError::new("read", Path::new(FILE_NAME)))?;
+    let manifest = Manifest::parse(&text)?;
     let mut modules = BTreeMap::new();
     let mut contents = BTreeMap::new();
     let mut digests = BTreeMap::new();

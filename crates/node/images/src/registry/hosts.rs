@@ -23,7 +23,6 @@
 //! use plain HTTP unless configured otherwise.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -153,7 +152,7 @@ pub(crate) fn endpoints(config_dirs: &[PathBuf], registry: &str) -> Result<Vec<E
     for config_dir in config_dirs {
         for name in [registry, "_default"] {
             let path = config_dir.join(name).join("hosts.toml");
-            match fs::read_to_string(&path) {
+            match coracle_util::text::read(&path) {
                 Ok(text) => {
                     let read = parse(&text, &path, registry);
                     return read.map_err(|problem| HostsError { path, problem });
@@ -253,7 +252,7 @@ fn load_tls(
 ) -> Result<TlsSettings, String> {
     let read = |name: &str| {
         let path = config_dir.join(name);
-        fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))
+        coracle_util::text::read(&path).map_err(|error| format!("{}: {error}", path.display()))
     };
     let mut ca_pem = String::new();
     for name in ca.map_or(&[][..], OneOrMore::all) {
@@ -291,6 +290,8 @@ pub(super) fn is_loopback(registry: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn bases(found: &[Endpoint]) -> Vec<&str> {

@@ -65,6 +65,6 @@ async fn find(container: &dyn Container, host: &str) -> io::Result<Option<Config
 async fn read(container: &dyn Container, path: &str) -> io::Result<String> {
     let content = container.read_file(path, config::FILE_BYTES_MAX).await;
     content
-        .and_then(|bytes| String::from_utf8(bytes.ok_or(io::ErrorKind::NotFound)?).map_err(io::Error::other))
+        .and_then(|bytes| coracle_util::text::decode(&bytes.ok_or(io::ErrorKind::NotFound)?))
         .map_err(|error| io::Error::other(format!("failed to read {path}: {error}")))
 }

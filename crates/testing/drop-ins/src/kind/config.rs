@@ -72,14 +72,17 @@ struct Networking {
 impl Config {
     /// Reads and validates a config file.
     pub fn read(path: &Path) -> Result<Self> {
-        let mut text = String::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
-        read.with_context(|| format!("failed to read {}", path.display()))?;
+        let read = || -> Result<String> {
+            let mut bytes = Vec::new();
+            File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+            ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "the file is larger than {FILE_BYTES_MAX} bytes");
+            Ok(coracle_util::text::decode(&bytes)?)
+        };
+        let text = read().with_context(|| format!("failed to read {}", path.display()))?;
         Self::parse(&text).with_context(|| format!("invalid kind config {}", path.display()))
     }
 
     fn parse(text: &str) -> Result<Self> {
-        ensure!(text.len() as u64 <= FILE_BYTES_MAX, "the file is larger than {FILE_BYTES_MAX} bytes");
         let mut config: Self = coracle_cli_support::yaml::parse_typed(text)?;
         ensure!(
             config.kind == "Cluster" && config.api_version == API_VERSION,

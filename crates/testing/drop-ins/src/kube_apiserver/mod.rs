@@ -126,5 +126,5 @@ fn serving_credential(flags: &Flags, pki: &Pki) -> Result<Credential> {
 }
 
 fn read(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
+    coracle_util::text::read(path).with_context(|| format!("failed to read {}", path.display()))
 }

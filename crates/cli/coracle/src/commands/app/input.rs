@@ -24,9 +24,11 @@ pub(in crate::commands) fn bytes(what: &str, file: Option<&Path>) -> Result<Vec<
     opened.and_then(read).with_context(|| format!("failed to read {what} from {}", file.display()))
 }
 
-/// Like [`bytes`], for UTF-8 text.
+/// Like [`bytes`], for text.
 pub(super) fn text(what: &str, file: Option<&Path>) -> Result<String> {
-    String::from_utf8(bytes(what, file)?).with_context(|| format!("failed to read {what}"))
+    let source = file.unwrap_or(Path::new("stdin")).display();
+    coracle_util::text::decode(&bytes(what, file)?)
+        .with_context(|| format!("failed to read {what} from {source}"))
 }
 
 /// Reads text from stdin, which a terminal does not display.

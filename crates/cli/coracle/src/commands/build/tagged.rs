@@ -51,15 +51,15 @@ pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
 pub(super) fn final_stage(dir: &Path, arguments: &BuildImageArgs) -> Result<FinalStage> {
     let path = arguments.file.clone().unwrap_or_else(|| dir.join("Dockerfile"));
     let source = if path == Path::new("-") { Path::new("/dev/stdin") } else { &path };
-    let bytes = match std::fs::read(source) {
+    let text = match coracle_util::text::read(source) {
         Err(error) if error.kind() == ErrorKind::NotFound && arguments.file.is_none() => {
             return Ok(FinalStage::default());
         }
-        Ok(bytes) if bytes.is_empty() => return Ok(FinalStage::default()),
-        bytes => bytes.with_context(|| format!("failed to read {}", path.display()))?,
+        Ok(text) if text.is_empty() => return Ok(FinalStage::default()),
+        text => text.with_context(|| format!("failed to read {}", path.display()))?,
     };
     let target = arguments.target.as_deref();
-    let stage = match FinalStage::parse(&String::from_utf8_lossy(&bytes), target) {
+    let stage = match FinalStage::parse(&text, target) {
         Ok(stage) => stage.with_context(|| {
             format!("{} has no stage named {}", path.display(), target.unwrap_or_default())
         })?,

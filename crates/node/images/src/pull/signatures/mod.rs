@@ -24,8 +24,6 @@
 mod key;
 mod policy;
 
-use std::fs;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -77,8 +75,8 @@ pub(crate) async fn check(
 ) -> Result<(), PullError> {
     let Some(path) = inner.config.policies.iter().find(|path| path.exists()) else { return Ok(()) };
     let unusable = |problem: String| SignatureError::Policy { file: path.display().to_string(), problem };
-    let text = fs::read(path).map_err(|error| unusable(error.to_string()))?;
-    let policy = Policy::parse(&text).map_err(unusable)?;
+    let text = coracle_util::text::read(path).map_err(|error| unusable(error.to_string()))?;
+    let policy = Policy::parse(text.as_bytes()).map_err(unusable)?;
     let mut signatures = None;
     for requirement in policy.requirements(name) {
         match requirement {

@@ -129,8 +129,12 @@ impl SigstoreSigned {
         let mut keys = Vec::new();
         for path in self.key_path.iter().chain(&self.key_paths) {
             let path = dir.join(path);
-            let pem = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-            keys.extend(PublicKey::from_pem(&pem).map_err(|error| format!("{}: {error}", path.display()))?);
+            let pem =
+                coracle_util::text::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+            keys.extend(
+                PublicKey::from_pem(pem.as_bytes())
+                    .map_err(|error| format!("{}: {error}", path.display()))?,
+            );
         }
         for data in self.key_data.iter().chain(&self.key_datas) {
             let pem = STANDARD.decode(data).map_err(|error| format!("keyData: {error}"))?;

@@ -85,5 +85,11 @@ fn read(files: &dyn Files, path: &str, memory: &mut Reservation) -> io::Result<S
             count => filled += count,
         }
     }
-    String::from_utf8(bytes).map_err(io::Error::other)
+
+    let mut sql = coracle_util::text::decode(&bytes)?;
+    // SQLite skips a UTF-8 byte order mark, but the checksum of an applied migration covers it.
+    if bytes.starts_with("\u{feff}".as_bytes()) {
+        sql.insert(0, '\u{feff}');
+    }
+    Ok(sql)
 }
