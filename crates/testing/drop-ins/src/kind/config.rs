@@ -8,16 +8,16 @@ use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_cluster::ClusterConfig;
-use coracle_hint::Message;
-use ipnet::Ipv4Net;
+use coracle_hint::{Message, WithHint as _};
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::nodes::{self, Node, Role, nullable};
 use super::{patches, version};
-use crate::kube_apiserver::extra_args;
+use crate::kube_apiserver::{extra_args, parse_bool};
 
 pub(super) const DEFAULT_NAME: &str = "kind";
 const API_VERSION: &str = "kind.x-k8s.io/v1alpha4";
@@ -28,6 +28,10 @@ const NODES_MAX: usize = 100;
 /// About as long as a container takes to start or to stop in kind.
 const POD_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 const CONTROL_PLANES_MAX: usize = 5;
+/// The variable that turns the error for unavailable features into warnings, as it does for envtest.
+const ALLOW_UNSUPPORTED: &str = "CORACLE_ALLOW_UNSUPPORTED";
+/// The flags that request features and APIs.
+const FEATURE_FLAGS: [&str; 2] = ["feature-gates", "runtime-config"];
 
 /// A `Cluster` document.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -110,7 +114,14 @@ impl Config {
     }
 
     /// Changes `cluster` to match this file. Returns a warning for each setting that cannot be honored.
+    ///
+    /// An unavailable feature gate, API or IP family is an error by default, because tests could pass without it.
     pub fn apply(&self, cluster: &mut ClusterConfig) -> Result<Vec<Message>> {
+        let allowed = std::env::var(ALLOW_UNSUPPORTED).ok().and_then(|value| parse_bool(&value));
+        self.apply_with(cluster, allowed.unwrap_or(false))
+    }
+
+    fn apply_with(&self, cluster: &mut ClusterConfig, allows_unsupported: bool) -> Result<Vec<Message>> {
         let mut warnings = Vec::new();
         let control_planes = self.nodes.iter().filter(|node| node.role == Role::ControlPlane).count();
         ensure!(
@@ -133,6 +144,17 @@ impl Config {
         let version = version::select(&images, explicit, &mut warnings)?;
         let unsupported =
             extra_args::apply(&args, version, cluster).context("invalid API server settings")?;
+        let (mut features, flags): (Vec<_>, Vec<_>) = unsupported
+            .into_iter()
+            .partition(|setting| FEATURE_FLAGS.iter().any(|flag| setting.starts_with(&format!("--{flag}="))));
+        features.extend(self.unavailable_features(&args));
+        ensure!(
+            features.is_empty() || allows_unsupported,
+            anyhow!("unsupported feature gates, APIs or IP families: {}", features.join(", ")).hint(format!(
+                "remove them from the config, or create the cluster without them by setting {ALLOW_UNSUPPORTED}=true"
+            ))
+        );
+
         cluster.security.tls_sans.push(super::internal::HOST.to_owned());
         cluster.node.exposed_host_ports.is_exposed = Some(std::sync::Arc::new(super::internal::is_api_port));
         cluster.pulls_loaded_images = true;
@@ -140,7 +162,7 @@ impl Config {
         for (spec, node) in cluster.nodes.iter_mut().zip(&self.nodes) {
             spec.port_mappings = node.port_mappings(&cluster.overrides.node_ports, &mut warnings)?;
         }
-        warnings.extend(unsupported.iter().map(|setting| {
+        warnings.extend(features.iter().chain(&flags).map(|setting| {
             Message::new(format!("ignoring {setting}: Coracle does not implement this setting"))
         }));
 
@@ -166,6 +188,28 @@ impl Config {
         Ok(())
     }
 
+    /// The requests for IPv6, and the JSON patches that set [`FEATURE_FLAGS`], which are never applied.
+    fn unavailable_features(&self, args: &[(String, String)]) -> Vec<String> {
+        let mut features = Vec::new();
+        let Networking { ip_family, pod_subnet, service_subnet, .. } = &self.networking;
+        if matches!(ip_family.as_str(), "dual" | "ipv6") {
+            features.push(format!("networking.ipFamily={ip_family}"));
+        }
+        for (field, ranges) in [("podSubnet", pod_subnet), ("serviceSubnet", service_subnet)] {
+            features.extend(ipv6_ranges(ranges).map(|range| format!("networking.{field}={range}")));
+        }
+        for (flag, ranges) in args.iter().filter(|(flag, _)| flag == "service-cluster-ip-range") {
+            features.extend(ipv6_ranges(ranges).map(|range| format!("--{flag}={range}")));
+        }
+
+        let of_nodes = self.nodes.iter().flat_map(|node| &node.kubeadm_json_patches);
+        let patches: String =
+            self.kubeadm_json_patches.iter().chain(of_nodes).map(Value::to_string).collect();
+        let patched = FEATURE_FLAGS.iter().filter(|flag| patches.contains(**flag));
+        features.extend(patched.map(|flag| format!("{flag} in kubeadmConfigPatchesJSON6902")));
+        features
+    }
+
     /// The flags that kind derives from `featureGates` and `runtimeConfig`.
     fn api_server_args(&self) -> Vec<(String, String)> {
         let gates = self.feature_gates.iter().map(|(key, value)| ("feature-gates", key, value.to_string()));
@@ -182,15 +226,16 @@ impl Networking {
         if !matches!(self.api_server_port, 0 | -1) {
             cluster.port = self.api_server_port.try_into().context("invalid networking.apiServerPort")?;
         }
-        if !matches!(&*self.ip_family, "" | "ipv4" | "dual") {
-            bail!("unsupported networking.ipFamily {:?}: expected ipv4", self.ip_family);
-        }
+        ensure!(
+            matches!(&*self.ip_family, "" | "ipv4" | "ipv6" | "dual"),
+            "invalid networking.ipFamily {:?}: expected ipv4, ipv6 or dual",
+            self.ip_family
+        );
         let overrides = &mut cluster.overrides;
         overrides.cluster_cidr = ipv4_subnet("podSubnet", &self.pod_subnet)?.or(overrides.cluster_cidr);
         overrides.service_cidr =
             ipv4_subnet("serviceSubnet", &self.service_subnet)?.or(overrides.service_cidr);
         let ignored = [
-            (self.ip_family == "dual", "ipFamily", "the cluster has only IPv4 addresses"),
             (self.disable_default_cni, "disableDefaultCNI", "the pod network is built in"),
             (
                 !matches!(&*self.kube_proxy_mode, "" | "iptables"),
@@ -207,11 +252,18 @@ impl Networking {
     }
 }
 
-/// The IPv4 range in a field that can also list an IPv6 range; `None` if the field is empty.
+/// The IPv4 range in a field that can also list an IPv6 range; `None` if it has none.
 fn ipv4_subnet(field: &str, text: &str) -> Result<Option<Ipv4Net>> {
     let found = text.split(',').find_map(|range| range.trim().parse().ok());
-    ensure!(found.is_some() || text.is_empty(), "invalid networking.{field} {text:?}: expected an IPv4 CIDR");
+    ensure!(
+        found.is_some() || text.is_empty() || ipv6_ranges(text).next().is_some(),
+        "invalid networking.{field} {text:?}: expected an IPv4 CIDR"
+    );
     Ok(found)
+}
+
+fn ipv6_ranges(text: &str) -> impl Iterator<Item = Ipv6Net> {
+    text.split(',').filter_map(|range| range.trim().parse().ok())
 }
 
 #[cfg(test)]
@@ -220,9 +272,14 @@ mod tests {
 
     /// Converts the file as `kind create cluster` does, through JSON.
     fn apply(body: &str) -> Result<(ClusterConfig, Vec<String>)> {
+        apply_with(body, false)
+    }
+
+    fn apply_with(body: &str, allows_unsupported: bool) -> Result<(ClusterConfig, Vec<String>)> {
         let config = Config::parse(&format!("kind: Cluster\napiVersion: {API_VERSION}\n{body}"))?;
         let mut cluster = ClusterConfig::ephemeral();
-        let warnings = Config::parse(&serde_json::to_string(&config)?)?.apply(&mut cluster)?;
+        let warnings =
+            Config::parse(&serde_json::to_string(&config)?)?.apply_with(&mut cluster, allows_unsupported)?;
         Ok((cluster, warnings.iter().map(Message::lines).collect()))
     }
 
@@ -286,11 +343,49 @@ nodes:
     }
 
     #[test]
+    fn unavailable_features_fail_unless_allowed() {
+        let gate = "--feature-gates=CBORServingAndStorage=true";
+        let patch = |text: &str| format!("kubeadmConfigPatches: ['{text}']");
+        for (body, setting) in [
+            ("featureGates: {CBORServingAndStorage: true}".to_owned(), gate),
+            ("runtimeConfig: {api/alpha: 'true'}".to_owned(), "--runtime-config=api/alpha=true"),
+            ("networking: {ipFamily: dual}".to_owned(), "networking.ipFamily=dual"),
+            ("networking: {ipFamily: ipv6, podSubnet: 'fd00::/56'}".to_owned(), "networking.ipFamily=ipv6"),
+            ("networking: {podSubnet: '10.9.0.0/16,fd00::/56'}".to_owned(), "networking.podSubnet=fd00::/56"),
+            (
+                "kubeadmConfigPatchesJSON6902: [{patch: '[{path: /apiServer/extraArgs/runtime-config}]'}]"
+                    .to_owned(),
+                "runtime-config in kubeadmConfigPatchesJSON6902",
+            ),
+            (patch("{kind: KubeletConfiguration, featureGates: {CBORServingAndStorage: true}}"), gate),
+            (
+                patch(
+                    "{kind: ClusterConfiguration, scheduler: {extraArgs: {feature-gates: CBORServingAndStorage=true}}}",
+                ),
+                gate,
+            ),
+            (
+                patch(
+                    "{kind: ClusterConfiguration, apiServer: {extraArgs: {runtime-config: api/beta=true}}}",
+                ),
+                "--runtime-config=api/beta=true",
+            ),
+        ] {
+            let error = format!("{:#}", apply(&body).err().unwrap());
+            assert!(
+                error.contains(setting) && error.contains("CORACLE_ALLOW_UNSUPPORTED=true"),
+                "{body}: {error}"
+            );
+
+            let warnings = apply_with(&body, true).unwrap().1.concat();
+            assert!(warnings.contains(&format!("ignoring {setting}")), "{body}: {warnings}");
+        }
+    }
+
+    #[test]
     fn reports_what_it_cannot_honor() {
         for (body, expected) in [
             ("featureGates: {WatchList: true}\nruntimeConfig: {batch/v1: false}\nnodes:", ""),
-            ("featureGates: {CBORServingAndStorage: true}", "ignoring --feature-gates=CBOR"),
-            ("runtimeConfig: {api/alpha: 'true'}", "ignoring --runtime-config=api/alpha"),
             ("networking: {disableDefaultCNI: true}", "ignoring networking.disableDefaultCNI"),
             ("containerdConfigPatches: [a]", "ignoring containerdConfigPatches"),
             (
@@ -302,7 +397,7 @@ nodes:
                 "nodes: [{extraPortMappings: [{containerPort: 80, hostPort: 8080, listenAddress: 0.0.0.0}]}]",
                 "instead of",
             ),
-            ("networking: {ipFamily: ipv6}", "unsupported networking.ipFamily"),
+            ("networking: {ipFamily: ipv5}", "invalid networking.ipFamily"),
             ("nodes: [{role: worker}]", "invalid nodes"),
             ("nodez: []", "unknown field"),
         ] {

@@ -1,4 +1,4 @@
-//! `kubeadmConfigPatches`, of which node labels, taints and the API server's flags are honored.
+//! `kubeadmConfigPatches`, of which node labels, taints, feature gates and the API server's flags are honored.
 
 use std::path::{Path, PathBuf};
 
@@ -24,12 +24,14 @@ struct Volume {
 
 /// Applies patches to a node, and adds a warning for the other fields in them. `is_first` is whether kubeadm would
 /// initialize the cluster on this node instead of joining it. For that node, returns the API server's flags.
+/// Coracle has one set of feature gates, so those of the other components become such flags too, for any node.
 pub(super) fn apply<'a>(
     patches: impl Iterator<Item = &'a String>,
     is_first: bool,
     node: &mut NodeSpec,
     warnings: &mut Vec<Message>,
 ) -> Result<Vec<(String, String)>> {
+    let mut gates = Vec::new();
     let mut args = Vec::new();
     let mut volumes = Vec::<Volume>::new();
     let mut ignored = Vec::new();
@@ -57,6 +59,13 @@ pub(super) fn apply<'a>(
                 let names: Vec<String> = serde_json::from_value(value).with_context(invalid)?;
                 args.extend(names.into_iter().map(|name| ("tls-san".to_owned(), name)));
             }
+            "controllerManager.extraArgs.feature-gates"
+            | "scheduler.extraArgs.feature-gates"
+            | "nodeRegistration.kubeletExtraArgs.feature-gates" => gates.push(scalar(&value)),
+            // Those of a ClusterConfiguration concern only kubeadm.
+            _ if kind != "ClusterConfiguration" && field.starts_with("featureGates.") => {
+                gates.push(format!("{}={text}", field.trim_start_matches("featureGates.")));
+            }
             _ => match path.strip_prefix(API_SERVER_ARGS) {
                 Some(name) => args.push((name.to_owned(), scalar(&value))),
                 None => ignored.push(format!("{kind}.{field}")),
@@ -72,7 +81,12 @@ pub(super) fn apply<'a>(
     if !ignored.is_empty() && !warnings.contains(&warning) {
         warnings.push(warning);
     }
-    Ok(if is_first { resolve_files(args, &volumes, node, warnings) } else { Vec::new() })
+
+    let mut flags: Vec<_> = gates.into_iter().map(|gate| ("feature-gates".to_owned(), gate)).collect();
+    if is_first {
+        flags.extend(resolve_files(args, &volumes, node, warnings));
+    }
+    Ok(flags)
 }
 
 /// The text of a value that may be an unquoted boolean or number.
