@@ -9,7 +9,7 @@ pub const OUTBOX_BYTES: &str = "container_mqtt_outbox_bytes";
 pub const OUTBOX_AGE: &str = "container_mqtt_outbox_oldest_message_age_seconds";
 /// Number of messages that the MQTT outbox failed to store.
 pub const OUTBOX_FAILURES: &str = "container_mqtt_outbox_write_failures_total";
-/// Number of messages that MQTT triggers have set aside.
+/// Number of messages that MQTT triggers and the outbox have set aside.
 pub const SET_ASIDE: &str = "container_mqtt_set_aside_messages";
 /// Bytes of stored MQTT messages that were skipped because they are corrupt.
 pub const CORRUPT_BYTES: &str = "container_mqtt_corrupt_bytes_total";

@@ -1,4 +1,4 @@
-//! Prints or deletes the messages that a container's MQTT triggers have set aside.
+//! Prints or deletes the messages that a container's MQTT triggers and outbox have set aside.
 //!
 //! Like a profile, this is an exec session with a reserved command, so it requires the permission to exec.
 
@@ -52,9 +52,9 @@ async fn run(context: &Context, command: &[String], output: &Pipe) -> Result<(),
         output.send(line.into()).map(|sent| sent.map_err(|_| io::ErrorKind::BrokenPipe.into())).boxed()
     };
     match command {
-        [_] => SetAside::of(context).await?.list(&print).await,
+        [_] => SetAside::of(context).await?.list(context, &print).await,
         [_, flag, ids @ ..] if flag == "--delete" && !ids.is_empty() => {
-            SetAside::of(context).await?.delete(ids).await
+            SetAside::of(context).await?.delete(context, ids).await
         }
         _ => Err(Error::Other(format!("invalid arguments: expected {COMMAND} [--delete ID...]"))),
     }

@@ -70,7 +70,7 @@ cadvisor_metrics! {
         outbox_age_seconds: Gauge("container_mqtt_outbox_oldest_message_age_seconds"),
         /// Number of messages that the MQTT outbox failed to store.
         outbox_failures: Counter("container_mqtt_outbox_write_failures_total"),
-        /// Number of messages that MQTT triggers have set aside.
+        /// Number of messages that MQTT triggers and the outbox have set aside.
         set_aside_messages: Gauge("container_mqtt_set_aside_messages"),
         /// Bytes of stored MQTT messages that were skipped because they are corrupt.
         corrupt_bytes: Counter("container_mqtt_corrupt_bytes_total"),

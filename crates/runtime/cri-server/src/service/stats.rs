@@ -166,7 +166,7 @@ pub(super) fn descriptors() -> Vec<cri::MetricDescriptor> {
             "Age of the oldest message in the MQTT outbox in seconds, or 0 if it is empty.",
         ),
         row(messaging::OUTBOX_FAILURES, "Number of messages that the MQTT outbox failed to store."),
-        row(messaging::SET_ASIDE, "Number of messages that MQTT triggers have set aside."),
+        row(messaging::SET_ASIDE, "Number of messages that MQTT triggers and the outbox have set aside."),
         row(
             messaging::CORRUPT_BYTES,
             "Bytes of stored MQTT messages that were skipped because they are corrupt.",

@@ -10,7 +10,8 @@ use bytes::BytesMut;
 use coracle_util::budget::{Budget, Reservation, Resource};
 use coracle_util::io::BoxIo;
 use rumqttc::{
-    Connect, ConnectReturnCode, MqttState, Packet, PubComp, Publish, QoS, Request, SubscribeReasonCode,
+    Connect, ConnectReturnCode, MqttState, Packet, PubAck, PubComp, Publish, QoS, Request,
+    SubscribeReasonCode,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -18,6 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::decoder::{Decoder, Frame, READ_BYTES};
+use super::v5::{self, Rejection};
 use super::{Broker, MESSAGE_BYTES_MAX};
 use crate::{Container, spawn};
 
@@ -27,15 +29,43 @@ pub(super) const IN_FLIGHT_MAX: u16 = 16;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The memory of a connection's TLS buffers and protocol state, in bytes.
 const CONNECTION_BYTES: u64 = 128 << 10;
+/// How much larger a packet is in MQTT 5: the length of its properties.
+pub(super) const V5_OVERHEAD_BYTES: usize = 1;
 
 /// The timeout for sending `bytes`, which allows for links as slow as 8 kbit/s.
 pub(super) fn transfer_timeout(bytes: usize) -> Duration {
     RESPONSE_TIMEOUT + Duration::from_millis(bytes as u64)
 }
 
+/// The version of the protocol.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Version {
+    /// MQTT 3.1.1.
+    V3,
+    /// MQTT 5, only for publishing with QoS 1.
+    V5,
+}
+
+/// What a broker allows on a connection.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) in_flight: u16,
+    pub(super) packet_bytes: usize,
+    /// Overrides the client's interval.
+    pub(super) keep_alive_seconds: Option<u16>,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { in_flight: IN_FLIGHT_MAX, packet_bytes: usize::MAX, keep_alive_seconds: None }
+    }
+}
+
 pub(super) enum Event {
     /// A request is complete: the broker has acknowledged it, or it needs no response and has been written.
     Completed,
+    /// Replaces [`Self::Completed`] for a message that the broker has rejected.
+    Rejected(Rejection),
     Received(Publish, Reservation),
     /// See [`Frame::Discarded`].
     Discarded(usize),
@@ -46,6 +76,7 @@ pub(super) enum Event {
 /// An authenticated connection. Dropping it closes it.
 pub(super) struct Connection {
     pub(super) requests: mpsc::Sender<Request>,
+    pub(super) limits: Limits,
     events: mpsc::Receiver<io::Result<Event>>,
     _driver: AbortOnDropHandle<()>,
 }
@@ -56,9 +87,11 @@ impl Connection {
         container: &dyn Container,
         broker: &Broker,
         session_id: Option<&str>,
+        version: Version,
     ) -> io::Result<Self> {
-        let mut driver =
-            timeout(RESPONSE_TIMEOUT, Box::pin(Driver::connect(container, broker, session_id))).await??;
+        let connect = Box::pin(Driver::connect(container, broker, session_id, version));
+        let mut driver = timeout(RESPONSE_TIMEOUT, connect).await??;
+        let limits = driver.limits;
         let (requests, receiver) = mpsc::channel(IN_FLIGHT_MAX.into());
         let (sender, events) = mpsc::channel(1);
         let task = async move {
@@ -68,7 +101,7 @@ impl Connection {
                 let _ = sender.send(Err(error)).await;
             }
         };
-        Ok(Self { requests, events, _driver: spawn(container, Box::pin(task)) })
+        Ok(Self { requests, limits, events, _driver: spawn(container, Box::pin(task)) })
     }
 
     /// Queues a request. If the connection has failed, [`Self::next_event`] returns the cause.
@@ -87,6 +120,8 @@ impl Connection {
 
 struct Driver {
     io: BoxIo,
+    version: Version,
+    limits: Limits,
     decoder: Decoder,
     state: MqttState,
     keep_alive: Duration,
@@ -98,11 +133,14 @@ impl Driver {
         container: &dyn Container,
         broker: &Broker,
         session_id: Option<&str>,
+        version: Version,
     ) -> io::Result<Self> {
         let mut driver = Self {
+            version,
+            limits: Limits::default(),
             memory: reserve(container.budget(), CONNECTION_BYTES)?,
             io: super::tls::connect(container, broker).await?,
-            decoder: Decoder::new(container.budget()),
+            decoder: Decoder::new(container.budget(), version),
             state: MqttState::new(IN_FLIGHT_MAX, true),
             keep_alive: Duration::from_secs(broker.keep_alive_seconds.into()),
         };
@@ -114,7 +152,19 @@ impl Driver {
         driver.write(Packet::Connect(connect)).await?;
         loop {
             match driver.decoder.pop()? {
-                None => driver.read().await?,
+                None => driver.read().await.map_err(|error| match version {
+                    // Some brokers disconnect if they do not know the version.
+                    Version::V5 if is_disconnection(&error) => {
+                        io::Error::new(io::ErrorKind::Unsupported, error)
+                    }
+                    _ => error,
+                })?,
+                Some(Frame::Accepted(limits)) => {
+                    let seconds = limits.keep_alive_seconds.unwrap_or(broker.keep_alive_seconds);
+                    driver.keep_alive = Duration::from_secs(seconds.into());
+                    driver.limits = limits;
+                    return Ok(driver);
+                }
                 Some(Frame::Response(Packet::ConnAck(response))) => {
                     return match response.code {
                         ConnectReturnCode::Success => Ok(driver),
@@ -182,6 +232,12 @@ impl Driver {
             Frame::Message(message, memory) => return Ok(Some(Event::Received(message, memory))),
             Frame::Discarded(bytes) => return Ok(Some(Event::Discarded(bytes))),
             Frame::Deferred(bytes) => return Ok(Some(Event::Deferred(bytes))),
+            Frame::Accepted(_) => return Err(io::Error::other("unexpected packet")),
+            Frame::Rejected(rejection) => {
+                let acknowledgment = Packet::PubAck(PubAck::new(rejection.id));
+                self.state.handle_incoming_packet(acknowledgment).map_err(io::Error::other)?;
+                return Ok(Some(Event::Rejected(rejection)));
+            }
             Frame::Response(packet) => packet,
         };
         let is_complete = matches!(packet, Packet::PubAck(_) | Packet::PubComp(_) | Packet::SubAck(_));
@@ -211,8 +267,11 @@ impl Driver {
 
     async fn write(&mut self, packet: Packet) -> io::Result<()> {
         let _memory = reserve(self.memory.budget(), packet.size() as u64)?;
-        let mut bytes = BytesMut::with_capacity(packet.size());
-        packet.write(&mut bytes, usize::MAX).map_err(io::Error::other)?;
+        let mut bytes = BytesMut::with_capacity(packet.size() + V5_OVERHEAD_BYTES);
+        match self.version {
+            Version::V3 => packet.write(&mut bytes, usize::MAX).map(drop).map_err(io::Error::other)?,
+            Version::V5 => v5::encode(packet, &mut bytes)?,
+        }
         let writing = async {
             self.io.write_all(&bytes).await?;
             self.io.flush().await
@@ -220,6 +279,13 @@ impl Driver {
         // Earlier packets may still fill the socket's buffer.
         timeout(transfer_timeout(MESSAGE_BYTES_MAX), writing).await?
     }
+}
+
+/// Whether an error means that the broker has closed the connection.
+pub(super) fn is_disconnection(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 fn reserve(budget: &Budget, bytes: u64) -> io::Result<Reservation> {

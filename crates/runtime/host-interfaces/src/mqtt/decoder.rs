@@ -9,6 +9,9 @@ use bytes::{Buf as _, BytesMut};
 use coracle_util::budget::{Budget, Reservation, Resource};
 use rumqttc::{Packet, Publish};
 
+use super::connection::{Limits, Version};
+use super::v5::{self, Rejection};
+
 /// Maximum size of one [`Decoder::push`].
 pub(super) const READ_BYTES: usize = 4096;
 /// Maximum size of a packet's type and length.
@@ -18,6 +21,10 @@ const QOS_MASK: u8 = 0b110;
 
 pub(super) enum Frame {
     Response(Packet),
+    /// An MQTT 5 broker has accepted the client.
+    Accepted(Limits),
+    /// An MQTT 5 broker has acknowledged a message with a failure.
+    Rejected(Rejection),
     /// The reservation also covers one copy of the payload.
     Message(Publish, Reservation),
     /// A QoS 0 message of this size does not fit in memory, and is skipped.
@@ -27,6 +34,7 @@ pub(super) enum Frame {
 }
 
 pub(super) struct Decoder {
+    version: Version,
     buffer: BytesMut,
     /// The remainder of a discarded message.
     skipped_bytes: usize,
@@ -35,8 +43,8 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
-    pub(super) fn new(budget: &Budget) -> Self {
-        Self { buffer: BytesMut::new(), skipped_bytes: 0, memory: budget.empty(Resource::Memory) }
+    pub(super) fn new(budget: &Budget, version: Version) -> Self {
+        Self { version, buffer: BytesMut::new(), skipped_bytes: 0, memory: budget.empty(Resource::Memory) }
     }
 
     /// Must be called only after [`Self::pop`] has returned `None`.
@@ -59,8 +67,8 @@ impl Decoder {
         };
         // Packets that only clients send can take far more memory when parsed.
         let kind = self.buffer[0] >> 4;
-        let is_message = kind == 3;
-        let is_response = matches!(kind, 2 | 4..=7 | 9 | 13) && length <= READ_BYTES;
+        let is_message = kind == 3 && self.version == Version::V3;
+        let is_response = matches!(kind, 2 | 4..=7 | 9 | 13 | 14) && length <= READ_BYTES;
         if !is_message && !is_response {
             return Err(io::Error::other("unexpected packet"));
         }
@@ -74,6 +82,9 @@ impl Decoder {
         if self.buffer.len() < length {
             self.buffer.reserve(length - self.buffer.len() + READ_BYTES);
             return Ok(None);
+        }
+        if self.version == Version::V5 {
+            return v5::decode(self.buffer.split_to(length)).map(Some);
         }
         match Packet::read(&mut self.buffer, length).map_err(io::Error::other)? {
             Packet::Publish(message) => {

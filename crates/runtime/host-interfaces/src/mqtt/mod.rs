@@ -1,4 +1,4 @@
-//! MQTT 3.1.1: Spin's outbound interfaces, the outbox, and the [`Subscriber`] that the MQTT trigger uses.
+//! MQTT: Spin's outbound interfaces, the outbox, and the [`Subscriber`] that the MQTT trigger uses.
 //!
 //! Applications open a handle for every event, and a broker allows one connection per client ID, so a container's
 //! handles with the same arguments share a connection. As in Spin, the first publish opens it.
@@ -19,6 +19,7 @@ mod outbox;
 mod publisher;
 mod queue;
 mod rejections;
+mod remote_set_aside;
 mod set_aside;
 mod spin_v2;
 mod spin_v3;
@@ -27,6 +28,7 @@ mod subscriber;
 mod tests;
 mod tls;
 mod usage;
+mod v5;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,7 +139,7 @@ impl Session {
         match &self.destination {
             Destination::Broker(publisher) => {
                 let _memory = self.context.reserve(bytes)?;
-                publisher.publish(vec![Publish::new(topic, qos, payload)]).await
+                publisher.publish(vec![Publish::new(topic, qos, payload)]).await.map(drop)
             }
             Destination::Outbox(_) if qos == QoS::ExactlyOnce => {
                 Err(Error::Other("the MQTT outbox does not support QoS 2".to_owned()))

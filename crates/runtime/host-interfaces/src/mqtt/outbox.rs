@@ -3,6 +3,8 @@
 //! Every message is durable before `publish` returns, and is removed only after the broker has acknowledged it. The
 //! address and credentials are not stored, so correcting them also applies to waiting messages. Pods that share an
 //! outbox, as during an update, take turns to deliver.
+//!
+//! A message that the broker rejects moves to a second queue, and back for another attempt at each start and daily.
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -10,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use rumqttc::{Publish, QoS};
 use serde::Deserialize;
@@ -17,10 +20,10 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::connection::IN_FLIGHT_MAX;
+use super::connection::{IN_FLIGHT_MAX, Version};
 use super::queue::{self, Batch, Position, PushError, Queue, Record, Stats};
 use super::rejections::{Filter, Rejections};
-use super::{Broker, Error, Publisher, Retry};
+use super::{Broker, Error, Publisher, Retry, v5};
 use crate::{Container, Context, config, spawn};
 
 /// The default and the maximum of `max_bytes`.
@@ -29,6 +32,8 @@ const CAPACITY_BYTES_MAX: u32 = 400 << 20;
 const KEEP_ALIVE_SECONDS_DEFAULT: u64 = 300;
 /// How often rejected messages are sent again. Each attempt costs several connections on what may be a metered link.
 const REJECTED_RETRY_INTERVAL: Duration = Duration::from_hours(24);
+/// Follows the path of an outbox in that of its rejected messages.
+const REJECTED_SUFFIX: &str = ".rejected";
 
 /// The `[mqtt_outbox]` table.
 #[derive(Deserialize)]
@@ -91,14 +96,18 @@ fn spawn_delivery(context: &Arc<Context>) -> AbortOnDropHandle<()> {
     spawn(container, Box::pin(task))
 }
 
-/// How far delivery has come. Skipped messages remain in the queue behind the position.
+/// How far delivery has come.
 struct Progress {
     /// Distinguishes this container from others that deliver the same outbox.
     consumer_id: u64,
     position: Position,
     rejections: Rejections,
-    /// When to start over, if messages have been skipped.
-    restart_at: Option<Instant>,
+    /// When the rejected messages get their next attempt.
+    retry_at: Instant,
+    /// How many of them are still waiting for the current attempt.
+    retries_left: u64,
+    /// The topic and reason of the last rejection, so that repetitions are logged once.
+    logged: Option<(String, String)>,
 }
 
 impl Progress {
@@ -107,7 +116,9 @@ impl Progress {
             consumer_id: rand::random(),
             position: Position::default(),
             rejections: Rejections::default(),
-            restart_at: None,
+            retry_at: Instant::now(),
+            retries_left: 0,
+            logged: None,
         }
     }
 }
@@ -117,6 +128,8 @@ pub(super) struct Outbox {
     path: String,
     capacity_bytes: u32,
     queue: OnceCell<Queue>,
+    /// The messages that are set aside. It has the same capacity.
+    rejected: OnceCell<Queue>,
     publisher: Publisher,
     /// The number of messages that could not be stored.
     failures: AtomicU64,
@@ -145,7 +158,8 @@ impl Outbox {
             path: entry.path,
             capacity_bytes,
             queue: OnceCell::new(),
-            publisher: Publisher::new(context, broker)?,
+            rejected: OnceCell::new(),
+            publisher: Publisher::new(context, broker, Version::V5)?,
             failures: AtomicU64::new(0),
         })))
     }
@@ -169,6 +183,18 @@ impl Outbox {
     /// The state of the queue, and the number of messages that could not be stored.
     pub(super) fn stats(&self) -> (Stats, u64) {
         (self.queue.get().map(Queue::stats).unwrap_or_default(), self.failures.load(Ordering::Relaxed))
+    }
+
+    /// The state of the messages that are set aside.
+    pub(super) fn rejected_stats(&self) -> Stats {
+        self.rejected.get().map(Queue::stats).unwrap_or_default()
+    }
+
+    /// The messages that are set aside.
+    pub(super) async fn rejected(&self) -> Result<&Queue, Error> {
+        let path = format!("{}{REJECTED_SUFFIX}", self.path.trim_end_matches('/'));
+        let open = || Queue::open(&self.container, &path);
+        self.rejected.get_or_try_init(open).await.map_err(|error| self.error(error))
     }
 
     /// Stores a message durably.
@@ -197,18 +223,20 @@ impl Outbox {
         // A failed batch is repeated entirely. Starting with one message ensures progress on an unstable link.
         let mut count = 1;
         loop {
-            if progress.restart_at.is_some_and(|time| time <= Instant::now()) {
-                *progress = Progress::new();
-                count = 1;
-            }
             *consumer = progress.consumer_id;
+            if progress.retry_at <= Instant::now() {
+                progress.retries_left = self.rejected().await?.stats().messages;
+                progress.retry_at = Instant::now() + REJECTED_RETRY_INTERVAL;
+                progress.rejections = Rejections::default();
+                progress.logged = None;
+            }
 
-            let batch = self.read(progress.position, count, &progress.rejections.skipped).await?;
+            let batch = self.read(progress.position, count, &Filter::default()).await?;
             let is_idle = batch.records.is_empty();
             if !is_idle {
-                let result = self.publish(&batch).await;
+                let result = self.publish(&batch, progress).await;
                 if let (Err(Error::Disconnected(_)), [message]) = (&result, &batch.records[..])
-                    && self.try_to_skip(message, progress).await?
+                    && self.confirm_rejection(message, progress).await?
                 {
                     *retry = Retry::new();
                     continue;
@@ -223,40 +251,101 @@ impl Outbox {
 
             progress.position = batch.end;
             self.remove(batch, progress.position).await?;
-            if is_idle {
-                let deadline = progress.restart_at.unwrap_or(Instant::now() + REJECTED_RETRY_INTERVAL);
-                let _ = tokio::time::timeout_at(deadline, queue.added()).await;
+            if is_idle && progress.retries_left > 0 {
+                // After a failure, the remaining messages wait for the next attempt.
+                let left = std::mem::take(&mut progress.retries_left);
+                progress.retries_left = self.requeue_rejected(left).await?;
+            } else if is_idle {
+                let _ = tokio::time::timeout_at(progress.retry_at, queue.added()).await;
             }
         }
     }
 
-    /// Handles a message on which the broker disconnected. Returns whether it is skipped from now on.
-    async fn try_to_skip(&self, message: &Record, progress: &mut Progress) -> Result<bool, Error> {
-        let Progress { position, rejections, restart_at, .. } = progress;
-        let topic = &message.topic;
-        if !rejections.record(topic, message.size()) {
+    /// Handles a message on which the broker disconnected. Returns whether it counts as rejected from now on.
+    async fn confirm_rejection(&self, message: &Record, progress: &mut Progress) -> Result<bool, Error> {
+        if !progress.rejections.record(&message.topic, message.size()) {
             return Ok(false);
         }
-        let batch = self.read(*position, 1, &rejections.suspected).await?;
+        let batch = self.read(progress.position, 1, &progress.rejections.suspected).await?;
         let Some(probe) = batch.records.first() else { return Ok(false) };
-        let result = self.publish(&batch).await;
+        let result = self.publish(&batch, progress).await;
         if matches!(result, Err(Error::Disconnected(_))) {
-            rejections.record(&probe.topic, probe.size());
+            progress.rejections.record(&probe.topic, probe.size());
         }
         result?;
 
-        rejections.confirm(topic, message.size());
-        restart_at.get_or_insert(Instant::now() + REJECTED_RETRY_INTERVAL);
-        let rejected = format!("a message of {} bytes on topic {topic:?}", message.payload.len());
-        self.container.log(format!("the MQTT broker rejected {rejected}, which stays in the outbox\n"));
-        self.remove(batch, *position).await?;
+        progress.rejections.confirm(&message.topic, message.size());
+        self.remove(batch, progress.position).await?;
         Ok(true)
     }
 
-    async fn publish(&self, batch: &Batch) -> Result<(), Error> {
-        let message =
-            |record: &Record| Publish::from_bytes(&record.topic, QoS::AtLeastOnce, record.payload.clone());
-        self.publisher.publish(batch.records.iter().map(message).collect()).await
+    /// Succeeds once the broker has accepted each message, or it is set aside.
+    async fn publish(&self, batch: &Batch, progress: &mut Progress) -> Result<(), Error> {
+        // A message's packet identifier is its position in the batch.
+        let mut messages = Vec::new();
+        let mut reasons = Vec::new();
+        for (pkid, record) in (1..).zip(&batch.records) {
+            let is_rejected = progress.rejections.skipped.matches(&record.topic, record.size());
+            reasons.push(is_rejected.then(|| "it disconnects".to_owned()));
+            if !is_rejected {
+                let message = Publish::from_bytes(&record.topic, QoS::AtLeastOnce, record.payload.clone());
+                messages.push(Publish { pkid, ..message });
+            }
+        }
+        if !messages.is_empty() {
+            for rejection in self.publisher.publish(messages).await? {
+                if let Some(reason) = reasons.get_mut(usize::from(rejection.id).wrapping_sub(1)) {
+                    *reason = Some(v5::describe(rejection.reason));
+                }
+            }
+        }
+
+        for (record, reason) in batch.records.iter().zip(reasons) {
+            if let Some(reason) = reason {
+                self.set_aside(record, reason, progress).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_aside(&self, record: &Record, reason: String, progress: &mut Progress) -> Result<(), Error> {
+        let topic = &record.topic;
+        let stored = self.rejected().await?.push(record.clone(), self.capacity_bytes.into()).await;
+        stored.map_err(|error| {
+            Error::Other(format!("failed to set aside a rejected message on topic {topic:?}: {error}"))
+        })?;
+
+        let subject = format!("a message of {} bytes on topic {topic:?}", record.payload.len());
+        let line = format!("the MQTT broker rejected {subject}, which is set aside: {reason}\n");
+        let rejection = Some((topic.clone(), reason));
+        if progress.logged != rejection {
+            self.container.log(line);
+            progress.logged = rejection;
+        }
+        Ok(())
+    }
+
+    /// Moves one batch of the `left` oldest rejected messages to the outbox. Returns how many remain.
+    async fn requeue_rejected(&self, left: u64) -> Result<u64, Error> {
+        let rejected = self.rejected().await?;
+        let _turn = rejected.become_consumer().await;
+        let count = left.min(IN_FLIGHT_MAX.into()) as usize;
+        let batch = rejected.read(Position::default(), count, |_| true).await;
+        let batch = batch.map_err(|error| self.error(error))?;
+        let moved = batch.records.len() as u64;
+        if moved == 0 {
+            return Ok(0);
+        }
+
+        // The outbox was just empty, so one batch cannot exceed its capacity by much.
+        let queue = self.queue().await?;
+        let pushes: Vec<_> =
+            batch.records.iter().map(|record| queue.push(record.clone(), u64::MAX)).collect();
+        try_join_all(pushes).await.map_err(|error| self.error(error))?;
+
+        let end = batch.end;
+        rejected.remove(batch, end).await.map_err(|error| self.error(error))?;
+        Ok(left - moved)
     }
 
     /// Returns up to `count` messages that do not match `except`.

@@ -1,7 +1,7 @@
-//! Decides which messages the outbox skips because the broker rejects them.
+//! Recognizes the messages that a broker rejects by disconnecting, which is the only way in MQTT 3.1.1.
 //!
-//! In MQTT 3.1.1, a broker rejects a topic or a size by disconnecting, which also happens in an outage. Skipping
-//! changes the order, so it requires repeated disconnections, directly followed by an accepted message: the probe.
+//! A broker also disconnects in an outage. Setting a message aside changes the order, so it requires repeated
+//! disconnections, directly followed by an accepted message: the probe.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl Filter {
 
 #[derive(Default)]
 pub(super) struct Rejections {
-    /// This only grows, so the order of a topic's skipped messages is preserved.
+    /// The messages to set aside without an attempt. This only grows, so their order is preserved.
     pub(super) skipped: Filter,
     /// The skipped messages, and those that are not worth probing with.
     pub(super) suspected: Filter,

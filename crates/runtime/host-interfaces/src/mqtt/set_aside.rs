@@ -6,12 +6,13 @@
 //! path = "/data/mqtt-set-aside"
 //! ```
 //!
-//! If a message is too large or there is no volume, the message is written to the container's log instead.
+//! Without a volume, the messages go to a [key-value store](super::remote_set_aside). Listing and deleting also cover
+//! the messages that the outbox has set aside.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -21,8 +22,9 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::OnceCell;
 
-use super::queue::{self, Position, PushError, Queue, Record, Stats};
-use super::{Error, MESSAGE_BYTES_MAX, Message};
+use super::queue::{self, Position, Queue, Record, Stats};
+use super::remote_set_aside::{self, RemoteSetAside};
+use super::{Error, MESSAGE_BYTES_MAX, Message, Outbox};
 use crate::{Container, Context, config};
 
 /// With the delays between attempts, this takes more than a minute, in which a failed release is rolled back.
@@ -30,8 +32,8 @@ const ATTEMPTS_DEFAULT: u32 = 10;
 const PATH_DEFAULT: &str = "/data/mqtt-set-aside";
 /// Maximum size of the stored messages. Further ones stay on the broker.
 const CAPACITY_BYTES: u64 = 16 << 20;
-/// How much of a payload is logged.
-const LOGGED_BYTES_MAX: usize = 8 << 10;
+/// How long a starting trigger waits for the number of messages in the key-value store. It then reports none.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many messages are read at a time.
 const BATCH_MESSAGES: usize = 64;
 
@@ -49,8 +51,7 @@ pub struct SetAside {
     attempts: u32,
     path: String,
     queue: OnceCell<Queue>,
-    /// The number of messages that were logged instead of stored.
-    logged: AtomicU64,
+    remote: RemoteSetAside,
 }
 
 impl SetAside {
@@ -74,10 +75,12 @@ impl SetAside {
             attempts: entry.attempts.unwrap_or(ATTEMPTS_DEFAULT),
             path: entry.path.unwrap_or_else(|| PATH_DEFAULT.to_owned()),
             queue: OnceCell::new(),
-            logged: AtomicU64::new(0),
+            remote: RemoteSetAside::new(Arc::clone(&context.container)),
         };
         // This counts the messages of earlier containers. A failure is reported when the queue is needed.
-        let _ = store.queue().await;
+        if matches!(store.queue().await, Ok(None)) {
+            let _ = tokio::time::timeout(COUNT_TIMEOUT, store.remote.entries()).await;
+        }
         Ok(Arc::new(store))
     }
 
@@ -87,74 +90,69 @@ impl SetAside {
         self.attempts > 0 && crashes >= self.attempts
     }
 
-    /// Stores a message, or logs it if it can never be stored. The caller then acknowledges it.
+    /// Stores a message durably. The caller then acknowledges it.
     ///
     /// # Errors
-    /// If the store is full or cannot be written. The message must not be acknowledged.
+    /// If the message is too large, or the store is full or cannot be written. The message must not be acknowledged.
     pub fn add<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let Message { topic, payload, .. } = message;
-            let outcome = match self.store(topic, payload).await {
-                Ok(()) => format!("stored it in {}", self.path),
-                Err(error) if !is_permanent(&error) => {
-                    let path = &self.path;
-                    return Err(Error::Other(format!(
-                        "failed to set aside an MQTT message in {path}: {error}"
-                    )));
-                }
-                Err(error) => {
-                    self.logged.fetch_add(1, Ordering::Relaxed);
-                    let start = Bytes::copy_from_slice(&payload[..payload.len().min(LOGGED_BYTES_MAX)]);
-                    let record = Record { topic: topic.clone(), payload: start, stored_at: queue::now() };
-                    format!("failed to store it in {}: {error}: {}", self.path, to_json(&record))
-                }
-            };
             let subject = format!("an MQTT message of {} bytes on topic {topic:?}", payload.len());
+            let place = self.store(topic, payload).await.map_err(|error| {
+                Error::Other(format!("failed to set aside {subject}, which stays on the broker: {error}"))
+            })?;
+
+            let attempts = self.attempts;
             self.container
-                .log(format!("set aside {subject} after {} attempts, and {outcome}\n", self.attempts));
+                .log(format!("set aside {subject} after {attempts} attempts, and stored it in {place}\n"));
             Ok(())
         })
     }
 
-    async fn store(&self, topic: &str, payload: &[u8]) -> Result<(), PushError> {
+    /// Returns where the message is stored.
+    async fn store(&self, topic: &str, payload: &[u8]) -> io::Result<String> {
         if topic.len() + payload.len() > MESSAGE_BYTES_MAX {
-            let reason = format!("the message exceeds {MESSAGE_BYTES_MAX} bytes");
-            return Err(io::Error::new(io::ErrorKind::Unsupported, reason).into());
+            return Err(io::Error::other(format!("the message exceeds {MESSAGE_BYTES_MAX} bytes")));
         }
         let payload = Bytes::copy_from_slice(payload);
         let record = Record { topic: topic.to_owned(), payload, stored_at: queue::now() };
-        self.queue().await?.push(record, CAPACITY_BYTES).await
+        if let Some(queue) = self.queue().await? {
+            queue.push(record, CAPACITY_BYTES).await.map_err(io::Error::other)?;
+            return Ok(self.path.clone());
+        }
+
+        let line = to_json(&record).to_string();
+        self.remote.add(id_of(&record), line, CAPACITY_BYTES).await.map_err(io::Error::other)?;
+        Ok(format!("the key-value store {}", remote_set_aside::STORE))
     }
 
-    /// Passes each stored message to `print` as a line of JSON, oldest first.
+    /// Passes each stored message to `print` as a line of JSON: first those of the outbox, and oldest first.
     ///
     /// # Errors
     /// If the messages cannot be read, or `print` fails.
     pub fn list<'a>(
         &'a self,
-        print: &'a (dyn Fn(String) -> BoxFuture<'a, io::Result<()>> + Sync),
+        context: &'a Context,
+        print: &'a Print<'a>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         let list = async move {
-            let queue = self.queue().await?;
-            let _turn = queue.become_consumer().await;
-            let mut position = Position::default();
-            loop {
-                let batch = queue.read(position, BATCH_MESSAGES, |_| true).await?;
-                if batch.records.is_empty() {
-                    return io::Result::Ok(());
-                }
-                for record in &batch.records {
-                    let mut line = to_json(record);
-                    line["id"] = id_of(record).into();
-                    print(format!("{line}\n")).await?;
-                }
-                position = batch.end;
+            if let Some(outbox) = Outbox::of(context).await.map_err(io::Error::other)? {
+                list_queue(outbox.rejected().await.map_err(io::Error::other)?, "outbox", print).await?;
             }
+            if let Some(queue) = self.queue().await? {
+                return list_queue(queue, "trigger", print).await;
+            }
+
+            for entry in self.remote.entries().await.map_err(io::Error::other)? {
+                if let Some(line) = self.remote.read(&entry).await.map_err(io::Error::other)? {
+                    print(labeled(line.into(), entry.id, "trigger")).await?;
+                }
+            }
+            io::Result::Ok(())
         };
         Box::pin(async move {
-            let failed =
-                |error| Error::Other(format!("failed to list the messages in {}: {error}", self.path));
-            list.await.map_err(failed)
+            list.await
+                .map_err(|error| Error::Other(format!("failed to list the set-aside messages: {error}")))
         })
     }
 
@@ -162,52 +160,98 @@ impl SetAside {
     ///
     /// # Errors
     /// If the messages cannot be read, or an ID is unknown. Other messages may have been deleted.
-    pub fn delete<'a>(&'a self, ids: &'a [String]) -> BoxFuture<'a, Result<(), Error>> {
+    pub fn delete<'a>(&'a self, context: &'a Context, ids: &'a [String]) -> BoxFuture<'a, Result<(), Error>> {
         let delete = async move {
-            let queue = self.queue().await?;
-            let _turn = queue.become_consumer().await;
             let mut unknown: BTreeSet<String> = ids.iter().cloned().collect();
-            let wanted = Arc::new(unknown.clone());
-            let mut position = Position::default();
-            loop {
-                let wanted = Arc::clone(&wanted);
-                let select = move |record: &Record| wanted.contains(&id_of(record));
-                let batch = queue.read(position, BATCH_MESSAGES, select).await?;
-                if batch.records.is_empty() {
-                    break;
-                }
-                for record in &batch.records {
-                    unknown.remove(&id_of(record));
-                }
-                position = batch.end;
-                queue.remove(batch, position).await?;
+            if let Some(outbox) = Outbox::of(context).await.map_err(io::Error::other)? {
+                delete_from_queue(outbox.rejected().await.map_err(io::Error::other)?, &mut unknown).await?;
             }
+            if let Some(queue) = self.queue().await? {
+                delete_from_queue(queue, &mut unknown).await?;
+            } else if !unknown.is_empty() {
+                for entry in self.remote.entries().await.map_err(io::Error::other)? {
+                    if unknown.remove(&entry.id) {
+                        self.remote.delete(&entry).await.map_err(io::Error::other)?;
+                    }
+                }
+            }
+
             match unknown.first() {
                 Some(id) => Err(io::Error::other(format!("no message has the ID {id:?}"))),
                 None => io::Result::Ok(()),
             }
         };
         Box::pin(async move {
-            let failed = |error| Error::Other(format!("failed to delete messages in {}: {error}", self.path));
-            delete.await.map_err(failed)
+            delete
+                .await
+                .map_err(|error| Error::Other(format!("failed to delete set-aside messages: {error}")))
         })
     }
 
-    /// The state of the queue, in which logged messages count too.
+    /// The state of the queue, in which the messages in the key-value store count too.
     pub(super) fn stats(&self) -> Stats {
         let stored = self.queue.get().map(Queue::stats).unwrap_or_default();
-        Stats { messages: stored.messages + self.logged.load(Ordering::Relaxed), ..stored }
+        Stats { messages: stored.messages + self.remote.count(), ..stored }
     }
 
-    async fn queue(&self) -> io::Result<&Queue> {
-        self.queue.get_or_try_init(|| Queue::open(&self.container, &self.path)).await
+    /// Returns `None` if the path is not on a volume.
+    async fn queue(&self) -> io::Result<Option<&Queue>> {
+        match self.queue.get_or_try_init(|| Queue::open(&self.container, &self.path)).await {
+            Ok(queue) => Ok(Some(queue)),
+            Err(error) if lacks_volume(&error) => Ok(None),
+            Err(error) => Err(io::Error::other(format!("failed to open {}: {error}", self.path))),
+        }
     }
 }
 
-/// Whether the message is too large or there is no volume. Errors of the operating system can pass.
-fn is_permanent(error: &PushError) -> bool {
-    let PushError::Io(error) = error else { return false };
+/// Writes a line of output.
+type Print<'a> = dyn Fn(String) -> BoxFuture<'a, io::Result<()>> + Sync + 'a;
+
+async fn list_queue(queue: &Queue, source: &str, print: &Print<'_>) -> io::Result<()> {
+    let _turn = queue.become_consumer().await;
+    let mut position = Position::default();
+    loop {
+        let batch = queue.read(position, BATCH_MESSAGES, |_| true).await?;
+        if batch.records.is_empty() {
+            return Ok(());
+        }
+        for record in &batch.records {
+            print(labeled(to_json(record), id_of(record), source)).await?;
+        }
+        position = batch.end;
+    }
+}
+
+/// Deletes the messages with these IDs, and removes the IDs that it finds from the set.
+async fn delete_from_queue(queue: &Queue, ids: &mut BTreeSet<String>) -> io::Result<()> {
+    let _turn = queue.become_consumer().await;
+    let wanted = Arc::new(ids.clone());
+    let mut position = Position::default();
+    loop {
+        let wanted = Arc::clone(&wanted);
+        let select = move |record: &Record| wanted.contains(&id_of(record));
+        let batch = queue.read(position, BATCH_MESSAGES, select).await?;
+        if batch.records.is_empty() {
+            return Ok(());
+        }
+        for record in &batch.records {
+            ids.remove(&id_of(record));
+        }
+        position = batch.end;
+        queue.remove(batch, position).await?;
+    }
+}
+
+/// Whether there is no volume. Errors of the operating system can pass.
+fn lacks_volume(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none()
+}
+
+/// The line of output for a message, which is a JSON object.
+fn labeled(mut message: serde_json::Value, id: String, source: &str) -> String {
+    message["id"] = id.into();
+    message["source"] = source.into();
+    format!("{message}\n")
 }
 
 /// Identifies a message by its time and content, since its position can change.
@@ -236,11 +280,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_or_failing_disk_is_not_permanent() {
-        assert!(!is_permanent(&PushError::Full));
+    fn full_or_failing_disk_is_still_a_volume() {
         for errno in [Errno::NOSPC, Errno::ROFS, Errno::IO, Errno::NOSYS] {
-            assert!(!is_permanent(&PushError::from(io::Error::from(errno))), "{errno}");
+            assert!(!lacks_volume(&io::Error::from(errno)), "{errno}");
         }
-        assert!(is_permanent(&PushError::from(io::Error::from(io::ErrorKind::Unsupported))));
+        assert!(lacks_volume(&io::Error::from(io::ErrorKind::Unsupported)));
     }
 }

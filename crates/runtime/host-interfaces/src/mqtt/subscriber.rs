@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::connection::{Connection, Event};
+use super::connection::{Connection, Event, Version};
 use super::{Broker, Error, RETRY_DELAY_MAX, Retry, is_valid_name};
 use crate::{Container, Context};
 
@@ -104,7 +104,8 @@ impl Subscriber {
             Some(open) => open,
             closed => {
                 let connection =
-                    Connection::open(&*self.container, &self.broker, Some(&self.client_id)).await?;
+                    Connection::open(&*self.container, &self.broker, Some(&self.client_id), Version::V3)
+                        .await?;
                 connection.send(Request::Subscribe(Subscribe::new(&self.filter, self.qos))).await;
                 closed.insert((connection, Instant::now()))
             }
@@ -123,6 +124,7 @@ impl Subscriber {
                     let connection = connection.requests.clone();
                     return Ok(Message { topic, payload, acknowledgment, connection, _memory: memory });
                 }
+                Event::Rejected(_) => return Err(io::Error::other("unexpected packet")),
                 Event::Discarded(bytes) => {
                     self.container
                         .log(format!("discarded an MQTT message with QoS 0: {}\n", too_large(bytes)));

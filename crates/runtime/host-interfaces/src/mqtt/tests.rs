@@ -1,10 +1,14 @@
 //! Tests publishing, subscribing and the outbox against Mosquitto.
 
+use std::net::SocketAddr;
+
 use coracle_pki::{CertRequest, Usage};
 use coracle_test_support::Mosquitto;
 use coracle_util::budget::Resource;
+use futures::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::connection::Version;
 use super::*;
 use crate::testing::FakeContainer;
 
@@ -52,6 +56,45 @@ impl Fixture {
         }
         subscriber
     }
+}
+
+/// Stores messages with these topics and sizes in a new outbox. Each consists of its index.
+async fn fill_outbox(
+    container: &Arc<FakeContainer>,
+    broker: SocketAddr,
+    messages: &[(&str, usize)],
+) -> Arc<Context> {
+    let config = format!("[mqtt_outbox]\npath = '/outbox'\naddress = 'mqtt://{broker}'");
+    std::fs::write(container.root().join("runtime-config.toml"), config).unwrap();
+    std::fs::create_dir(container.root().join("data")).unwrap();
+    let context = Context::new(Arc::clone(container) as _);
+    let outbox = Outbox::of(&context).await.unwrap().unwrap();
+    for (index, (topic, size)) in messages.iter().enumerate() {
+        outbox.push((*topic).to_owned(), vec![index as u8; *size]).await.unwrap();
+    }
+    context
+}
+
+/// Waits until the outbox is empty, and this many messages are set aside.
+async fn wait_for_set_aside(context: &Context, count: u64) {
+    let is_settled = |usage: QueueUsage| (usage.outbox_messages, usage.set_aside_messages) == (0, count);
+    let poll = async {
+        while !QueueUsage::of(context).is_some_and(is_settled) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let result = tokio::time::timeout(Duration::from_secs(60), poll).await;
+    assert!(result.is_ok(), "{:?}", QueueUsage::of(context));
+}
+
+async fn list_set_aside(context: &Context) -> Vec<serde_json::Value> {
+    let lines = parking_lot::Mutex::new(Vec::new());
+    let print = |line: String| {
+        lines.lock().push(serde_json::from_str::<serde_json::Value>(&line).unwrap());
+        std::future::ready(std::io::Result::Ok(())).boxed()
+    };
+    SetAside::of(context).await.unwrap().list(context, &print).await.unwrap();
+    lines.lock().clone()
 }
 
 async fn publish(context: &Arc<Context>, broker: Broker, byte: u8, qos: QoS) -> Result<(), Error> {
@@ -127,26 +170,83 @@ async fn outbox_delivers_in_order_after_an_outage_and_a_restart() {
 }
 
 #[tokio::test]
-async fn outbox_skips_and_retains_rejected_messages() {
+async fn outbox_sets_aside_rejected_messages_and_retries_them() {
     let Some(mut test) = Fixture::new() else { return };
-    let address = test.server.address;
-    test.write(
-        "runtime-config.toml",
-        format!("[mqtt_outbox]\npath = '/outbox'\naddress = 'mqtt://{address}'"),
-    );
-    let outbox = Outbox::of(&test.context()).await.unwrap().unwrap();
-    for (byte, size) in [(0, 500), (1, 1), (2, 600), (3, 1)] {
-        outbox.push("t".to_owned(), vec![byte; size]).await.unwrap();
+    let messages = [("t", 500), ("t", 1), ("denied", 1), ("t", 100), ("t", 1), ("denied", 2)];
+    let context = fill_outbox(&test.container, test.server.address, &messages).await;
+
+    // With MQTT 3.1.1, Mosquitto acknowledges and discards a denied message.
+    let rules = test.write("acl", "topic read #\ntopic write t\n");
+    let limits = "max_packet_size 200\nmessage_size_limit 50\nmax_inflight_messages 2";
+    let mut subscriber = test.start_subscribed(&format!("acl_file {rules}\n{limits}")).await;
+    let task = OutboxDelivery::new(&context, true);
+    assert_eq!([consume(&mut subscriber).await, consume(&mut subscriber).await], [1, 4]);
+    wait_for_set_aside(&context, 4).await;
+    drop(task);
+
+    let listed = list_set_aside(&context).await;
+    let topics: Vec<_> = listed.iter().map(|message| message["topic"].as_str().unwrap()).collect();
+    assert_eq!(topics, ["t", "denied", "t", "denied"]);
+    let last = [listed[3]["id"].as_str().unwrap().to_owned()];
+    SetAside::of(&context).await.unwrap().delete(&context, &last).await.unwrap();
+
+    let mut subscriber = test.start_subscribed("").await;
+    let context = test.context();
+    let _task = OutboxDelivery::new(&context, true);
+    for expected in [0, 2, 3] {
+        assert_eq!(consume(&mut subscriber).await, expected);
     }
-    for (settings, expected) in [("max_packet_size 200", [1, 3]), ("", [0, 2])] {
-        let mut subscriber = test.start_subscribed(settings).await;
-        let _task = OutboxDelivery::new(&test.context(), true);
-        assert_eq!([consume(&mut subscriber).await, consume(&mut subscriber).await], expected);
+    wait_for_set_aside(&context, 0).await;
+}
+
+/// Serves one client like a broker that supports only MQTT 3.1.1, and disconnects on the topic `denied`.
+async fn serve_as_old_broker(mut socket: tokio::net::TcpStream, received: &mut Vec<u8>) {
+    let mut buffer = bytes::BytesMut::new();
+    loop {
+        let response = match rumqttc::Packet::read(&mut buffer, 1024) {
+            Err(rumqttc::Error::InsufficientBytes(_)) => match socket.read_buf(&mut buffer).await {
+                Ok(1..) => continue,
+                _ => return,
+            },
+            Ok(rumqttc::Packet::Connect(connect)) if connect.protocol == rumqttc::Protocol::V4 => {
+                [0x20, 2, 0, 0]
+            }
+            Ok(rumqttc::Packet::Publish(message)) if message.topic == "denied" => return,
+            Ok(rumqttc::Packet::Publish(message)) => {
+                received.push(message.payload[0]);
+                [0x40, 2, 0, message.pkid as u8]
+            }
+            _ => {
+                socket.write_all(&[0x20, 2, 0, 1]).await.unwrap();
+                return;
+            }
+        };
+        socket.write_all(&response).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn message_that_cannot_be_stored_is_set_aside_in_the_log() {
+async fn outbox_falls_back_to_mqtt_3_and_sets_aside_what_disconnects() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let messages = [("denied", 1), ("t", 1), ("denied", 1), ("t", 1)];
+    let context = fill_outbox(&FakeContainer::new(""), listener.local_addr().unwrap(), &messages).await;
+    let _task = OutboxDelivery::new(&context, true);
+
+    let mut received = Vec::new();
+    let serve = async {
+        while let Ok((socket, _)) = listener.accept().await {
+            serve_as_old_broker(socket, &mut received).await;
+        }
+    };
+    tokio::select! {
+        () = serve => panic!("failed to accept"),
+        () = wait_for_set_aside(&context, 2) => {}
+    }
+    assert_eq!(received, [1, 3]);
+}
+
+#[tokio::test]
+async fn message_that_cannot_be_stored_is_not_set_aside() {
     let Some(mut test) = Fixture::new() else { return };
     let mut subscriber = test.start_subscribed("").await;
     let context = test.context();
@@ -154,11 +254,15 @@ async fn message_that_cannot_be_stored_is_set_aside_in_the_log() {
     let store = SetAside::of(&context).await.unwrap();
     assert!(!store.is_due(9) && store.is_due(10));
 
-    // The container has no `/data`.
-    store.add(&subscriber.receive().await).await.unwrap();
-    let line = test.container.last_line.borrow().clone();
-    assert!(line.contains(r#""payloadBase64":"/w==""#), "{line}");
-    assert_eq!(QueueUsage::of(&context).unwrap().set_aside_messages, 1);
+    // The container has neither `/data` nor key-value stores.
+    let message = subscriber.receive().await;
+    let error = store.add(&message).await.unwrap_err().to_string();
+    assert!(error.contains("stays on the broker"), "{error}");
+    assert_eq!(QueueUsage::of(&context).unwrap().set_aside_messages, 0);
+
+    std::fs::create_dir(test.container.root().join("data")).unwrap();
+    store.add(&message).await.unwrap();
+    assert_eq!(list_set_aside(&context).await[0]["payloadBase64"], "/w==");
 }
 
 #[tokio::test]
@@ -209,7 +313,7 @@ async fn a_silent_broker_is_pinged_and_then_disconnected() {
     let broker = Broker::new(url, String::new(), String::new(), 60).unwrap();
     let container = FakeContainer::new("");
     let (connection, mut socket) =
-        tokio::join!(connection::Connection::open(&*container, &broker, None), async {
+        tokio::join!(connection::Connection::open(&*container, &broker, None, Version::V3), async {
             let (mut socket, _) = listener.accept().await.unwrap();
             socket.write_all(&[0x20, 2, 0, 0]).await.unwrap();
             socket
@@ -227,7 +331,7 @@ async fn large_mqtt_messages_wait_for_memory_unacknowledged() {
     let mut subscriber = test.start_subscribed("").await;
     let budget = test.container.budget();
     budget.set_limit(Resource::Memory, Some(1 << 20));
-    let sender = Publisher::new(&Context::new(FakeContainer::new("")), test.broker()).unwrap();
+    let sender = Publisher::new(&Context::new(FakeContainer::new("")), test.broker(), Version::V3).unwrap();
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
         sender.publish(vec![Publish::new("t", qos, vec![qos as u8; 2 << 20])]).await.unwrap();
     }

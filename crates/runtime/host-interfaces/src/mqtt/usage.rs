@@ -19,7 +19,7 @@ pub struct QueueUsage {
     pub outbox_age_seconds: u64,
     /// The messages that the outbox has failed to store.
     pub outbox_failures: u64,
-    /// The messages that triggers have set aside.
+    /// The messages that triggers and the outbox have set aside.
     pub set_aside_messages: u64,
     /// The stored bytes that were skipped because they are corrupt.
     pub corrupt_bytes: u64,
@@ -35,6 +35,7 @@ impl QueueUsage {
             return None;
         }
 
+        let rejected = outbox.as_ref().map(|outbox| outbox.rejected_stats()).unwrap_or_default();
         let (queued, outbox_failures) = outbox.map(|outbox| outbox.stats()).unwrap_or_default();
         let set_aside = set_aside.unwrap_or_default();
         Some(Self {
@@ -42,8 +43,8 @@ impl QueueUsage {
             outbox_bytes: queued.bytes,
             outbox_age_seconds: queued.oldest.map_or(0, |time| queue::now().saturating_sub(time)),
             outbox_failures,
-            set_aside_messages: set_aside.messages,
-            corrupt_bytes: queued.corrupt_bytes + set_aside.corrupt_bytes,
+            set_aside_messages: set_aside.messages + rejected.messages,
+            corrupt_bytes: queued.corrupt_bytes + set_aside.corrupt_bytes + rejected.corrupt_bytes,
         })
     }
 }

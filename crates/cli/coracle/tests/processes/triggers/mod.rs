@@ -82,21 +82,30 @@ async fn message_that_always_traps_is_set_aside_and_reported() {
     );
     machine.write("runtime-config.toml", "mqtt_set_aside.attempts = 3");
     machine.run("kubectl create secret generic settings --from-file runtime-config.toml");
-    machine.run("coracle deploy spin.toml --runtime-config settings --volume 10Mi --health-timeout 1s");
-    machine.until(LOGS, "subscribed to MQTT topic").await;
-    machine.run(&format!("printf 'poison\\nnext\\n' | mosquitto_pub -h 127.0.0.1 -p {port} -t in -q 1 -l"));
-    machine.until(LOGS, "handled next").await;
+    // Without a volume, the message goes to a key-value store.
+    for flags in ["", "--volume 10Mi"] {
+        machine
+            .run(&format!("coracle deploy spin.toml --runtime-config settings --health-timeout 1s {flags}"));
+        machine.until("kubectl get pods --no-headers | wc -l | sed 's/.*/pods=&./'", "pods=1.").await;
+        machine.until(LOGS, "subscribed to MQTT topic").await;
+        machine
+            .run(&format!("printf 'poison\\nnext\\n' | mosquitto_pub -h 127.0.0.1 -p {port} -t in -q 1 -l"));
+        machine.until(LOGS, "handled next").await;
 
-    let metrics = "kubectl get --raw /api/v1/nodes/node-1/proxy/metrics/cadvisor | sed 's/{.*}//'";
-    machine.until(metrics, "container_trigger_failures_total 3").await;
-    machine.until(metrics, "container_mqtt_set_aside_messages 1").await;
-    machine.until("coracle app status alarms", "messages set aside: 1; handler failures: 3").await;
+        let list = "kubectl exec deploy/alarms -- coracle:set-aside";
+        let printed: serde_json::Value = serde_json::from_str(&machine.run(list)).unwrap();
+        assert_eq!(printed["payload"], "poison");
 
-    let list = "kubectl exec deploy/alarms -- coracle:set-aside";
-    let printed: serde_json::Value = serde_json::from_str(&machine.run(list)).unwrap();
-    assert_eq!(printed["payload"], "poison");
-    machine.run(&format!("{list} --delete {}", printed["id"].as_str().unwrap()));
-    assert_eq!(machine.run(list), "");
+        let metrics = "kubectl get --raw /api/v1/nodes/node-1/proxy/metrics/cadvisor | sed 's/{.*}//'";
+        machine.until(metrics, "container_trigger_failures_total 3").await;
+        machine.until(metrics, "container_mqtt_set_aside_messages 1").await;
+        if !flags.is_empty() {
+            machine.until("coracle app status alarms", "messages set aside: 1; handler failures: 3").await;
+        }
+
+        machine.run(&format!("{list} --delete {}", printed["id"].as_str().unwrap()));
+        assert_eq!(machine.run(list), "");
+    }
 }
 
 #[tokio::test]
