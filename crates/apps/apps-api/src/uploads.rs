@@ -201,6 +201,11 @@ impl Package {
         self.app.has_directory(path)
     }
 
+    /// Whether the directory `path` has SQL files in its subdirectories, but none of its own.
+    pub(crate) fn has_only_nested_sql(&self, path: &str) -> bool {
+        self.app.has_only_nested_sql(path)
+    }
+
     /// Whether it is a module with its files, as opposed to a static site or a Spin application.
     pub(crate) fn is_module(&self) -> bool {
         matches!(self.app.kind, AppKind::Module(..))

@@ -167,14 +167,8 @@ impl Update {
             validate_for_image(spec, traits).map_err(|error| invalid_setting(&error))?;
         }
 
-        if let (Some(package), Some(path)) = (&self.package, &spec.template.migrations)
-            && !package.has_directory(path.trim_start_matches('/'))
-        {
-            return Err(invalid_setting(&InvalidSetting::new(
-                "migrations",
-                path,
-                "a directory in the uploaded files",
-            )));
+        if let Some(package) = &self.package {
+            check_files(package, &spec.template)?;
         }
         if self.secrets.is_some() {
             return Ok(());
@@ -210,16 +204,33 @@ impl Update {
                 "this release has no volume; the data remains in PersistentVolumeClaim {claim}"
             ));
         }
-        if keeps_volume
-            && self.package.as_ref().is_some_and(|package| package.has_directory(names::DATA_PATH))
-        {
-            warnings.push(format!(
-                "the volume at {} hides the uploaded files in that directory",
-                names::DATA_PATH
-            ));
-        }
         warnings
     }
+}
+
+/// 400 if the settings need files that the upload lacks, or would make some of its files unreachable.
+fn check_files(package: &Package, template: &Template) -> Result<(), Status> {
+    if let Some(path) = &template.migrations {
+        let invalid = |expected: &str| invalid_setting(&InvalidSetting::new("migrations", path, expected));
+        let directory = path.trim_start_matches('/');
+        if !package.has_directory(directory) {
+            return Err(invalid("a directory in the uploaded files"));
+        }
+        if package.has_only_nested_sql(directory) {
+            return Err(invalid(
+                "SQL files directly in that directory, because those in subdirectories are not applied",
+            ));
+        }
+    }
+
+    let has_volume = template.names_storage() || template.has_database() || package.traits.sqlite;
+    if has_volume && package.has_directory(names::DATA_PATH) {
+        return Err(Status::bad_request(format!(
+            "the volume at {0} would hide the uploaded files in {0}; rename that directory, or exclude it from the upload",
+            names::DATA_PATH
+        )));
+    }
+    Ok(())
 }
 
 /// Returns a spec without its settings, except for its access control and the location of its key-value data.

@@ -43,6 +43,17 @@ fn assert_contains(text: &str, expected: &[&str]) {
 async fn job_runs_on_request_and_on_a_schedule() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     write_task(&cluster, "");
+    cluster.run(
+        "mkdir -p project/data project/sql/init; cp task.wasm project; cd project
+        echo seed > data/seed.txt; echo 'SELECT 1' > sql/init/up.sql",
+    );
+    for (flags, expected) in [
+        ("--file data --volume 1Gi", "would hide the uploaded files"),
+        ("--migrations sql", "subdirectories"),
+    ] {
+        let mut deploy = cluster.script(&format!("cd project; coracle deploy task.wasm --type job {flags}"));
+        assert_contains(&expect_exit(1, &mut deploy).1, &[expected]);
+    }
     let printed = cluster.run("coracle deploy task.wasm --type job");
     assert_eq!(printed, "task is deployed as a job that runs on request");
     assert_eq!(cluster.run("kubectl get pods,services,ingresses -l apps.coracle.dev/app -o name"), "");
