@@ -191,7 +191,7 @@ pub struct Template {
     #[serde(skip_serializing_if = "is_default")]
     pub service_account: Option<String>,
     /// Annotations of the pods. Of Coracle's annotations, only runtime.coracle.dev/entry,
-    /// runtime.coracle.dev/mqtt-session and those below http.coracle.dev are allowed.
+    /// runtime.coracle.dev/cron-scope, runtime.coracle.dev/mqtt-session and those below http.coracle.dev are allowed.
     #[serde(skip_serializing_if = "is_default")]
     pub pod_annotations: BTreeMap<String, String>,
     /// Any text. Changing it starts a release, which picks up a moved tag and changed Secrets and ConfigMaps.

@@ -50,7 +50,8 @@ const SERVICE_FIELDS: [&str; 8] = [
 const REPLICA_FIELDS: [&str; 4] = ["replicas", "scaleToZero", "maxReplicas", "targetCpu"];
 
 /// The runtime's pod annotations that users may set.
-const RUNTIME_ANNOTATIONS: [&str; 2] = ["runtime.coracle.dev/entry", "runtime.coracle.dev/mqtt-session"];
+const RUNTIME_ANNOTATIONS: [&str; 3] =
+    ["runtime.coracle.dev/cron-scope", "runtime.coracle.dev/entry", "runtime.coracle.dev/mqtt-session"];
 
 /// A setting that is not valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

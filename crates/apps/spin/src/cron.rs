@@ -18,7 +18,10 @@ const EXPRESSION_BYTES_MAX: usize = 256;
 
 /// A parsed `cron_expression`.
 #[derive(Debug, Clone)]
-pub struct Schedule(Box<Cron>);
+pub struct Schedule {
+    cron: Box<Cron>,
+    expression: String,
+}
 
 impl Schedule {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
@@ -26,12 +29,21 @@ impl Schedule {
             return Err(format!("invalid cron_expression: expected at most {EXPRESSION_BYTES_MAX} bytes"));
         }
         let parser = CronParser::builder().seconds(Seconds::Required).dom_and_dow(true).sloppy_ranges(true);
-        let cron = parser.build().parse(text);
-        Ok(Self(Box::new(cron.map_err(|error| format!("invalid cron_expression {text:?}: {error}"))?)))
+        let cron = parser
+            .build()
+            .parse(text)
+            .map_err(|error| format!("invalid cron_expression {text:?}: {error}"))?;
+        Ok(Self { cron: Box::new(cron), expression: text.to_owned() })
+    }
+
+    /// The text that it was parsed from.
+    #[must_use]
+    pub fn expression(&self) -> &str {
+        &self.expression
     }
 
     fn matches(&self, time: Timestamp) -> Result<bool, CronError> {
-        let pattern = &self.0.pattern;
+        let pattern = &self.cron.pattern;
         let time = Offset::UTC.to_datetime(time);
         let number = |field: i8| u32::from(field.unsigned_abs());
         let year = i32::from(time.year());
@@ -57,8 +69,8 @@ pub struct Timer<'a> {
 /// What to do before polling a [`Timer`] again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Run the handler once, however many runs are due.
-    Run,
+    /// Run the handler once, however many runs are due. This is the Unix time of the latest.
+    Run(i64),
     /// Sleep for this long.
     Wait(Duration),
 }
@@ -75,18 +87,18 @@ impl<'a> Timer<'a> {
     pub fn poll(&mut self, now: Timestamp) -> Step {
         let schedule = self.schedule;
         let second = now.as_second();
-        let first_match = |after: i64, last: i64| {
-            let mut times = (after + 1..=last).filter_map(|second| Timestamp::from_second(second).ok());
-            times.find(|time| schedule.matches(*time).unwrap_or(false))
+        let matches = |after: i64, last: i64| {
+            let times = (after + 1..=last).filter_map(|second| Timestamp::from_second(second).ok());
+            times.filter(move |time| schedule.matches(*time).unwrap_or(false))
         };
-        let is_due = first_match(self.checked.max(second - WINDOW_SECONDS), second).is_some();
+        let due = matches(self.checked.max(second - WINDOW_SECONDS), second).next_back();
         if !(second..=second + WINDOW_SECONDS).contains(&self.checked) {
             self.checked = second;
         }
-        if is_due {
-            return Step::Run;
+        if let Some(due) = due {
+            return Step::Run(due.as_second());
         }
-        Step::Wait(match first_match(self.checked, second + WINDOW_SECONDS) {
+        Step::Wait(match matches(self.checked, second + WINDOW_SECONDS).next() {
             Some(next) => now.duration_until(next).unsigned_abs(),
             None => Duration::from_secs(WINDOW_SECONDS.unsigned_abs()),
         })
@@ -120,14 +132,14 @@ mod tests {
         let mut timer = Timer::new(&schedule, at(3600));
         for (second, expected, why) in [
             (3600, wait(10), "start"),
-            (3610, Step::Run, "on time"),
+            (3610, Step::Run(3610), "on time"),
             (3608, wait(12), "small step back"),
             (3610, wait(10), "not repeated"),
-            (3645, Step::Run, "slow handler"),
+            (3645, Step::Run(3640), "slow handler"),
             (3645, wait(5), "no burst"),
             (360_500, wait(60), "jump ahead"),
             (5, wait(5), "jump back"),
-            (10, Step::Run, "no stall"),
+            (10, Step::Run(10), "no stall"),
         ] {
             assert_eq!(timer.poll(at(second)), expected, "{why}");
         }

@@ -57,10 +57,14 @@ pub const HOST_COMMAND_RULE: &str = "runtime.coracle.dev/host-command-rule";
 pub const HOST_ALIASES: &str = "network.coracle.dev/host-aliases";
 /// Sandbox annotation for a pod with a subdomain: its own host names, separated by spaces.
 pub const HOSTNAMES: &str = "network.coracle.dev/hostnames";
+/// Sandbox annotation: the nameservers of the pod's `dnsConfig`, separated by spaces.
+pub const NAMESERVERS: &str = "network.coracle.dev/nameservers";
 /// Sandbox annotation: the address that the pod had before, which it gets again if it is free.
 pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
 /// Sandbox annotation that names the broker sessions of MQTT triggers, so that a replacement pod resumes them.
 pub const MQTT_SESSION: &str = "runtime.coracle.dev/mqtt-session";
+/// Sandbox annotation: whether a cron trigger runs once for the `application`, which is the default, or on each `node`.
+pub const CRON_SCOPE: &str = "runtime.coracle.dev/cron-scope";
 /// The exec command with which the runtime reports the state of a container's triggers.
 pub const TRIGGER_STATUS_COMMAND: &str = "coracle:trigger-status";
 /// The status code that CreateContainer returns while the program is compiling. This is not a failure; the caller

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use coracle_cri::runtime::v1 as cri;
-use coracle_cri::{HOST_ALIASES, HOSTNAMES, LASTING_FILES};
+use coracle_cri::{CRON_SCOPE, HOST_ALIASES, HOSTNAMES, LASTING_FILES, NAMESERVERS};
 use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
@@ -72,6 +72,13 @@ pub(crate) fn sandbox_config(
         annotations.insert(HOSTNAMES.to_owned(), format!("{full} {}", hostname(pod)));
     }
     annotations.entry(coracle_cri::MQTT_SESSION.to_owned()).or_insert_with(|| mqtt_session(id, pod, spec));
+    if is_per_node(pod) {
+        annotations.entry(CRON_SCOPE.to_owned()).or_insert_with(|| "node".to_owned());
+    }
+    annotations.remove(NAMESERVERS);
+    if let Some(servers) = spec.dns_config.as_ref().and_then(|dns| dns.nameservers.as_ref()) {
+        annotations.insert(NAMESERVERS.to_owned(), servers.join(" "));
+    }
     let sysctls = spec.security_context.as_ref().and_then(|security| security.sysctls.as_ref());
     cri::PodSandboxConfig {
         metadata: Some(cri::PodSandboxMetadata {
@@ -105,6 +112,15 @@ pub(crate) fn sandbox_config(
         }),
         ..Default::default()
     }
+}
+
+/// Whether the pod's workload is a separate application on each node: a DaemonSet, a static pod, or one with
+/// node-local stores.
+fn is_per_node(pod: &Pod) -> bool {
+    let controller = coracle_objects::object::controller_of(&pod.metadata);
+    controller.is_some_and(|owner| owner.kind == "DaemonSet")
+        || crate::plan::static_pod::is_static(pod)
+        || coracle_keyvalue_scope::is_node_local(&pod.metadata) == Ok(true)
 }
 
 /// A name that is the same for all revisions of a workload on one node.

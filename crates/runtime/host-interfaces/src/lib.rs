@@ -10,7 +10,7 @@
 //! - Whatever the host holds for a guest is charged to the container's budget.
 //! - Blocking jobs and connection tasks count against the container's CPU limit.
 //! - A back end that fails returns an error, never an empty result.
-//! - Nothing is read, opened or connected before a guest uses it, except for the queues of MQTT messages.
+//! - Nothing is read, opened or connected before a guest uses it, except for the state of triggers and the outbox.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -19,6 +19,7 @@ mod compression;
 mod config;
 mod container;
 mod context;
+pub mod cron;
 mod crypto;
 pub mod files;
 pub mod keyvalue;

@@ -109,6 +109,48 @@ async fn message_that_always_traps_is_set_aside_and_reported() {
 }
 
 #[tokio::test]
+async fn cron_trigger_runs_once_for_the_application_or_for_each_node() {
+    let Some(machine) = Cluster::local(&["--agents=2"], &[]) else { return };
+    // This prints the last byte of the event's time as two letters.
+    let letter = |offset: u8, shift: u8| {
+        let bits = format!("(i32.shr_u (i32.wrap_i64 (local.get 0)) (i32.const {shift}))");
+        format!("(i32.store8 (i32.const {offset}) (i32.add (i32.const 97) (i32.and {bits} (i32.const 15))))")
+    };
+    let print = "(call $print (i32.const 32) (i32.const 5))";
+    // The time is rounded down to the schedule, in case the handler starts late.
+    let round = "(local.set 0 (i64.div_u (local.get 0) (i64.const 3)))";
+    let handler = include_str!("handler.wat")
+        .replace(print, &format!("{round} {} {} {print}", letter(34, 4), letter(35, 0)));
+    fs::write(machine.path("handler.wasm"), typed_module(&handler, include_str!("handler.wit"))).unwrap();
+
+    machine.run("kubectl label nodes --all cron=yes");
+    for (name, flags) in [("once", "--replicas 4"), ("everywhere", "--each-node cron=yes")] {
+        machine.write(
+            "spin.toml",
+            &format!(
+                "spin_manifest_version = 2
+             application.name = '{name}'
+             trigger.cron = [{{component = 'c', cron_expression = '*/3 * * * * *'}}]
+             component.c.source = 'handler.wasm'"
+            ),
+        );
+        machine.run(&format!("coracle deploy spin.toml --health-timeout 1s {flags}"));
+    }
+    let nodes = "kubectl get pods -l app.kubernetes.io/name=once -o jsonpath='{..nodeName}'";
+    let nodes = machine.run(nodes);
+    assert!(nodes.contains("node-1") && nodes.contains("node-2"), "{nodes}");
+
+    let runs =
+        |name: &str| format!("kubectl logs -l app.kubernetes.io/name={name} --tail -1 | grep ^ti | sort");
+    machine.until(&format!("{} | uniq -d | sed s/.*/twice/", runs("everywhere")), "twice").await;
+    machine.until(&format!("{} | uniq | sed -n 4s/.*/enough/p", runs("once")), "enough").await;
+    let counts = machine.run(&format!("{} | uniq -c", runs("once")));
+    let repeated = counts.lines().filter(|line| !line.trim_start().starts_with("1 ")).count();
+    // On a busy machine, a handler can start so late that it prints the time of the next run.
+    assert!(repeated * 2 < counts.lines().count(), "{counts}");
+}
+
+#[tokio::test]
 async fn release_fails_only_if_its_handlers_fail() {
     let Some(machine) = Cluster::local(&[], &[]) else { return };
     let working = include_str!("handler.wat");

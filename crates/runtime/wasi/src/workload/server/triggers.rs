@@ -1,4 +1,4 @@
-//! Runs the MQTT and cron triggers of a Spin application. They do not use the API server, so they also run offline.
+//! Runs the MQTT and cron triggers of a Spin application. They also run offline.
 //!
 //! Each trigger handles one event at a time, in a new instance. After a stop request, it finishes the current one.
 
@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coracle_host_interfaces::cron::CronClaims;
 use coracle_host_interfaces::mqtt::{self, Broker, Message, SetAside, Subscriber};
 use coracle_spin::cron::{Schedule, Step, Timer};
 use coracle_spin::{EventSource, Subscription};
@@ -47,7 +48,12 @@ pub(super) fn start(factory: &Arc<Factory>, service: &Arc<dyn LocalService>) -> 
             status: Arc::clone(status),
         };
         let task = match config.source.clone() {
-            EventSource::Cron(schedule) => trigger.run_cron(schedule).boxed(),
+            EventSource::Cron(schedule) => {
+                let key = format!("{}/{}/{}", settings.container, config.component, schedule.expression());
+                let claims =
+                    CronClaims::new(&workload.context, settings.cron_scope, &settings.mqtt_session, key);
+                trigger.run_cron(schedule, claims).boxed()
+            }
             EventSource::Mqtt(Subscription { address, username, password, keep_alive, topic, qos }) => {
                 let session = format!("{}/{}", settings.mqtt_session, config.component);
                 let broker = Broker::new(address.clone(), username, password, keep_alive.as_secs())?;
@@ -78,12 +84,17 @@ struct Trigger {
 }
 
 impl Trigger {
-    async fn run_cron(self, schedule: Schedule) {
+    async fn run_cron(self, schedule: Schedule, claims: CronClaims) {
         let stop = &self.factory.workload.signals().terminate;
         let mut timer = Timer::new(&schedule, Timestamp::now());
         while !stop.is_cancelled() {
             match timer.poll(Timestamp::now()) {
-                Step::Run => _ = self.handle(None).await,
+                // A stop request cancels neither step, since no other replica would handle a claimed run.
+                Step::Run(due) => {
+                    if claims.claim(due).await {
+                        let _ = self.handle(None).await;
+                    }
+                }
                 Step::Wait(time) => _ = stop.run_until_cancelled(sleep(time)).await,
             }
         }
