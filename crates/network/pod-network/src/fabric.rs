@@ -6,6 +6,7 @@ mod activation;
 mod admission;
 mod api_server;
 mod connect;
+mod custom_nameservers;
 mod datagram_ports;
 mod datagram_socket;
 mod first_use;

@@ -1,15 +1,21 @@
-//! Search domain expansion, as configured by a pod's `/etc/resolv.conf`.
+//! Search domain expansion and nameservers, as configured by a pod's `/etc/resolv.conf`.
+
+use std::net::IpAddr;
 
 /// The `ndots` of pods that use the cluster's default DNS settings.
 const CLUSTER_NDOTS: usize = 5;
 
 /// A pod's resolver settings; see resolv.conf(5).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Resolver {
     /// Search domains, in the order they are tried.
     pub searches: Vec<String>,
     /// A name with at least this many dots is tried as is before the search domains.
     pub ndots: usize,
+    /// The pod's custom nameservers, in the order they are tried.
+    pub nameservers: Vec<IpAddr>,
+    /// Whether those are the only nameservers. Otherwise, they get the external names that the node fails to resolve.
+    pub is_exclusive: bool,
 }
 
 impl Resolver {
@@ -20,7 +26,7 @@ impl Resolver {
             "" => Vec::new(),
             _ => vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()],
         };
-        Self { searches, ndots: CLUSTER_NDOTS }
+        Self { searches, ndots: CLUSTER_NDOTS, ..Self::default() }
     }
 
     /// The fully qualified names to try for `name`, in order and in lower case. A trailing dot disables the
@@ -45,7 +51,11 @@ mod tests {
 
     #[test]
     fn applies_search_domains_and_ndots() {
-        let own = Resolver { searches: vec!["Example.org.".to_owned(), ".".to_owned()], ndots: 1 };
+        let own = Resolver {
+            searches: vec!["Example.org.".to_owned(), ".".to_owned()],
+            ndots: 1,
+            ..Resolver::default()
+        };
         let cluster = Resolver::for_namespace("ns", "local");
         let cases = [
             (&own, "db", "db.example.org db"),

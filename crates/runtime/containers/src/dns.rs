@@ -1,5 +1,5 @@
-//! Applies a sandbox's DNS configuration: search domains for lookups, and an `/etc/resolv.conf` for programs
-//! that have their own resolver.
+//! Applies a sandbox's DNS configuration: search domains and nameservers for lookups, and an `/etc/resolv.conf` for
+//! programs that have their own resolver.
 
 use std::fmt::Write as _;
 
@@ -11,10 +11,19 @@ const PATH: &str = "/etc/resolv.conf";
 /// The default of resolv.conf(5).
 const NDOTS_DEFAULT: usize = 1;
 
-/// Returns the search domains and `ndots` of a DNS configuration.
-pub fn resolver(dns: &DnsConfig) -> Resolver {
+/// Returns the settings for lookups. `custom` lists the servers that the pod has added to those of the cluster or the
+/// node, separated by spaces.
+pub fn resolver(dns: &DnsConfig, custom: &str) -> Resolver {
     let ndots = dns.options.iter().rev().find_map(|option| option.strip_prefix("ndots:")?.parse().ok());
-    Resolver { searches: dns.searches.clone(), ndots: ndots.unwrap_or(NDOTS_DEFAULT) }
+    let custom: Vec<&str> = custom.split_whitespace().collect();
+    let nameservers: Vec<_> = custom.iter().filter_map(|server| server.parse().ok()).collect();
+    Resolver {
+        searches: dns.searches.clone(),
+        ndots: ndots.unwrap_or(NDOTS_DEFAULT),
+        is_exclusive: !nameservers.is_empty()
+            && dns.servers.first().map(String::as_str) == custom.first().copied(),
+        nameservers,
+    }
 }
 
 /// Returns the mount for `/etc/resolv.conf`, read-only because the runtime's lookups do not consult it.
@@ -57,7 +66,12 @@ mod tests {
             searches: vec!["ns.svc.cluster.local".to_owned(), "example.org".to_owned()],
             options: vec!["ndots:5".to_owned(), "edns0".to_owned(), "ndots:2".to_owned()],
         };
-        assert_eq!(resolver(&dns), Resolver { searches: dns.searches.clone(), ndots: 2 });
+        let nameservers = vec!["1.1.1.1".parse().unwrap()];
+        let additional =
+            Resolver { searches: dns.searches.clone(), ndots: 2, nameservers, is_exclusive: false };
+        assert_eq!(resolver(&dns, "1.1.1.1"), additional);
+        assert!(resolver(&dns, "10.0.0.10 1.1.1.1").is_exclusive);
+        assert!(!resolver(&DnsConfig::default(), "").is_exclusive);
         let mounted = resolv_conf_mount(&dns, &[]).unwrap();
         let MountSource::Text(text) = &mounted.source else { panic!("expected a text mount") };
         let expected = "search ns.svc.cluster.local example.org\nnameserver 10.0.0.10\nnameserver 1.1.1.1\n\

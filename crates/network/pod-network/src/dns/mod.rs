@@ -23,7 +23,9 @@ use hickory_proto::rr::{Name, RecordType};
 use crate::names::{Answer, Names, Resolution};
 use message::{Query, Rejection};
 pub(crate) use message::{Transport, UpstreamQuery};
-pub(crate) use upstream::{Upstream, with_length_prefix};
+pub(crate) use upstream::{
+    DNS_PORT, SERVER_TIMEOUT, Upstream, exchange_on_stream, is_response_to, is_truncated, with_length_prefix,
+};
 
 /// How the name server handles an incoming message.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hickory_proto::op::{Header, MessageType, Query, ResponseCode};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
 use crate::datagram::DATAGRAM_BYTES_MAX;
@@ -17,13 +17,13 @@ use crate::datagram::DATAGRAM_BYTES_MAX;
 /// Lists the name servers; see resolv.conf(5).
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The default port of a name server.
-const DNS_PORT: u16 = 53;
+pub(crate) const DNS_PORT: u16 = 53;
 /// As in other resolvers, further `nameserver` entries are ignored.
 const SERVERS_MAX: usize = 3;
 /// Attempts per server, since a datagram may be lost.
 const ATTEMPTS_MAX: usize = 2;
 /// How long to wait for one server before trying the next.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for all attempts together: resolvers retry after five seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(4500);
 
@@ -112,7 +112,14 @@ async fn exchange_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+    exchange_on_stream(TcpStream::connect(server).await?, query).await
+}
+
+/// Sends a query on a TCP connection, and returns its response.
+pub(crate) async fn exchange_on_stream(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    query: &[u8],
+) -> io::Result<Vec<u8>> {
     stream.write_all(&with_length_prefix(query)).await?;
     let length = stream.read_u16().await?;
     let mut response = Vec::new();
@@ -129,7 +136,7 @@ pub(crate) fn with_length_prefix(message: &[u8]) -> Vec<u8> {
 }
 
 /// Whether `response` matches `query` in id and question. An error response may omit the question.
-fn is_response_to(response: &[u8], query: &[u8]) -> bool {
+pub(crate) fn is_response_to(response: &[u8], query: &[u8]) -> bool {
     let Some((Header { metadata, counts }, echoed)) = read_head(response) else { return false };
     let Some((sent, question)) = read_head(query) else { return false };
     let question_matches = match counts.queries {
@@ -139,7 +146,7 @@ fn is_response_to(response: &[u8], query: &[u8]) -> bool {
     metadata.id == sent.metadata.id && metadata.message_type == MessageType::Response && question_matches
 }
 
-fn is_truncated(response: &[u8]) -> bool {
+pub(crate) fn is_truncated(response: &[u8]) -> bool {
     read_head(response).is_some_and(|(header, _)| header.metadata.truncation)
 }
 

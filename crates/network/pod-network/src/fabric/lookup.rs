@@ -48,40 +48,47 @@ impl Attempt {
 }
 
 impl Fabric {
-    pub(crate) async fn lookup_from(&self, pod: &Pod, name: &str) -> Result<Vec<IpAddr>, Error> {
-        if pod.ports.is_closed() {
-            return Err(Error::Detached);
+    pub(crate) async fn lookup_from(&self, pod: &Arc<Pod>, name: &str) -> Result<Vec<IpAddr>, Error> {
+        if let Some(addresses) = lookup_without_dns(pod, name)? {
+            return Ok(addresses);
         }
-        if let Ok(address) = name.parse() {
-            return Ok(vec![address]);
+        let mut candidates = match &pod.spec.resolver {
+            Some(resolver) => resolver.candidates(name),
+            None => {
+                Resolver::for_namespace(&pod.spec.namespace, self.routes().names.domain()).candidates(name)
+            }
+        };
+        let (is_node_first, servers) = match &pod.spec.resolver {
+            Some(resolver) => match &resolver.nameservers[..] {
+                [first, others @ ..] if self.is_built_in_name_server(*first) => (true, others),
+                servers => (!resolver.is_exclusive, servers),
+            },
+            None => (true, &[][..]),
+        };
+
+        if !is_node_first {
+            return Box::pin(self.lookup_at(pod, servers, name, &candidates)).await;
         }
-        let unknown = || Error::NameNotFound(name.to_owned());
-        let bare = name.strip_suffix('.').unwrap_or(name);
-        if bare.is_empty() || name.len() > NAME_BYTES_MAX {
-            return Err(unknown());
-        }
-        if bare.eq_ignore_ascii_case("localhost") {
-            return Ok(vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
-        }
-        let mut own_names = pod.spec.other_hostnames.iter().chain([&pod.spec.hostname]);
-        if own_names.any(|own| own.eq_ignore_ascii_case(bare)) {
-            return Ok(vec![pod.ip]);
-        }
-        let named = pod.spec.aliases.iter().filter(|(alias, _)| alias.eq_ignore_ascii_case(bare));
-        let aliased: Vec<IpAddr> = named.map(|(_, address)| *address).collect();
-        if !aliased.is_empty() {
-            return Ok(aliased);
-        }
-        // Checked before the search domains, whose lookups would stall on an offline node.
-        if bare.eq_ignore_ascii_case(HOST_NAME) {
-            return Ok(vec![HOST_ADDRESS]);
+
+        let result = self.lookup_on_node(pod, name, &candidates).await;
+        if result.is_ok() || servers.is_empty() {
+            return result;
         }
         let routes = self.routes();
-        let candidates = match &pod.spec.resolver {
-            Some(resolver) => resolver.candidates(name),
-            None => Resolver::for_namespace(&pod.spec.namespace, routes.names.domain()).candidates(name),
-        };
-        let proxied_timeout = self.name_for_proxy(pod, bare, &candidates).map(|name| {
+        candidates.retain(|candidate| matches!(routes.names.resolve(candidate).answer, Answer::External));
+        Box::pin(self.lookup_at(pod, servers, name, &candidates)).await.or(result)
+    }
+
+    /// Tries the `candidates` for a name in the cluster's names, and with the node's resolver.
+    async fn lookup_on_node(
+        &self,
+        pod: &Pod,
+        name: &str,
+        candidates: &[String],
+    ) -> Result<Vec<IpAddr>, Error> {
+        let bare = name.strip_suffix('.').unwrap_or(name);
+        let routes = self.routes();
+        let proxied_timeout = self.name_for_proxy(pod, bare, candidates).map(|name| {
             let is_unresolved = pod.proxied_names.lock().is_unresolved(&name, Instant::now());
             if is_unresolved { Duration::ZERO } else { PROXIED_LOOKUP_TIMEOUT }
         });
@@ -90,7 +97,7 @@ impl Fabric {
         let mut queried_at = None;
         let mut failure = None;
         let mut is_forbidden = false;
-        for candidate in &candidates {
+        for candidate in candidates {
             let is_alias = !routes.names.resolve(candidate).aliases.is_empty();
             let is_name_itself = is_alias || candidate.eq_ignore_ascii_case(bare);
             let timeout = if is_name_itself { proxied_timeout } else { search_timeout };
@@ -112,12 +119,12 @@ impl Fabric {
 
         // The lookups may have loaded a Service, so the name is determined again.
         if !is_forbidden
-            && let Some(name) = self.name_for_proxy(pod, bare, &candidates)
+            && let Some(name) = self.name_for_proxy(pod, bare, candidates)
             && self.allows_external_dns(pod).await
         {
             return Ok(vec![pod.proxied_names.lock().insert_unresolved(&name, queried_at)]);
         }
-        Err(failure.unwrap_or_else(unknown))
+        Err(failure.unwrap_or_else(|| Error::NameNotFound(name.to_owned())))
     }
 
     /// Resolves a pod's DNS query like a lookup if connections to its name use the node's proxy.
@@ -137,7 +144,10 @@ impl Fabric {
         if is_expanded {
             return None;
         }
-        self.lookup_from(pod, &format!("{name}.")).await.ok()
+        if let Some(addresses) = lookup_without_dns(pod, &name).ok()? {
+            return Some(addresses);
+        }
+        self.lookup_on_node(pod, &name, std::slice::from_ref(&name)).await.ok()
     }
 
     /// The name that the node's proxy can resolve if the node cannot.
@@ -267,4 +277,32 @@ impl Fabric {
         }
         Ok(Some(usable))
     }
+}
+
+/// Resolves addresses and the names in a pod's hosts file. Returns `None` for any other valid name.
+fn lookup_without_dns(pod: &Pod, name: &str) -> Found {
+    if pod.ports.is_closed() {
+        return Err(Error::Detached);
+    }
+    if let Ok(address) = name.parse() {
+        return Ok(Some(vec![address]));
+    }
+    let bare = name.strip_suffix('.').unwrap_or(name);
+    if bare.is_empty() || name.len() > NAME_BYTES_MAX {
+        return Err(Error::NameNotFound(name.to_owned()));
+    }
+    if bare.eq_ignore_ascii_case("localhost") {
+        return Ok(Some(vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]));
+    }
+    let mut own_names = pod.spec.other_hostnames.iter().chain([&pod.spec.hostname]);
+    if own_names.any(|own| own.eq_ignore_ascii_case(bare)) {
+        return Ok(Some(vec![pod.ip]));
+    }
+    let named = pod.spec.aliases.iter().filter(|(alias, _)| alias.eq_ignore_ascii_case(bare));
+    let aliased: Vec<IpAddr> = named.map(|(_, address)| *address).collect();
+    if !aliased.is_empty() {
+        return Ok(Some(aliased));
+    }
+    // Checked before the search domains, whose lookups would stall on an offline node.
+    Ok(bare.eq_ignore_ascii_case(HOST_NAME).then(|| vec![HOST_ADDRESS]))
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use coracle_cri::network::v1::{Endpoint, Protocol, Service, ServicePort, SyncRequest};
-use coracle_pod_network::{AttachSpec, Config, DatagramSocket, Egress, Error, Fabric, PodNet};
+use coracle_pod_network::{AttachSpec, Config, DatagramSocket, Egress, Error, Fabric, PodNet, Resolver};
 use coracle_util::budget::{Budget, Resource};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
@@ -134,6 +134,49 @@ async fn custom_nameservers_take_precedence() {
     assert_eq!(&question.bytes[..], b"question");
     server.send("answer".into(), question.from).unwrap();
     assert_eq!(client.receive().await.unwrap().from, SERVER.parse().unwrap());
+}
+
+/// Responds like a nameserver whose only record is `db.corp.test A 192.0.2.7`.
+async fn serve_corporate_names(mut server: DatagramSocket) {
+    let known = question(0, "db.corp.test");
+    while let Ok(query) = server.receive().await {
+        let mut response = query.bytes.to_vec();
+        response[2] = 0x81;
+        if response[12..] == known[12..] {
+            response[7] = 1;
+            response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 192, 0, 2, 7]);
+        }
+        server.send(response.into(), query.from).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn lookups_use_the_nameservers_of_the_pod() {
+    // Without egress, the node resolves no external name.
+    let fabric = fabric_with(Config { egress: Egress::Deny, ..Config::new("node-a", ip("127.0.0.1")) });
+    let [server, closed] = ["server", "closed"].map(|name| attach(&fabric, name));
+    fabric.sync(&request(1, &[])).unwrap();
+    let _task = tokio::spawn(serve_corporate_names(server.bind_datagrams(ip("0.0.0.0"), 53).unwrap()));
+    let client = |name: &str, nameservers: &[std::net::IpAddr], is_exclusive| {
+        let searches = vec!["missing.test".to_owned(), "corp.test".to_owned()];
+        let resolver = Resolver { searches, ndots: 1, nameservers: nameservers.to_vec(), is_exclusive };
+        fabric.attach(AttachSpec { resolver: Some(resolver), ..fixtures::pod(name) }).unwrap()
+    };
+    let web = "web.default.svc.cluster.local";
+
+    let exclusive = client("exclusive", &[closed.ip(), server.ip()], true);
+    assert_eq!(exclusive.lookup("db").await.unwrap(), [ip("192.0.2.7")]);
+    assert!(matches!(exclusive.lookup(web).await, Err(Error::NameNotFound(_))));
+
+    let additional = client("additional", &[server.ip()], false);
+    let listed = client("listed", &[ip("10.0.0.10"), server.ip()], true);
+    for pod in [additional, listed] {
+        assert_eq!(pod.lookup("db.corp.test").await.unwrap(), [ip("192.0.2.7")]);
+        assert!(pod.lookup(web).await.is_ok());
+    }
+
+    let unreachable = client("unreachable", &[closed.ip()], true);
+    assert!(matches!(unreachable.lookup("db").await, Err(Error::LookupTimedOut(_))));
 }
 
 /// An upstream name server, and a node that forwards to it.

@@ -173,7 +173,8 @@ async fn sync_updates_dns_records() {
     for name in ["web", "web.default", "web.default.svc.cluster.local."] {
         assert_eq!(pod.lookup(name).await.unwrap(), [ip("10.0.0.9")], "{name}");
     }
-    let resolver = Some(Resolver { searches: vec!["svc.cluster.local".to_owned()], ndots: 1 });
+    let resolver =
+        Some(Resolver { searches: vec!["svc.cluster.local".to_owned()], ndots: 1, ..Resolver::default() });
     let own = fabric.attach(AttachSpec { resolver, ..fixtures::pod("own") }).unwrap();
     assert_eq!(own.lookup("web.default").await.unwrap(), [ip("10.0.0.9")]);
     assert!(matches!(own.lookup("web").await, Err(Error::NameNotFound(_))));

@@ -9,7 +9,7 @@ use coracle_containers::dns;
 use coracle_cri::runtime::v1::{
     ContainerEventType, NamespaceMode, NamespaceOption, PodSandboxConfig, Protocol,
 };
-use coracle_cri::{HOST_ALIASES, HOSTNAMES, PREVIOUS_ADDRESS};
+use coracle_cri::{HOST_ALIASES, HOSTNAMES, NAMESERVERS, PREVIOUS_ADDRESS};
 use coracle_pod_network::{AttachSpec, HostPort, PodNet};
 use coracle_wasi::account::PodAccount;
 use coracle_wasi::files::SYSCTLS;
@@ -95,7 +95,10 @@ impl NodeRuntime {
             pod_name: metadata.name,
             pod_uid: metadata.uid,
             hostname: config.hostname.clone(),
-            resolver: config.dns_config.as_ref().map(dns::resolver),
+            resolver: config
+                .dns_config
+                .as_ref()
+                .map(|dns| dns::resolver(dns, annotation(config, NAMESERVERS))),
             other_hostnames: annotation(config, HOSTNAMES).split_whitespace().map(str::to_owned).collect(),
             aliases: aliases(config),
             address,
