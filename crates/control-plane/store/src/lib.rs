@@ -40,7 +40,8 @@
 //!   A member that connects with a retired ID is told that it was removed, and never serves again.
 //! - **Corruption.** Both files are verified completely when they are opened, and every later read is verified
 //!   too. A mismatch stops the store, so a corrupt value is neither served nor replicated. The exception is the
-//!   last commit in the log after a crash, which cannot be told from a torn write and is discarded.
+//!   last commit in the log after a crash, which cannot be told from a torn write. It is discarded, but saved in a
+//!   file and reported.
 //! - **A full or failing disk** causes writes to be rejected until it recovers. A failed commit is retried as
 //!   a whole on top of the last successful one, and only durable writes are acknowledged.
 //! - **Compaction** only records a revision in the state. Later commits of the state file free the space, a

@@ -5,6 +5,7 @@
 //! are applied to [`crate::state_machine`], and [`crate::peer`] is the transport.
 
 pub(crate) mod codec;
+mod discarded;
 pub(crate) mod log;
 mod replay;
 #[cfg(any(test, feature = "fuzz"))]

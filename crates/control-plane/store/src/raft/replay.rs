@@ -1,9 +1,11 @@
 //! WAL recovery: picks the newest valid header and replays the records from its tail.
 
+use std::path::Path;
+
 use bytes::Bytes;
 
 use super::{
-    Entry, codec,
+    Entry, codec, discarded,
     wal::{
         COMMITTED, ENTRY, FIRST, HEADER_BYTES, HardState, LogPosition, MAGIC, PURGED, RECORD_HEAD,
         RINGS_BEGIN, Ring, TRUNCATED, VOTE, Wal, checksum, io_fault,
@@ -31,11 +33,11 @@ struct Header {
     hard_state: HardState,
 }
 
-/// Opens an existing log, discarding a torn write at its end.
+/// Opens an existing log. A torn or corrupt write at its end is discarded, and saved next to `path`.
 ///
 /// # Errors
 /// If committed records are missing: continuing would break guarantees made to clients and peers.
-pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, Fault> {
+pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64, path: Option<&Path>) -> Result<Wal, Fault> {
     let headers = [read_header(&backend, 0)?, read_header(&backend, 1)?];
     let newest = headers.into_iter().flatten().max_by_key(|header| header.sequence);
     let newest = newest.ok_or_else(|| Fault::corrupted("both Raft log headers are unreadable"))?;
@@ -54,6 +56,7 @@ pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, F
     }
     // A killed process may have left unsynced records. Sync them before acting on them.
     wal.backend().sync_data().map_err(io_fault)?;
+    discarded::discard_tail(&wal, newest.head, path)?;
     wal.first_ring_bytes = new_ring_bytes;
     wal.shrink()?;
     Ok(wal)

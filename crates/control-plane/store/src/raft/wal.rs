@@ -6,6 +6,9 @@
 //! or a later commit follows. Space is reused only once a header that frees it is durable. A full ring is
 //! copied to a larger one after it in the file, and a new header points there.
 //!
+//! Each commit is followed by a record head of zeros, which the next one overwrites. Recovery can therefore tell a
+//! discarded commit from stale data, and report it.
+//!
 //! A failed commit may be retried, because the retry overwrites everything that it wrote. Nothing else may be
 //! written in between.
 
@@ -87,7 +90,7 @@ impl Ring {
         Ok(())
     }
 
-    fn write(self, backend: &SharedBackend, at: u64, data: &[u8]) -> Result<(), Fault> {
+    pub(super) fn write(self, backend: &SharedBackend, at: u64, data: &[u8]) -> Result<(), Fault> {
         let offset = at % self.bytes;
         let first = (self.bytes - offset).min(data.len() as u64) as usize;
         let (before, after) = data.split_at(first);
@@ -245,12 +248,16 @@ pub(super) fn io_fault(e: std::io::Error) -> Fault {
 impl Wal {
     /// Opens or creates the log, discarding a torn write at its end.
     pub(super) fn open(source: DatabaseSource) -> Result<Self, Fault> {
-        let is_file = matches!(source, DatabaseSource::File(_) | DatabaseSource::Unsynced(_));
+        let path = match &source {
+            DatabaseSource::File(path) | DatabaseSource::Unsynced(path) => Some(path.clone()),
+            DatabaseSource::Overlay(_) | DatabaseSource::Backend(_) => None,
+        };
+        let is_file = path.is_some();
         let ring_bytes = if is_file { RING_BYTES } else { RING_BYTES_NON_FILE };
         let (backend, staged) = source.open().map_err(io_fault)?;
         let mut wal = match backend.len().map_err(io_fault)? {
             0 => Self::create(backend, ring_bytes)?,
-            _ => super::replay::open(backend, ring_bytes)?,
+            _ => super::replay::open(backend, ring_bytes, path.as_deref())?,
         };
         if let Some(staged) = staged {
             staged.rename_into_place().map_err(io_fault)?;
@@ -498,13 +505,15 @@ impl Batch<'_> {
 
     /// Writes and syncs the batch. After a failure, the same batch may be retried.
     pub(super) fn commit(self) -> Result<(), Fault> {
-        let Self { wal, buffer, changes, hard_state, chain } = self;
+        let Self { wal, mut buffer, changes, hard_state, chain } = self;
+        let records_bytes = buffer.len();
+        buffer.extend_from_slice(&[0; RECORD_HEAD]);
         let done = wal.write(&buffer);
 
         // The head and the index change only after the sync, so a retry writes to the same position and
         // readers never find a record that is not durable.
         if done.is_ok() {
-            wal.head += buffer.len() as u64;
+            wal.head += records_bytes as u64;
             wal.chain = chain;
             wal.hard_state = hard_state;
 

@@ -291,6 +291,48 @@ fn ring_wraps_and_grows_only_when_full() {
 }
 
 #[test]
+fn saves_a_discarded_tail_but_not_stale_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("log.wal");
+    let open = || Wal::open(DatabaseSource::Unsynced(path.clone())).unwrap();
+    let saved = |number: u32| std::fs::read(dir.path().join(format!("log.wal.discarded-{number}"))).ok();
+    let entry = |index, bytes| Step::Entry(LogId::new_term_index(1, index), bytes);
+    let overwrite = |at: u64, bytes: &[u8]| {
+        let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, bytes, 8_192 + at).unwrap();
+    };
+
+    // The damage is in a payload, in a length, and in a whole record head.
+    let mut wal = open();
+    commit(&mut wal, &[entry(0, 100)]).unwrap();
+    for (number, offset, damage) in [(1, 40, &b"damage"[..]), (2, 0, &[0xff; 4][..]), (3, 0, &[0; 16][..])] {
+        let start = wal.head;
+        commit(&mut wal, &[entry(1, 100)]).unwrap();
+        drop(wal);
+        overwrite(start + offset, damage);
+
+        drop(open());
+        wal = open();
+        assert_eq!(held(&wal).entries.len(), 1);
+        assert!(saved(number).unwrap()[offset as usize..].starts_with(damage));
+        assert_eq!(saved(number + 1), None, "a tail is saved once");
+    }
+
+    // This stands for the records of an earlier lap, in a ring that has no unused space.
+    let mut index = 1;
+    while wal.head < 17 << 20 {
+        let purge = Step::Purge(LogId::new_term_index(1, index - 1));
+        commit(&mut wal, &[entry(index, 500_000), purge]).unwrap();
+        index += 1;
+    }
+    overwrite(wal.head % (16 << 20), &[0xff; 1000]);
+    commit(&mut wal, &[entry(index, 100)]).unwrap();
+    drop(wal);
+    drop(open());
+    assert_eq!(saved(4), None);
+}
+
+#[test]
 fn distinguishes_corruption_from_torn_commit() {
     let storage = FaultyStorage::default();
     let mut wal = storage.open().unwrap();
