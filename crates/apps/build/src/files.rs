@@ -6,16 +6,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use coracle_hint::Message;
-use coracle_images::{Bundle, Selector};
+use coracle_images::{Bundle, Selector, check_files};
 use futures::future::LocalBoxFuture;
 
 use crate::{Language, report};
 
 /// Files that configure or result from a deployment, in `.gitignore` syntax.
 const NEVER_DATA: [&str; 4] = ["coracle.toml", "/app.tar", "/app.tar.gz", "/app.tgz"];
-/// The ends of the names of SQLite databases.
-const DATABASES: [&str; 3] = [".sqlite3", ".sqlite", ".db"];
 
 /// Host paths, by relative path in the container.
 pub type Files = BTreeMap<String, PathBuf>;
@@ -42,9 +39,29 @@ impl Selection {
         Ok(Selector::new(&self.base, &self.exclude)?)
     }
 
+    /// Fails if `files` has a database or credentials that are neither listed nor in a listed directory.
+    pub(crate) fn check(&self, files: &Files) -> Result<()> {
+        Ok(check_files(files, &self.listed(true)?)?)
+    }
+
+    /// The host paths of the listed files. A directory does not vouch for files that become public, and the project's
+    /// own directory never does.
+    fn listed(&self, includes_directories: bool) -> Result<Vec<PathBuf>> {
+        let selector = self.selector()?;
+        let mut paths = self.files.clone();
+        paths.retain(|path| {
+            let path = selector.base().join(path);
+            path.is_file()
+                || (includes_directories && path.canonicalize().is_ok_and(|dir| dir != selector.base()))
+        });
+        Ok(selector.named(&paths)?.into_values().collect())
+    }
+
     fn add_named(&self, mut bundle: Bundle) -> Result<Bundle> {
         let selector = self.selector()?;
-        bundle.add_files(selector.named(&self.files)?)?;
+        let files = selector.named(&self.files)?;
+        self.check(&files)?;
+        bundle.add_files(files)?;
         bundle.warnings.iter().chain(&selector.into_warnings()).for_each(report::warning);
         Ok(bundle)
     }
@@ -64,17 +81,7 @@ pub(crate) fn selected(dir: &Path, selection: &Selection, omitted: &[&str]) -> R
 pub(crate) fn of_project(dirs: &[&Path], selection: &Selection, omitted: &[&str]) -> Result<Files> {
     let selector = selection.selector()?;
     let files = select(&selector, dirs, selection, omitted)?;
-    let named = selector.named(&selection.files)?;
     selector.into_warnings().into_iter().for_each(report::warning);
-    // This may be a development database with real accounts, or read-only data that the application needs.
-    let is_database = |name: &&String| DATABASES.iter().any(|end| name.ends_with(end));
-    for name in files.keys().filter(is_database).filter(|name| !named.contains_key(*name)) {
-        let text = format!("packaging the database {name}: changes to it are lost when a container stops");
-        report::warning(Message::new(text).hint([
-            "store the database in a volume, and add the file to .gitignore",
-            "if the data is read-only, list the file under `files` in coracle.toml",
-        ]));
-    }
     Ok(files)
 }
 
@@ -100,6 +107,7 @@ pub fn of_site(dir: &Path, selection: &Selection) -> Result<Bundle> {
         }
     }
     selector.into_warnings().into_iter().for_each(report::warning);
+    check_files(&files, &selection.listed(false)?)?;
     let mut bundle = Bundle::of_site();
     bundle.add_files(files)?;
     Ok(bundle)
@@ -108,7 +116,7 @@ pub fn of_site(dir: &Path, selection: &Selection) -> Result<Bundle> {
 /// Collects a Spin application whose components are already built.
 pub fn of_spin<'a>(manifest: &'a Path, selection: &'a Selection) -> LocalBoxFuture<'a, Result<Bundle>> {
     Box::pin(async move {
-        let bundle = Bundle::of_spin(manifest, &selection.exclude).await;
+        let bundle = Bundle::of_spin(manifest, &selection.exclude, &selection.listed(false)?).await;
         selection.add_named(bundle.with_context(|| format!("failed to pack {}", manifest.display()))?)
     })
 }
@@ -129,5 +137,32 @@ pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("failed to remove {}", dir.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sensitive_files_must_be_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let base = dir.path().canonicalize().unwrap();
+        fs::create_dir(base.join("data")).unwrap();
+        fs::write(base.join("index.html"), "").unwrap();
+        fs::write(base.join("data/users"), "SQLite format 3\0").unwrap();
+
+        for (listed, in_program, in_site) in [
+            ("index.html", false, false),
+            (".", false, false),
+            ("data", true, false),
+            ("data/users", true, true),
+        ] {
+            let selection =
+                Selection { base: base.clone(), files: vec![listed.to_owned()], ..Selection::default() };
+            let files = of_project(&[base.as_path()], &selection, &[]).unwrap();
+            assert_eq!(selection.check(&files).is_ok(), in_program, "{listed}");
+            assert_eq!(of_site(&base, &selection).is_ok(), in_site, "{listed}");
+        }
     }
 }

@@ -150,7 +150,9 @@ impl Project {
         // A Go command can be written to run in its module's directory or in its own.
         let mut dirs = vec![self.source_root(), self.dir()];
         dirs.dedup();
-        files::of_project(&dirs, selection, self.compiled_files())
+        let files = files::of_project(&dirs, selection, self.compiled_files())?;
+        selection.check(&files)?;
+        Ok(files)
     }
 
     async fn build(&self, selection: &Selection) -> Result<Built> {

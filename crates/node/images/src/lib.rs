@@ -79,7 +79,9 @@ pub use inspect::{InspectError, ModuleInfo, ModuleReport};
 pub use module_size::{describe_module_limit, module_bytes_max, set_module_bytes_max};
 pub use oci::{Document, ManifestError, media, spin_application};
 pub use oci_spec::image::{Config as RunConfig, Platform};
-pub use pack::{AppImage, AppKind, Bundle, ImageSettings, PackError, Selector, SpinSummary, UploadError};
+pub use pack::{
+    AppImage, AppKind, Bundle, ImageSettings, PackError, Selector, SpinSummary, UploadError, check_files,
+};
 pub use program::{
     NoProgram, PATH_DEFAULT, PROGRAMS_LABEL, PROJECT_DIRECTORY, PROJECT_MARKER, ROOT_OWNED_LABEL,
     find_module, resolve_command,

@@ -160,6 +160,11 @@ impl Dependencies {
         self.packages.get_mut(&found)
     }
 
+    /// The files of the packages, including those that link to a directory of the workspace.
+    pub(super) fn files(&self) -> &Files {
+        &self.files
+    }
+
     /// Returns whether the package has a native add-on.
     fn add_files(&mut self, package: &str, dir: &Path, location: &str) -> Result<bool> {
         let is_published = dir.iter().any(|part| part == "node_modules");

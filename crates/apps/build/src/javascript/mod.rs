@@ -105,6 +105,8 @@ pub(crate) async fn build(
     let dependencies = Dependencies::collect(&collect(dir, &needs, &selector, &mut files)?)?;
     obstacles.extend(native::check(dependencies.packages(), &sources));
     obstacle::ensure_none(&obstacles)?;
+    selection.check(&files)?;
+    selection.check(dependencies.files())?;
 
     let interpreter = Interpreter::for_project(project).await?;
     let generated = work.join("generated");
@@ -112,6 +114,8 @@ pub(crate) async fn build(
     compile(&interpreter, dir, &generated, &needs, &mut files).await?;
     if let Some(config) = &handler {
         let bundle = handler::build(&interpreter, dir, &generated, config, &selector, &mut files).await?;
+        // The handler has added its assets.
+        selection.check(&files)?;
         processes.edit(WEB, 0, |_| format!("node {}", words::quote(&bundle)));
     }
     for (name, command) in processes.commands() {

@@ -35,9 +35,12 @@ pub(super) async fn build(
     selection: &Selection,
     processes: &mut Processes,
 ) -> Result<Artifact> {
+    // Preparing an interpreter can take minutes, so unlisted files are reported first.
+    let files = files::selected(dir, selection, &[])?;
+    selection.check(&files)?;
+
     let interpreter = Interpreter::for_project(dir, work).await?;
     version::check_project(dir, &interpreter.version()?)?;
-    let files = files::selected(dir, selection, &[])?;
     let sources = temporary_dir(work)?;
     files::copy(&files, sources.path(), |name| name.ends_with(".py"))?;
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flate2::bufread::GzDecoder;
 use tar::EntryType;
 
-use super::PackError;
+use super::{PackError, sensitive};
 use crate::pull::assemble::IMAGE_BYTES_MAX;
 use crate::unpack::{self, printable};
 use crate::{DiskError, UnpackError};
@@ -135,12 +135,17 @@ impl Bundle {
         self.into_archive(false)
     }
 
-    /// Returns a tar archive for the applications API.
+    /// Returns a tar archive for the applications API. It lists its sensitive files, so the caller must have passed them to
+    /// [`check_files`](super::check_files).
     ///
     /// # Errors
     /// If tar cannot represent a name.
     pub fn into_archive(mut self, is_compressed: bool) -> Result<Vec<u8>, PackError> {
         self.insert(HIDDEN_MARKER, Bytes::new())?;
+        let listed = sensitive::list(&self.files);
+        if !listed.is_empty() {
+            self.insert(sensitive::LIST, listed.into())?;
+        }
         let tar = to_tar(self.files)?;
         if is_compressed { gzip(&tar) } else { Ok(tar) }
     }
@@ -178,8 +183,11 @@ impl Bundle {
             files = files.into_iter().filter_map(strip).collect();
         }
         if !files.contains_key(HIDDEN_MARKER) {
-            files.retain(|name, _| name == Self::SITE_MARKER || !name.split('/').any(is_hidden));
+            files.retain(|name, _| {
+                name == Self::SITE_MARKER || name == sensitive::LIST || !name.split('/').any(is_hidden)
+            });
         }
+        sensitive::check_archive(&files)?;
         bundle.files = files;
         match bundle.files.keys().find(|name| bundle.below(name).next().is_some()) {
             Some(name) => Err(invalid_path(name, "both a file and a directory")),

@@ -75,6 +75,9 @@ pub enum PackError {
         /// The reason.
         problem: &'static str,
     },
+    /// These files may hold credentials or user data, and the user has not listed them.
+    #[error("refusing to package sensitive files that are not listed: {0}")]
+    Sensitive(String, #[source] Hints),
     /// The application has more files than this.
     #[error("the application exceeds the limit of {0} files")]
     TooMany(usize),

@@ -11,6 +11,7 @@ mod files;
 mod gzip;
 mod layers;
 mod select;
+mod sensitive;
 mod spin;
 mod upload;
 
@@ -34,6 +35,7 @@ pub use bundle::{Bundle, ImageSettings};
 use bundle::{METADATA_DIR, MODULE, gzip, normalize, to_tar};
 pub use error::PackError;
 pub use select::Selector;
+pub use sensitive::check_files;
 pub(crate) use upload::Pack;
 pub use upload::UploadError;
 

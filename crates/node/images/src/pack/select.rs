@@ -4,6 +4,7 @@
 //! another name to files that are selected anyway, so it cannot expose anything else.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
@@ -50,6 +51,7 @@ impl Selector {
         let dir = canonical(dir)?;
         let omitted = matcher(&dir, omitted)?;
         let mut files = self.walk(&dir, git_walker(&dir), omitted.clone())?;
+        apply_skipped_gitignores(&dir, &mut files)?;
         let well_known = dir.join(".well-known");
         if well_known.is_dir()
             && !well_known.is_symlink()
@@ -163,6 +165,24 @@ fn resolve_links(
     Ok(linked)
 }
 
+/// The walker silently skips a `.gitignore` that is not UTF-8, which would publish the files that it names.
+fn apply_skipped_gitignores(root: &Path, files: &mut Files) -> Result<(), PackError> {
+    let parents = files.values().flat_map(|path| path.ancestors().skip(1));
+    let dirs: BTreeSet<PathBuf> = parents.filter(|dir| dir.starts_with(root)).map(Path::to_owned).collect();
+    for dir in dirs {
+        let path = dir.join(".gitignore");
+        if !std::fs::read_to_string(&path).is_err_and(|error| error.kind() == ErrorKind::InvalidData) {
+            continue;
+        }
+        let text = coracle_util::text::read(&path).map_err(DiskError::new("read", &path))?;
+        let rules = matcher(&dir, &text.lines().collect::<Vec<_>>())?;
+        files.retain(|_, file| {
+            !file.starts_with(&dir) || !rules.matched_path_or_any_parents(file.as_path(), false).is_ignore()
+        });
+    }
+    Ok(())
+}
+
 /// Returns a walker that applies Git's rules, except for a set of rules that ignores all of `dir`. Such a directory
 /// is build output, which the user has named.
 fn git_walker(dir: &Path) -> WalkBuilder {
@@ -232,6 +252,17 @@ fn check_count(count: usize) -> Result<(), PackError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn applies_a_gitignore_in_utf16() {
+        let dir = tempfile::tempdir().unwrap();
+        let rules: Vec<u8> = "\u{feff}notes.txt\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for name in [".gitignore", "index.html", "notes.txt"] {
+            std::fs::write(dir.path().join(name), &rules).unwrap();
+        }
+        let files = Selector::new(dir.path(), &[]).unwrap().unignored(dir.path(), &[]).unwrap();
+        assert_eq!(files.into_keys().collect::<Vec<_>>(), ["index.html"]);
+    }
 
     #[test]
     fn leaves_out_hidden_ignored_and_outside_files() {

@@ -5,11 +5,11 @@
 //! under [`resolved_path`]. For a component that has none there, the manifest's paths are looked up in the bundle.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use coracle_spin::manifest::{Digests, FILE_NAME, Inputs, Source};
+use coracle_spin::manifest::{Digests, FILE_NAME, Inputs, Mount, Source};
 use coracle_spin::{App, Manifest};
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Uri};
@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::bundle::{Bundle, METADATA_DIR, gzip, invalid_path, normalize, to_tar};
 use super::select::Selector;
-use super::{PackError, componentize, files};
+use super::{PackError, check_files, componentize, files};
 use crate::embedded::LayerError;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
 use crate::registry::hosts::TlsSettings;
@@ -33,14 +33,20 @@ impl Bundle {
     /// Reads the Spin application whose manifest is at `path`, without the files that `exclude` matches in
     /// `.gitignore` syntax. Downloads the sources that are URLs, but builds nothing. Blocks while it reads files.
     ///
+    /// A sensitive file must be in `listed`, as for [`check_files`], or the manifest must name the file itself.
+    ///
     /// # Errors
     /// See [`PackError`].
-    pub fn of_spin<'a>(path: &'a Path, exclude: &'a [String]) -> BoxFuture<'a, Result<Self, PackError>> {
-        Box::pin(read(path, exclude))
+    pub fn of_spin<'a>(
+        path: &'a Path,
+        exclude: &'a [String],
+        listed: &'a [PathBuf],
+    ) -> BoxFuture<'a, Result<Self, PackError>> {
+        Box::pin(read(path, exclude, listed))
     }
 }
 
-async fn read(path: &Path, exclude: &[String]) -> Result<Bundle, PackError> {
+async fn read(path: &Path, exclude: &[String], listed: &[PathBuf]) -> Result<Bundle, PackError> {
     let text = coracle_util::text::read(path).map_err(DiskError::new("read", path))?;
     let manifest = Manifest::parse(&text)?;
     let selector = Selector::new(path.parent().unwrap_or(path), exclude)?;
@@ -69,6 +75,11 @@ async fn read(path: &Path, exclude: &[String]) -> Result<Bundle, PackError> {
             let path = selector.base().join(name);
             exists(&path)?.then(|| selector.all(&path)).transpose()
         })?;
+        let mut listed = listed.to_vec();
+        for Mount::Pattern(source) | Mount::Placement { source, .. } in &inputs.files {
+            listed.extend(selector.base().join(source).canonicalize().ok().filter(|path| path.is_file()));
+        }
+        check_files(&found, &listed)?;
         bundle.add_files(found.into_iter().map(|(name, path)| (format!("{dir}/{name}"), path)).collect())?;
     }
     bundle.warnings = selector.into_warnings();

@@ -36,7 +36,7 @@ fn project(component: &str, files: &[&str]) -> tempfile::TempDir {
 }
 
 async fn pack(dir: &tempfile::TempDir) -> Result<AppImage, PackError> {
-    let bundle = Bundle::of_spin(&dir.path().join("spin.toml"), &[]).await?;
+    let bundle = Bundle::of_spin(&dir.path().join("spin.toml"), &[], &[]).await?;
     AppImage::from_body(bundle.into_body()?.into())
 }
 
@@ -255,6 +255,19 @@ async fn builds_images_from_plain_archives() {
         let exists = |name: &str| image.root.as_ref().unwrap().path().join(dir).join(name).exists();
         assert!(present.split(' ').all(exists) && !absent.split(' ').any(exists), "{names}");
     }
+}
+
+#[tokio::test]
+async fn rejects_sensitive_files_that_are_not_listed() {
+    for names in ["index.html a/tls.key", "d/app.wasm d/db.sqlite3", "app.wasm .env .coracle/keep-hidden"] {
+        let packed = AppImage::from_body(archive(names, "").into());
+        assert!(matches!(packed, Err(PackError::Sensitive(..))), "{names}");
+    }
+
+    let dir = project("source = 'web.wasm'\nfiles = ['a/*']", &["a/b.db"]);
+    assert!(matches!(pack(&dir).await, Err(PackError::Sensitive(..))));
+    let dir = project("source = 'web.wasm'\nfiles = ['a/*', 'a/b.db']", &["a/b.db"]);
+    pack(&dir).await.unwrap();
 }
 
 #[test]

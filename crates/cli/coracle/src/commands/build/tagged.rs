@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use coracle_build::dockerfile::FinalStage;
 use coracle_build::files::Files;
-use coracle_hint::Message;
+use coracle_hint::{Message, WithHint as _};
 use coracle_images::{AppImage, AppKind, Bundle, ImageSettings, PROGRAMS_LABEL, ROOT_OWNED_LABEL, Selector};
 
 use crate::cli::BuildImageArgs;
@@ -31,10 +31,16 @@ pub(super) fn announce(ignored_flags: &[String]) {
 pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
     let selector = Selector::new(dir, &[])?;
     let mut files = Files::new();
+    let mut listed = Vec::new();
     for copy in copies.iter().map(String::as_str).filter(|copy| !copy.is_empty()) {
         let (source, target) = copy.split_once(':').unwrap_or((copy, copy));
         ensure!(!source.is_empty() && !target.is_empty(), "invalid --copy {copy}: expected SOURCE[:PATH]");
-        for (name, file) in selector.all(&dir.join(source))? {
+        let found = selector.all(&dir.join(source))?;
+        // Naming the whole project does not vouch for its files.
+        if dir.join(source).canonicalize()? != selector.base() {
+            listed.extend(found.values().cloned());
+        }
+        for (name, file) in found {
             let is_file_into_dir = name.is_empty() && matches!(target.rsplit('/').next(), Some("" | "."));
             let name =
                 if is_file_into_dir { source.rsplit('/').next().unwrap_or(source) } else { name.as_str() };
@@ -44,6 +50,9 @@ pub(super) fn copied(dir: &Path, copies: &[String]) -> Result<Files> {
         }
     }
     selector.into_warnings().into_iter().for_each(terminal::warning);
+    coracle_images::check_files(&files, &listed)
+        .context("invalid --copy")
+        .hint("pass the files or their subdirectories to --copy")?;
     Ok(files)
 }
 

@@ -43,7 +43,7 @@ pub(super) async fn run(
 /// Packages a module, a Spin manifest or an application archive.
 async fn pack(file: &str) -> Result<AppImage> {
     let app = if file.ends_with(".toml") {
-        let bundle = Bundle::of_spin(Path::new(file), &[]).await;
+        let bundle = Bundle::of_spin(Path::new(file), &[], &[]).await;
         bundle
             .inspect(|bundle| bundle.warnings.iter().for_each(terminal::warning))
             .and_then(AppImage::from_bundle)

@@ -43,6 +43,7 @@ fn django_and_sqlalchemy_reach_postgresql_over_tls() {
     let options = "sslmode=verify-full&sslrootcert=/tls/ca.crt&channel_binding=require";
     let settings = format!(
         "name = 'hello'
+        files = ['tls/client.key']
         release-command = ['python', 'manage.py', 'migrate']
         env.DATABASE_URL = 'postgresql://app:hunter2@{HOST}:{port}/postgres?{options}'"
     );
