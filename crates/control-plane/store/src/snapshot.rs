@@ -222,7 +222,7 @@ pub fn verify(name: &Path, source: impl Read, bytes: u64) -> Result<SnapshotInfo
 
 /// Restores a snapshot of `bytes` from `source` to a new data directory. The member that opens it starts a new
 /// single-member cluster, which others can join. Lease deadlines restart, as after a leader change. `name` is for
-/// error messages.
+/// error messages. `on_key` is called for each key that exists.
 ///
 /// # Errors
 /// When the snapshot cannot be read or is corrupt, or when `directory` holds a store.
@@ -232,13 +232,14 @@ pub fn restore(
     bytes: u64,
     directory: &Path,
     options: RestoreOptions,
+    on_key: impl FnMut(&[u8]),
 ) -> Result<SnapshotInfo, SnapshotError> {
     let has = |file: &str| directory.join(file).exists();
     if has(STATE_FILE) || has(LOG_FILE) {
         return Err(SnapshotError::Exists { path: directory.to_owned() });
     }
     let lock = DataDir::open(directory)?;
-    let done = write_state(source, bytes, directory, options);
+    let done = write_state(source, bytes, directory, options, on_key);
     if done.is_err() {
         // Otherwise the next attempt would find a partial store.
         let _ = fs::remove_file(directory.join(STATE_FILE));
@@ -258,9 +259,15 @@ fn write_state(
     bytes: u64,
     directory: &Path,
     options: RestoreOptions,
+    mut on_key: impl FnMut(&[u8]),
 ) -> Result<SnapshotInfo, ReadError> {
     let mut restorer = Restorer::new(directory, RESTORE_CACHE_BYTES)?;
-    let info = read(source, bytes, |section, key, value| restorer.add_row(section, key, value))?;
+    let info = read(source, bytes, |section, key, value| {
+        if matches!(section, snapshot::Section::Keys) && Head::decode(value)?.is_live() {
+            on_key(key);
+        }
+        restorer.add_row(section, key, value)
+    })?;
     Ok(SnapshotInfo { revision: restorer.finish(options.bump_revision, options.revision_min)?, ..info })
 }
 

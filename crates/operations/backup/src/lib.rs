@@ -43,5 +43,7 @@ pub use encryption::{Identities, Recipient};
 pub use error::Error;
 pub use format::Header;
 pub use location::{Destination, Location, NewArchive, StoredArchive};
-pub use restore::{RestoreOptions, Restored, check_not_restoring, finish_restore, unfinished_restore};
+pub use restore::{
+    RestoreOptions, Restored, RestoredToken, check_not_restoring, finish_restore, unfinished_restore,
+};
 pub use s3::S3Path;

@@ -206,6 +206,7 @@ fn list_dir(dir: &Path) -> io::Result<Vec<StoredArchive>> {
 pub struct Destination {
     location: Location,
     recipients: Vec<Recipient>,
+    overwrites: bool,
 }
 
 impl Destination {
@@ -219,7 +220,13 @@ impl Destination {
         } else if matches!(location, Location::S3(_)) {
             return Err(Error::RecipientRequired(location.to_string()));
         }
-        Ok(Self { location, recipients })
+        Ok(Self { location, recipients, overwrites: true })
+    }
+
+    /// Sets whether an archive replaces a local file of the same name, as it does by default.
+    #[must_use]
+    pub fn overwriting(self, overwrites: bool) -> Self {
+        Self { overwrites, ..self }
     }
 
     /// The location.
@@ -237,12 +244,12 @@ impl Destination {
 
     /// The destination of a file below this directory.
     pub(crate) fn at(&self, location: Location) -> Self {
-        Self { location, recipients: self.recipients.clone() }
+        Self { location, recipients: self.recipients.clone(), overwrites: self.overwrites }
     }
 
     /// The destination of a file that is encrypted already, or has nothing confidential.
     pub(crate) fn verbatim(location: Location) -> Self {
-        Self { location, recipients: Vec::new() }
+        Self { location, recipients: Vec::new(), overwrites: true }
     }
 
     /// The public keys that archives are encrypted to.
@@ -260,7 +267,7 @@ impl Destination {
     /// If the file cannot be created, or the disk lacks the space.
     pub fn create(&self, bytes: u64) -> Result<NewArchive, Error> {
         let sink = match &self.location {
-            Location::Local(path) => Sink::File(PartialFile::create(path, bytes)?),
+            Location::Local(path) => Sink::File(PartialFile::create(path, bytes, self.overwrites)?),
             Location::S3(path) => Sink::S3(path.create().map_err(Error::io("upload to", &self.location))?),
         };
         let sink = BufWriter::with_capacity(BUFFER_BYTES, sink);
@@ -289,10 +296,10 @@ enum Sink {
 }
 
 impl NewArchive {
-    /// Makes the archive durable and gives it its name, replacing any file of that name.
+    /// Makes the archive durable and gives it its name.
     ///
     /// # Errors
-    /// If a write fails.
+    /// If a write fails, or a file has that name and the destination is not [overwriting](Destination::overwriting).
     pub fn commit(self) -> Result<(), Error> {
         let commit = || {
             let sink = match self.out {
@@ -340,11 +347,12 @@ impl Write for Sink {
 struct PartialFile {
     file: NamedTempFile,
     path: PathBuf,
+    overwrites: bool,
     unsynced_bytes: usize,
 }
 
 impl PartialFile {
-    fn create(path: &Path, bytes: u64) -> Result<Self, Error> {
+    fn create(path: &Path, bytes: u64, overwrites: bool) -> Result<Self, Error> {
         let dir = parent(path);
         let prepare = || {
             durable::create_dir_all(dir)?;
@@ -355,7 +363,7 @@ impl PartialFile {
         };
         let file = prepare().map_err(Error::io("write to", dir.display()))?;
         Location::Local(dir.to_owned()).check_free_space(bytes.saturating_add(bytes.max(RESERVE_BYTES)))?;
-        Ok(Self { file, path: path.to_owned(), unsynced_bytes: 0 })
+        Ok(Self { file, path: path.to_owned(), overwrites, unsynced_bytes: 0 })
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -370,7 +378,11 @@ impl PartialFile {
 
     fn commit(self) -> io::Result<()> {
         durable::sync_file(self.file.as_file())?;
-        self.file.persist(&self.path)?;
+        if self.overwrites {
+            self.file.persist(&self.path)?;
+        } else {
+            self.file.persist_noclobber(&self.path)?;
+        }
         durable::sync_path(parent(&self.path))
     }
 }

@@ -43,6 +43,36 @@ pub struct Restored {
     pub summary: Summary,
     /// The directory that holds the replaced files, if there were any.
     pub replaced: Option<PathBuf>,
+    /// The tokens in the restored store, including expired ones.
+    pub tokens: Vec<RestoredToken>,
+}
+
+/// A token that a restore makes valid again. It is recognized by its key, because values can be encrypted.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RestoredToken {
+    /// An access token, which is backed by a ServiceAccount.
+    Access {
+        /// Its namespace.
+        namespace: String,
+        /// Its name.
+        name: String,
+    },
+    /// A join token, which is backed by a Secret.
+    Join {
+        /// Its ID.
+        id: String,
+    },
+}
+
+impl RestoredToken {
+    fn from_key(key: &[u8]) -> Option<Self> {
+        let object = str::from_utf8(key).ok()?.strip_prefix("/coracle/registry/core/")?;
+        if let Some(id) = object.strip_prefix("secrets/kube-system/bootstrap-token-") {
+            return Some(Self::Join { id: id.to_owned() });
+        }
+        let (namespace, name) = object.strip_prefix("serviceaccounts/")?.split_once("/access-token-")?;
+        Some(Self::Access { namespace: namespace.to_owned(), name: name.to_owned() })
+    }
 }
 
 /// Checks that a server may start in `data_dir`.
@@ -99,7 +129,7 @@ impl Archive<'_> {
         let marker = staging.dir.join(RESTORED_FILE);
         fs::write(&marker, created.to_string()).map_err(Error::io("write", marker.display()))?;
         let replaced = staging.install(data_dir).map_err(Error::io("restore into", data_dir.display()))?;
-        Ok(Restored { summary, replaced })
+        Ok(Restored { summary, replaced, tokens: std::mem::take(&mut staging.tokens) })
     }
 }
 
@@ -112,6 +142,7 @@ fn revision_options(now: Timestamp) -> snapshot::RestoreOptions {
 /// The directory that an archive is unpacked into. Removed on drop.
 struct Staging {
     dir: PathBuf,
+    tokens: Vec<RestoredToken>,
 }
 
 impl Staging {
@@ -120,7 +151,7 @@ impl Staging {
             fs::remove_dir_all(&dir).map_err(Error::io("remove", dir.display()))?;
         }
         durable::create_dir_all(&dir).map_err(Error::io("create", dir.display()))?;
-        Ok(Self { dir })
+        Ok(Self { dir, tokens: Vec::new() })
     }
 
     /// Moves the unpacked files into `data_dir`. Returns the directory that holds the files they replaced.
@@ -150,7 +181,9 @@ impl Staging {
 impl Visitor for Staging {
     fn snapshot(&mut self, entry: Entry<'_>) -> Result<SnapshotInfo, Error> {
         let options = revision_options(Timestamp::now());
-        Ok(snapshot::restore(entry.path, entry.contents, entry.size, &self.dir.join("store"), options)?)
+        let store = self.dir.join("store");
+        let on_key = |key: &[u8]| self.tokens.extend(RestoredToken::from_key(key));
+        Ok(snapshot::restore(entry.path, entry.contents, entry.size, &store, options, on_key)?)
     }
 
     fn file(&mut self, entry: Entry<'_>) -> Result<(), Error> {

@@ -15,10 +15,11 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// Marks the name of a backup that lacks image blobs.
 const INCOMPLETE: &str = ".incomplete";
 
-/// Returns the name, without an extension, for a backup that a user requested.
+/// Returns the name, without an extension, for a backup that a user requested. It has milliseconds, so that
+/// consecutive backups get different names.
 #[must_use]
 pub fn manual_name(server: &str, now: Timestamp) -> String {
-    format!("manual-{server}-{}", now.strftime(TIME_FORMAT))
+    format!("manual-{server}-{}", now.strftime("%Y%m%dT%H%M%S%.3fZ"))
 }
 
 /// The scheduled backups of one server.

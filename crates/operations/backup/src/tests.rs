@@ -61,7 +61,7 @@ fn names(dir: &Path) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_keys_store_and_intact_blobs() {
     let dir = tempfile::tempdir().unwrap();
-    let Restored { summary, replaced } = restore(&archive().await, dir.path(), false).unwrap();
+    let Restored { summary, replaced, .. } = restore(&archive().await, dir.path(), false).unwrap();
     assert_eq!((summary.blobs, summary.missing_blobs, replaced), (1, 2, None));
     assert_eq!(names(dir.path()), ["RESTORED", "pki", "registry", "store"]);
     assert_eq!(fs::read(blob_path(dir.path(), BLOB)).unwrap(), BLOB);

@@ -18,5 +18,8 @@ pub enum AppBackupCommand {
         /// Write the archive to this file [default: the backup's name].
         #[arg(long, short, value_name = "FILE")]
         file: Option<PathBuf>,
+        /// Replace the file if it exists.
+        #[arg(long)]
+        overwrite: bool,
     },
 }

@@ -28,6 +28,9 @@ pub enum BackupCommand {
         /// Write the archive to this file.
         #[arg(short, long, value_name = "FILE", conflicts_with = "destination")]
         output: Option<PathBuf>,
+        /// Replace the output file if it exists.
+        #[arg(long, requires = "output")]
+        overwrite: bool,
         /// Directory or `s3://BUCKET/PATH` for the archive [default: `backups` in the data directory].
         #[arg(long, value_name = "LOCATION")]
         destination: Option<String>,

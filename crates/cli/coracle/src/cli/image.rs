@@ -64,6 +64,9 @@ pub enum ImageCommand {
         /// Path of the archive to write.
         #[arg(short, long, value_name = "FILE")]
         output: PathBuf,
+        /// Replace the archive if it exists.
+        #[arg(long)]
+        overwrite: bool,
         /// Images to export.
         #[arg(required = true)]
         references: Vec<String>,

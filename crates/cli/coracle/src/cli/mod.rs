@@ -232,7 +232,7 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
         | Command::Backup(BackupArgs {
             command:
                 BackupCommand::Volume(
-                    VolumeCommand::Create(VolumeArgs { cluster, .. })
+                    VolumeCommand::Create { volume: VolumeArgs { cluster, .. }, .. }
                     | VolumeCommand::Restore { volume: VolumeArgs { cluster, .. }, .. },
                 ),
             ..

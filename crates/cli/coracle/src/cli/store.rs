@@ -70,6 +70,9 @@ pub enum StoreCommand {
         /// Output directory for `ca.crt`, `client.crt` and `client.key`.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
+        /// Replace the files if they exist.
+        #[arg(long)]
+        overwrite: bool,
     },
 }
 

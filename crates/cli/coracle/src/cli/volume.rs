@@ -10,7 +10,14 @@ use super::ClusterArgs;
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
     /// Back up the contents of a PersistentVolumeClaim to a .tar.gz file.
-    Create(VolumeArgs),
+    Create {
+        /// The claim and the archive.
+        #[command(flatten)]
+        volume: VolumeArgs,
+        /// Replace the archive if it exists.
+        #[arg(long)]
+        overwrite: bool,
+    },
     /// Restore a PersistentVolumeClaim from a .tar.gz file.
     ///
     /// The claim must not be in use by a pod. Pods that wait for a missing volume start after the restore.

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use coracle_backup::schedule::manual_name;
 use coracle_backup::volumes::ClaimId;
 use coracle_backup::{
-    Archive, Destination, EXTERNAL_KEYS_DIR, Identities, Location, RestoreOptions, Summary,
+    Archive, Destination, EXTERNAL_KEYS_DIR, Identities, Location, RestoreOptions, RestoredToken, Summary,
 };
 use coracle_backup_service::{PATH, QUORUM_HEADER, SIZE_HEADER};
 use coracle_client::user_agent;
@@ -31,13 +31,18 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 pub(super) async fn run(arguments: BackupArgs) -> Result<()> {
     let data_dir = &arguments.dir.data_dir;
     match arguments.command {
-        BackupCommand::Create { output, destination, recipient } => {
+        BackupCommand::Create { output, overwrite, destination, recipient } => {
             let encrypted = |location| backup_destination(location, &recipient, "--recipient");
             let destination = match output {
                 Some(file) if file.starts_with("s3:") => bail!("invalid --output: use --destination for S3"),
-                Some(file) => encrypted(Location::Local(file))?,
+                Some(file) => {
+                    super::overwrite::check(&file, overwrite)?;
+                    let replaces = super::overwrite::may_replace(&file, overwrite);
+                    encrypted(Location::Local(file))?.overwriting(replaces)
+                }
                 None => encrypted(backup_location(destination.as_deref(), data_dir)?)?
-                    .join(&manual_name(&server_name(data_dir)?, Timestamp::now())),
+                    .join(&manual_name(&server_name(data_dir)?, Timestamp::now()))
+                    .overwriting(false),
             };
             create(data_dir, &destination).await.context("failed to create a backup")
         }
@@ -196,6 +201,7 @@ fn restore(data_dir: &Path, arguments: &RestoreArgs) -> Result<()> {
         }
         None => println!("restored keys and images to {}", data_dir.display()),
     }
+    report_tokens(&restored.tokens);
     terminal::hint("start the server at one of the cluster's previous addresses, without --join");
     terminal::note("the archive does not include volumes, and pods whose volume is lost do not start");
     terminal::hint("restore lost volumes with `coracle app restore` or `coracle backup volume restore`");
@@ -208,6 +214,25 @@ fn restore(data_dir: &Path, arguments: &RestoreArgs) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+/// A backup cannot know which of its tokens were revoked later, so this lists them all.
+fn report_tokens(tokens: &[RestoredToken]) {
+    if tokens.is_empty() {
+        return;
+    }
+    println!("these tokens are valid again until they expire, even if they were revoked after the backup:");
+    for token in tokens {
+        match token {
+            RestoredToken::Access { namespace, name } => {
+                println!("  access token {name} in namespace {namespace}")
+            }
+            RestoredToken::Join { id } => println!("  join token {id}"),
+        }
+    }
+    terminal::hint(
+        "once the server runs, revoke tokens with `coracle admin token revoke NAME -n NAMESPACE` or `coracle join-token revoke ID`",
+    );
 }
 
 /// Opens an archive and passes it to `action`, while showing progress.

@@ -45,6 +45,7 @@ mod metrics;
 mod new;
 mod nodes;
 mod output;
+mod overwrite;
 mod pki;
 #[cfg(feature = "server")]
 mod profile;

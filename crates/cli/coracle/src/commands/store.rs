@@ -30,7 +30,7 @@ pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
         StoreCommand::Member { kubeconfig, command } => {
             members(&ClusterArgs { kubeconfig, dir: arguments.dir }, command).await
         }
-        StoreCommand::Credential { out } => write_credential(data_dir, &out),
+        StoreCommand::Credential { out, overwrite } => write_credential(data_dir, &out, overwrite),
     }
 }
 
@@ -133,7 +133,7 @@ async fn members(cluster: &ClusterArgs, command: MemberCommand) -> Result<()> {
 }
 
 /// Writes etcd client credentials: `ca.crt`, `client.crt` and `client.key`.
-fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
+fn write_credential(data_dir: &Path, out: &Path, overwrite: bool) -> Result<()> {
     let pki_dir = data_dir.join("pki");
     if !pki_dir.join("peer-ca.key").is_file() {
         bail!(
@@ -145,11 +145,15 @@ fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
     let pki = Pki::load_or_create(Some(&pki_dir))?;
     let credential = coracle_server::etcd::issue_client_credential(&pki)?;
     create_private_dir(out)?;
-    for (name, text) in [
+    let files = [
         ("ca.crt", pki.peer_ca_pem()),
         ("client.crt", &credential.cert_pem),
         ("client.key", &credential.key_pem),
-    ] {
+    ];
+    for (name, _) in files {
+        super::overwrite::check(&out.join(name), overwrite)?;
+    }
+    for (name, text) in files {
         let path = out.join(name);
         coracle_util::durable::write(&path, text)
             .with_context(|| format!("failed to write {}", path.display()))?;

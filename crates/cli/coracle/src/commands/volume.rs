@@ -31,7 +31,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(command: VolumeCommand) -> Result<()> {
     let done = match &command {
-        VolumeCommand::Create(volume) => Claim::open(volume, false).await?.save(&volume.file).await,
+        VolumeCommand::Create { volume, overwrite } => {
+            super::overwrite::check(&volume.file, *overwrite)?;
+            Claim::open(volume, false).await?.save(&volume.file, *overwrite).await
+        }
         VolumeCommand::Restore { volume, node, overwrite } => {
             Claim::open(volume, true).await?.restore(&volume.file, node.as_deref(), *overwrite).await
         }
@@ -58,15 +61,14 @@ impl<'a> Claim<'a> {
     }
 
     /// Downloads the archive. `file` is created only once it is complete and verified.
-    async fn save(&self, file: &Path) -> Result<()> {
+    async fn save(&self, file: &Path, overwrite: bool) -> Result<()> {
         let (node, path) = self.volume().await?;
         if let Some(pod) = self.mounting_pod(false).await? {
             terminal::warning(format!(
                 "the volume is in use by pod {pod}, so files other than SQLite databases may be inconsistent"
             ));
         }
-        let directory =
-            file.parent().filter(|directory| *directory != Path::new("")).unwrap_or(Path::new("."));
+        let directory = durable::parent(file);
         let mut partial = tempfile::NamedTempFile::new_in(directory)
             .with_context(|| format!("failed to create a file in {}", directory.display()))?;
         let mut body = self.send(Request::get(path).body(Body::default())?).await?.into_body();
@@ -81,9 +83,7 @@ impl<'a> Claim<'a> {
             partial.write_all(&frame.into_data().unwrap_or_default())?;
         }
         let bytes = verify_gzip(partial.path()).map_err(interrupted)?;
-        durable::sync_file(partial.as_file())?;
-        partial.persist(file).with_context(|| format!("failed to write {}", file.display()))?;
-        durable::sync_path(directory)?;
+        super::overwrite::persist(partial, file, overwrite)?;
         println!(
             "saved {}/{} from node {node}: wrote {bytes} bytes to {}",
             self.namespace,

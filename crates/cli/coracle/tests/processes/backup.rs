@@ -74,10 +74,18 @@ async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
     let token = machines.run("server-1", "coracle join-token create");
     machines.start_server("server-2", &format!("--join https://192.0.2.1:6443 --token {token}"));
     machines.run("server-2", CREATE_SECRET);
+    machines.run(
+        "server-2",
+        "coracle admin token create ci --role view; coracle admin token create old --role view",
+    );
+    machines.run("server-2", "coracle admin token revoke old");
     machines.destroy("server-1");
     let online = machines.run("server-2", "coracle backup create --output online.tar 2>&1");
     assert!(online.contains("no quorum"), "{online}");
     machines.kill("server-2");
+    let again = "coracle backup create --output online.tar";
+    assert!(machines.failure("server-2", again).contains("online.tar already exists"));
+    machines.run("server-2", &format!("{again} --overwrite"));
 
     let checksums = "sha256sum .local/share/coracle/store/*";
     let before = machines.run("server-2", checksums);
@@ -95,7 +103,9 @@ async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
     assert!(machines.failure("server-2", &restore("truncated.tar --force")).contains("truncated"));
     assert_eq!(machines.run("server-2", checksums), before);
 
-    machines.run("server-2", &restore(&format!("{archive} --force")));
+    let printed = machines.run("server-2", &restore(&format!("{archive} --force")));
+    assert!(printed.contains("access token ci in namespace default"), "{printed}");
+    assert!(printed.contains("join token ") && !printed.contains("token old"), "{printed}");
     machines.start_server("server-2", "");
     assert_eq!(machines.run("server-2", READ_SECRET), "b");
     assert!(machines.failure("server-2", &restore(&format!("{archive} --force"))).contains("in use"));
@@ -342,6 +352,7 @@ async fn backs_up_keys_of_a_server_with_an_external_etcd() {
     let create = format!("coracle backup create --output {} 2>&1", archive.display());
     assert!(machines.run("server-1", &create).contains("external etcd"));
     machines.stop("server-1");
+    fs::remove_file(&archive).unwrap();
     assert!(machines.run("server-1", &create).contains("external etcd"));
 
     fs::remove_dir_all(machines.home("server-1")).unwrap();

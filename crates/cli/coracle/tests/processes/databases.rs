@@ -32,7 +32,7 @@ fn backups_during_writes_are_consistent_and_complete() {
     let back_up = move || {
         let before = committed.load(Ordering::SeqCst);
         let files =
-            shell.run("coracle backup volume create web-data data.tgz >&2; tar xzf data.tgz; ls .coracle-db");
+            shell.run("coracle backup volume create web-data data.tgz --overwrite >&2; tar xzf data.tgz; ls .coracle-db");
         assert_eq!(files, "default.db.sqlite");
         let copy = rusqlite::Connection::open(shell.path(".coracle-db/default.db.sqlite")).unwrap();
         let check: String = copy.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();

@@ -172,7 +172,10 @@ async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
     let name = claim.spec.and_then(|spec| spec.volume_name).context("no volume")?;
     let volume = Api::<PersistentVolume>::all(cluster.client()).get(&name).await?;
     std::fs::remove_dir_all(volume.spec.and_then(|spec| spec.local).context("no directory")?.path)?;
-    ensure!(failure(data, &["backup", "volume", "create", "old", file]).contains("is missing"));
+    ensure!(failure(data, &["backup", "volume", "create", "old", file]).contains("already exists"));
+    ensure!(
+        failure(data, &["backup", "volume", "create", "old", file, "--overwrite"]).contains("is missing")
+    );
     create(&cluster, with(pod("blocked", "sha256sum /v/l"), "old", "node-1")).await?;
     wait_for_status(&cluster, "blocked", "VolumeMissing").await?;
     output(data, &["backup", "volume", "restore", "old", file]);

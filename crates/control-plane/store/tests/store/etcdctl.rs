@@ -323,7 +323,7 @@ fn snapshots() {
     assert!(saved.contains("Snapshot saved at"), "{saved}");
     let mut bytes = std::fs::read(&file).unwrap();
     let restore = |bytes: &[u8], dir: &std::path::Path| {
-        snapshot::restore(&file, bytes, bytes.len() as u64, dir, snapshot::RestoreOptions::default())
+        snapshot::restore(&file, bytes, bytes.len() as u64, dir, snapshot::RestoreOptions::default(), |_| {})
     };
     let info = snapshot::verify(&file, &bytes[..], bytes.len() as u64).unwrap();
     assert_eq!((info.revision, info.keys), (301, 300));

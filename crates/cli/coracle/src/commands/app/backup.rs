@@ -16,6 +16,7 @@ use indicatif::HumanBytes;
 use super::client::{AppClient, List};
 use super::output;
 use crate::cli::{AppBackupCommand, AppOutput};
+use crate::commands::overwrite;
 use crate::terminal;
 
 /// How long a download may stall.
@@ -39,7 +40,7 @@ pub(super) async fn run(client: &AppClient, command: AppBackupCommand, format: A
             });
             output::print(format, &backups, &output::table(&["NAME", "CREATED", "SIZE"], rows))
         }
-        AppBackupCommand::Download { backup: name, file } => {
+        AppBackupCommand::Download { backup: name, file, overwrite } => {
             let mut backups = list(client).await?.items.into_iter();
             let backup = backups.find(|backup| name.as_ref().is_none_or(|name| backup.name == *name));
             let backup =
@@ -48,7 +49,8 @@ pub(super) async fn run(client: &AppClient, command: AppBackupCommand, format: A
             let is_safe = backup.name.contains(".tar.gz") && !backup.name.contains('/');
             ensure!(is_safe, "invalid backup name {:?}", backup.name);
             let file = file.unwrap_or_else(|| PathBuf::from(&backup.name));
-            download(client, &backup, &file)
+            overwrite::check(&file, overwrite)?;
+            download(client, &backup, &file, overwrite)
                 .await
                 .with_context(|| format!("failed to download {}", file.display()))?;
             if backup.encrypted {
@@ -64,13 +66,11 @@ pub(super) async fn list(client: &AppClient) -> Result<List<Backup>> {
 }
 
 /// `file` is created only once it is complete.
-async fn download(client: &AppClient, backup: &Backup, file: &Path) -> Result<()> {
+async fn download(client: &AppClient, backup: &Backup, file: &Path, overwrite: bool) -> Result<()> {
     let mut partial = tempfile::NamedTempFile::new_in(durable::parent(file))?;
     let bar = terminal::transfer("Downloading".to_owned(), backup.bytes);
     copy(client, backup, bar.wrap_write(&mut partial)).await?;
-    durable::sync_file(partial.as_file())?;
-    partial.persist(file)?;
-    Ok(durable::sync_path(durable::parent(file))?)
+    overwrite::persist(partial, file, overwrite)
 }
 
 /// Writes a backup's archive to `writer`.

@@ -58,7 +58,8 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
             report_store(&images, cluster);
             Ok(())
         }
-        ImageCommand::Save { output, references } => {
+        ImageCommand::Save { output, overwrite, references } => {
+            super::overwrite::check(&output, overwrite)?;
             coracle_images::save(puller.store(), &references, &output)?;
             Ok(())
         }

@@ -118,6 +118,8 @@ fn devices_keep_newer_applications_after_a_restore() {
     site.kubectl.run(&format!("certificate approve {request}")).unwrap();
     site.wait_for_uplink(&late);
     site.kubectl.prints("get nodes -l coracle.dev/device=true", "device-2");
+    site.kubectl.prints("get node device-2 -o yaml", r#"coracle.dev/namespaces: """#);
+    site.kubectl.run("annotate node device-2 --overwrite coracle.dev/namespaces=default").unwrap();
 
     site.wait_for_condition(&early, HELD, "NewerThanBackup");
     containing(early.get().unwrap(), "newer").unwrap();

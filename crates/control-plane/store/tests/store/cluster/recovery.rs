@@ -48,7 +48,8 @@ async fn a_restore_keeps_the_data_and_fences_off_old_members() {
     let source = stopped.into_reader();
     let dir = cluster.dir(1);
     std::fs::remove_dir_all(&dir).unwrap();
-    let restore = move || snapshot::restore(&dir, source, bytes, &dir, snapshot::RestoreOptions::default());
+    let restore =
+        move || snapshot::restore(&dir, source, bytes, &dir, snapshot::RestoreOptions::default(), |_| {});
     tokio::task::spawn_blocking(restore).await.unwrap().unwrap();
     cluster.open(1, false).await;
     assert_replaced(cluster).await;
