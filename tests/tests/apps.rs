@@ -140,7 +140,7 @@ async fn deploys_updates_rolls_back_and_deletes() -> Result<()> {
     ensure!(admin.expect(200, "GET default/apps", b"").await? == json!({"items": [first]}));
     ensure!(admin.error(404, "POST default/apps/web/rollback", b"").await?.contains("no previous release"));
 
-    let by_image = "PUT default/apps/web?wait=true&image=coracle.local/samples/hello";
+    let by_image = "PUT default/apps/web?wait=true&replace=true&image=coracle.local/samples/hello";
     let second = admin.expect(200, &format!("{by_image}&replicas=2"), b"").await?;
     ensure!(second["status"]["readyReplicas"] == 2 && second["servingRelease"] == 2, "{second}");
     for _ in 0..2 {
@@ -193,7 +193,9 @@ async fn failures_leave_the_running_version_untouched() -> Result<()> {
     ensure!(admin.error(422, traps, HELLO).await?.contains("failed its health check"));
     admin.error(504, "PUT default/apps/web?wait=true&cpu=1000&timeout=100ms", HELLO).await?;
     ensure!(admin.error(409, "POST default/apps/web/sql/revert", b"").await?.contains("being deployed"));
-    let message = admin.error(422, "PUT default/apps/web?wait=true&type=service&arg=echo:bye", CLI).await?;
+    let message = admin
+        .error(422, "PUT default/apps/web?wait=true&replace=true&type=service&arg=echo:bye", CLI)
+        .await?;
     ensure!(message.contains("set the type to job"), "{message}");
     eventually("the failed version's log", || async {
         let logs = admin.expect(200, "GET default/apps/web/logs?tailLines=5", b"").await?;
@@ -266,7 +268,7 @@ async fn collects_only_uploaded_images_without_another_use() -> Result<()> {
     let unused = admin.expect(201, "PUT default/apps/web", HELLO).await?;
     let tagged = admin.expect(200, "PUT default/apps/web", &other_hello()).await?;
     tag(&admin, &tagged, "mine").await?;
-    let used = admin.expect(200, "PUT default/apps/web", CLI).await?;
+    let used = admin.expect(200, "PUT default/apps/web?type=job", CLI).await?;
     let image = used["image"].as_str().context("no image")?;
     admin.expect(201, &format!("PUT default/apps/other?image={image}"), b"").await?;
 
@@ -287,7 +289,7 @@ async fn release_with_server_errors_fails() -> Result<()> {
     let admin = User::new(&cluster, &[]);
     let bad = "PATCH default/apps/web?wait=true&image=coracle.local/samples/caller&env=TARGET_URL=x&healthTimeout=1s";
     admin.expect(422, &format!("{bad}&scaleToZero=1m"), b"").await?;
-    admin.expect(200, "PUT default/apps/web?wait=true", HELLO).await?;
+    admin.expect(200, "PUT default/apps/web?wait=true&replace=true", HELLO).await?;
     ensure!(release_states(&admin).await? == ["Serving", "Failed"]);
     admin.expect(404, "POST default/apps/web/rollback", b"").await?;
     let message = admin.error(422, bad, b"").await?;
@@ -367,7 +369,7 @@ async fn waiting_does_not_wake_an_idle_application() -> Result<()> {
     let read_certificate = format!("GET /api/v1/namespaces/default/secrets/{certificate}");
     admin.expect(200, &read_certificate, b"").await?;
 
-    let app = admin.expect(200, "PUT default/apps/web?wait=true", HELLO).await?;
+    let app = admin.expect(200, "PUT default/apps/web?wait=true&replace=true", HELLO).await?;
     ensure!(app["status"]["readyReplicas"] == 1, "{app}");
     let response = visit(&cluster, &app, "OPTIONS", "max-forwards: 0\r\n").await?;
     ensure!(response.starts_with("HTTP/1.1 204") && response.contains("coracle-gateway"), "{response}");
@@ -500,7 +502,11 @@ async fn single_app_user_cannot_escalate() -> Result<()> {
     let ann_without_patch = User::new(&cluster, &[("impersonate-user", "ann")]);
     ann_without_patch.expect(200, "PATCH default/apps/web?wait=true&env=A=b", &other_hello()).await?;
     ann.expect(200, "PATCH default/apps/web?wait=true&unset=secret&host=mine.test", b"{}").await?;
-    ensure!(ann.error(403, "POST default/apps/web/rollback", b"").await?.contains("adding Secret"));
+    ensure!(
+        ann.error(403, "POST default/apps/web/rollback?restoreSecrets=true", b"")
+            .await?
+            .contains("adding Secret")
+    );
     let releases = ann.expect(200, "GET default/apps/web/releases", b"").await?;
     ensure!(releases["items"][0]["author"] == "ann", "{releases}");
 

@@ -41,7 +41,10 @@ test("a namespace-scoped user deploys by drag and drop, and new code retains the
     /Ready.*Ready/,
   );
 
-  await expect(await drop(page, "hello.wasm")).toContainText("This updates the existing hello application");
+  const consent = (await drop(page, "hello.wasm")).getByText("Update the existing hello application");
+  await expect(consent).toBeVisible();
+  await expect(dialog.getByRole("button", { name: "Deploy" })).toBeDisabled();
+  await consent.click();
   await dialog.getByText("Port, scaling").click();
   await dialog.getByRole("textbox", { name: "Hosts" }).fill(host);
   await dialog.getByRole("textbox", { name: "Replicas", exact: true }).fill("3");

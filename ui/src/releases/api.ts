@@ -31,6 +31,7 @@ export interface Release {
   state: "Pending" | "Serving" | "Retired" | "Failed" | "Superseded";
   message?: string;
   image: string;
+  options: AppSpec;
   description: string;
   author: string;
   createdAt?: string;

@@ -43,9 +43,13 @@ export function RollbackReleaseDialog({ app, release, onClose }: Props<AppId> & 
   const { value, error, loading } = useAsync(path, (signal) => json<{ items: Release[] }>(path, { signal }));
   const earlier = value?.items.filter(({ state }) => state === "Retired") ?? [];
   const [selected, setSelected] = useState(release);
-  const target = earlier.find(({ number }) => number === (selected ?? number));
-  const run = () =>
-    changeApp(app, { method: "POST", query: { release: target?.number } }, "/rollback").then(releaseStarted);
+  const [restoreSecrets, setRestoreSecrets] = useState(false);
+  const serving = value?.items.find(({ state }) => state === "Serving");
+  // Returning to a release that differs only in its secrets would keep the current code.
+  const previous = earlier.find((one) => !serving || !isSameCode(one, serving)) ?? earlier[0];
+  const target = selected === undefined ? previous : earlier.find(({ number }) => number === selected);
+  const query = { release: target?.number, restoreSecrets: restoreSecrets || undefined };
+  const run = () => changeApp(app, { method: "POST", query }, "/rollback").then(releaseStarted);
   return (
     <ConfirmDialog verb="Roll back" name={app.name} isDisabled={!target} run={run} onClose={onClose}>
       <ErrorNotice error={error} action="list releases" />
@@ -64,13 +68,20 @@ export function RollbackReleaseDialog({ app, release, onClose }: Props<AppId> & 
             }))}
           />
           <p>
-            This restores the release's code and settings. Hosts, scaling, schedules, data and database migrations are
-            not rolled back.
+            This restores the release's code and settings. Secrets, hosts, scaling, schedules, data and database
+            migrations are not rolled back.
           </p>
+          <Checkbox isSelected={restoreSecrets} onChange={setRestoreSecrets}>
+            Also restore the release's secrets, including those that were rotated since
+          </Checkbox>
         </>
       )}
     </ConfirmDialog>
   );
+}
+
+function isSameCode(one: Release, other: Release): boolean {
+  return one.image === other.image && JSON.stringify(one.options) === JSON.stringify(other.options);
 }
 
 /** The rollback action of an App or its workload. */

@@ -6,7 +6,7 @@ import { useAction, useAsync } from "../api/hooks";
 import { APPS } from "../api/resources";
 import { applicationKey, applicationRoute } from "../applications/application";
 import { BYTES } from "../charts/units";
-import { Button, Dialog, ErrorNotice, Loading, Notice, TextField } from "../components";
+import { Button, Checkbox, Dialog, ErrorNotice, Loading, Notice, TextField } from "../components";
 import { type AppId, changeApp, findApp, useAppsOmitted } from "../releases/api";
 import { SettingsFields } from "../releases/SettingsFields";
 import { fieldError, NO_EDITS, nameFromFile, toParameters } from "../releases/settings";
@@ -46,20 +46,25 @@ function DeployForm({ file, target, onClose }: Props) {
   const action = useAction();
   const isComplete = id.name !== "" && id.namespace !== "";
   const existing = useAsync(isComplete ? JSON.stringify(id) : undefined, (signal) => findApp(id, signal)).value;
+  // The name of a file, such as app.wasm, does not show that it is the code of an existing application.
+  const [isChosen, setChosen] = useState(target !== undefined);
+  const isReady = isComplete && (isChosen || !existing);
   const idField = (field: keyof AppId) => ({
     value: id[field],
     error: fieldError(action.error, field),
     onChange: (value: string) => {
       setId({ ...id, [field]: value });
+      setChosen(false);
       // The user has not seen the other application's settings, so the edits must not remove any of them.
       setEdits({ ...edits, before: {} });
     },
   });
   const submit = (event: FormEvent) => {
     event.preventDefault();
-    if (!isComplete || action.pending) return;
+    if (!isReady || action.pending) return;
     void action.run(async () => {
-      const { release } = await changeApp(id, { body: file, query: toParameters(edits) });
+      const headers = isChosen ? undefined : { "If-None-Match": "*" };
+      const { release } = await changeApp(id, { body: file, query: toParameters(edits), headers });
       const application = { ...id, kind: APPS.kind };
       justDeployed.set({ key: applicationKey(application), release });
       onClose();
@@ -99,12 +104,14 @@ function DeployForm({ file, target, onClose }: Props) {
             </section>
           </div>
           {existing && (
-            <Notice tone="info">This updates the existing {id.name} application and retains its settings.</Notice>
+            <Checkbox isSelected={isChosen} onChange={setChosen}>
+              {`Update the existing ${id.name} application. The new code gets its settings, secrets and data.`}
+            </Checkbox>
           )}
           <ErrorNotice error={action.error} action={`deploy in ${id.namespace}`} />
           <div className="dialog-actions">
             <Button onPress={onClose}>Cancel</Button>
-            <Button variant="primary" type="submit" isDisabled={!isComplete} isPending={action.pending}>
+            <Button variant="primary" type="submit" isDisabled={!isReady} isPending={action.pending}>
               Deploy
             </Button>
           </div>

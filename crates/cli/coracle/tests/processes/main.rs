@@ -6,6 +6,7 @@ mod addons;
 mod agents;
 mod app_fleet;
 mod app_guides;
+mod app_replacement;
 mod app_restore;
 mod app_types;
 mod app_updates;

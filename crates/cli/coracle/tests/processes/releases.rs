@@ -108,7 +108,7 @@ impl Action {
             // A custom section makes it a new module.
             Self::Deploy => ("PATCH", good, [subject.module, b"\0\x06\x01x", &step.to_le_bytes()].concat()),
             Self::ChangeSettings => ("PATCH", good, Vec::new()),
-            Self::RollBack => ("POST", "/rollback".to_owned(), Vec::new()),
+            Self::RollBack => ("POST", "/rollback?restoreSecrets=true".to_owned(), Vec::new()),
             Self::DeployCrash if subject.type_ == Type::Worker => ("PATCH", good, CRASH.to_vec()),
             Self::DeployCrash => ("PATCH", format!("{bad}&type=service"), CRASH.to_vec()),
             Self::DeployUnhealthy => ("PATCH", format!("{bad}&healthPath=/trap"), HELLO.to_vec()),

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::commands::connection::Connection;
+use crate::commands::connection::{Connection, status_of};
 
 /// Maximum size of a response that is held in memory. A larger one fails the command.
 pub(super) const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -36,6 +36,15 @@ impl AppClient {
     /// Reads the application.
     pub(in crate::commands) async fn app(&self) -> Result<Application> {
         self.call(Method::GET, "").await
+    }
+
+    /// Reads the application; `None` if it does not exist.
+    pub(in crate::commands) async fn find(&self) -> Result<Option<Application>> {
+        match self.app().await {
+            Ok(app) => Ok(Some(app)),
+            Err(error) if status_of(&error).is_some_and(|status| status.code == 404) => Ok(None),
+            Err(error) => Err(error.context(format!("failed to read application {}", self.id.name()))),
+        }
     }
 
     /// Sends a request without a body, and decodes the JSON response.
@@ -81,6 +90,14 @@ impl AppClient {
     pub(in crate::commands) fn command(&self, subcommand: &str) -> String {
         format!("`coracle app {subcommand} -a {} -n {}`", self.id.name(), self.id.namespace())
     }
+}
+
+/// Reads all applications in a namespace.
+pub(in crate::commands) async fn list_apps(
+    connection: &Connection,
+    namespace: &str,
+) -> Result<Vec<Application>> {
+    list_all(connection, &format!("/coracle/v1/namespaces/{}/apps", escape(namespace))).await
 }
 
 /// Reads all pages of the list at a path.

@@ -11,7 +11,7 @@ use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
-use super::client::{AppClient, List, escape, list_all};
+use super::client::{AppClient, List, list_apps};
 use super::{output, traffic};
 use crate::cli::AppOutput;
 use crate::commands::connection::Connection;
@@ -27,8 +27,7 @@ struct Report<'a> {
 }
 
 pub(super) async fn list(connection: &Connection, namespace: &str, format: AppOutput) -> Result<()> {
-    let path = format!("/coracle/v1/namespaces/{}/apps", escape(namespace));
-    let items = list_all(connection, &path).await.context("failed to list applications")?;
+    let items = list_apps(connection, namespace).await.context("failed to list applications")?;
     let apps: List<Application> = List { items, next: None };
     if apps.items.is_empty() && format == AppOutput::Text {
         terminal::note(format_args!("no applications in namespace {namespace}"));

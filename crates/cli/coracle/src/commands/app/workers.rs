@@ -1,9 +1,8 @@
 //! The applications that run the workers of another application's `Procfile`.
 
-use coracle_apps_api::Application;
 use coracle_apps_types::AppType;
 
-use super::client::{AppClient, escape, list_all};
+use super::client::{AppClient, list_apps};
 use crate::commands::connection::status_of;
 use crate::terminal;
 
@@ -17,8 +16,7 @@ pub(in crate::commands) fn name(app: &str, process: &str) -> String {
 /// Warns about the application's workers whose process types are not in `expected`, because nothing stops them.
 pub(in crate::commands) async fn warn_about_others(client: &AppClient, expected: &[String]) {
     let namespace = client.id.namespace();
-    let path = format!("/coracle/v1/namespaces/{}/apps", escape(namespace));
-    let apps: Vec<Application> = match list_all(&client.connection, &path).await {
+    let apps = match list_apps(&client.connection, namespace).await {
         Ok(apps) => apps,
         // A user who is limited to one application cannot deploy workers.
         Err(error) if status_of(&error).is_some_and(|status| status.code == 403) => return,

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_apps_api::{AppId, Application, reason};
 use coracle_apps_types::settings::Change;
-use coracle_apps_types::{AppSpec, names};
+use coracle_apps_types::{AppSpec, AppType, names};
 use coracle_hint::WithHint as _;
 use coracle_http_client::full;
 use http::Method;
@@ -26,10 +26,13 @@ pub(super) struct Deployer {
 
 impl Deployer {
     pub(super) async fn new(connection: &Connection, default_namespace: &str, plan: Plan) -> Result<Self> {
-        let client = AppClient { connection: connection.clone(), id: plan.id(default_namespace)? };
+        let mut client = AppClient { connection: connection.clone(), id: plan.id(default_namespace)? };
+        if plan.name.is_none() {
+            client.id = plan.origin.select(&client).await?;
+        }
         let mut deployer = Self { plan, client };
-        let base =
-            if deployer.plan.replaces { AppSpec::default() } else { deployer.current_options().await? };
+        let current = deployer.client.find().await?.map(|app| app.options);
+        let base = if deployer.plan.replaces { AppSpec::default() } else { current.unwrap_or_default() };
         // Settings that contradict each other are reported before a long build.
         if deployer.plan.preview.is_none() {
             let spec = deployer.plan.settings.apply(&base)?;
@@ -53,8 +56,19 @@ impl Deployer {
 
     async fn deploy(&self, body: Vec<u8>) -> Result<()> {
         let formation = self.plan.formation()?;
-        let before = self.current_options().await?;
+        let current = self.client.find().await?;
         let mut change = self.plan.settings.change.clone();
+        if let Some(app) = &current {
+            // Another project may have taken the name during the build.
+            if self.plan.name.is_none() {
+                self.plan.origin.check(app)?;
+            }
+            if app.status.serving_release.is_some() && app.status.type_ == Some(AppType::Service) {
+                formation.check_replaces_service(&change)?;
+            }
+        }
+        let project = self.plan.origin.record(self.client.id.name(), current.as_ref());
+        let before = current.map(|app| app.options).unwrap_or_default();
         let defaults = AppSpec::default();
         formation.complete(&mut change, if self.plan.replaces { &defaults } else { &before });
         if let Some(preview) = &self.plan.preview {
@@ -63,7 +77,7 @@ impl Deployer {
 
         let context = || format!("failed to deploy {}", self.client.id.name());
         let worker_body = if formation.workers.is_empty() { Vec::new() } else { body.clone() };
-        let accepted = self.upload(&change, body).await.with_context(context)?;
+        let accepted = self.upload(&change, &project, body).await.with_context(context)?;
         if self.plan.replaces || self.plan.project_file.is_some() {
             self.report_settings(&before, &accepted.options, &change);
         }
@@ -86,8 +100,8 @@ impl Deployer {
         let name = workers::name(self.client.id.name(), process);
         let id = AppId::new(self.client.id.namespace(), &name)?;
         let client = AppClient { connection: self.client.connection.clone(), id };
-        if let Some(existing) = options_of(&client).await?
-            && existing.template.args != [process]
+        if let Some(existing) = client.find().await?
+            && existing.options.template.args != [process]
         {
             let hint = format!("delete it, or set `{process} = \"\"` under [processes] in coracle.toml");
             bail!(anyhow!("the application {name} exists and runs something else").hint(hint));
@@ -123,15 +137,15 @@ impl Deployer {
         rollout::finish(&client, &accepted, self.plan.timeout, AppOutput::Text).await
     }
 
-    /// The options that a change builds on; empty for a new application.
-    async fn current_options(&self) -> Result<AppSpec> {
-        Ok(options_of(&self.client).await?.unwrap_or_default())
-    }
-
-    async fn upload(&self, change: &Change, body: Vec<u8>) -> Result<Application> {
+    async fn upload(&self, change: &Change, project: &str, body: Vec<u8>) -> Result<Application> {
         let _spinner = terminal::spinner(format!("Deploying {}", self.client.id.name()));
-        let method = if self.plan.replaces { Method::PUT } else { Method::PATCH };
-        let query = change::query(change, self.plan.source.image())?;
+        let mut query = change::query(change, self.plan.source.image())?;
+        query += &format!("&project={}", escape(project));
+        let mut method = Method::PATCH;
+        if self.plan.replaces {
+            method = Method::PUT;
+            query += "&replace=true";
+        }
         let response = self.client.send(method, &query, full(body)).await;
         decode(response.map_err(|error| self.explain(error))?).await
     }
@@ -141,13 +155,12 @@ impl Deployer {
         if !removed.is_empty() {
             terminal::note(format_args!("removing settings: {}", removed.join(", ")));
         }
-        if !kept.is_empty() && !self.plan.replaces {
-            terminal::note(format_args!(
-                "keeping settings that are not in coracle.toml: {}",
-                kept.join(", ")
-            ));
-            terminal::hint("remove one with --unset SETTING, or all with --replace");
+        if kept.is_empty() {
+            return;
         }
+        terminal::note(format_args!("keeping settings that are not in coracle.toml: {}", kept.join(", ")));
+        let or_all = if self.plan.replaces { "" } else { ", or all with --replace" };
+        terminal::hint(format_args!("remove one with --unset SETTING{or_all}"));
     }
 
     fn explain(&self, error: anyhow::Error) -> anyhow::Error {
@@ -161,14 +174,5 @@ impl Deployer {
         }
         let or_file = if self.plan.project_file.is_some() { " or in coracle.toml" } else { "" };
         message.hint(format!("choose another name with --name{or_file}")).into_error()
-    }
-}
-
-/// The settings of an application, or `None` if it does not exist.
-async fn options_of(client: &AppClient) -> Result<Option<AppSpec>> {
-    match client.app().await {
-        Ok(app) => Ok(Some(app.options)),
-        Err(error) if status_of(&error).is_some_and(|status| status.code == 404) => Ok(None),
-        Err(error) => Err(error.context(format!("failed to read application {}", client.id.name()))),
     }
 }

@@ -1,8 +1,11 @@
 //! `coracle deploy`: deploys code and settings through the applications API and reports the outcome.
 //!
-//! `plan` combines the flags with `coracle.toml`, `source` builds the request body, and `deployer` sends it.
+//! `plan` combines the flags with `coracle.toml`, `naming` selects the application if they do not, `source` builds the
+//! request body, and `deployer` sends it.
 
 mod deployer;
+mod identity;
+mod naming;
 mod plan;
 mod processes;
 pub(super) mod source;

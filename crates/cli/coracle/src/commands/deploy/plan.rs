@@ -8,6 +8,7 @@ use coracle_apps_api::AppId;
 use coracle_build::processes::{RELEASE, WEB};
 use coracle_hint::WithHint as _;
 
+use super::naming::Origin;
 use super::processes::Formation;
 use super::source::{Selection, Source};
 use crate::cli::DeployArgs;
@@ -26,7 +27,9 @@ pub(super) struct Plan {
     pub(super) project_file: Option<PathBuf>,
     /// The preview to deploy to, instead of the application itself.
     pub(super) preview: Option<Preview>,
-    name: String,
+    pub(super) origin: Origin,
+    /// The name that the user chose.
+    pub(super) name: Option<String>,
     namespace: Option<String>,
 }
 
@@ -51,9 +54,6 @@ impl Plan {
             from_file.set.retain(|(setting, _)| setting.is_in_preview(arguments.copy_secrets));
         }
         let mut settings = UserChange::merge(from_file, flags.change(), &flags.unset)?;
-        if flags.replace {
-            settings.change.unset.clear();
-        }
         let mut migrations = None;
         if let Some((_, dir)) =
             settings.change.set.iter_mut().find(|(setting, _)| setting.field == "migrations")
@@ -82,9 +82,9 @@ impl Plan {
             matches!(source, Source::File(_)) && matches!(base.join(dir).try_exists(), Ok(false))
         };
         selection.files.extend(migrations.filter(|dir| !is_embedded(dir)));
-        let name = arguments.name.clone().or_else(|| Some(file?.name.clone()));
         Ok(Self {
-            name: name.map_or_else(|| source.default_name(), Ok)?,
+            origin: Origin::of(&source)?,
+            name: arguments.name.clone().or_else(|| Some(file?.name.clone())),
             namespace: arguments.namespace.clone().or_else(|| file?.namespace.clone()),
             project_file: file.map(|file| file.dir.join(FILE_NAME)),
             replaces: flags.replace,
@@ -101,7 +101,8 @@ impl Plan {
     }
 
     pub(super) fn id(&self, default_namespace: &str) -> Result<AppId> {
-        let id = AppId::new(self.namespace.as_deref().unwrap_or(default_namespace), &self.name);
+        let name = self.name.as_ref().unwrap_or(&self.origin.name);
+        let id = AppId::new(self.namespace.as_deref().unwrap_or(default_namespace), name);
         id.map_err(|error| {
             anyhow!("{error}").hint("set a name with --name, and a namespace with --namespace")
         })

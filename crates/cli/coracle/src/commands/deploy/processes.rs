@@ -58,6 +58,16 @@ impl Formation {
         Ok(())
     }
 
+    /// Rejects turning a service into a worker, unless the user's `change` names the type.
+    pub(super) fn check_replaces_service(&self, change: &Change) -> Result<()> {
+        ensure!(
+            self.main_worker.is_none() || change.names("type"),
+            anyhow!("the application is a service, but the project has no web process")
+                .hint("add a web process, or stop serving HTTP with --type worker")
+        );
+        Ok(())
+    }
+
     /// Adds what the user has not specified to the change of the application, whose settings are `current`.
     pub(super) fn complete(&self, change: &mut Change, current: &AppSpec) {
         let release_command = &current.template.release_command;
@@ -147,6 +157,11 @@ mod tests {
         assert_eq!(spec.template.type_, Some(AppType::Worker));
         assert_eq!(spec.template.args, ["bot"]);
         assert_eq!(formation.workers, ["clock"]);
+
+        let mut change = Change::default();
+        formation.check_replaces_service(&change).unwrap_err();
+        set_default(&mut change, "type", "worker");
+        formation.check_replaces_service(&change).unwrap();
 
         let with_web = complete(&Formation::new(true, false, vec!["bot".to_owned()]), &spec);
         assert_eq!(with_web.template.type_, None);

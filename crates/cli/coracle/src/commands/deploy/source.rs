@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use coracle_api::names::LABEL_BYTES_MAX;
 pub(in crate::commands) use coracle_build::files::Selection;
 use coracle_build::project::{self, Project};
 use coracle_build::sources::Sources;
@@ -71,16 +70,6 @@ impl Source {
     /// The `image` parameter of the request.
     pub(in crate::commands) fn image(&self) -> Option<&str> {
         if let Self::Image(image) = self { Some(image) } else { None }
-    }
-
-    /// The application's name if the user sets none.
-    pub(super) fn default_name(&self) -> Result<String> {
-        Ok(match self {
-            Self::Image(image) => to_name(image),
-            Self::File(path) | Self::Site(path) => to_name(&path.to_string_lossy()),
-            Self::Project(project) => to_name(&project.name()),
-            Self::Spin { manifest, .. } => to_name(&spin::read(manifest)?.name),
-        })
     }
 
     /// Builds the application if necessary, and returns the request body, which is empty for an image.
@@ -181,32 +170,9 @@ fn is_image(argument: &str) -> bool {
     !is_path(argument) && (argument.contains(':') || has_registry)
 }
 
-/// The last part of a path or of an image's name, without its extension, tag or digest, as a DNS label.
-fn to_name(source: &str) -> String {
-    let last = source.rsplit('/').next().unwrap_or_default().trim_start_matches('.');
-    let stem = last.split(['.', ':', '@']).next().unwrap_or_default();
-    let letter = |character: char| {
-        if character.is_ascii_alphanumeric() { character.to_ascii_lowercase() } else { '-' }
-    };
-    let name: String = stem.chars().map(letter).take(LABEL_BYTES_MAX).collect();
-    // Consecutive dashes are reserved for previews.
-    name.split('-').filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn derives_name_from_file_or_image() {
-        for (source, name) in [
-            ("target/wasm32-wasip2/release/My_App.wasm", "my-app"),
-            ("registry.example:5000/team/shop:v1.2", "shop"),
-            ("shop@sha256:abc", "shop"),
-        ] {
-            assert_eq!(to_name(source), name);
-        }
-    }
 
     #[test]
     fn a_missing_path_is_not_an_image() {
