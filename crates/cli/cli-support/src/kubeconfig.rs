@@ -76,6 +76,30 @@ impl Entries {
         updated.with_context(|| format!("failed to update kubeconfig {}", path.display()))
     }
 
+    /// Like [`Self::add_to`], but replaces only entries with the same cluster and namespace whose `user` field passes
+    /// `is_same_user`. If other entries have the name, this uses `alternative`, with a number if necessary. Returns the name.
+    pub fn add_alongside(
+        &self,
+        path: &Path,
+        alternative: &str,
+        is_same_user: &dyn Fn(&Value) -> bool,
+    ) -> Result<String> {
+        let mut name = self.0[CURRENT].as_str().unwrap_or_default().to_owned();
+        if path == Path::new("/dev/null") {
+            return Ok(name);
+        }
+        let updated = update(path, |config| {
+            let mut number = 1;
+            while self.renamed(&name).displaces_others(config, is_same_user) {
+                name = if number == 1 { alternative.to_owned() } else { format!("{alternative}-{number}") };
+                number += 1;
+            }
+            self.renamed(&name).merge(config);
+        });
+        updated.with_context(|| format!("failed to update kubeconfig {}", path.display()))?;
+        Ok(name)
+    }
+
     /// Removes the entries, unless their name now belongs to another cluster.
     pub fn remove_from(&self, path: &Path) -> Result<()> {
         // Other files are not even locked, since their directories may be read-only.
@@ -84,6 +108,22 @@ impl Entries {
             false => Ok(()),
         };
         remove().with_context(|| format!("failed to update kubeconfig {}", path.display()))
+    }
+
+    fn renamed(&self, name: &str) -> Self {
+        let namespace = self.0["contexts"][0]["context"]["namespace"].as_str().unwrap_or("default");
+        Self::new(name, &self.0["clusters"][0]["cluster"], &self.0["users"][0]["user"], namespace)
+    }
+
+    fn displaces_others(&self, config: &Value, is_same_user: &dyn Fn(&Value) -> bool) -> bool {
+        LISTS.into_iter().any(|list| {
+            let mut existing = config[list].as_array().into_iter().flatten();
+            match existing.find(|entry| entry["name"] == self.0[CURRENT]) {
+                None => false,
+                Some(entry) if list == "users" => !is_same_user(&entry["user"]),
+                Some(entry) => *entry != self.0[list][0],
+            }
+        })
     }
 
     fn merge(&self, config: &mut Value) {
@@ -271,6 +311,27 @@ mod tests {
         assert_eq!(read(&file).unwrap(), original);
         assert!(link.is_symlink() && file.metadata().unwrap().mode() & 0o777 == 0o640);
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn adding_alongside_replaces_only_the_same_login() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config");
+        for (ca, user, namespace, expected) in [
+            ("ca", "ann", "default", "host"),
+            ("ca", "ann", "default", "host"),
+            ("ca", "bob", "default", "other"),
+            ("ca", "ann", "staging", "other-2"),
+            ("new", "ann", "default", "other-3"),
+            ("ca", "bob", "default", "other"),
+        ] {
+            let cluster = json!({"certificate-authority-data": ca});
+            let entries = Entries::new("host", &cluster, &json!({"token": user}), namespace);
+            let name = entries.add_alongside(&file, "other", &|saved| saved["token"] == user).unwrap();
+            assert_eq!(name, expected);
+            assert_eq!(read(&file).unwrap()[CURRENT], expected);
+        }
+        assert_eq!(read(&file).unwrap()["users"].as_array().unwrap().len(), 4);
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub struct ClusterLoginArgs {
     #[arg(short, long, value_parser = NonEmptyStringValueParser::new())]
     pub namespace: Option<String>,
     /// Name of the context to create or replace [default: the host and port of the URL].
+    ///
+    /// Without this flag, other logins are kept: if one has the default name, the context is named `NAMESPACE@HOST`.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub context: Option<String>,
     /// Kubeconfig to update [default: `KUBECONFIG`, or `~/.kube/config`].

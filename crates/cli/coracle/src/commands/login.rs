@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use coracle_bootstrap::discovery::pinned_ca;
 use coracle_bootstrap::token::JoinToken;
 use coracle_cli_support::kubeconfig::{Entries, path_to_update};
@@ -41,7 +41,15 @@ pub(super) async fn run(arguments: ClusterLoginArgs) -> Result<()> {
     let namespace =
         arguments.namespace.as_deref().or(service_account_namespace(&user_name)).unwrap_or("default");
 
-    Entries::new(name, &cluster, &user, namespace).add_to(&path)?;
+    let entries = Entries::new(name, &cluster, &user, namespace);
+    let name = if arguments.context.is_some() {
+        entries.add_to(&path)?;
+        name.to_owned()
+    } else {
+        // A token is shown only once, so a saved one is replaced only by a newer token of its user.
+        let is_same_user = |saved: &Value| *saved == user || subject(saved).as_ref() == Some(&user_name);
+        entries.add_alongside(&path, &format!("{namespace}@{authority}"), &is_same_user)?
+    };
     println!("logged in to {authority} as {}", user_name.escape_debug());
     terminal::note(format!(
         "switched to context {name:?} with namespace {namespace:?} in {}",
@@ -106,6 +114,13 @@ async fn verify(target: &Target) -> Result<String> {
     target.check("login").await?;
     let name = review["status"]["userInfo"]["username"].as_str();
     Ok(name.context("the server did not report a user name")?.to_owned())
+}
+
+/// The user that the token in a kubeconfig's `user` field names, if it is a JWT.
+fn subject(user: &Value) -> Option<String> {
+    let payload = user["token"].as_str()?.split('.').nth(1)?;
+    let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
+    claims["sub"].as_str().map(str::to_owned)
 }
 
 fn service_account_namespace(user_name: &str) -> Option<&str> {

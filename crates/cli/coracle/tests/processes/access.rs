@@ -66,6 +66,22 @@ async fn tokens_have_only_their_role() {
             .1;
     assert!(error.contains("10m to 365d"), "{error}");
 
+    // A second login keeps the first, and a newer token of the same user replaces its predecessor.
+    let logins = cluster.run(
+        r#"field() { kubectl config view --raw --flatten --minify -o "jsonpath={.clusters[0].cluster.$1}"; }
+        field certificate-authority-data | base64 -d > ca.crt
+        login() { coracle login "$(field server)" --certificate-authority ca.crt --kubeconfig laptop >&2; }
+        coracle admin token create first --role view | login
+        coracle admin token create second --role view | login
+        coracle admin token revoke first >&2
+        coracle admin token create first --role view | login
+        for context in $(kubectl --kubeconfig laptop config get-contexts -o name); do
+            kubectl --kubeconfig laptop --context $context auth whoami -o 'jsonpath={.status.userInfo.username} '
+        done"#,
+    );
+    let users: Vec<_> = logins.split_whitespace().filter_map(|user| user.rsplit('-').next()).collect();
+    assert_eq!(users, ["first", "second"]);
+
     // A new token with the same name inherits nothing, and does not revive the old one.
     shop.expect(201, "POST apps/shop/runs?wait=true&arg=echo:logged", "");
     let follow = format!("exec {}", shop.curl("GET apps/shop/logs?follow=true", "-N"));
