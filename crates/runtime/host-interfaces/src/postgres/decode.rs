@@ -96,9 +96,9 @@ fn value(kind: &Type, mut raw: &[u8], memory: &mut ResultMemory) -> Result<DbVal
         // The first byte is the format's version.
         DbDataType::Jsonb => DbValue::Jsonb(raw.strip_prefix(b"\x01").ok_or(MALFORMED)?.to_vec()),
         DbDataType::Decimal => DbValue::Decimal(decimal(raw, memory)?),
-        DbDataType::RangeInt32 => DbValue::RangeInt32(range(raw, memory, int32)?),
-        DbDataType::RangeInt64 => DbValue::RangeInt64(range(raw, memory, int64)?),
-        DbDataType::RangeDecimal => DbValue::RangeDecimal(range(raw, memory, decimal)?),
+        DbDataType::RangeInt32 => DbValue::RangeInt32(range(raw, memory, int32, 0)?),
+        DbDataType::RangeInt64 => DbValue::RangeInt64(range(raw, memory, int64, 0)?),
+        DbDataType::RangeDecimal => DbValue::RangeDecimal(range(raw, memory, decimal, "0".to_owned())?),
         DbDataType::ArrayInt32 => DbValue::ArrayInt32(array(raw, memory, int32)?),
         DbDataType::ArrayInt64 => DbValue::ArrayInt64(array(raw, memory, int64)?),
         DbDataType::ArrayDecimal => DbValue::ArrayDecimal(array(raw, memory, decimal)?),
@@ -160,11 +160,13 @@ fn decimal(mut raw: &[u8], memory: &mut ResultMemory) -> Result<String, BoxError
     Ok([sign, whole, if scale > 0 { "." } else { "" }, fraction.as_str()].concat())
 }
 
-/// Decodes what `range_send` writes. The interface cannot express an empty range, which has no bounds, as in Spin.
-fn range<T>(
+/// Decodes what `range_send` writes. In the interface, a range without bounds contains every value, so an empty
+/// one becomes `[0,0)`.
+fn range<T: Clone>(
     mut raw: &[u8],
     memory: &mut ResultMemory,
     decode: Decoder<T>,
+    zero: T,
 ) -> Result<(Bound<T>, Bound<T>), BoxError> {
     const EMPTY: u8 = 0x01;
     const LOWER_INCLUSIVE: u8 = 0x02;
@@ -172,8 +174,15 @@ fn range<T>(
     const LOWER_UNBOUNDED: u8 = 0x08;
     const UPPER_UNBOUNDED: u8 = 0x10;
     let flags = raw.try_get_u8()?;
+    if flags & EMPTY != 0 {
+        return Ok((
+            Some((zero.clone(), RangeBoundKind::Inclusive)),
+            Some((zero, RangeBoundKind::Exclusive)),
+        ));
+    }
+
     let mut bound = |inclusive: u8, unbounded: u8| -> Result<Bound<T>, BoxError> {
-        if flags & (EMPTY | unbounded) != 0 {
+        if flags & unbounded != 0 {
             return Ok(None);
         }
         let kind = if flags & inclusive == 0 { RangeBoundKind::Exclusive } else { RangeBoundKind::Inclusive };

@@ -113,6 +113,14 @@ async fn converts_values_and_errors() {
         ("int4range", ParameterValue::RangeInt32((Some((1, Inclusive)), Some((5, Exclusive))))),
         ("int8range", ParameterValue::RangeInt64((None, Some((5, Exclusive))))),
         ("numrange", ParameterValue::RangeDecimal((Some(("1.5".into(), Exclusive)), None))),
+        // PostgreSQL stores these as `empty`.
+        ("int4range", ParameterValue::RangeInt32((Some((0, Inclusive)), Some((0, Exclusive))))),
+        ("int8range", ParameterValue::RangeInt64((Some((0, Inclusive)), Some((0, Exclusive))))),
+        (
+            "numrange",
+            ParameterValue::RangeDecimal((Some(("0".into(), Inclusive)), Some(("0".into(), Exclusive)))),
+        ),
+        ("int4range", ParameterValue::RangeInt32((None, None))),
         ("int4[]", ParameterValue::ArrayInt32(vec![Some(1), None])),
         ("int8[]", ParameterValue::ArrayInt64(Vec::new())),
         ("numeric[]", ParameterValue::ArrayDecimal(decimals.into_iter().chain([None]).collect())),
