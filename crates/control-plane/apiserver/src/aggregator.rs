@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::loopback::{self, ResourcePath};
-use crate::outbound::{ChosenBy, Server, ServerAuth, ServerLocation};
+use crate::outbound::{ChosenBy, Server, ServerAuth, ServerLocation, Verification};
 use crate::registry::Registry;
 
 const GROUP: &str = "apiregistration.k8s.io";
@@ -267,7 +267,7 @@ fn server_of(spec: &Value) -> Server {
         location: ServerLocation::Service(own("/service/namespace"), own("/service/name"), port.to_string()),
         // Validation has already rejected invalid base64.
         ca_pem: STANDARD.decode(text(spec, "caBundle")).unwrap_or_default(),
-        skip_verification: spec.get("insecureSkipTLSVerify") == Some(&Value::Bool(true)),
+        verification: Verification::of_webhook(spec.get("insecureSkipTLSVerify")),
         auth: ServerAuth::FrontProxy,
     }
 }
@@ -403,6 +403,6 @@ mod tests {
         let spec = json!({"service": {"namespace": "n", "name": "s"}, "caBundle": "YQ=="});
         let server = server_of(&spec);
         assert_eq!(server.location, ServerLocation::Service("n".into(), "s".into(), "443".into()));
-        assert_eq!((server.ca_pem.as_slice(), server.skip_verification), (&b"a"[..], false));
+        assert_eq!((server.ca_pem.as_slice(), server.verification), (&b"a"[..], Verification::LikeGo));
     }
 }

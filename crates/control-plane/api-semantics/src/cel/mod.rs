@@ -31,7 +31,7 @@ mod value;
 
 use std::fmt;
 
-use cel::common::ast::{IdedExpr, SourceInfo};
+use cel::common::ast::{Expr, IdedExpr, LiteralValue, SourceInfo};
 use coracle_api::schema::Schema;
 
 use check::Findings;
@@ -215,6 +215,22 @@ impl Program {
     #[must_use]
     pub fn uses(&self, variable: &str) -> bool {
         self.expression.references().has_variable(variable)
+    }
+
+    /// Whether the expression has `name` as a field or as a string, as in `a.name` and `a['name']`.
+    #[must_use]
+    pub fn mentions(&self, name: &str) -> bool {
+        let mut expression = self.expression.clone();
+        let mut pending = vec![&mut expression];
+        while let Some(part) = pending.pop() {
+            match &part.expr {
+                Expr::Select(select) if select.field == name => return true,
+                Expr::Literal(LiteralValue::String(text)) if text.inner() == name => return true,
+                _ => {}
+            }
+            pending.extend(macros::subexpressions(&mut part.expr));
+        }
+        false
     }
 
     /// Returns the worst-case cost with `variables` at their maximum sizes.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use crate::outbound::{AddressError, CallError, Outbound, Server};
+use crate::outbound::{AddressError, CallError, Outbound, Server, Verification};
 
 /// Timeout of each discovery or JWKS request.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -165,9 +165,9 @@ pub enum ConfigurationError {
     },
 }
 
-/// Why an OIDC token is rejected.
+/// Why an issuer's keys could not be fetched.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum IssuerTokenError {
+enum FetchError {
     /// The discovery or JWKS request failed.
     #[error(transparent)]
     Call(#[from] CallError),
@@ -176,6 +176,16 @@ pub(crate) enum IssuerTokenError {
     Address(#[from] AddressError),
     #[error("OIDC discovery returned issuer {reported:?}, expected {url:?}")]
     IssuerMismatch { reported: String, url: String },
+    #[error(transparent)]
+    KeySet(#[from] coracle_pki::Error),
+}
+
+/// Why an OIDC token is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IssuerTokenError {
+    /// The token may be valid: its key is not known, and the last fetch did not succeed.
+    #[error("the keys of the OIDC issuer are unavailable")]
+    KeysUnavailable,
     #[error("token signing key not found in the key set of issuer {issuer}")]
     UnknownKey { issuer: String },
     /// The signature, expiry or audience check failed.
@@ -227,6 +237,8 @@ pub(super) struct Issuer {
     server: Server,
     discovery: String,
     programs: Vec<(String, Program)>,
+    /// Whether to reject a token whose `email_verified` claim is present and not `true`.
+    checks_email: bool,
     keys: Mutex<Keys>,
 }
 
@@ -234,6 +246,8 @@ pub(super) struct Issuer {
 struct Keys {
     jwks: Option<OidcKeys>,
     fetched_at: Option<Instant>,
+    /// Whether the fetch that started at `fetched_at` has succeeded.
+    is_current: bool,
 }
 
 impl Issuer {
@@ -249,10 +263,14 @@ impl Issuer {
             return Err(ConfigurationError::Username { issuer });
         }
         let url = issuer_config.discovery_url();
-        let (server, discovery) =
-            Server::from_url(&url, issuer_config.certificate_authority.clone().into_bytes())?;
+        let (server, discovery) = Server::from_url(
+            &url,
+            issuer_config.certificate_authority.clone().into_bytes(),
+            Verification::Standard,
+        )?;
         let programs = config.programs()?;
-        Ok(Self { server, discovery, programs, keys: Mutex::default(), config })
+        let checks_email = config.relies_on_email(&programs);
+        Ok(Self { server, discovery, programs, checks_email, keys: Mutex::default(), config })
     }
 
     /// The `iss` of its tokens.
@@ -270,9 +288,14 @@ impl Issuer {
         outbound: &Outbound,
     ) -> Result<UserInfo, IssuerTokenError> {
         let claims = self.claims(token, outbound).await?;
+        self.user_of(&claims)
+    }
+
+    /// Validates the claims of a verified token, and maps them to a user.
+    fn user_of(&self, claims: &Value) -> Result<UserInfo, IssuerTokenError> {
         for rule in &self.config.claim_validation_rules {
             let holds = match rule.claim.as_str() {
-                "" => self.evaluate(&rule.expression, "claims", &claims)? == CelValue::Bool(true),
+                "" => self.evaluate(&rule.expression, "claims", claims)? == CelValue::Bool(true),
                 claim => claims.get(claim).and_then(Value::as_str) == Some(&rule.required_value),
             };
             if !holds {
@@ -280,16 +303,18 @@ impl Issuer {
             }
         }
         let mappings = &self.config.claim_mappings;
-        if mappings.username.claim == "email" && claims.get("email_verified") == Some(&Value::Bool(false)) {
+        if self.checks_email
+            && claims.get("email_verified").is_some_and(|claim| claim.as_bool() != Some(true))
+        {
             return Err(IssuerTokenError::EmailNotVerified);
         }
-        let names = self.map_claims(&mappings.username, &claims)?;
+        let names = self.map_claims(&mappings.username, claims)?;
         let [name] = &names[..] else { return Err(IssuerTokenError::NoUser) };
-        let mut user = UserInfo::new(name.clone(), self.map_claims(&mappings.groups, &claims)?);
-        user.uid = self.map_claims(&mappings.uid, &claims)?.pop().unwrap_or_default();
+        let mut user = UserInfo::new(name.clone(), self.map_claims(&mappings.groups, claims)?);
+        user.uid = self.map_claims(&mappings.uid, claims)?.pop().unwrap_or_default();
         for extra in &mappings.extra {
             let values = strings(
-                &self.evaluate(&extra.value_expression, "claims", &claims)?.json().unwrap_or_default(),
+                &self.evaluate(&extra.value_expression, "claims", claims)?.json().unwrap_or_default(),
             );
             if !values.is_empty() {
                 user.extra.insert(extra.key.clone(), values);
@@ -316,22 +341,33 @@ impl Issuer {
                 }
             }
             if keys.fetched_at.is_some_and(|fetched_at| fetched_at.elapsed() < REFETCH_INTERVAL) {
+                if !keys.is_current {
+                    return Err(IssuerTokenError::KeysUnavailable);
+                }
                 return Err(IssuerTokenError::UnknownKey { issuer: self.url().to_owned() });
             }
+
             keys.fetched_at = Some(Instant::now());
-            keys.jwks = Some(self.fetch_keys(outbound).await?);
+            keys.is_current = false;
+            let fetched = self.fetch_keys(outbound).await.map_err(|error| {
+                tracing::warn!(issuer = self.url(), %error, "failed to fetch OIDC issuer keys");
+                IssuerTokenError::KeysUnavailable
+            })?;
+            keys.jwks = Some(fetched);
+            keys.is_current = true;
         }
     }
 
-    async fn fetch_keys(&self, outbound: &Outbound) -> Result<OidcKeys, IssuerTokenError> {
+    async fn fetch_keys(&self, outbound: &Outbound) -> Result<OidcKeys, FetchError> {
         let discovery = outbound.get(&self.server, &self.discovery, FETCH_TIMEOUT).await?;
         let config = |key: &str| discovery.get(key).and_then(Value::as_str).unwrap_or_default();
         if config("issuer") != self.url() {
             let config = config("issuer").to_owned();
             let url = self.url().to_owned();
-            return Err(IssuerTokenError::IssuerMismatch { reported: config, url });
+            return Err(FetchError::IssuerMismatch { reported: config, url });
         }
-        let (server, path) = Server::from_url(config("jwks_uri"), self.server.ca_pem.clone())?;
+        let (server, path) =
+            Server::from_url(config("jwks_uri"), self.server.ca_pem.clone(), Verification::Standard)?;
         Ok(OidcKeys::parse(&outbound.get(&server, &path, FETCH_TIMEOUT).await?)?)
     }
 
@@ -374,6 +410,15 @@ impl Authenticator {
             Ok((source.clone(), program))
         });
         compiled.collect()
+    }
+
+    /// Whether the username comes from the email address, and no expression decides what to do with unverified ones.
+    fn relies_on_email(&self, programs: &[(String, Program)]) -> bool {
+        let username = &self.claim_mappings.username;
+        let Some((_, program)) = programs.iter().find(|(source, _)| *source == username.expression) else {
+            return username.claim == "email";
+        };
+        program.mentions("email") && !programs.iter().any(|(_, program)| program.mentions("email_verified"))
     }
 }
 
@@ -450,6 +495,53 @@ mod tests {
         assert!(user.in_group("of-n"));
         assert_eq!(user.extra["example.com/name"], ["ann"]);
         assert!(issuers[0].authenticate(&token(&url, "other"), &outbound).await.is_err());
+    }
+
+    fn issuer(url: &str, ca_pem: &str, username: &Value) -> Issuer {
+        let config = json!({
+            "issuer": {"url": url, "audiences": ["coracle"], "certificateAuthority": ca_pem},
+            "claimMappings": {"username": username},
+        });
+        Issuer::new(serde_json::from_value(config).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn email_usernames_require_a_verified_address() {
+        for (username, is_checked) in [
+            (json!({"claim": "email"}), true),
+            (json!({"expression": "claims.email"}), true),
+            (json!({"expression": "'oidc:' + claims['email']"}), true),
+            (json!({"expression": "claims.?email.orValue('')"}), true),
+            (json!({"claim": "sub"}), false),
+            (json!({"expression": "claims.sub"}), false),
+            (json!({"expression": "has(claims.email_verified) ? claims.email : claims.sub"}), false),
+        ] {
+            let issuer = issuer("https://id.test", "", &username);
+            let mut claims = json!({"sub": "1", "email": "ann@example.com"});
+            assert!(issuer.user_of(&claims).is_ok(), "{username}");
+            claims["email_verified"] = json!(true);
+            assert!(issuer.user_of(&claims).is_ok(), "{username}");
+
+            for unverified in [json!(false), json!("false"), json!("true"), json!(0), json!(1), json!(null)] {
+                claims["email_verified"] = unverified;
+                assert_eq!(issuer.user_of(&claims).is_err(), is_checked, "{username} {claims}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn token_is_not_rejected_while_the_keys_are_unavailable() {
+        let (url, _) = crate::testing::serve(response).await;
+        let other_ca = coracle_pki::Pki::load_or_create(None).unwrap();
+        let issuer = issuer(&url, other_ca.ca_pem(), &json!({"claim": "sub"}));
+        assert_eq!(issuer.server.verification, Verification::Standard);
+
+        let outbound = crate::testing::outbound().await;
+        // The second attempt does not fetch the keys.
+        for _ in 0..2 {
+            let error = issuer.authenticate(&token(&url, "coracle"), &outbound).await.unwrap_err();
+            assert!(matches!(error, IssuerTokenError::KeysUnavailable), "{error}");
+        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tower::Service;
 
-use super::{ConnectError, Server, ServerAuth, ServerLocation, ServiceResolver, kubelet};
+use super::{ConnectError, Server, ServerAuth, ServerLocation, ServiceResolver, Verification, kubelet};
 
 /// Who chose the destination of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -120,10 +120,11 @@ impl Connector {
             }
             ServerAuth::FrontProxy => resolver.front_proxy.clone(),
         };
-        let tls = match (server.skip_verification, pem.is_empty()) {
-            (true, _) => tls::insecure_client(identity.as_ref()),
-            (false, true) => tls::public_client(identity.as_ref()),
-            (false, false) => tls::webhook_client(identity.as_ref(), &pem),
+        let tls = match server.verification {
+            Verification::Skip => tls::insecure_client(identity.as_ref()),
+            _ if pem.is_empty() => tls::public_client(identity.as_ref()),
+            Verification::Standard => tls::third_party_client(identity.as_ref(), &pem),
+            Verification::LikeGo => tls::webhook_client(identity.as_ref(), &pem),
         };
         let tls = Arc::new(tls?);
         let name = server.location.name();

@@ -9,7 +9,7 @@ use coracle_api::encoding::{Base64Error, decode_base64};
 use coracle_api::meta::text;
 use serde_json::Value;
 
-use super::{AddressError, CallError, Outbound, Server, ServerAuth};
+use super::{AddressError, CallError, Outbound, Server, ServerAuth, Verification};
 
 /// A configuration file that may contain relative paths.
 #[derive(Debug, Clone)]
@@ -87,8 +87,8 @@ impl ReviewWebhook {
         let cluster = named("clusters", text(&context, "cluster"), "cluster");
         let user = named("users", text(&context, "user"), "user");
         let ca_pem = read_pem(&cluster, "certificate-authority", directory)?.into_bytes();
-        let (mut server, path) = Server::from_url(text(&cluster, "server"), ca_pem)?;
-        server.skip_verification = cluster.get("insecure-skip-tls-verify") == Some(&Value::Bool(true));
+        let verification = Verification::of_webhook(cluster.get("insecure-skip-tls-verify"));
+        let (mut server, path) = Server::from_url(text(&cluster, "server"), ca_pem, verification)?;
         let certificate = read_pem(&user, "client-certificate", directory)?;
         if !certificate.is_empty() {
             server.auth = ServerAuth::Certificate(certificate, read_pem(&user, "client-key", directory)?);

@@ -60,10 +60,28 @@ pub(crate) struct Server {
     pub(crate) location: ServerLocation,
     /// The CA bundle as PEM; empty for the system roots.
     pub(crate) ca_pem: Vec<u8>,
-    /// Whether to accept any server certificate.
-    pub(crate) skip_verification: bool,
+    /// How its certificate is verified against `ca_pem`.
+    pub(crate) verification: Verification,
     /// The credentials to present.
     pub(crate) auth: ServerAuth,
+}
+
+/// How a server's certificate is verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Verification {
+    /// With webpki.
+    Standard,
+    /// With the verdicts of Go, which the CA bundles of existing webhooks and extension servers depend on.
+    LikeGo,
+    /// Any certificate is accepted.
+    Skip,
+}
+
+impl Verification {
+    /// For a webhook or extension server, given its `insecure-skip-tls-verify` setting.
+    pub(crate) fn of_webhook(skip: Option<&Value>) -> Self {
+        if skip == Some(&Value::Bool(true)) { Self::Skip } else { Self::LikeGo }
+    }
 }
 
 /// The credentials that the API server presents to a remote server.
@@ -86,7 +104,11 @@ impl Server {
     ///
     /// # Errors
     /// If the URL is invalid or not `https`.
-    pub(crate) fn from_url(url: &str, ca_pem: Vec<u8>) -> Result<(Self, String), AddressError> {
+    pub(crate) fn from_url(
+        url: &str,
+        ca_pem: Vec<u8>,
+        verification: Verification,
+    ) -> Result<(Self, String), AddressError> {
         let parsed: Result<Uri, _> = url.parse();
         let url = parsed.map_err(|error| AddressError::Invalid { url: url.to_owned(), error })?;
         let Some(host) = url.host().map(str::to_owned) else { return Err(AddressError::NoHost { url }) };
@@ -95,7 +117,7 @@ impl Server {
         }
         let path = url.path_and_query().map_or("/", |path| path.as_str()).to_owned();
         let location = ServerLocation::Host(host, url.port_u16().unwrap_or(443));
-        Ok((Self { location, ca_pem, skip_verification: false, auth: ServerAuth::None }, path))
+        Ok((Self { location, ca_pem, verification, auth: ServerAuth::None }, path))
     }
 }
 
@@ -133,7 +155,7 @@ impl ServerLocation {
 pub(crate) fn parse_client_config(client_config: &Value) -> Result<(Server, String), AddressError> {
     let ca_pem = STANDARD.decode(text(client_config, "caBundle")).map_err(AddressError::CaBundle)?;
     let Some(service) = client_config.get("service").filter(|service| !service.is_null()) else {
-        let (server, path) = Server::from_url(text(client_config, "url"), ca_pem)?;
+        let (server, path) = Server::from_url(text(client_config, "url"), ca_pem, Verification::LikeGo)?;
         // client-go drops empty segments, and envtest relies on it: its URLs are `https://host//path`.
         let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
         return Ok((server, format!("/{}", segments.join("/"))));
@@ -142,7 +164,7 @@ pub(crate) fn parse_client_config(client_config: &Value) -> Result<(Server, Stri
     let own = |key: &str| text(service, key).to_owned();
     let location = ServerLocation::Service(own("namespace"), own("name"), port.to_string());
     let path = format!("/{}", text(service, "path").trim_start_matches('/'));
-    Ok((Server { location, ca_pem, skip_verification: false, auth: ServerAuth::None }, path))
+    Ok((Server { location, ca_pem, verification: Verification::LikeGo, auth: ServerAuth::None }, path))
 }
 
 /// Calls servers; cheap to clone.
