@@ -103,7 +103,7 @@ impl RelyingParty {
         Ok(format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' }))
     }
 
-    /// Exchanges a code for an ID token; 401 with the issuer's reason on failure.
+    /// Exchanges a code for an ID token; 401 with the issuer's reason if it rejects the code.
     pub(crate) async fn exchange_code(
         &self,
         parts: &Parts,
@@ -131,6 +131,9 @@ impl RelyingParty {
         let (status, response) = self.outbound.send::<Value>(call, form(&fields)).await?;
         if let Some(token) = response["id_token"].as_str().filter(|_| status.is_success()) {
             return Ok(token.to_owned());
+        }
+        if status.is_server_error() {
+            return Err(self.outbound.bad_gateway(format_args!("the server responded with status {status}")));
         }
         let reason =
             response["error_description"].as_str().or(response["error"].as_str()).unwrap_or("no ID token");

@@ -111,7 +111,7 @@ pub(crate) async fn serve(api: &dyn ApiServer, vault: &Vault, request: Request<B
             let bare = Request::get(&proxy).header(header::AUTHORIZATION, format!("Bearer {token}")).body(());
             api.authenticate(&bare.map_err(Status::internal)?.into_parts().0)
                 .await
-                .map_err(|_| expired())?
+                .map_err(|status| if status.code >= 500 { status } else { expired() })?
                 .user
         }
     };

@@ -7,6 +7,8 @@
 //! `system:anonymous`, which the default roles allow to read only health and version. Impersonation is
 //! handled here too.
 //!
+//! A token that cannot be checked, for example without a quorum, gets 503. Clients discard a token that gets 401.
+//!
 //! Objects are read through a [`Lister`]. The only write goes through a [`TokenUseRecorder`].
 
 mod bootstrap;
@@ -52,7 +54,7 @@ pub(crate) const ANONYMOUS: &str = "system:anonymous";
 /// Maximum number of cached tokens. The oldest is evicted.
 const CACHED_TOKENS_MAX: usize = 10_000;
 
-/// Why a bearer token was rejected. This is for the log, not the client.
+/// Why a bearer token was not accepted. This is for the log; clients get [`TokenError::status`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokenError {
     #[error(transparent)]
@@ -65,6 +67,36 @@ pub(crate) enum TokenError {
     Webhook(#[from] ReviewError),
     #[error(transparent)]
     Session(Status),
+}
+
+impl TokenError {
+    /// 503 if the token could not be checked, and otherwise 401.
+    pub(crate) fn status(&self) -> Status {
+        let cause = match self {
+            Self::Bootstrap(BootstrapTokenError::Lookup(status))
+            | Self::Account(AccountTokenError::Lookup(status))
+            | Self::Session(status)
+                if is_read_failure(status) =>
+            {
+                status.to_string()
+            }
+            Self::Issuer(error @ IssuerTokenError::KeysUnavailable) => error.to_string(),
+            // The cause would reveal the webhook's address to unauthenticated clients.
+            Self::Webhook(ReviewError::Call(_)) => "the token webhook is unavailable".to_owned(),
+            _ => return Status::unauthorized(),
+        };
+        Status::service_unavailable(format!("failed to verify the token: {cause}"))
+    }
+
+    /// Whether the token could not be checked, and so may be valid.
+    pub(crate) fn is_inconclusive(&self) -> bool {
+        self.status().code == 503
+    }
+}
+
+/// Whether a lookup failed without showing that the object is missing.
+fn is_read_failure(status: &Status) -> bool {
+    status.code >= 500
 }
 
 /// A token's digest, and how it was verified, so that a check against the watch cache never satisfies a request
@@ -138,7 +170,7 @@ impl Authenticator {
     /// Authenticates a request and applies impersonation.
     ///
     /// # Errors
-    /// 401 for invalid credentials, 403 for unauthorized impersonation.
+    /// 401 for invalid credentials, 503 if they cannot be checked, and 403 for unauthorized impersonation.
     pub(crate) async fn identify(&self, parts: &Parts, authorizer: &Authorizer) -> Result<UserInfo, Status> {
         let user = self.authenticate(parts).await?;
         if let Some(audit) = AuditContext::from_parts(parts) {
@@ -170,11 +202,7 @@ impl Authenticator {
         };
         self.authenticate_token(token, required_freshness(parts)).await.map_err(|why| {
             tracing::debug!(reason = %why, "rejected bearer token");
-            match why {
-                // A brief storage outage must not sign all users out.
-                TokenError::Session(status) => status,
-                _ => Status::unauthorized(),
-            }
+            why.status()
         })
     }
 
@@ -216,9 +244,15 @@ impl Authenticator {
         if let Some(issuer) = issuer {
             return Ok(issuer.authenticate(token, outbound).await?);
         }
-        match (self.tokens.authenticate(token, freshness).await, &self.webhook) {
-            (Err(_), Some(webhook)) => Ok(external_tokens::review_token(webhook, outbound, token).await?),
-            (own, _) => Ok(own?),
+        let error = match self.tokens.authenticate(token, freshness).await {
+            Ok(user) => return Ok(user),
+            Err(error) => TokenError::from(error),
+        };
+        match &self.webhook {
+            Some(webhook) if !error.is_inconclusive() => {
+                Ok(external_tokens::review_token(webhook, outbound, token).await?)
+            }
+            _ => Err(error),
         }
     }
 }
@@ -258,6 +292,34 @@ mod tests {
         assert!(cache.0.len() < 100, "{} tokens are cached", cache.0.len());
         let valid: Vec<_> = (0..1000).filter(|index| cache.get(&key(*index), now).is_some()).collect();
         assert_eq!(valid, Vec::from_iter(990..1000));
+    }
+
+    #[test]
+    fn only_a_checked_token_is_unauthorized() {
+        let lookups: [fn(Status) -> TokenError; 3] = [
+            |status| BootstrapTokenError::Lookup(status).into(),
+            |status| AccountTokenError::Lookup(status).into(),
+            TokenError::Session,
+        ];
+        for lookup in lookups {
+            assert_eq!(lookup(Status::not_found("", "secrets", "a")).status(), Status::unauthorized());
+            for failure in [
+                Status::service_unavailable("no leader"),
+                Status::timeout("read", 1),
+                Status::internal("disk"),
+            ] {
+                assert_eq!(lookup(failure).status().code, 503);
+            }
+        }
+
+        let code = |error: TokenError| error.status().code;
+        assert_eq!(code(IssuerTokenError::KeysUnavailable.into()), 503);
+        assert_eq!(code(IssuerTokenError::EmailNotVerified.into()), 401);
+        assert_eq!(
+            code(ReviewError::Call(crate::outbound::CallError::Timeout { call: String::new() }).into()),
+            503
+        );
+        assert_eq!(code(ReviewError::Refused { message: String::new() }.into()), 401);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+use super::is_read_failure;
 use crate::resources::Lister;
 
 /// How long a token stays valid after its bound object's deletion timestamp, so that terminating containers
@@ -153,8 +154,10 @@ impl ServiceAccountTokens {
     ) -> Result<UserInfo, AccountTokenError> {
         let claims = self.verifier.verify_legacy(token)?;
         let namespace = &claims.namespace;
-        let secret = self.get("secrets", namespace, &claims.secret, freshness).await;
-        let secret = secret.map_err(|_| LegacyTokenError::Invalidated)?;
+        let secret = match self.get("secrets", namespace, &claims.secret, freshness).await {
+            Err(status) if !is_read_failure(&status) => return Err(LegacyTokenError::Invalidated.into()),
+            read => read?,
+        };
         let account = self.get("serviceaccounts", namespace, &claims.account, freshness).await?;
         validate_legacy(token, &claims, &secret, &account)?;
         self.record_last_use(secret);

@@ -5,12 +5,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::authentication::{Authenticator, Freshness, user_of};
+use crate::authentication::{Authenticator, Freshness, TokenError, user_of};
 
 /// Authenticates the review's token and fills in its status.
 ///
 /// # Errors
-/// 400 without a token.
+/// 400 without a token, and 503 if it cannot be checked. Callers would treat an unauthenticated review as a rejection.
 pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> Result<Value, Status> {
     let issuer = authenticator.tokens().signer().issuer();
     let token = review.pointer("/spec/token").and_then(Value::as_str).unwrap_or_default();
@@ -23,17 +23,20 @@ pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> 
         audiences.push(issuer);
     }
     let is_for_us = audiences.contains(&issuer);
-    let mut status = match authenticator.tokens().verify(token, &audiences, Freshness::Latest).await {
+    let verified = authenticator.tokens().verify(token, &audiences, Freshness::Latest).await;
+    let mut status = match verified.map_err(TokenError::from) {
         Ok(claims) => {
             let common: Vec<&str> =
                 audiences.iter().copied().filter(|a| claims.aud.iter().any(|b| b == a)).collect();
             json!({ "authenticated": true, "user": user_of(&claims), "audiences": common })
         }
+        Err(error) if error.is_inconclusive() => return Err(error.status()),
         // Other token types implicitly have this server as their audience.
         Err(error) => match authenticator.authenticate_token(token, Freshness::Latest).await {
             Ok(user) if is_for_us => {
                 json!({ "authenticated": true, "user": user, "audiences": [issuer] })
             }
+            Err(error) if is_for_us && error.is_inconclusive() => return Err(error.status()),
             _ if !names_issuer(token, issuer) => json!({ "user": {}, "error": "invalid bearer token" }),
             _ => json!({ "user": {}, "error": error.to_string() }),
         },

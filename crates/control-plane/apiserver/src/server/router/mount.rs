@@ -96,7 +96,7 @@ impl Access for ChainAccess {
 /// Authenticates a request and passes it to the mount. There is no deadline, since bodies may be large.
 ///
 /// # Errors
-/// 429 if the user has too many requests in flight.
+/// 429 if the user has too many requests in flight, or a server error if the credentials cannot be checked.
 pub(super) async fn serve(
     chain: &Arc<HandlerChain>,
     mount: &dyn Mount,
@@ -104,8 +104,10 @@ pub(super) async fn serve(
     info: &RequestInfo,
     body: Body,
 ) -> Result<Response<Body>, Status> {
-    let Ok(user) = chain.identify(&basic_to_bearer(parts)).await else {
-        return Ok(mount.unauthorized());
+    let user = match chain.identify(&basic_to_bearer(parts)).await {
+        Ok(user) => user,
+        Err(status) if status.code >= 500 => return Err(status),
+        Err(_) => return Ok(mount.unauthorized()),
     };
     if mount.is_audited(&user, &parts.method) {
         audit_received(parts, info, &user).await;
