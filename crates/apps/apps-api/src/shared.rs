@@ -5,6 +5,7 @@ use std::sync::Arc;
 use coracle_util::fair::Turns;
 
 use crate::backends::{KeyValues, VolumeBackups};
+use crate::data::image_stores::ImageConfigs;
 use crate::uploads::Uploads;
 
 /// Requests that hold lists of objects in memory at a time, in total and for one namespace. Others wait.
@@ -21,6 +22,7 @@ pub(crate) struct Shared {
     pub(crate) key_values: Arc<dyn KeyValues>,
     pub(crate) backups: Arc<dyn VolumeBackups>,
     pub(crate) uploads: Uploads,
+    pub(crate) image_configs: ImageConfigs,
     pub(crate) lists: Turns,
     pub(crate) run_starts: Turns,
     pub(crate) sql_requests: Turns,
@@ -32,6 +34,7 @@ impl Shared {
             key_values,
             backups,
             uploads: Uploads::new(),
+            image_configs: ImageConfigs::new(),
             lists: Turns::new(LISTS_MAX, LISTS_PER_NAMESPACE_MAX),
             run_starts: Turns::new(RUN_STARTS_MAX, 1),
             sql_requests: Turns::new(SQL_REQUESTS_MAX, SQL_REQUESTS_PER_NAMESPACE_MAX),

@@ -11,8 +11,8 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coracle_cri::databases::v1::RunRequest;
 use coracle_cri::databases::v1::databases_client::DatabasesClient;
+use coracle_cri::databases::v1::{ImageConfigRequest, RunRequest};
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{COMPILING, Channel, Services, TERMINATION_EVENTS_ONLY};
@@ -166,6 +166,13 @@ impl Runtime {
         let mut client = (*self.databases).clone().max_decoding_message_size(coracle_cri::MESSAGE_BYTES_MAX);
         // An error in a user's SQL must not count as a runtime error in the metrics.
         Ok(await_response("RunDatabaseJob", DATABASE_TIMEOUT, Box::pin(client.run(request))).await?.json)
+    }
+
+    /// Reads the runtime configuration file of the image with this ID.
+    pub(crate) async fn image_config(&self, image: String) -> Result<Vec<u8>> {
+        let mut client = (*self.databases).clone();
+        let response = Box::pin(client.image_config(ImageConfigRequest { image }));
+        Ok(await_response("ImageConfig", QUERY_TIMEOUT, response).await?.content)
     }
 
     pub(crate) async fn version(&self) -> Result<cri::VersionResponse> {

@@ -112,6 +112,33 @@ fn configuration_selects_redis_and_volumes() {
     assert!(call("get,default,visits").starts_with("error: "));
 }
 
+#[test]
+fn only_stores_that_the_application_uses_can_be_edited() {
+    let Some(machine) = Cluster::local(&[], &[]) else { return };
+    fs::write(machine.path("web.wasm"), GUEST_P2).unwrap();
+    machine
+        .write("runtime-config.toml", "key_value_store.default = { type = 'volume', path = '/tmp/values' }");
+    let url = machine.deploy("coracle deploy web.wasm --file runtime-config.toml");
+    let error_of = |command: &str| format!("{:#}", machine.try_run(command).unwrap_err());
+
+    let error = error_of("coracle app kv set -a web key value");
+    assert!(error.contains("assigns it to Redis or a volume"), "{error}");
+    machine.run("coracle app kv set -a web --store other key value");
+    assert_eq!(machine.get(&format!("{url}/?get,other,key")), "value");
+
+    machine.write(
+        "spin.toml",
+        "spin_manifest_version = 2
+         application.name = 'spin'
+         trigger.http = [{route = '/...', component = 'c'}]
+         component.c = {source = 'web.wasm', key_value_stores = ['listed']}",
+    );
+    machine.deploy("coracle deploy spin.toml");
+    machine.run("coracle app kv set -a spin --store listed key value");
+    let error = error_of("coracle app kv set -a spin key value");
+    assert!(error.contains("key_value_stores"), "{error}");
+}
+
 const COUNTER: &str = "
 apiVersion: apps/v1
 kind: Deployment

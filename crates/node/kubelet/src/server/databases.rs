@@ -96,7 +96,7 @@ async fn request_for(
 }
 
 /// Pulls an image if it is missing, as it can be while an application is scaled to zero.
-async fn image_id(host: &Host, name: &str, namespace: &str) -> Result<String, CallError> {
+pub(super) async fn image_id(host: &Host, name: &str, namespace: &str) -> Result<String, CallError> {
     if let Some(image) = host.runtime.image_status_for(name, namespace).await? {
         return Ok(image.id);
     }

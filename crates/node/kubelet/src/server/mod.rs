@@ -6,6 +6,7 @@
 mod connect;
 mod container_logs;
 mod databases;
+mod image_config;
 mod local;
 mod log_files;
 mod modules;
@@ -197,6 +198,7 @@ fn router(host: Arc<Host>) -> Router {
         .route("/volumes/{name}", get(volumes::save).put(volumes::restore))
         .route("/volumes/{name}/digest", get(volumes::digest))
         .route("/volumes/{name}/sql", post(volumes::sql))
+        .route("/imageConfig", get(image_config::serve))
         .route("/configz", get(monitoring::configz))
         .route("/stores", get(stores::list))
         .route("/stores/{*name}", axum::routing::delete(stores::delete))

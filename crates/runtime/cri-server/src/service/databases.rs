@@ -5,7 +5,9 @@ use std::sync::Arc;
 use coracle_containers::backend::PodParts;
 use coracle_containers::databases::{DatabaseJob, Operation};
 use coracle_cri::databases::v1::databases_server::Databases;
-use coracle_cri::databases::v1::{RunRequest, RunResponse, run_request};
+use coracle_cri::databases::v1::{
+    ImageConfigRequest, ImageConfigResponse, RunRequest, RunResponse, run_request,
+};
 use coracle_host_interfaces::maintenance::{CONFIG_BYTES_MAX, CONFIG_PATH};
 use coracle_images::Store;
 use coracle_util::fair::Turns;
@@ -27,6 +29,11 @@ impl DatabaseService {
     pub(crate) fn new(node: Arc<NodeRuntime>) -> Self {
         Self { node, turns: Turns::new(JOBS_MAX, NAMESPACE_JOBS_MAX) }
     }
+
+    async fn read_config(&self, image: String) -> Result<Vec<u8>, Status> {
+        let images = self.node.images.clone();
+        tokio::task::spawn_blocking(move || image_config(&images, &image)).await.map_err(unreadable)?
+    }
 }
 
 #[tonic::async_trait]
@@ -38,12 +45,10 @@ impl Databases for DatabaseService {
             run_request::Operation::Backup(backup) => {
                 Operation::Backup { path: backup.path.into(), destination: backup.destination.into() }
             }
-            run_request::Operation::Command(command) => {
-                let images = self.node.images.clone();
-                let image = command.image;
-                let read = tokio::task::spawn_blocking(move || image_config(&images, &image)).await;
-                Operation::Command { json: command.json, image_config: read.map_err(unreadable)?? }
-            }
+            run_request::Operation::Command(command) => Operation::Command {
+                json: command.json,
+                image_config: self.read_config(command.image).await?,
+            },
         };
         let job =
             DatabaseJob { namespace, volume: volume.into(), capacity_file: capacity_file.into(), operation };
@@ -55,6 +60,14 @@ impl Databases for DatabaseService {
             on_volumes_lost: Box::new(|| {}),
         };
         Ok(Response::new(RunResponse { json: self.node.backend.run_database_job(parts, job).await? }))
+    }
+
+    async fn image_config(
+        &self,
+        request: Request<ImageConfigRequest>,
+    ) -> Result<Response<ImageConfigResponse>, Status> {
+        let content = self.read_config(request.into_inner().image).await?;
+        Ok(Response::new(ImageConfigResponse { content }))
     }
 }
 
