@@ -272,12 +272,29 @@ async fn collects_only_uploaded_images_without_another_use() -> Result<()> {
     let image = used["image"].as_str().context("no image")?;
     admin.expect(201, &format!("PUT default/apps/other?image={image}"), b"").await?;
 
+    // A workload without replicas counts too, in any namespace.
+    let idle = admin.expect(200, "PUT default/apps/web", &[CLI, b"\0\x02\x01x".as_slice()].concat()).await?;
+    let template = json!({
+        "metadata": {"labels": {"app": "idle"}},
+        "spec": {"containers": [{"name": "c", "image": idle["image"]}]},
+    });
+    let spec = json!({"replicas": 0, "selector": {"matchLabels": {"app": "idle"}}, "template": template});
+    let deployment = json!({"metadata": {"name": "idle"}, "spec": spec});
+    let deployments = Api::<Deployment>::namespaced(cluster.client(), "kube-public");
+    deployments.create(&Default::default(), &serde_json::from_value(deployment)?).await?;
+
     let read_unused = format!("GET {}", manifest_path(&unused)?);
     admin.expect(200, &read_unused, b"").await?;
     admin.expect(200, "DELETE default/apps/web", b"").await?;
     eventually("the unused image to be deleted", || admin.expect(404, &read_unused, b"")).await?;
-    for app in [&tagged, &used] {
+    for app in [&tagged, &used, &idle] {
         admin.expect(200, &format!("GET {}", manifest_path(app)?), b"").await?;
+    }
+
+    // The registry's garbage collection keeps the same images.
+    let in_use = coracle_apps_controller::images_in_use(&cluster.client()).await?;
+    for app in [&used, &idle] {
+        ensure!(in_use.iter().any(|image| app["image"] == image.to_string()), "{in_use:?}");
     }
     cluster.stop().await;
     Ok(())

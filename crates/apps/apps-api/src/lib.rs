@@ -44,7 +44,6 @@ pub use application::{Application, ReleaseState, ReleaseSummary, State};
 pub use backends::{Backup, KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues, VolumeBackups};
 pub use caller::{ApiServer, Handler};
 pub use data::restore::Restored;
-pub use deploy::images::release_images;
 pub use id::AppId;
 pub use invalid::invalid_setting;
 pub use runs::{Output, Run, RunReason, RunState};

@@ -1,22 +1,20 @@
 //! Deletes the uploaded images that no App, release or workload uses.
 //!
-//! An image counts as uploaded if its only tag is `upload-` and the start of its digest. It is private to its namespace,
-//! so only uses in that namespace count. The registry retains an image that was just pushed, which covers the time until
-//! the App refers to it. Nothing is deleted after a failed read.
+//! An image counts as uploaded if its only tag is `upload-` and the start of its digest. The registry retains an image
+//! that was just pushed, which covers the time until the App refers to it. Nothing is deleted after a failed read.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coracle_apps_types::{App, Release, names};
 use coracle_client::driver::Queue;
 use coracle_client::{Delta, Informer, Informers, Object};
-use coracle_images::{CLUSTER_REGISTRY, Digest, Reference};
+use coracle_images::{Digest, Reference};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodTemplateSpec, ReplicationController};
-use serde_json::Value;
 use tokio::time::sleep;
 
+use crate::image_uses::{in_registry, in_unwatched_kinds, strings};
 use crate::registry;
 
 /// The index of objects by each uploaded image that they use, as `REPOSITORY:TAG`.
@@ -28,9 +26,6 @@ const RETRY_MAX: Duration = Duration::from_secs(3600);
 /// The delays before the first sweep of all repositories, and between sweeps.
 const FIRST_SWEEP: Duration = Duration::from_secs(60);
 const SWEEP_PERIOD: Duration = Duration::from_secs(6 * 3600);
-/// The kinds that no controller caches, and whose objects are therefore listed. The second is optional.
-const UNCACHED: [(&str, &str); 2] =
-    [("api/v1", "podtemplates"), ("apis/core.spinkube.dev/v1alpha1", "spinapps")];
 
 /// Why a repository could not be checked.
 #[derive(Debug, thiserror::Error)]
@@ -84,8 +79,7 @@ pub(crate) async fn run(client: kube::Client, informers: Informers) {
 impl Collector {
     /// Indexes a kind by its images, and checks a repository when the kind's last use of an image there ends.
     async fn track<K: Object>(&mut self, informer: Informer<K>, images: fn(&K) -> Vec<&str>) {
-        let keys =
-            move |object: &K| uploads(object.meta().namespace.as_deref().unwrap_or_default(), images(object));
+        let keys = move |object: &K| uploads(in_registry(images(object)));
         informer.add_index(BY_UPLOAD, keys);
         informer.synced().await;
 
@@ -136,7 +130,9 @@ impl Collector {
 
     /// Deletes the unused uploads of a repository. Returns whether none remains.
     async fn collect(&self, repository: &str) -> Result<bool, Error> {
-        let Some((namespace, _)) = repository.split_once('/') else { return Ok(true) };
+        if !repository.contains('/') {
+            return Ok(true);
+        }
         let is_unused = |tag: &str| !self.users.iter().any(|is_used| is_used(&format!("{repository}:{tag}")));
         let mut tags = registry::list(&self.client, &format!("/v2/{repository}/tags/list"), "tags").await?;
         tags.retain(|tag| tag.starts_with(names::UPLOAD_TAG_PREFIX) && is_unused(tag));
@@ -144,7 +140,7 @@ impl Collector {
             return Ok(true);
         }
 
-        let uncached = self.uncached_uses(namespace).await?;
+        let uncached = uploads(in_unwatched_kinds(&self.client).await?);
         let mut is_clean = true;
         for tag in tags.iter().filter(|tag| !uncached.contains(&format!("{repository}:{tag}"))) {
             let manifest = registry::read(&self.client, &format!("/v2/{repository}/manifests/{tag}")).await?;
@@ -155,29 +151,12 @@ impl Collector {
         }
         Ok(is_clean)
     }
-
-    async fn uncached_uses(&self, namespace: &str) -> Result<BTreeSet<String>, Error> {
-        let mut keys = BTreeSet::new();
-        for (api, resource) in UNCACHED {
-            let request =
-                http::Request::get(format!("/{api}/namespaces/{namespace}/{resource}")).body(Vec::new());
-            match self.client.request::<Value>(request.map_err(kube::Error::HttpError)?).await {
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                list => keys.extend(uploads(namespace, strings(&list?))),
-            }
-        }
-        Ok(keys)
-    }
 }
 
-/// The keys of those images that can be uploads of this namespace.
-fn uploads(namespace: &str, images: Vec<&str>) -> Vec<String> {
-    let own = images.into_iter().filter(|image| image.starts_with(CLUSTER_REGISTRY));
-    let own = own
-        .filter_map(|image| image.parse::<Reference>().ok())
-        .filter(|image| image.owner() == Some(namespace));
+/// The keys of those images that can be uploads.
+fn uploads(images: impl IntoIterator<Item = Reference>) -> Vec<String> {
     let mut keys = Vec::new();
-    for image in own {
+    for image in images {
         let by_tag = image.tag().filter(|tag| tag.starts_with(names::UPLOAD_TAG_PREFIX)).map(str::to_owned);
         let by_digest = image.digest().as_ref().map(upload_tag);
         keys.extend(by_tag.into_iter().chain(by_digest).map(|tag| format!("{}:{tag}", image.path())));
@@ -206,16 +185,6 @@ fn of_pod(spec: Option<&PodSpec>) -> Vec<&str> {
         .collect()
 }
 
-/// In an object without a known type, any string can name an image.
-fn strings(value: &Value) -> Vec<&str> {
-    match value {
-        Value::String(text) => vec![text],
-        Value::Array(items) => items.iter().flat_map(strings).collect(),
-        Value::Object(fields) => fields.values().flat_map(strings).collect(),
-        _ => Vec::new(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -223,12 +192,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_uses_by_tag_and_digest_within_the_namespace() {
+    fn finds_uses_by_tag_and_digest_in_the_cluster_registry() {
         let digests = [0, 1, 2, 3].map(|byte| Digest::of(&[byte]));
         let spec = json!({
             "containers": [
                 {"name": "a", "image": format!("coracle.local/a/web@{}", digests[0])},
-                {"name": "b", "image": format!("coracle.local/other/web@{}", digests[3])},
+                {"name": "b", "image": format!("coracle.local.test/a/web@{}", digests[3])},
             ],
             "initContainers": [{"name": "c", "image": format!("coracle.local/a/web:{}", upload_tag(&digests[1]))}],
             "volumes": [{"name": "d", "image": {"reference": format!("coracle.local/a/web:v1@{}", digests[2])}}],
@@ -236,6 +205,6 @@ mod tests {
         let spec: PodSpec = serde_json::from_value(spec).unwrap();
         let expected: Vec<_> =
             digests[..3].iter().map(|digest| format!("a/web:{}", upload_tag(digest))).collect();
-        assert_eq!(uploads("a", of_pod(Some(&spec))), expected);
+        assert_eq!(uploads(in_registry(of_pod(Some(&spec)))), expected);
     }
 }

@@ -4,6 +4,7 @@
 //! - `plan` decides what to write.
 //! - `expiry` deletes previews.
 //! - `collector` deletes images. It and `inputs` reach the cluster's registry through `registry`.
+//! - `image_uses` lists the images of workloads, also for the registry's garbage collection.
 //!
 //! The controller acts with its own permissions. Admission of the App has checked what its author may use.
 
@@ -13,6 +14,7 @@ mod caches;
 mod collector;
 mod controller;
 mod expiry;
+mod image_uses;
 mod inputs;
 mod plan;
 mod registry;
@@ -28,6 +30,8 @@ use coracle_util::clock::Clock;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
 use tokio_util::sync::CancellationToken;
+
+pub use self::image_uses::images_in_use;
 
 /// The controller's name in `--controllers`, logs and metrics.
 pub const NAME: &str = "app-controller";

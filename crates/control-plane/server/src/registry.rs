@@ -6,6 +6,7 @@ use std::error::Error;
 use std::sync::Arc;
 
 use axum::body::Body;
+use coracle_api::user::UserInfo;
 use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_images::{CLUSTER_REGISTRY, ClusterRegistry, Reference};
@@ -36,21 +37,23 @@ pub(crate) fn mount(service: Service) -> Arc<dyn Mount> {
     Arc::new(RegistryMount(service))
 }
 
-/// Makes a registry keep the images of applications' releases. The result must live as long as the server.
-pub(crate) fn retain_releases(
+/// Makes a registry keep the images that workloads name. The result must live as long as the server.
+pub(crate) fn retain_used_images(
     service: &Service,
     handler: coracle_apps_api::Handler,
 ) -> Arc<dyn RetainedImages> {
-    let images: Arc<dyn RetainedImages> = Arc::new(ReleaseImages(handler));
+    let user = UserInfo::new("system:registry", [UserInfo::MASTERS]);
+    let client = coracle_client::in_process(handler, user, "coracle-registry");
+    let images: Arc<dyn RetainedImages> = Arc::new(UsedImages(client));
     service.set_retained(&images);
     images
 }
 
-struct ReleaseImages(coracle_apps_api::Handler);
+struct UsedImages(kube::Client);
 
-impl RetainedImages for ReleaseImages {
+impl RetainedImages for UsedImages {
     fn list(&self) -> BoxFuture<'_, Result<HashSet<Reference>, Box<dyn Error + Send + Sync>>> {
-        Box::pin(async move { coracle_apps_api::release_images(self.0.clone()).await.map_err(Into::into) })
+        Box::pin(async move { coracle_apps_controller::images_in_use(&self.0).await.map_err(Into::into) })
     }
 }
 
@@ -122,7 +125,7 @@ impl coracle_registry::Access for Authorizer<'_> {
     }
 
     fn is_anonymous(&self) -> bool {
-        self.0.user().in_group(coracle_api::user::UserInfo::UNAUTHENTICATED)
+        self.0.user().in_group(UserInfo::UNAUTHENTICATED)
     }
 }
 

@@ -67,7 +67,7 @@ pub struct Server {
     /// Keeps alive the client that `ExpiredCertApi` holds weakly.
     _node_reader: Arc<kube::Client>,
     /// The registry has only a weak reference.
-    _release_images: Arc<dyn coracle_registry::RetainedImages>,
+    _used_images: Arc<dyn coracle_registry::RetainedImages>,
     client_metrics: ServerClientMetrics,
     _build_info: Registration,
     /// `None` with an external etcd, which serves its own metrics.
@@ -124,7 +124,7 @@ impl Server {
         };
         let mut renewals = std::mem::take(&mut membership.renewals);
         let api = service.handle();
-        let release_images = crate::registry::retain_releases(&registry, api.router().into_fn());
+        let used_images = crate::registry::retain_used_images(&registry, api.router().into_fn());
         let url = format!("https://{}", reachable(api.local_addr()));
         let kubeconfig = config.dir.join("kubeconfig");
         let server_url = url.clone();
@@ -194,7 +194,7 @@ impl Server {
             informers,
             start_record,
             _node_reader: watcher,
-            _release_images: release_images,
+            _used_images: used_images,
             client_metrics,
             _build_info: register_build_info(&config.metrics, config.overrides.served_apis.version()),
             _status_metrics: status.register_metrics(&config.metrics),

@@ -1,12 +1,10 @@
 //! Changes an App, and waits for the controller to act on the change.
 //!
-//! - `images` keeps the images of releases in the registry.
 //! - `update` derives a new spec from a request, and `secrets` the Secret for secret variables.
 //! - `rollback` derives a spec from an earlier release.
 //! - `precondition` evaluates `If-Match`.
 //! - `wait` watches the App's status, and `probe` confirms that a gateway routes to it.
 
-pub(crate) mod images;
 pub(crate) mod precondition;
 mod probe;
 pub(crate) mod rollback;
