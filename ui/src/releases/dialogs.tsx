@@ -179,6 +179,15 @@ export function DeleteAppDialog({ object: { metadata }, onClose }: ActionProps) 
       <Checkbox isSelected={deleteData} onChange={setDeleteData}>
         Also delete its volume and key-value data
       </Checkbox>
+      {deleteData && (
+        <p>
+          No later application can reach this data. Only a cluster administrator can still recover volume backups for 30
+          days, key-value data until the cluster backups that contain it are deleted (scheduled ones after 60 hours by
+          default), a volume on an offline node until it reconnects, node-local stores until this name runs on their
+          node again, and logs until newer ones displace them. Host directories and claims that the application did not
+          create are not deleted.
+        </p>
+      )}
     </ConfirmDialog>
   );
 }

@@ -207,7 +207,8 @@ struct ReleaseOption {
 #[serde(default, rename_all = "camelCase")]
 struct DeleteOptions {
     /// Also deletes the volume and the key-value data, even if the application no longer exists. Those of a preview are
-    /// always deleted.
+    /// always deleted. No later application can reach their backups or node-local stores. The response's `message` lists
+    /// what an administrator can still recover.
     delete_data: bool,
 }
 
@@ -403,16 +404,20 @@ async fn delete(
     let mut has_existed = deploy::delete(&caller, &id, &precondition).await?;
     let privileged = caller.privileged();
     let deletes_data = delete_data || names::original_of(&id.name).is_some();
-    // The key-value stores of an unrelated workload with the same name must not be deleted.
-    if deletes_data && deploy::name_conflict(&privileged, &id).await?.is_none() {
+    if deletes_data {
         has_existed |= data::delete(&privileged, &*caller.shared.key_values, &id).await?;
         password::forget(&privileged, &id).await?;
     }
     if !has_existed {
-        return Err(application::not_found(&id).into());
+        let mut status = application::not_found(&id);
+        if delete_data {
+            status.message.push_str("; any backups and node-local stores with its name are now out of reach");
+        }
+        return Err(status.into());
     }
     let details = Details { name: id.name, kind: "apps".to_owned(), ..Details::default() };
-    Ok(Outcome(Status::success(Some(details))).into())
+    let message = if deletes_data { data::REMAINING_COPIES.to_owned() } else { String::new() };
+    Ok(Outcome(Status { message, ..Status::success(Some(details)) }).into())
 }
 
 async fn list_releases(

@@ -21,6 +21,14 @@ use crate::caller::{Client, collection_path, named_path};
 use crate::deploy;
 use crate::id::AppId;
 
+/// Tells the user what a deletion leaves behind.
+pub(crate) const REMAINING_COPIES: &str = "no later application can reach the deleted data. \
+    Only a cluster administrator can still recover volume backups for 30 days, key-value data until the \
+    cluster backups that contain it are deleted (scheduled ones after 60 hours by default), a volume on an \
+    offline node until it reconnects, node-local stores until this name runs on their node again, and logs \
+    until newer ones displace them. Host directories and claims that the application did not create are not \
+    deleted";
+
 /// Label of the record of a preview: the UID of its namespace.
 const NAMESPACE_UID_LABEL: &str = "apps.coracle.dev/namespace-uid";
 /// The records of one application's previews that remain after their preview. Older ones are deleted, which is safe

@@ -14,7 +14,7 @@ use coracle_api::status::Status;
 use coracle_apps_types::{Release, names};
 use k8s_openapi::api::core::v1::Secret;
 
-pub(crate) use self::deletion::delete;
+pub(crate) use self::deletion::{REMAINING_COPIES, delete};
 use crate::caller::{Client, named_path};
 use crate::id::AppId;
 use crate::invalid::conflict;

@@ -101,7 +101,7 @@ pub enum AppCommand {
         /// The application.
         #[command(flatten)]
         name: AppName,
-        /// Also permanently delete the volume and the key-value data.
+        /// Also delete the volume and the key-value data, and put their backups out of reach of later applications.
         #[arg(long)]
         delete_data: bool,
     },

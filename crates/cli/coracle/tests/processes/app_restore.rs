@@ -1,9 +1,10 @@
-//! Tests of `coracle app restore` with a lost node that returns.
+//! Tests of `coracle app restore` with a lost node that returns, and after an application is deleted.
 
 use std::fs;
 
 use crate::harness::{AGENTS, GUEST_P2, Machines, SERVERS};
 
+const COUNTER: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/counter.wasm");
 const SERVER: &str = SERVERS[0];
 const RESTORE: &str = "KUBECONFIG=editor coracle app restore -a web --file";
 const VOLUME: &str = "kubectl get pvc web-data -o jsonpath={.spec.volumeName}";
@@ -86,4 +87,38 @@ fn repeated_restores_complete() {
     for _ in 0..12 {
         cluster.run("coracle app restore -a web");
     }
+}
+
+#[tokio::test]
+async fn only_retained_data_reaches_a_later_application() {
+    let Some(cluster) = crate::harness::Cluster::local(&[], &[]) else { return };
+    fs::write(cluster.path("counter.wasm"), COUNTER).unwrap();
+    let deploy = "coracle deploy counter.wasm --name counter --type job --volume 1Mi --key-value-store node";
+    let count = || cluster.run("coracle run -a counter").split_whitespace().next().unwrap().to_owned();
+    let backups = || cluster.run("coracle app backup list -a counter");
+    cluster.run(deploy);
+    assert_eq!(count(), "1");
+    let backup = cluster.run("coracle app backup create -a counter");
+    let download = "coracle app backup download -a counter --file saved.tgz 2>&1";
+    cluster.run(download);
+    assert!(cluster.run(&format!("{download} || true")).contains("saved.tgz already exists"));
+
+    cluster.run("coracle app delete counter");
+    cluster.run(deploy);
+    assert_eq!(count(), "2");
+    assert!(backups().contains(&backup));
+
+    let printed = cluster.run("coracle app delete counter --delete-data 2>&1");
+    assert!(!backups().contains(&backup));
+    assert!(printed.contains("administrator") && printed.contains("30 days"), "{printed}");
+    cluster.until("echo \"<$(kubectl get pvc -o name)>\"", "<>").await;
+    cluster.run(deploy);
+    assert_eq!(count(), "1");
+    let restore = format!("coracle app restore -a counter --backup {backup} 2>&1 || true");
+    assert!(cluster.run(&restore).contains("not found"));
+    assert!(cluster.run("coracle backup list --volumes").contains(&backup));
+
+    // The later application has its own backups and stores.
+    cluster.run("coracle app backup create -a counter && coracle app restore -a counter");
+    assert_eq!(count(), "2");
 }

@@ -153,7 +153,11 @@ async fn delete(client: &AppClient, delete_data: bool, format: AppOutput) -> Res
     let status = status.with_context(|| format!("failed to delete {name}"))?;
     workers::warn_about_others(client, &[]).await;
     if delete_data || coracle_apps_types::names::original_of(name).is_some() {
-        return output::print(format, &status, &format!("deleted {name} and its data"));
+        output::print(format, &status, &format!("deleted {name} and its data"))?;
+        if let Some(message) = status["message"].as_str().filter(|message| !message.is_empty()) {
+            terminal::note(message);
+        }
+        return Ok(());
     }
     output::print(format, &status, &format!("deleted {name}"))?;
     let command = client.command("delete --delete-data");
