@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use coracle_apps_types::{App, GROUP, History, Phase, Release, Strategy, names};
 use coracle_client::driver::{Controller, Driver, PlanOutcome, Queue, SnapshotError};
-use coracle_client::{Api, Delta, Informers, Object, ObjectKey};
+use coracle_client::{Api, Delta, Informer, Informers, Object, ObjectKey};
+use coracle_host_ownership::index::ClaimIndex;
 use coracle_objects::action::Plan;
 use coracle_objects::autonomy::is_node_away;
 use coracle_objects::gateway::nodes::GatewayNode;
@@ -16,6 +17,7 @@ use coracle_objects::storage::claim::volume_of;
 use coracle_objects::storage::local_volume::node_of;
 use coracle_objects::{device, object};
 use coracle_util::clock::Clock;
+use futures::stream::{BoxStream, StreamExt as _};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, ResourceQuota};
 use k8s_openapi::api::networking::v1::Ingress;
@@ -35,11 +37,42 @@ pub(crate) struct Apps {
     clock: Clock,
     /// The result of [`Caches::gateway`], which reads all gateways.
     gateway: Arc<Mutex<Option<GatewayNode>>>,
+    route_claims: RouteClaims,
     timers: Mutex<HashMap<ObjectKey, Timer>>,
     rejections: Mutex<HashMap<ObjectKey, Vec<Rejection>>>,
 }
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock) -> Driver<Apps> {
+/// The latest claims of the Gateway API's objects. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct RouteClaims(Arc<Mutex<Arc<ClaimIndex>>>);
+
+impl RouteClaims {
+    /// Records each change, which can take a host from any App or free one.
+    pub(crate) async fn follow(
+        self,
+        mut changes: BoxStream<'static, ClaimIndex>,
+        apps: Informer<App>,
+        queue: Queue<ObjectKey>,
+    ) {
+        while let Some(claims) = changes.next().await {
+            if *self.latest() != claims {
+                *self.0.lock() = Arc::new(claims);
+                enqueue_all(apps.list(), &queue);
+            }
+        }
+    }
+
+    fn latest(&self) -> Arc<ClaimIndex> {
+        Arc::clone(&self.0.lock())
+    }
+}
+
+pub(crate) fn driver(
+    client: &kube::Client,
+    informers: &Informers,
+    route_claims: RouteClaims,
+    clock: Clock,
+) -> Driver<Apps> {
     let caches = Caches::new(informers);
     let gateway = Arc::new(Mutex::new(None));
     let controller = Apps {
@@ -47,6 +80,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
         caches: caches.clone(),
         clock: clock.clone(),
         gateway: Arc::clone(&gateway),
+        route_claims,
         timers: Mutex::default(),
         rejections: Mutex::default(),
     };
@@ -367,6 +401,7 @@ impl Apps {
         }
         let hosts = plan::candidate_hosts(app, &routing);
         routing.ingresses = caches.overlapping_ingresses(&hosts);
+        routing.route_claims = self.route_claims.latest();
         if plan::issuer(app, &routing).is_some() {
             let secrets = hosts.iter().map(|host| plan::certificate_secret(app, host));
             routing.certificates =

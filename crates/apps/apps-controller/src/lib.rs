@@ -24,9 +24,11 @@ use std::time::Duration;
 use coracle_apps_types::App;
 use coracle_apps_types::run::RunKind;
 use coracle_client::{Api, Informers};
+use coracle_host_ownership::index::ClaimIndex;
 use coracle_metrics::Registry;
 use coracle_util::backoff::Backoff;
 use coracle_util::clock::Clock;
+use futures::stream::BoxStream;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
 use tokio_util::sync::CancellationToken;
@@ -46,6 +48,8 @@ pub struct Config {
     pub client: kube::Client,
     /// The shared informers.
     pub informers: Informers,
+    /// The hosts that the Gateway API's objects claim, whenever they may have changed. It is polled once Apps are used.
+    pub route_claims: BoxStream<'static, ClaimIndex>,
     /// Where the controller reports its metrics.
     pub metrics: Registry,
     /// The clock for planning.
@@ -55,18 +59,20 @@ pub struct Config {
 /// Runs the controller until `stop` is canceled. It watches only Apps and runs until one exists, and nothing if the API
 /// server does not serve Apps.
 pub async fn run(config: Config, stop: CancellationToken) {
-    if stop.run_until_cancelled(wait_until_used(&config)).await.is_none() {
+    let Config { client, informers, route_claims, metrics, clock } = config;
+    if stop.run_until_cancelled(wait_until_used(&client, &informers)).await.is_none() {
         return;
     }
-    let Config { client, informers, metrics, clock } = config;
-    let driver = controller::driver(&client, &informers, clock.clone()).metrics(&metrics);
+    let claims = controller::RouteClaims::default();
+    let driver = controller::driver(&client, &informers, claims.clone(), clock.clone()).metrics(&metrics);
+    let claims = stop.run_until_cancelled(claims.follow(route_claims, informers.get(), driver.queue()));
     let expiry = stop.run_until_cancelled(expiry::run(client.clone(), informers.get(), clock));
     let collector = stop.run_until_cancelled(collector::run(client, informers));
-    tokio::join!(driver.run(stop.clone()), expiry, collector);
+    tokio::join!(driver.run(stop.clone()), claims, expiry, collector);
 }
 
-async fn wait_until_used(config: &Config) {
-    let apps = Api::<App>::all(config.client.clone());
+async fn wait_until_used(client: &kube::Client, informers: &Informers) {
+    let apps = Api::<App>::all(client.clone());
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     while let Err(error) = apps.list_metadata(&ListParams::default().limit(1)).await {
         if matches!(&error, kube::Error::Api(status) if status.code == 404) {
@@ -75,9 +81,9 @@ async fn wait_until_used(config: &Config) {
         tracing::debug!(%error, "failed to list Apps, retrying");
         backoff.sleep().await;
     }
-    let mut apps = config.informers.get::<App>().subscribe();
+    let mut apps = informers.get::<App>().subscribe();
     // The image of a run has to be collected, even if there is no App.
-    let mut jobs = config.informers.get::<Job>().subscribe();
+    let mut jobs = informers.get::<Job>().subscribe();
     loop {
         tokio::select! {
             Some(_) = apps.next() => return,

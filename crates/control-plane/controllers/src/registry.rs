@@ -96,6 +96,10 @@ fn start_apps(manager: &mut Manager) {
     let config = coracle_apps_controller::Config {
         client: manager.client.clone(),
         informers: manager.informers.clone(),
+        route_claims: coracle_gateway_informers::watch_claims(
+            manager.client.clone(),
+            manager.informers.clone(),
+        ),
         metrics: manager.config.metrics.clone(),
         clock: manager.config.clock.clone(),
     };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use coracle_client::driver::{Controller, Driver};
 use coracle_client::informer::{Delta, Informer, Informers, Object};
 use coracle_host_ownership::claims;
+use coracle_host_ownership::index::ClaimIndex;
 use coracle_host_ownership::owners::HostOwners;
 use coracle_objects::device::trusted_addresses;
 use coracle_objects::gateway::GROUP;
@@ -89,6 +90,12 @@ pub fn watch_when_used(client: kube::Client, informers: Informers) -> BoxStream<
     futures::stream::once(started).flat_map(|api| api.changes().map(move |()| api.clone())).boxed()
 }
 
+/// Yields the hosts that listeners and routes claim whenever they may have changed, once the Gateway API is used.
+pub fn watch_claims(client: kube::Client, informers: Informers) -> BoxStream<'static, ClaimIndex> {
+    let claims = |cached: GatewayApi| ClaimIndex::new(api::claims(&cached.objects_without_owners(), &cached));
+    watch_when_used(client, informers).map(claims).boxed()
+}
+
 /// The current owners of all hosts. Waits for the informers to sync.
 pub fn host_owners<'a>(client: &'a kube::Client, informers: &'a Informers) -> BoxFuture<'a, HostOwners> {
     Box::pin(host_owners_inner(client, informers))
@@ -167,7 +174,15 @@ impl GatewayApi {
     /// A snapshot of the cached objects.
     #[must_use]
     pub fn objects(&self) -> Objects {
-        let mut objects = Objects {
+        let mut objects = self.objects_without_owners();
+        let ingresses = self.ingresses.list();
+        let classes = self.ingress_classes.list();
+        objects.owners = claims::host_owners(&ingresses, &classes, api::claims(&objects, self));
+        objects
+    }
+
+    fn objects_without_owners(&self) -> Objects {
+        Objects {
             classes: self.classes.list(),
             gateways: self.gateways.list(),
             listener_sets: self.listener_sets.list(),
@@ -177,11 +192,7 @@ impl GatewayApi {
             grants: self.grants.list(),
             policies: self.policies.list(),
             owners: HostOwners::default(),
-        };
-        let ingresses = self.ingresses.list();
-        let classes = self.ingress_classes.list();
-        objects.owners = claims::host_owners(&ingresses, &classes, api::claims(&objects, self));
-        objects
+        }
     }
 
     /// Yields at once, and whenever a translation's result may have changed. Pending changes are coalesced.

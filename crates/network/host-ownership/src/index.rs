@@ -1,11 +1,12 @@
 //! The keys of an informer index that finds the Ingresses that matter to some hosts. Only those Ingresses decide who
 //! owns these hosts and how they are routed, so the cost of a change need not depend on the number of Ingresses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::networking::v1::Ingress;
 
 use crate::nginx::{redirects_www, www_counterpart};
+use crate::owners::{Claim, Claimant};
 
 /// The name of the index.
 pub const BY_HOST: &str = "host";
@@ -54,4 +55,44 @@ pub fn route_keys(hosts: &BTreeSet<String>) -> BTreeSet<String> {
     let mut keys = owner_keys(hosts);
     keys.insert(String::new());
     keys
+}
+
+/// The claims of the Gateway API's objects by name, which outlive those objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClaimIndex(BTreeMap<String, Vec<IndexedClaim>>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct IndexedClaim {
+    since: i64,
+    namespace: String,
+    gateway_namespace: String,
+}
+
+impl ClaimIndex {
+    /// Indexes claims.
+    pub fn new(claims: Vec<Claim<'_>>) -> Self {
+        let mut index = Self::default();
+        for Claim { since, claimant, name } in claims {
+            index.0.entry(name).or_default().push(IndexedClaim {
+                since,
+                namespace: claimant.namespace.to_owned(),
+                gateway_namespace: claimant.gateway_namespace.to_owned(),
+            });
+        }
+        index
+    }
+
+    /// The claims that decide who owns these hosts.
+    pub fn overlapping(&self, hosts: &[String]) -> Vec<Claim<'_>> {
+        let mut claims = Vec::new();
+        for name in owner_keys(hosts) {
+            for IndexedClaim { since, namespace, gateway_namespace } in
+                self.0.get(&name).into_iter().flatten()
+            {
+                let claimant = Claimant { namespace, gateway_namespace };
+                claims.push(Claim { since: *since, claimant, name: name.clone() });
+            }
+        }
+        claims
+    }
 }

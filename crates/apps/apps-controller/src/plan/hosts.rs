@@ -46,7 +46,8 @@ pub(super) struct Host {
 
 impl Hosts {
     pub(super) fn new(app: &App, routing: &Routing) -> Self {
-        let owners = claims::host_owners(&routing.ingresses, &routing.classes, Vec::new());
+        let route_claims = routing.route_claims.overlapping(&candidate_hosts(app, routing));
+        let owners = claims::host_owners(&routing.ingresses, &routing.classes, route_claims);
         let conflict = |host: &str| conflict(app, routing, &owners, host);
 
         let choose = |[short, long]: [String; 2]| if conflict(&short).is_none() { short } else { long };
@@ -223,6 +224,8 @@ fn namespace(metadata: &ObjectMeta) -> &str {
 mod tests {
     use std::sync::Arc;
 
+    use coracle_host_ownership::index::ClaimIndex;
+    use coracle_host_ownership::owners::Claim;
     use coracle_objects::gateway::nodes::OpenPorts;
     use serde_json::json;
 
@@ -247,6 +250,25 @@ mod tests {
             assert_eq!(default_domains(&App::default(), &routing).join(" "), expected);
             assert_eq!(issuer(&App::default(), &routing), expected_issuer);
         }
+    }
+
+    #[test]
+    fn a_route_of_another_namespace_takes_a_host() {
+        let claims = [("other", "a.test"), ("other", "*.b.test"), ("default", "c.test")];
+        let claims = claims.map(|(namespace, name)| Claim {
+            since: 0,
+            claimant: Claimant::namespace(namespace),
+            name: name.to_owned(),
+        });
+        let routing =
+            Routing { route_claims: Arc::new(ClaimIndex::new(claims.into())), ..Routing::default() };
+        let mut app = App::default();
+        app.metadata.namespace = Some("default".to_owned());
+        app.spec.hosts = ["a.test", "www.b.test", "c.test", "d.test"].map(str::to_owned).into();
+
+        let hosts = Hosts::new(&app, &routing);
+        let routed: Vec<_> = hosts.routed().map(|host| host.name.as_str()).collect();
+        assert_eq!(routed, ["c.test", "d.test"]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use coracle_apps_types::{App, History, ImageTraits, Phase, Release};
+use coracle_host_ownership::index::ClaimIndex;
 use coracle_objects::gateway::nodes::GatewayNode;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
@@ -91,6 +92,8 @@ pub(crate) struct Routing {
     pub(crate) classes: Vec<Arc<IngressClass>>,
     /// The Ingresses of all namespaces whose hosts overlap with the App's.
     pub(crate) ingresses: Vec<Arc<Ingress>>,
+    /// The hosts that Gateways and their routes claim.
+    pub(crate) route_claims: Arc<ClaimIndex>,
     pub(crate) certificates: Vec<Arc<Secret>>,
     /// The warnings about the App's Ingress.
     pub(crate) events: Vec<Arc<Event>>,

@@ -176,6 +176,26 @@ fn broken_host_is_reported_and_blocks_nothing() {
         &["other.localhost (Ready)", "web.localhost (HostConflict: "],
     );
 
+    // A Gateway of another namespace owns a host for as long as it exists.
+    let listener = "{name: http, port: 80, protocol: HTTP, hostname: routed.localhost}";
+    let gateway = format!(
+        "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: web, namespace: kube-public}}, \
+         spec: {{gatewayClassName: coracle, listeners: [{listener}]}}}}"
+    );
+    std::fs::write(cluster.path("gateway.yaml"), gateway).unwrap();
+    cluster
+        .run("kubectl wait --for create gatewayclass/coracle --timeout 2m && kubectl create -f gateway.yaml");
+    cluster
+        .run(r#"kubectl patch app other --type merge --patch '{"spec": {"hosts": ["routed.localhost"]}}'"#);
+    let wait_for = |reason: &str| {
+        cluster.run(&format!(
+            "kubectl wait app/other --timeout 2m --for jsonpath='{{.status.hosts[0].conditions[0].reason}}'={reason}"
+        ))
+    };
+    wait_for("HostConflict");
+    cluster.run("kubectl delete -f gateway.yaml");
+    wait_for("Ready");
+
     // No ACME server is configured.
     let run = format!("coracle deploy {HELLO} --name web --host shop.example.com --issuer acme");
     assert_contains(&expect_exit(0, &mut cluster.script(&run)).1, &["warning: "]);
