@@ -34,7 +34,7 @@ const TYPES: [&str; 15] = [
     "uint",
 ];
 /// Maximum number of errors that are reported for an expression.
-const ERRORS_MAX: usize = 10;
+pub(super) const ERRORS_MAX: usize = 10;
 
 /// A type error.
 #[derive(Debug)]

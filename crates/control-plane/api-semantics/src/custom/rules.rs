@@ -1,7 +1,7 @@
 //! `x-kubernetes-validations`: CEL rules on the values that a schema describes (KEP-2876).
 
 use coracle_api::Version;
-use coracle_api::field::{ErrorType, FieldError, FieldErrors, FieldPath};
+use coracle_api::field::{ErrorType, FieldError, FieldErrors, FieldPath, is_full};
 use coracle_api::meta::text;
 use coracle_api::schema::{Schema, Subschema, Type};
 use serde_json::Value;
@@ -380,6 +380,10 @@ pub fn check(
     costs: &mut Costs,
     errors: &mut FieldErrors,
 ) -> bool {
+    if is_full(errors) {
+        return false;
+    }
+
     let optional = rule.get("optionalOldSelf").and_then(Value::as_bool).unwrap_or_default();
     let shown = as_go_struct(rule);
     let is_stored = costs.is_stored();

@@ -1,6 +1,6 @@
 //! Compiles the CEL expressions of admission policies and match conditions, and checks their result types.
 
-use coracle_api::{FieldError, FieldErrors, FieldPath};
+use coracle_api::{FieldError, FieldErrors, FieldPath, field};
 use serde_json::Value;
 
 use crate::cel::{Type, namespace_type, request_type, type_of};
@@ -103,7 +103,7 @@ impl<'a> DeclaredVariables<'a> {
         path: &FieldPath<'_>,
         errors: &mut FieldErrors,
     ) -> Type<'static> {
-        if source.trim().is_empty() {
+        if source.trim().is_empty() || field::is_full(errors) {
             return Type::Dyn;
         }
         let detail = match type_of(source, &self.0) {

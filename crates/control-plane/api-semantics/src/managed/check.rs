@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use coracle_api::excerpt::{NAME_BYTES_MAX, shorten};
 use coracle_api::schema::{Schema, Type};
 use serde_json::{Map, Value};
 
@@ -84,6 +85,8 @@ impl Check {
 
     fn value(&mut self, value: &Value, context: FieldContext<'_>, path: &str) {
         let Some(schema) = context.schema() else { return };
+        // Every descendant copies the path.
+        let path = &*shorten(path, NAME_BYTES_MAX);
         match (schema.ty, value) {
             (Type::Object, Value::Object(map)) => self.fields(map, schema, context, path),
             (Type::Array, Value::Array(items)) => self.items(value, items, context, path),

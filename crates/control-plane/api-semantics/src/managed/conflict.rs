@@ -1,6 +1,6 @@
 //! Server-side apply conflicts and their error response.
 
-use coracle_api::Status;
+use coracle_api::status::{Cause, Status};
 
 use super::set::FieldSet;
 
@@ -20,7 +20,7 @@ impl Conflict {
     }
 }
 
-/// The 409 that names every manager and field.
+/// The 409 that names the managers and fields.
 pub(super) fn conflict_status(conflicts: &[Conflict]) -> Status {
     let all: Vec<(&str, String)> = conflicts
         .iter()
@@ -37,11 +37,12 @@ pub(super) fn conflict_status(conflicts: &[Conflict]) -> Status {
                 format!("conflicts with {}:{paths}", conflict.manager)
             };
             let lines: Vec<String> = conflicts.iter().map(describe).collect();
-            format!("Apply failed with {} conflicts: {}", all.len(), lines.join("\n"))
+            let count: usize = conflicts.iter().map(|conflict| conflict.fields.member_count()).sum();
+            format!("Apply failed with {count} conflicts: {}", lines.join("\n"))
         }
     };
-    let status = Status::failure(409, "Conflict", message);
-    all.into_iter().fold(status, |status, (manager, path)| {
-        status.with_cause("FieldManagerConflict", format!("conflict with {manager}"), path)
-    })
+    let causes = all
+        .into_iter()
+        .map(|(manager, path)| Cause::new("FieldManagerConflict", format!("conflict with {manager}"), path));
+    Status::failure(409, "Conflict", message).with_causes(causes)
 }

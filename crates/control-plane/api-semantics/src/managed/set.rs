@@ -7,6 +7,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use coracle_api::excerpt::{CAUSES_MAX, NAME_BYTES_MAX, shorten};
 use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
 
@@ -239,15 +240,22 @@ impl FieldSet {
         out
     }
 
-    /// Every member as conflicts name it: those of one level before those below.
+    /// The first [`CAUSES_MAX`] members as conflicts name them: those of one level before those below.
     pub(super) fn paths(&self) -> Vec<String> {
         let mut out = Vec::new();
         self.collect_paths("", &mut out);
         out
     }
 
+    /// The number of members.
+    pub(super) fn member_count(&self) -> usize {
+        self.0.iter().map(|node| usize::from(node.member) + node.children.member_count()).sum()
+    }
+
     fn collect_paths(&self, prefix: &str, out: &mut Vec<String>) {
-        out.extend(self.0.iter().filter(|n| n.member).map(|n| format!("{prefix}{}", n.element)));
+        let prefix = shorten(prefix, NAME_BYTES_MAX);
+        let members = self.0.iter().filter(|n| n.member).take(CAUSES_MAX - out.len());
+        out.extend(members.map(|n| format!("{prefix}{}", n.element)));
         for node in self.0.iter().filter(|n| !n.children.is_empty()) {
             node.children.collect_paths(&format!("{prefix}{}", node.element), out);
         }

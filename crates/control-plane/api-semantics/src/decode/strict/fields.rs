@@ -80,8 +80,11 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn report(&mut self, what: &str, name: &str) {
+        if self.errors.len() == REPORTED_MAX {
+            return;
+        }
         let text = format!("{what} field {:?}", self.path.child(name).with_dotted_keys());
-        if self.errors.len() < REPORTED_MAX && !self.errors.contains(&text) {
+        if !self.errors.contains(&text) {
             self.errors.push(text);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use coracle_api::{FieldError, FieldErrors, FieldPath};
+use coracle_api::{FieldError, FieldErrors, FieldPath, field};
 use serde_json::Value;
 
 use super::limit_items;
@@ -34,6 +34,9 @@ pub(super) fn validate(selectors: &[Value], path: &FieldPath<'_>, errors: &mut F
 }
 
 fn expression(source: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if field::is_full(errors) {
+        return;
+    }
     if source.len() > EXPRESSION_BYTES_MAX {
         errors.push(FieldError::too_long(path, EXPRESSION_BYTES_MAX));
         return;

@@ -51,6 +51,15 @@ fn validates_device_selectors() {
 }
 
 #[test]
+fn stops_compiling_once_no_more_errors_can_be_reported() {
+    let class = json!({"spec": {"selectors": [{"cel": {"expression": "x y"}}]}});
+    let mut errors =
+        vec![coracle_api::FieldError::required("spec", ""); coracle_api::excerpt::CAUSES_MAX + 1];
+    DeviceClass.validate(&class, &mut errors);
+    assert!(errors.iter().all(|error| error.path == "spec"));
+}
+
+#[test]
 fn validates_extended_resource_name() {
     for (name, expected) in [("d.example/gpu", 0), ("cpu", 1), ("kubernetes.io/gpu", 1), ("", 1)] {
         let mut errors = FieldErrors::new();

@@ -2,8 +2,9 @@
 
 use std::fmt::Display;
 
+use coracle_api::excerpt::{MESSAGE_BYTES_MAX, shorten};
 use coracle_api::meta::{self, name, text};
-use coracle_api::status::Status;
+use coracle_api::status::{Cause, Status};
 use coracle_api_semantics::cel::CelValue;
 use coracle_api_semantics::decode;
 use coracle_api_semantics::managed::{self, ResetFields, Writer};
@@ -102,8 +103,8 @@ fn reject_failures(attributes: &Attributes<'_>, mut failures: Vec<PolicyFailure>
     let Some(first) = failures.first() else { return Ok(()) };
     let mut status = attributes.forbidden("");
     first.reason.clone_into(&mut status.reason);
-    status.message.clone_from(&first.message);
-    Err(failures.iter().fold(status, |status, failure| status.with_cause("", failure.message.as_str(), "")))
+    status.message = shorten(first.message.as_str(), MESSAGE_BYTES_MAX).into_owned();
+    Err(status.with_causes(failures.iter().map(|failure| Cause::new("", failure.message.as_str(), ""))))
 }
 
 /// The status reason for a misconfigured binding.
