@@ -460,6 +460,9 @@ async fn submit_csr(
     let params = PostParams::default();
     let csr = tokio::time::timeout(REQUEST_TIMEOUT, requests.create(&params, &csr)).await;
     let csr = csr.context("timed out waiting for a server to respond")?.map_err(|error| match error {
+        // The token is not at fault, so this replaces the hint to create another.
+        kube::Error::Api(ref status) if status.code == 503 => anyhow::Error::msg(api_message(&error))
+            .hint("try again when a majority of the servers is running"),
         // Keep only the human-readable message.
         kube::Error::Api(_) => anyhow::Error::msg(api_message(&error)),
         other => other.into(),
