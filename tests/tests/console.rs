@@ -91,6 +91,16 @@ impl Browser {
         Ok(self.send(request, body.to_string()).await?.status().as_u16())
     }
 
+    /// Repeats a request until its token is no longer cached, and it gets 503.
+    async fn wait_for_503(&self, method: &str, path: &str, body: Value) -> Result<()> {
+        eventually(path, || async {
+            let code = self.status(Request::builder().method(method).uri(path), body.clone()).await?;
+            ensure!(code == 503, "{method} {path}: {code}");
+            Ok(())
+        })
+        .await
+    }
+
     async fn ok(&self, request: Builder, body: Value) -> Result<Value> {
         json_of(self.send(request, if body.is_null() { String::new() } else { body.to_string() }).await?)
             .await
@@ -176,6 +186,19 @@ async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
         Ok(())
     })
     .await?;
+
+    // A token that cannot be checked is not reported as invalid, which would sign its user out.
+    let joining = Browser::at(&cluster, 0, "abcdef.0123456789abcdef");
+    let review = json!({"spec": {"token": ann.token}});
+    tokio::try_join!(
+        ann.wait_for_503("POST", WHOAMI, json!({})),
+        ann.wait_for_503("GET", "/coracle/v1/namespaces/team/apps", json!({})),
+        ann.wait_for_503("GET", "/v2/", json!({})),
+        ann.wait_for_503("POST", "/ui/api/codes", json!({})),
+        joining.wait_for_503("POST", WHOAMI, json!({})),
+        admin.wait_for_503("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review),
+    )?;
+    ensure!(Browser::at(&cluster, 0, "invalid").status(Request::post(WHOAMI), json!({})).await? == 401);
     cluster.stop().await;
     Ok(())
 }
