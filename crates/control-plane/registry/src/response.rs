@@ -1,6 +1,7 @@
 //! Success and error responses, as the OCI distribution specification defines them.
 
 use axum::body::Body;
+use coracle_api::excerpt::{VALUE_BYTES_MAX, shorten};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use serde_json::json;
@@ -21,7 +22,10 @@ pub(crate) type HandlerResult = Result<Response<Body>, RegistryError>;
 
 impl RegistryError {
     pub(crate) fn new(status: StatusCode, error_code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, error_code, message: message.into(), headers: HeaderMap::new() }
+        // It may quote a manifest.
+        let message: String = message.into();
+        let message = shorten(message, VALUE_BYTES_MAX).into_owned();
+        Self { status, error_code, message, headers: HeaderMap::new() }
     }
 
     pub(crate) fn not_found(error_code: &'static str, what: impl std::fmt::Display) -> Self {
