@@ -182,7 +182,8 @@ fn exists(path: &Path) -> Result<bool, DiskError> {
 async fn download(url: &str, expected: &str) -> Result<Bytes, String> {
     let uri = url.parse::<Uri>().map_err(|error| error.to_string())?;
     let client = HttpClient::new(&TlsSettings::default())?;
-    let response = client.send(&Method::GET, &uri, &HeaderMap::new(), &Payload::Empty).await?;
+    let no_headers = |_: &Uri| Ok(HeaderMap::new());
+    let (_, response) = client.send(&Method::GET, &uri, &no_headers, &Payload::Empty).await?;
     if !response.status().is_success() {
         return Err(format!("the server returned {}", response.status()));
     }

@@ -9,7 +9,7 @@ use coracle_dialer::Dialer;
 use coracle_http_client::{Body, Client, Incoming, full};
 use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
-use http::header::{AUTHORIZATION, HOST, LOCATION};
+use http::header::{HOST, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -20,7 +20,10 @@ use super::hosts::TlsSettings;
 /// Timeout for the response headers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Redirects that are followed for one request.
-const REDIRECTS_MAX: usize = 5;
+pub(super) const REDIRECTS_MAX: usize = 5;
+
+/// Returns the headers for one URL of a request, or the reason why the request must not go there.
+pub(crate) type HeadersFor<'a> = dyn Fn(&Uri) -> Result<HeaderMap, String> + Sync + 'a;
 
 /// A request body that can be sent more than once.
 #[derive(Clone, Debug)]
@@ -81,7 +84,8 @@ impl HttpClient {
         Self(Client::new(dialer, config))
     }
 
-    /// Sends a request and follows redirects. `Authorization` is not forwarded to other hosts.
+    /// Sends a request and follows redirects. Returns the last URL and its response. No header carries over to the
+    /// target of a redirect, so the caller decides which hosts get credentials.
     ///
     /// # Errors
     /// If the connection fails or times out, or a redirect is unacceptable.
@@ -89,23 +93,20 @@ impl HttpClient {
         &self,
         method: &Method,
         uri: &Uri,
-        headers: &HeaderMap,
+        headers_for: &HeadersFor<'_>,
         payload: &Payload,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<(Uri, Response<Incoming>), String> {
         let mut uri = uri.clone();
-        let mut headers = headers.clone();
         for _ in 0..=REDIRECTS_MAX {
+            let headers = headers_for(&uri)?;
             let response = self.send_once(method, &uri, &headers, payload).await?;
             let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
             let Some(location) = location.and_then(|location| location.to_str().ok()) else {
-                return Ok(response);
+                return Ok((uri, response));
             };
             let next = resolve_location(&uri, location)?;
             if !super::referral::is_allowed(&uri, &next) {
                 return Err(format!("insecure redirect from {uri} to {next}"));
-            }
-            if next.authority() != uri.authority() {
-                headers.remove(AUTHORIZATION);
             }
             uri = next;
         }
@@ -134,6 +135,15 @@ impl HttpClient {
         // Extend the timeout for uploads, by a second per 64 KiB.
         let timeout = RESPONSE_TIMEOUT + Duration::from_secs(length >> 16);
         coracle_http_client::timeout(timeout, self.0.send(request)).await.map_err(|error| error.to_string())
+    }
+}
+
+/// The host that credentials and tokens belong to: its name, and its port unless that is the scheme's default.
+pub(super) fn host_of(uri: &Uri) -> String {
+    let name = uri.host().unwrap_or_default().to_ascii_lowercase();
+    match (uri.scheme_str(), uri.port_u16()) {
+        (_, None) | (Some("https"), Some(443)) | (Some("http"), Some(80)) => name,
+        (_, Some(port)) => format!("{name}:{port}"),
     }
 }
 

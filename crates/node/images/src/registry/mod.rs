@@ -10,10 +10,12 @@ pub(crate) mod auth;
 pub(crate) mod hosts;
 pub(crate) mod http;
 mod referral;
+mod send;
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use ::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
+use ::http::header::{ACCEPT, CONTENT_TYPE, LOCATION};
 use ::http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use bytes::Bytes;
 use coracle_http_client::Incoming;
@@ -24,9 +26,9 @@ use serde::Deserialize;
 
 use crate::Digest;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
-use auth::{Challenge, Credentials, TokenResponse};
+use auth::Credentials;
 use hosts::Endpoint;
-use http::{HttpClient, Payload, resolve_location};
+use http::{HttpClient, Payload, host_of, resolve_location};
 
 /// Maximum size of an error body, token response or small blob.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -102,8 +104,10 @@ pub(crate) struct Session {
     repository: String,
     /// `pull`, or `pull,push`.
     actions: &'static str,
-    /// The `Authorization` header: a configured token, or the response to a challenge.
-    authorization: Mutex<Option<HeaderValue>>,
+    /// The only host that gets `credentials` and the endpoint's headers.
+    own_host: String,
+    /// The `Authorization` header of each host: a configured token, or the response to that host's challenge.
+    authorizations: Mutex<HashMap<String, HeaderValue>>,
 }
 
 impl Session {
@@ -117,13 +121,17 @@ impl Session {
         let bearer = (!credentials.registry_token.is_empty())
             .then(|| auth::authorization_header("Bearer", &credentials.registry_token))
             .flatten();
+        // With an invalid URL, every request fails before it is sent.
+        let own_host = endpoint.base.parse::<Uri>().map(|base| host_of(&base)).unwrap_or_default();
+        let authorizations = bearer.into_iter().map(|bearer| (own_host.clone(), bearer)).collect();
         Self {
             endpoint,
             http,
             credentials,
             repository: repository.to_owned(),
             actions: if pushes { "pull,push" } else { "pull" },
-            authorization: Mutex::new(bearer),
+            own_host,
+            authorizations: Mutex::new(authorizations),
         }
     }
 
@@ -207,7 +215,8 @@ impl Session {
     /// Sends a blob.
     pub(crate) async fn upload(&self, digest: &Digest, payload: &Payload) -> Result<(), RegistryError> {
         let begin = self.uri("blobs/uploads/")?;
-        let response = self.send(&Method::POST, &begin, HeaderMap::new(), &Payload::Empty).await?;
+        let (begin, response) =
+            self.send_and_locate(&Method::POST, &begin, HeaderMap::new(), &Payload::Empty).await?;
         let response = self.expect_status(response, &[StatusCode::ACCEPTED], &self.repository).await?;
         let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
         let location = location.ok_or_else(|| self.invalid("missing Location header for blob upload"))?;
@@ -215,6 +224,10 @@ impl Session {
         let digest = utf8_percent_encode(&digest.to_string(), NON_ALPHANUMERIC).to_string();
         let uri = resolve_location(&begin, &format!("{location}{separator}digest={digest}"));
         let uri = uri.map_err(|problem| self.invalid(problem))?;
+        if !referral::is_allowed(&begin, &uri) {
+            return Err(self.invalid(format!("upload location at {} must use HTTPS", host_of(&uri))));
+        }
+
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         let response = self.send(&Method::PUT, &uri, headers, payload).await?;
@@ -244,86 +257,6 @@ impl Session {
         uri.parse().map_err(|error| self.invalid(format!("invalid URL {uri:?}: {error}")))
     }
 
-    /// Sends a request. On a 401 challenge, authenticates and retries once.
-    async fn send(
-        &self,
-        method: &Method,
-        uri: &Uri,
-        headers: HeaderMap,
-        payload: &Payload,
-    ) -> Result<Response<Incoming>, RegistryError> {
-        let is_same_host =
-            self.endpoint.base.parse::<Uri>().is_ok_and(|base| base.authority() == uri.authority());
-        let mut has_retried = false;
-        loop {
-            let mut headers = headers.clone();
-            if is_same_host {
-                headers.extend(self.endpoint.headers.clone());
-                if let Some(authorization) = self.authorization.lock().clone() {
-                    headers.insert(AUTHORIZATION, authorization);
-                }
-            }
-            let response = self.http.send(method, uri, &headers, payload).await;
-            let response =
-                response.map_err(|reason| RegistryError::Unreachable { host: self.host(), reason })?;
-            if response.status() != StatusCode::UNAUTHORIZED || has_retried || !is_same_host {
-                return Ok(response);
-            }
-            let Some(challenge) = Challenge::from_headers(response.headers()) else { return Ok(response) };
-            let Some(authorization) = self.authenticate(challenge).await? else { return Ok(response) };
-            *self.authorization.lock() = Some(authorization);
-            has_retried = true;
-        }
-    }
-
-    /// Returns the `Authorization` header for a challenge; `None` for basic auth without credentials.
-    async fn authenticate(&self, challenge: Challenge) -> Result<Option<HeaderValue>, RegistryError> {
-        let (realm, service) = match challenge {
-            Challenge::Basic => return Ok(self.credentials.basic_header()),
-            Challenge::Token { realm, service, .. } => (realm, service),
-        };
-        let (method, url, headers, payload) = self.token_request(&realm, &service);
-        let uri: Uri =
-            url.parse().map_err(|_| self.invalid(format!("invalid token server URL {realm:?}")))?;
-        if !matches!(uri.scheme_str(), Some("http" | "https")) {
-            return Err(self.invalid(format!("invalid token server URL {realm:?}")));
-        }
-        if !referral::is_allowed(&self.uri("")?, &uri) {
-            return Err(self.invalid(format!("token server {realm:?} must use HTTPS")));
-        }
-        let host = uri.host().unwrap_or_default().to_owned();
-        let response = self.http.send(&method, &uri, &headers, &payload).await;
-        let response = response.map_err(|reason| RegistryError::Unreachable { host, reason })?;
-        if response.status().is_client_error() {
-            return Err(self.unauthorized(response).await);
-        }
-        let response = self.expect_status(response, &[StatusCode::OK], "token endpoint").await?;
-        let body = self.read_body(response, RESPONSE_BYTES_MAX).await?;
-        let token: TokenResponse =
-            serde_json::from_slice(&body).map_err(|_| self.invalid("the token server returned no token"))?;
-        token.header().map(Some).ok_or_else(|| self.invalid("the token server returned no token"))
-    }
-
-    /// The request to a token server: an OAuth 2 refresh if there is an identity token, otherwise a GET.
-    fn token_request(&self, realm: &str, service: &str) -> (Method, String, HeaderMap, Payload) {
-        let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-        let scope = format!("repository:{}:{}", self.repository, self.actions);
-        let query = format!("service={}&scope={}", encode(service), encode(&scope));
-        let mut headers = HeaderMap::new();
-        if self.credentials.identity_token.is_empty() {
-            if let Some(basic) = self.credentials.basic_header() {
-                headers.insert(AUTHORIZATION, basic);
-            }
-            let separator = if realm.contains('?') { '&' } else { '?' };
-            (Method::GET, format!("{realm}{separator}{query}"), headers, Payload::Empty)
-        } else {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
-            let token = encode(&self.credentials.identity_token);
-            let form = format!("grant_type=refresh_token&client_id=coracle&refresh_token={token}&{query}");
-            (Method::POST, realm.to_owned(), headers, Payload::Bytes(form.into()))
-        }
-    }
-
     /// Returns the response if its status is in `codes`, else converts it to an error.
     async fn expect_status(
         &self,
@@ -338,7 +271,6 @@ impl Session {
         let host = self.host();
         match code {
             StatusCode::NOT_FOUND => Err(RegistryError::NotFound { host, what: what.to_owned() }),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.unauthorized(response).await),
             _ => {
                 let reason = self.error_message(response).await;
                 Err(RegistryError::Refused { host, code: code.as_u16(), reason })
@@ -346,14 +278,17 @@ impl Session {
         }
     }
 
-    async fn unauthorized(&self, response: Response<Incoming>) -> RegistryError {
+    /// The error for a request that `host`, or its token server, has denied.
+    async fn unauthorized(&self, host: &str, response: Response<Incoming>) -> RegistryError {
         let message = self.error_message(response).await;
         let reason = if self.credentials.is_empty() {
             format!("{message} (no credentials provided)")
-        } else {
+        } else if host == self.own_host {
             format!("{message} (credentials were provided)")
+        } else {
+            format!("{message} (credentials for {} are not sent to other hosts)", self.own_host)
         };
-        RegistryError::Unauthorized { host: self.host(), repository: self.repository.clone(), reason }
+        RegistryError::Unauthorized { host: host.to_owned(), repository: self.repository.clone(), reason }
     }
 
     /// Extracts the message from an error response.

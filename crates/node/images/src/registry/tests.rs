@@ -1,6 +1,7 @@
 //! Tests the client against a fake registry with injected faults.
 
 mod namespaces;
+mod redirects;
 
 use std::collections::HashMap;
 use std::convert::Infallible;
