@@ -5,6 +5,7 @@ A context records its settings, and rejects those that rustls cannot apply.
 
 import base64
 import functools
+import itertools
 import os
 import re
 
@@ -36,6 +37,8 @@ _DEFAULT_CIPHERS = "DEFAULT"
 
 SYSTEM_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
 CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
+# The name that `openssl rehash` gives to the first certificate with a subject hash.
+HASHED_NAME = re.compile(r"([0-9a-f]{8})\.0")
 # The names in a cipher list that select suites with ECDHE and AES-GCM or ChaCha20, which are all that rustls has.
 MODERN_CIPHERS = re.compile(r"(^|[:, ])(@SECLEVEL|ALL|DEFAULT|E?ECDH|HIGH|TLSv1|AES|CHACHA20)")
 # Clients often create a context for each connection, so this many files and configurations are cached.
@@ -94,15 +97,14 @@ class _SSLContext:
         if cadata is not None:
             self._trust(cadata if isinstance(cadata, str) else der_to_pem(bytes(cadata)), "cadata")
         if capath is not None and os.path.isdir(capath):
-            paths = sorted(entry.path for entry in os.scandir(capath) if entry.is_file())
-            for pem in filter(CERTIFICATE.search, map(read_pem, paths)):
+            for pem in filter(CERTIFICATE.search, map(read_pem, trusted_files(os.fsdecode(capath)))):
                 self._trust(pem, capath)
 
     def set_default_verify_paths(self):
         path = os.environ.get("SSL_CERT_FILE") or SYSTEM_BUNDLE
         if os.path.isfile(path) and CERTIFICATE.search(read_pem(path)):
             self._trust(read_pem(path), path)
-        if directory := os.environ.get("SSL_CERT_DIR"):
+        for directory in os.environ.get("SSL_CERT_DIR", "").split(os.pathsep):
             self.load_verify_locations(capath=directory)
 
     def get_ca_certs(self, binary_form=False):
@@ -191,6 +193,18 @@ def configure(is_server, verification, trusted, identity, protocols, tls12, tls1
         return sessions.Config.parse(options)
     except Err as error:
         raise from_host(error) from None
+
+
+def trusted_files(directory):
+    """Yields the files that OpenSSL looks up in a CA directory: `HASH.0`, `HASH.1`, and so on, up to the first gap."""
+    for name in sorted(os.listdir(directory)):
+        if match := HASHED_NAME.fullmatch(name):
+            paths = (os.path.join(directory, f"{match[1]}.{index}") for index in itertools.count())
+            yield from itertools.takewhile(os.path.isfile, paths)
+
+    # Linux distributions have a hashed name for each certificate of the bundle, but containers get only the bundle.
+    if os.path.abspath(directory) == os.path.dirname(SYSTEM_BUNDLE) and os.path.isfile(SYSTEM_BUNDLE):
+        yield SYSTEM_BUNDLE
 
 
 def read_pem(path):

@@ -120,4 +120,4 @@ http = SimpleNamespace(
     **variant("Method", "Get", "Head", "Post", "Put", "Delete", "Connect", "Options", "Trace", "Patch"),
     **variant("Scheme", "Http", "Https"),
 )
-cli_exit = lifecycle = None
+cli_exit = lifecycle = sessions = tls_receive = tls_send = None
