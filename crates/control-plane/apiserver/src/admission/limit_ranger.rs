@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use coracle_api::excerpt::CAUSES_MAX;
 use coracle_api::meta::{self, text};
 use coracle_api::quantity::Quantity;
 use coracle_api::status::Status;
@@ -163,7 +164,7 @@ fn pod_violations(pod: &Value, range: &Value) -> Vec<String> {
             _ => {}
         }
     }
-    violations.into_unique()
+    violations.messages
 }
 
 /// Returns a claim's violations of a LimitRange. Only requests are checked.
@@ -185,23 +186,22 @@ fn claim_violations(claim: &Value, range: &Value) -> Vec<String> {
             }
         }
     }
-    violations.into_unique()
+    violations.messages
 }
 
-/// Violation messages, worded as in kube-apiserver.
+/// Violation messages, worded as in kube-apiserver, in order and without duplicates.
 #[derive(Default)]
-struct Violations(Vec<String>);
+struct Violations {
+    messages: Vec<String>,
+    reported: HashSet<String>,
+}
 
 impl Violations {
+    /// Every container can violate every bound, so only the first [`CAUSES_MAX`] messages are stored.
     fn add(&mut self, violation: String) {
-        self.0.push(violation);
-    }
-
-    /// Returns the messages in order, without duplicates.
-    fn into_unique(mut self) -> Vec<String> {
-        let mut reported = HashSet::new();
-        self.0.retain(|violation| reported.insert(violation.clone()));
-        self.0
+        if self.messages.len() < CAUSES_MAX && self.reported.insert(violation.clone()) {
+            self.messages.push(violation);
+        }
     }
 
     fn check(&mut self, limit: &Value, requests: &ResourceList, limits: &ResourceList) {

@@ -513,16 +513,22 @@ fn path_matches(pattern: &str, path: &str) -> bool {
 /// Limit on the expansion into atomic rules, which for a few thousand verbs, groups and resources would be
 /// billions. Beyond it, a rule must be covered whole by a single other rule.
 const ATOMS_MAX: usize = 100_000;
+/// The same for the size of the atomic rules, each of which has a copy of its verb and names.
+const ATOMS_BYTES_MAX: usize = 16 << 20;
 
 /// The escalation check: the parts of `requested` that `owned` does not cover, one verb, group and resource
 /// (and name) per rule. Empty if all is covered.
 #[must_use]
 pub fn uncovered_rules(owned: &[&Rule], requested: &[Rule]) -> Vec<Rule> {
     let mut parts = Vec::new();
+    let mut bytes_left = ATOMS_BYTES_MAX;
     for rule in requested {
-        if parts.len().saturating_add(rule.atoms_count()) > ATOMS_MAX {
+        let count = rule.atoms_count();
+        let bytes = count.saturating_mul(rule.largest_atom_bytes());
+        if parts.len().saturating_add(count) > ATOMS_MAX || bytes > bytes_left {
             parts.push(rule.clone());
         } else {
+            bytes_left -= bytes;
             parts.extend(atoms(rule));
         }
     }
@@ -536,6 +542,13 @@ impl Rule {
         let resources = self.api_groups.len().saturating_mul(self.resources.len());
         let resources = resources.saturating_mul(self.resource_names.len().max(1));
         self.verbs.len().saturating_mul(resources.saturating_add(self.non_resource_urls.len()))
+    }
+
+    /// An upper bound on the size of the text in one of those rules.
+    fn largest_atom_bytes(&self) -> usize {
+        let lists =
+            [&self.verbs, &self.api_groups, &self.resources, &self.resource_names, &self.non_resource_urls];
+        lists.into_iter().filter_map(|list| list.iter().map(String::len).max()).sum()
     }
 
     /// Whether the rule allows all that another, usually an atomic one (see [`atoms`]), does.

@@ -266,3 +266,16 @@ fn aggregation_deduplicates_rules() {
     let b = [a[0].clone(), rule(json!({"verbs":["get"],"apiGroups":[""],"resources":["nodes"]}))];
     assert_eq!(aggregate([&a[..], &b[..]]).len(), 2);
 }
+
+#[test]
+fn long_names_are_not_copied_into_every_uncovered_rule() {
+    let names = |count: usize| (0..count).map(|index| index.to_string()).collect();
+    let rule = Rule {
+        verbs: vec!["x".repeat(1 << 20)],
+        api_groups: names(10),
+        resources: names(10),
+        ..Rule::default()
+    };
+    let requested = [rule];
+    assert!(uncovered_rules(&[], &requested) == requested);
+}
