@@ -37,6 +37,8 @@ pub(super) struct ProjectFile {
 struct Schedule {
     cron: String,
     path: Option<String>,
+    #[serde(default)]
+    public: bool,
 }
 
 impl ProjectFile {
@@ -174,10 +176,8 @@ fn table(value: &Value) -> Result<BTreeMap<String, String>> {
 
 fn schedule(value: &Value) -> Result<String> {
     let schedule = Schedule::deserialize(value.clone()).map_err(|error| anyhow!("{}", error.message()))?;
-    match schedule.path {
-        Some(path) => Ok(format!("{} {path}", schedule.cron)),
-        None => Ok(schedule.cron),
-    }
+    let Schedule { cron, path, public } = schedule;
+    Ok(coracle_apps_types::Schedule { cron, path, public }.to_string())
 }
 
 #[cfg(test)]
