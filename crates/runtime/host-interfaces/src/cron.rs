@@ -9,10 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use coracle_util::budget::{Budget, Resource};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::keyvalue::{Error, Store};
-use crate::{Container, Context};
+use crate::{Container, Context, spawn};
 
 /// The store with the latest claim of each trigger: the run's Unix time, and a random number that identifies the claim.
 const STORE: &str = "coracle.cron";
@@ -41,6 +43,8 @@ pub struct CronClaims {
     scope: CronScope,
     key: String,
     node: Arc<Mutex<NodeState>>,
+    /// The latest claim that no run has waited for. It detects that the store works again.
+    probe: Mutex<Option<AbortOnDropHandle<bool>>>,
 }
 
 #[derive(Default)]
@@ -49,7 +53,7 @@ struct NodeState {
     last_due: Option<i64>,
     /// Whether another node has won the latest run that the store decided.
     has_lost: bool,
-    /// Whether the failure of the store has been logged.
+    /// Whether the latest claim in the store has failed.
     is_store_failing: bool,
 }
 
@@ -63,7 +67,7 @@ impl CronClaims {
         states.retain(|_, state| state.strong_count() > 0);
         let node = states.get(&id).and_then(Weak::upgrade).unwrap_or_default();
         states.insert(id, Arc::downgrade(&node));
-        Self { container: Arc::clone(&context.container), scope, key, node }
+        Self { container: Arc::clone(&context.container), scope, key, node, probe: Mutex::default() }
     }
 
     /// Returns whether this replica must handle the run that was due at this Unix time.
@@ -75,22 +79,22 @@ impl CronClaims {
             return true;
         }
 
-        let result = match self.container.open_cluster_store(STORE) {
-            Ok(store) => claim_in_store(&*store, &self.key, due, self.container.budget()).await,
-            Err(error) => Err(error),
-        };
-        let mut node = self.node.lock();
-        let was_failing = std::mem::replace(&mut node.is_store_failing, result.is_err());
-        match result {
-            Ok(has_won) => node.has_lost = !has_won,
-            Err(_) if was_failing => {}
-            Err(error) => {
-                let runner = if node.has_lost { "the node of the previous run" } else { "this node" };
-                self.container
-                    .log(format!("failed to claim a cron event, so {runner} handles it: {error}\n"));
-            }
+        let claim =
+            claim_in_cluster(Arc::clone(&self.container), Arc::clone(&self.node), self.key.clone(), due);
+        self.decide(Box::pin(claim)).await
+    }
+
+    /// An unreachable store takes many seconds to fail, so a node that continues without it does not wait for `claim`.
+    async fn decide(&self, claim: BoxFuture<'static, bool>) -> bool {
+        if !self.node.lock().continues_without_store() {
+            return claim.await;
         }
-        !node.has_lost
+
+        let mut probe = self.probe.lock();
+        if probe.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
+            *probe = Some(spawn(&*self.container, claim));
+        }
+        true
     }
 }
 
@@ -102,6 +106,35 @@ impl NodeState {
         }
         is_free
     }
+
+    fn continues_without_store(&self) -> bool {
+        self.is_store_failing && !self.has_lost
+    }
+}
+
+/// Competes with other nodes for a run, and records the outcome in `node`.
+async fn claim_in_cluster(
+    container: Arc<dyn Container>,
+    node: Arc<Mutex<NodeState>>,
+    key: String,
+    due: i64,
+) -> bool {
+    let result = match container.open_cluster_store(STORE) {
+        Ok(store) => claim_in_store(&*store, &key, due, container.budget()).await,
+        Err(error) => Err(error),
+    };
+
+    let mut node = node.lock();
+    let was_failing = std::mem::replace(&mut node.is_store_failing, result.is_err());
+    match result {
+        Ok(has_won) => node.has_lost = !has_won,
+        Err(_) if was_failing => {}
+        Err(error) => {
+            let runner = if node.has_lost { "the node of the previous run" } else { "this node" };
+            container.log(format!("failed to claim a cron event, so {runner} handles it: {error}\n"));
+        }
+    }
+    !node.has_lost
 }
 
 async fn claim_in_store(store: &dyn Store, key: &str, due: i64, budget: &Budget) -> Result<bool, Error> {
@@ -142,6 +175,8 @@ fn covers(last: i64, due: i64, ahead_seconds_max: i64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
     use crate::testing::FakeContainer;
 
@@ -174,5 +209,10 @@ mod tests {
         assert!(winner.claim(1).await);
         assert!(!loser.claim(1).await);
         assert!(container.last_line.borrow().starts_with("failed to claim a cron event"));
+
+        // Later runs do not wait for the store.
+        let unreachable = || std::future::pending::<bool>().boxed();
+        assert_eq!(winner.decide(unreachable()).now_or_never(), Some(true));
+        assert_eq!(loser.decide(unreachable()).now_or_never(), None);
     }
 }
