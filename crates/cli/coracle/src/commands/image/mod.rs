@@ -226,8 +226,10 @@ async fn registry_credentials(
     is_push: bool,
 ) -> Result<Credentials> {
     if let Some(username) = &login.username {
-        let mut password = String::new();
-        std::io::stdin().read_to_string(&mut password).context("failed to read the password from stdin")?;
+        let mut bytes = Vec::new();
+        let password =
+            std::io::stdin().read_to_end(&mut bytes).and_then(|_| coracle_util::text::decode(&bytes));
+        let password = password.context("failed to read the password from stdin")?;
         return Ok(Credentials::basic(username, password.trim_end_matches(['\r', '\n'])));
     }
     if is_in_cluster_registry(image) {
@@ -250,10 +252,10 @@ fn stored_credentials(image: &str) -> Credentials {
         set("DOCKER_CONFIG").map(|dir| dir.join("config.json")),
         set("HOME").map(|dir| dir.join(".docker/config.json")),
     ];
-    let texts = files.into_iter().flatten().filter_map(|file| std::fs::read(file).ok());
+    let texts = files.into_iter().flatten().filter_map(|file| coracle_util::text::read(file).ok());
     let secrets: Vec<Secret> = texts
         .map(|text| Secret {
-            data: Some([(".dockerconfigjson".to_owned(), ByteString(text))].into()),
+            data: Some([(".dockerconfigjson".to_owned(), ByteString(text.into_bytes()))].into()),
             ..Secret::default()
         })
         .collect();
