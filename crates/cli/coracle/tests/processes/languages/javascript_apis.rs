@@ -36,6 +36,7 @@ pub(super) fn check(project: &Project) {
         ("JWT_PUBLIC_KEY", public),
     ];
     let mut run = project.coracle(&["deploy", ".", "--memory", "512Mi", "--sqlite", "default"]);
+    run.args(["--file", "src/checks/key.txt"]);
     let address = url(&stdout(run.args(env.map(|(name, value)| format!("--env={name}={value}")))));
     stdout(node().args(["src/client.mjs", &address, REPOSITORY]).envs(env));
 
