@@ -61,18 +61,19 @@ impl Reader<'_> {
         self.optional_secret(template.secret_variables.as_deref()).await?;
 
         let earlier = plan::reusable_release(template, history);
-        let config_maps = match earlier.and_then(Release::config_maps_copy) {
-            Some(copy) => self.optional_secret(Some(copy)).await?,
-            None => self.config_maps(template).await?,
-        };
         if let Some(earlier) = earlier
             && template.restore_secrets
         {
             let variables = self.optional_secret(earlier.spec.variables_copy.as_deref()).await?;
+            let config_maps = self.optional_secret(earlier.config_maps_copy()).await?;
             let runtime_config = self.optional_secret(earlier.spec.runtime_config_copy.as_deref()).await?;
             return Ok(Inputs { image, traits, variables, config_maps, runtime_config });
         }
 
+        let config_maps = match earlier.and_then(Release::config_maps_copy) {
+            Some(copy) => self.optional_secret(Some(copy)).await?,
+            None => self.config_maps(template).await?,
+        };
         let variables = self.variables(template, config_maps.clone()).await?;
         let mut runtime_config = self.optional_secret(template.runtime_config.as_deref()).await?;
         runtime_config.retain(|key, _| key == names::RUNTIME_CONFIG_KEY);

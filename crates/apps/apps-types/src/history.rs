@@ -71,11 +71,8 @@ impl History {
     }
 }
 
-/// Whether two releases run the same code with the same settings and variables.
-fn is_same(one: &Release, other: &Release, compares_secrets: bool) -> bool {
-    if compares_secrets && !one.secret_names().eq(other.secret_names()) {
-        return false;
-    }
+/// Whether a rollback to `target` would keep the code, the settings and the variables of `serving`.
+fn is_same(target: &Release, serving: &Release, compares_secrets: bool) -> bool {
     let settings = |release: &Release| {
         let mut template = Template { revision: None, from_release: None, ..release.rollback_template() };
         if !compares_secrets {
@@ -83,7 +80,14 @@ fn is_same(one: &Release, other: &Release, compares_secrets: bool) -> bool {
         }
         template.without_storage()
     };
-    settings(one) == settings(other) && one.config_maps_copy() == other.config_maps_copy()
+    let has_same_values = if compares_secrets {
+        target.spec.variables_copy == serving.spec.variables_copy
+            && target.spec.runtime_config_copy == serving.spec.runtime_config_copy
+    } else {
+        // Without a copy, a rollback uses the current ConfigMaps.
+        target.config_maps_copy().is_none_or(|copy| Some(copy) == serving.config_maps_copy())
+    };
+    has_same_values && settings(target) == settings(serving)
 }
 
 #[cfg(test)]
@@ -127,6 +131,18 @@ mod tests {
         let history = history("a1+ b1+ b2+");
         assert_eq!(history.previous(false).unwrap().spec.number, 1);
         assert_eq!(history.previous(true).unwrap().spec.number, 2);
+    }
+
+    #[test]
+    fn rollback_skips_a_release_without_a_copy_of_its_config_maps() {
+        let mut history = history("a+ b+ b+");
+        for release in history.0.iter_mut().map(Arc::make_mut) {
+            release.spec.template.secrets = vec!["keys".to_owned()];
+            release.spec.config_maps_copy = (release.spec.number == 3).then(|| "copy".to_owned());
+        }
+        for restores_secrets in [false, true] {
+            assert_eq!(history.previous(restores_secrets).unwrap().spec.number, 1);
+        }
     }
 
     #[test]
