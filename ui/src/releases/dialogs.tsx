@@ -80,8 +80,11 @@ export function RollbackReleaseDialog({ app, release, onClose }: Props<AppId> & 
   );
 }
 
+/** Whether two releases differ only in what a rollback keeps: secrets and the location of data. */
 function isSameCode(one: Release, other: Release): boolean {
-  return one.image === other.image && JSON.stringify(one.options) === JSON.stringify(other.options);
+  const kept = ["secrets", "runtimeConfig", "volume", "volumeClaim", "hostPath", "keyValueStore"];
+  const settings = ({ options }: Release) => Object.entries(options).filter(([field]) => !kept.includes(field));
+  return one.image === other.image && JSON.stringify(settings(one)) === JSON.stringify(settings(other));
 }
 
 /** The rollback action of an App or its workload. */
