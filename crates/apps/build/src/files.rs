@@ -24,6 +24,8 @@ pub struct Selection {
     pub base: PathBuf,
     /// Files and directories to include even if they are hidden or ignored, including the migrations directory.
     pub files: Vec<String>,
+    /// The entries of `files` that the user has named only as the migrations directory.
+    pub migrations: Vec<String>,
     /// Patterns to leave out, in `.gitignore` syntax.
     pub exclude: Vec<String>,
     /// Replaces the detected language.
@@ -35,6 +37,14 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// Includes a migrations directory. Of the sensitive files in it, only SQL files count as listed.
+    pub fn add_migrations(&mut self, dir: String) {
+        if !self.files.contains(&dir) {
+            self.migrations.push(dir.clone());
+            self.files.push(dir);
+        }
+    }
+
     pub(crate) fn selector(&self) -> Result<Selector> {
         Ok(Selector::new(&self.base, &self.exclude)?)
     }
@@ -49,12 +59,20 @@ impl Selection {
     fn listed(&self, includes_directories: bool) -> Result<Vec<PathBuf>> {
         let selector = self.selector()?;
         let mut paths = self.files.clone();
+        paths.retain(|path| !self.migrations.contains(path));
         paths.retain(|path| {
             let path = selector.base().join(path);
             path.is_file()
                 || (includes_directories && path.canonicalize().is_ok_and(|dir| dir != selector.base()))
         });
-        Ok(selector.named(&paths)?.into_values().collect())
+
+        let mut listed = selector.named(&paths)?;
+        if includes_directories {
+            listed.extend(
+                selector.named(&self.migrations)?.into_iter().filter(|(name, _)| name.ends_with(".sql")),
+            );
+        }
+        Ok(listed.into_values().collect())
     }
 
     fn add_named(&self, mut bundle: Bundle) -> Result<Bundle> {
@@ -164,5 +182,12 @@ mod tests {
             assert_eq!(selection.check(&files).is_ok(), in_program, "{listed}");
             assert_eq!(of_site(&base, &selection).is_ok(), in_site, "{listed}");
         }
+
+        fs::write(base.join("data/1.sql"), "-- MySQL dump\nINSERT INTO a VALUES (1);").unwrap();
+        let mut selection = Selection { base: base.clone(), ..Selection::default() };
+        selection.add_migrations("data".to_owned());
+        let files = of_project(&[base.as_path()], &selection, &[]).unwrap();
+        let error = selection.check(&files).unwrap_err().to_string();
+        assert!(error.ends_with(": data/users (database)"), "{error}");
     }
 }

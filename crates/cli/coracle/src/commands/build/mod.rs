@@ -35,12 +35,15 @@ pub(super) async fn run(
         selection = Selection {
             base: file.dir,
             files: file.files,
+            migrations: Vec::new(),
             exclude: file.exclude,
             language: file.language,
             processes: file.processes,
             variables: project_file::variables(&file.settings),
         };
-        selection.files.extend(migrations);
+        if let Some(dir) = migrations {
+            selection.add_migrations(dir);
+        }
     }
     if is_image {
         tagged::announce(ignored_flags);

@@ -71,6 +71,7 @@ impl Plan {
         let mut selection = Selection {
             base: base.to_owned(),
             files: file.iter().flat_map(|file| &file.files).chain(&arguments.files).cloned().collect(),
+            migrations: Vec::new(),
             exclude: file.iter().flat_map(|file| &file.exclude).chain(&arguments.exclude).cloned().collect(),
             language,
             processes: file.map(|file| file.processes.clone()).unwrap_or_default(),
@@ -81,7 +82,9 @@ impl Plan {
         let is_embedded = |dir: &String| {
             matches!(source, Source::File(_)) && matches!(base.join(dir).try_exists(), Ok(false))
         };
-        selection.files.extend(migrations.filter(|dir| !is_embedded(dir)));
+        for dir in migrations.filter(|dir| !is_embedded(dir)) {
+            selection.add_migrations(dir);
+        }
         Ok(Self {
             origin: Origin::of(&source)?,
             name: arguments.name.clone().or_else(|| Some(file?.name.clone())),
@@ -128,7 +131,7 @@ impl Plan {
         let is_changed = self.replaces || is_set || change.unsets("migrations");
         let dir = dir.trim_start_matches('/');
         if !is_changed && self.selection.base.join(dir).is_dir() {
-            self.selection.files.push(dir.to_owned());
+            self.selection.add_migrations(dir.to_owned());
         }
     }
 }
