@@ -10,6 +10,10 @@ use std::process::Command;
 use coracle_images::Digest;
 use serde_json::Value;
 
+/// Names that unrelated projects commonly share.
+pub(super) const COMMON_NAMES: [&str; 9] =
+    ["app", "backend", "client", "frontend", "index", "main", "server", "site", "src"];
+
 /// The length of each digest, in hexadecimal digits.
 const DIGEST_CHARS: usize = 16;
 
@@ -18,8 +22,10 @@ const SOURCE: &str = "source";
 /// The Git remote and the first commit, each with the project's path in the repository.
 const REMOTE: &str = "remote";
 const COMMIT: &str = "commit";
-/// The names of the project's directory and of its package.
+/// The name in the project's manifest.
 const PACKAGE: &str = "package";
+/// The name of the project's directory, if it has a package and a distinctive name.
+const DIRECTORY: &str = "directory";
 /// The absolute path.
 const PATH: &str = "path";
 /// Present if the application has the project's default name, as opposed to one such as `staging` that a user chose.
@@ -36,7 +42,10 @@ impl Identity {
         identity.add(SOURCE, source);
         identity.add(PATH, &dir.to_string_lossy());
         if let Some(package) = package_name(dir) {
-            identity.add(PACKAGE, &format!("{} {package}", dir.file_name().unwrap_or_default().display()));
+            identity.add(PACKAGE, &package);
+            if !COMMON_NAMES.iter().any(|name| dir.ends_with(name)) {
+                identity.add(DIRECTORY, &dir.file_name().unwrap_or_default().to_string_lossy());
+            }
         }
         if let Some(root) = dir.ancestors().find(|dir| dir.join(".git").exists()) {
             identity.add_repository(root, dir.strip_prefix(root).unwrap_or(dir));
@@ -59,8 +68,11 @@ impl Identity {
     /// Whether both are the same project. The most reliable fact that both have decides.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let is_equal = |key| Some(self.0.get(key)? == other.0.get(key)?);
-        is_equal(SOURCE) == Some(true)
-            && [REMOTE, COMMIT, PACKAGE, PATH].into_iter().find_map(is_equal) == Some(true)
+        // Projects that are cloned from one template share its history.
+        if is_equal(SOURCE) != Some(true) || is_equal(PACKAGE) == Some(false) {
+            return false;
+        }
+        [REMOTE, COMMIT, DIRECTORY, PATH].into_iter().find_map(is_equal) == Some(true)
     }
 
     pub(super) fn has_default_name(&self) -> bool {
@@ -166,8 +178,9 @@ mod tests {
             // Two projects from one template, built in the same directory.
             ("remote=a,commit=a,package=a,path=a", "remote=b,commit=a,package=a,path=a", false),
             ("remote=a,commit=a,path=a", "commit=a,path=b", true),
-            ("commit=a,package=a,path=a", "package=a,path=b", true),
-            ("package=a,path=a", "package=b,path=a", false),
+            ("commit=a,directory=a,path=a", "directory=a,path=b", true),
+            ("remote=a,package=a", "remote=a,package=b", false),
+            ("package=a,path=a", "package=a,path=b", false),
             ("path=a", "commit=a,path=a", true),
             ("path=a", "path=b", false),
             ("remote=a", "remote=a,source=b", false),

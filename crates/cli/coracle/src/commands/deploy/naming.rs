@@ -11,7 +11,7 @@ use coracle_build::spin;
 use coracle_hint::WithHint as _;
 use coracle_images::Reference;
 
-use super::identity::Identity;
+use super::identity::{COMMON_NAMES, Identity};
 use super::source::Source;
 use crate::commands::app::client::{AppClient, list_apps};
 use crate::commands::connection::status_of;
@@ -19,8 +19,6 @@ use crate::terminal;
 
 /// Directories that hold a project's output, and so do not name the project.
 const OUTPUT_DIRS: [&str; 6] = ["dist", "build", "out", "_site", "public", "www"];
-/// Names that unrelated projects commonly share.
-const COMMON_NAMES: [&str; 6] = ["app", "main", "index", "server", "site", "src"];
 
 /// The project that a source belongs to.
 pub(super) struct Origin {
