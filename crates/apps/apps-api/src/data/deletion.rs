@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use coracle_api::status::Status;
 use coracle_apps_types::{App, names};
+use coracle_hint::Message;
 use coracle_objects::data_generation::{self, BACKUPS, DATA_DELETED, NODE_STORES};
 use coracle_objects::object;
 use futures::future::try_join_all;
@@ -20,6 +21,7 @@ use crate::backends::KeyValues;
 use crate::caller::{Client, collection_path, named_path};
 use crate::deploy;
 use crate::id::AppId;
+use crate::invalid::conflict;
 
 /// Tells the user what a deletion leaves behind.
 pub(crate) const REMAINING_COPIES: &str = "no later application can reach the deleted data. \
@@ -29,11 +31,13 @@ pub(crate) const REMAINING_COPIES: &str = "no later application can reach the de
     until newer ones displace them. Host directories and claims that the application did not create are not \
     deleted";
 
-/// Label of the record of a preview: the UID of its namespace.
+/// Label of a record: the UID of its namespace.
 const NAMESPACE_UID_LABEL: &str = "apps.coracle.dev/namespace-uid";
 /// The records of one application's previews that remain after their preview. Older ones are deleted, which is safe
 /// because a new preview starts a new generation.
 const PREVIEW_RECORDS_MAX: usize = 100;
+/// The records of one namespace, which count toward none of its quotas. Deleting the data of a further name gets 409.
+const RECORDS_MAX: usize = 5_000;
 /// Pods that are marked at a time. Others wait.
 const CONCURRENT_PATCHES_MAX: usize = 16;
 
@@ -47,6 +51,8 @@ pub(crate) async fn delete(
     let namespace_path = format!("{}/{}", collection_path::<Namespace>(None), id.namespace);
     let namespace = privileged.read::<Namespace>(&namespace_path).await?;
     let namespace = namespace.ok_or_else(|| Status::not_found("", "namespaces", &id.namespace))?;
+
+    check_record_count(privileged, &namespace, id).await?;
 
     let claim_name = names::claim(&id.name);
     let claim_path = named_path::<PersistentVolumeClaim>(id, &claim_name);
@@ -78,6 +84,25 @@ pub(crate) async fn delete(
         has_existed |= key_values.delete_all(id).await?;
     }
     Ok(has_existed)
+}
+
+async fn check_record_count(privileged: &Client, namespace: &Namespace, id: &AppId) -> Result<(), Status> {
+    let namespace_uid = object::uid(&namespace.metadata);
+    let selector = format!("{NAMESPACE_UID_LABEL}={namespace_uid}");
+    let name_of = |record: ConfigMap| record.metadata.name;
+    let records = privileged.find(Some(data_generation::NAMESPACE), &selector, name_of).await?;
+    if records.len() < RECORDS_MAX || records.contains(&data_generation::record_name(namespace_uid, &id.name))
+    {
+        return Ok(());
+    }
+
+    let message = Message::new(format!(
+        "failed to delete the data of {}: the namespace has deleted the data of {RECORDS_MAX} names",
+        id.name
+    ));
+    let hint =
+        format!("an administrator can delete the oldest ConfigMaps in kube-system with the label {selector}");
+    Err(conflict(message.hint(hint).to_string()))
 }
 
 /// Pods that are shutting down, or whose node is offline, must not write to the stores of a later application.
@@ -132,9 +157,9 @@ async fn start_generation(
     let owner = OwnerReference { block_owner_deletion: None, ..object::controller_reference(namespace) };
     let mut metadata =
         ObjectMeta { name: Some(name), owner_references: Some(vec![owner]), ..ObjectMeta::default() };
+    let labels = metadata.labels.get_or_insert_default();
+    labels.insert(NAMESPACE_UID_LABEL.to_owned(), namespace_uid.to_owned());
     if let Some(original) = names::original_of(&id.name) {
-        let labels = metadata.labels.get_or_insert_default();
-        labels.insert(NAMESPACE_UID_LABEL.to_owned(), namespace_uid.to_owned());
         labels.insert(names::PREVIEW_OF.to_owned(), original.to_owned());
     }
     let record = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
