@@ -103,7 +103,9 @@ fn resolve_files(
 ) -> Vec<(String, String)> {
     let mut can_audit = true;
     args.retain_mut(|(name, value)| {
-        if !FILE_FLAGS.iter().any(|&ending| name.ends_with(ending)) || value.as_str() == "-" {
+        let is_file =
+            name.as_str() != "runtime-config" && FILE_FLAGS.iter().any(|&ending| name.ends_with(ending));
+        if !is_file || value.as_str() == "-" {
             return true;
         }
         let path = PathBuf::from(value.as_str());
