@@ -28,6 +28,17 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 const VERSION_SUFFIX: &str = "+coracle";
 const START_HINT: &str =
     "start a cluster with `coracle up`, or select one with --context, --kubeconfig or --data-dir";
+const UNAVAILABLE_HINT: &str = "try again; if the error persists, run `coracle doctor` on a server";
+
+/// The message of a server that runs, but cannot serve the request, as when it has no quorum to check a token.
+#[derive(Debug)]
+struct Unavailable(String);
+
+impl std::fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
 
 /// Where the kubeconfig comes from.
 #[derive(Debug, PartialEq, Eq)]
@@ -139,7 +150,10 @@ impl Target {
                         .hint(self.hint())
                 )
             }
-            Err(error) => Err(error.context(format!("failed to connect to {self}")).hint(self.hint())),
+            Err(error) => {
+                let hint = if error.is::<Unavailable>() { UNAVAILABLE_HINT.to_owned() } else { self.hint() };
+                Err(error.context(format!("failed to connect to {self}")).hint(hint))
+            }
         }
     }
 
@@ -156,7 +170,10 @@ impl Target {
         let client = self.unchecked_client(component).await?;
         let request = client.request::<Value>(http::Request::get("/version").body(Vec::new())?);
         let response = tokio::time::timeout(VERSION_TIMEOUT, request).await.context("request timed out")?;
-        let info = response.map_err(|error| anyhow!(api_message(&error)))?;
+        let info = match response {
+            Err(kube::Error::Api(status)) if status.code == 503 => bail!(Unavailable(status.message)),
+            response => response.map_err(|error| anyhow!(api_message(&error)))?,
+        };
         let version =
             info["gitVersion"].as_str().context("the server did not report a Kubernetes version")?;
         if !version.ends_with(VERSION_SUFFIX) {

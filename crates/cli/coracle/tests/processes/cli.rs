@@ -150,9 +150,16 @@ fn commands_only_read_the_version_of_another_kind_of_cluster() {
         for stream in listener.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-            let _ = sender.send(head.into_iter().next().unwrap_or_default());
-            let body = r#"{"gitVersion": "v1.34.1"}"#;
-            let _ = write!(&stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            let line = head.into_iter().next().unwrap_or_default();
+            let (status, body) = match line.contains("/unavailable/") {
+                true => (
+                    "503 Service Unavailable",
+                    r#"{"status": "Failure", "message": "no quorum", "code": 503}"#,
+                ),
+                false => ("200 OK", r#"{"gitVersion": "v1.34.1"}"#),
+            };
+            let _ = sender.send(line);
+            let _ = write!(&stream, "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         }
     });
     let home = tempfile::tempdir().unwrap();
@@ -198,6 +205,14 @@ fn commands_only_read_the_version_of_another_kind_of_cluster() {
         let received: Vec<_> = requests.try_iter().collect();
         assert!(received.len() == 1 && received[0].contains("/version "), "{line}: {received:?}");
     }
+
+    // A server that responds does not need to be started.
+    let unavailable = home.join(".kube/unavailable");
+    let server = format!("http://{address}");
+    fs::write(&unavailable, kubeconfig.to_string().replace(&server, &format!("{server}/unavailable")))
+        .unwrap();
+    let stderr = failure(home, &["app", "list", "--kubeconfig", unavailable.to_str().unwrap()]);
+    assert!(stderr.contains("no quorum") && stderr.contains("hint: try again"), "{stderr}");
 
     // The context of `coracle up` is only in its own kubeconfig.
     let local = home.join("kubeconfig");
