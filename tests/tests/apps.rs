@@ -354,7 +354,7 @@ async fn broken_hosts_block_nothing_else() -> Result<()> {
 
     let app = admin.expect(200, "POST default/apps/web/rollback?wait=true", b"").await?;
     ensure!(app["hosts"] == json!(["shop.test", "taken.test"]), "{app}");
-    let app = admin.expect(200, "PUT default/apps/web?wait=true&host=taken.test", HELLO).await?;
+    let app = admin.expect(200, "PUT default/apps/web?wait=true&host=taken.test&unset=issuer", HELLO).await?;
     ensure!(app["warnings"].to_string().contains("shop.test"), "{app}");
 
     admin.expect(200, "DELETE default/apps/other", b"").await?;
