@@ -5,7 +5,7 @@ use std::sync::Arc;
 use coracle_util::fair::Turns;
 
 use crate::backends::{KeyValues, VolumeBackups};
-use crate::data::image_stores::ImageConfigs;
+use crate::image_stores::ImageConfigs;
 use crate::uploads::Uploads;
 
 /// Requests that hold lists of objects in memory at a time, in total and for one namespace. Others wait.

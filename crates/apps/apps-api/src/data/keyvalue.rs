@@ -3,11 +3,11 @@
 use coracle_api::status::Status;
 use coracle_apps_types::{Release, StoreLocation};
 
-use super::image_stores::Outline;
 use crate::application;
 use crate::backends::{KeyValueOperation, KeyValueRequest, KeyValueResponse};
 use crate::caller::Caller;
 use crate::id::AppId;
+use crate::image_stores::Outline;
 use crate::invalid::conflict;
 
 /// Starts the names of the stores that the runtime uses for an application's triggers.

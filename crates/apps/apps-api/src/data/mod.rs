@@ -4,7 +4,6 @@
 
 pub(crate) mod backups;
 mod deletion;
-pub(crate) mod image_stores;
 pub(crate) mod keyvalue;
 pub(crate) mod restore;
 pub(crate) mod sql;

@@ -3,8 +3,6 @@
 //!
 //! The Secret is written with the server's permissions, so a user who may change the App needs none for Secrets.
 
-mod env_file;
-
 use std::collections::BTreeMap;
 
 use coracle_api::status::Status;
@@ -18,6 +16,7 @@ use k8s_openapi::api::core::v1::Secret;
 use super::update;
 use crate::application;
 use crate::caller::{Client, named_path};
+use crate::env_file;
 use crate::id::AppId;
 use crate::invalid::invalid;
 

@@ -29,15 +29,15 @@ const CONFIGS_MAX: usize = 128;
 pub(crate) struct ImageConfigs(Mutex<LruCache<(String, String), Bytes>>);
 
 /// What the cluster's registry shows about an image.
-pub(super) struct Outline {
+pub(crate) struct Outline {
     /// False if the image cannot contain a runtime configuration.
-    pub(super) may_have_files: bool,
+    pub(crate) may_have_files: bool,
     /// The only stores that a Spin application can open.
-    pub(super) spin_stores: Option<Vec<String>>,
+    pub(crate) spin_stores: Option<Vec<String>>,
 }
 
 impl Outline {
-    pub(super) async fn read(privileged: &Client, release: &Release) -> Result<Self, Status> {
+    pub(crate) async fn read(privileged: &Client, release: &Release) -> Result<Self, Status> {
         let unknown = Self { may_have_files: true, spin_stores: None };
         let image: Reference = release.image().parse().map_err(Status::internal)?;
         let (CLUSTER_REGISTRY, Some(digest)) = (image.domain(), image.digest()) else { return Ok(unknown) };
@@ -71,7 +71,7 @@ impl ImageConfigs {
     }
 
     /// Returns the runtime configuration in a release's image, which is empty if there is none. 503 if no node responds.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         &self,
         privileged: &Client,
         id: &AppId,

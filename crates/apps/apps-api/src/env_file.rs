@@ -12,7 +12,7 @@ const USE_SECRET_SET: &str = "to store any value as it is, use `coracle app secr
 /// An entry is malformed, or the libraries disagree on its value.
 #[derive(Debug, thiserror::Error)]
 #[error("line {line}: {problem}")]
-pub(super) struct Error {
+pub(crate) struct Error {
     /// Where the entry starts, counted from 1.
     line: usize,
     problem: Problem,
@@ -49,7 +49,7 @@ impl Problem {
 }
 
 /// Returns the values by name. The last entry with a name applies.
-pub(super) fn parse(text: &str) -> Result<BTreeMap<String, String>, Error> {
+pub(crate) fn parse(text: &str) -> Result<BTreeMap<String, String>, Error> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut values = BTreeMap::new();
     let mut rest = text.trim_start();
