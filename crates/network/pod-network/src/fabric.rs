@@ -6,7 +6,6 @@ mod activation;
 mod admission;
 mod api_server;
 mod connect;
-mod custom_nameservers;
 mod datagram_ports;
 mod datagram_socket;
 mod first_use;
@@ -55,6 +54,7 @@ use crate::tunnel::{TunnelConfig, Tunnels};
 use crate::usage::ServiceUsage;
 use admission::Originator;
 pub(crate) use datagram_socket::LocalDatagramSocket;
+pub(crate) use lookup::lookup_without_dns;
 pub use node_ports::NodePortStates;
 use node_ports::NodePorts;
 

@@ -57,6 +57,7 @@ mod names;
 mod peer;
 mod pipe;
 mod pod;
+mod pod_lookup;
 mod pod_net;
 mod policies;
 mod port_owners;

@@ -48,39 +48,8 @@ impl Attempt {
 }
 
 impl Fabric {
-    pub(crate) async fn lookup_from(&self, pod: &Arc<Pod>, name: &str) -> Result<Vec<IpAddr>, Error> {
-        if let Some(addresses) = lookup_without_dns(pod, name)? {
-            return Ok(addresses);
-        }
-        let mut candidates = match &pod.spec.resolver {
-            Some(resolver) => resolver.candidates(name),
-            None => {
-                Resolver::for_namespace(&pod.spec.namespace, self.routes().names.domain()).candidates(name)
-            }
-        };
-        let (is_node_first, servers) = match &pod.spec.resolver {
-            Some(resolver) => match &resolver.nameservers[..] {
-                [first, others @ ..] if self.is_built_in_name_server(*first) => (true, others),
-                servers => (!resolver.is_exclusive, servers),
-            },
-            None => (true, &[][..]),
-        };
-
-        if !is_node_first {
-            return Box::pin(self.lookup_at(pod, servers, name, &candidates)).await;
-        }
-
-        let result = self.lookup_on_node(pod, name, &candidates).await;
-        if result.is_ok() || servers.is_empty() {
-            return result;
-        }
-        let routes = self.routes();
-        candidates.retain(|candidate| matches!(routes.names.resolve(candidate).answer, Answer::External));
-        Box::pin(self.lookup_at(pod, servers, name, &candidates)).await.or(result)
-    }
-
     /// Tries the `candidates` for a name in the cluster's names, and with the node's resolver.
-    async fn lookup_on_node(
+    pub(crate) async fn lookup_on_node(
         &self,
         pod: &Pod,
         name: &str,
@@ -280,7 +249,7 @@ impl Fabric {
 }
 
 /// Resolves addresses and the names in a pod's hosts file. Returns `None` for any other valid name.
-fn lookup_without_dns(pod: &Pod, name: &str) -> Found {
+pub(crate) fn lookup_without_dns(pod: &Pod, name: &str) -> Found {
     if pod.ports.is_closed() {
         return Err(Error::Detached);
     }

@@ -1,6 +1,7 @@
-//! Lookups at the nameservers of a pod's `dnsConfig`.
+//! A pod's name lookups, which go to its node or to the nameservers of its `dnsConfig`.
 //!
-//! Queries use the pod's sockets, so they can reach Services and pods, and the egress rules and NetworkPolicies apply.
+//! Queries to those use the pod's sockets, so they can reach Services and pods, and the egress rules and NetworkPolicies
+//! apply.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -9,25 +10,58 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use tokio::time::timeout;
 
-use super::Fabric;
 use crate::dns::{DNS_PORT, SERVER_TIMEOUT, exchange_on_stream, is_response_to, is_truncated};
 use crate::error::Error;
+use crate::fabric::{Fabric, lookup_without_dns};
 use crate::local_net::LocalNet;
+use crate::names::Answer;
 use crate::pod::Pod;
 use crate::proxied_names::Intent;
+use crate::resolver::Resolver;
 
 /// Attempts per server, since a datagram may be lost.
 const ATTEMPTS_MAX: usize = 2;
 
 impl Fabric {
+    pub(crate) async fn lookup_from(&self, pod: &Arc<Pod>, name: &str) -> Result<Vec<IpAddr>, Error> {
+        if let Some(addresses) = lookup_without_dns(pod, name)? {
+            return Ok(addresses);
+        }
+        let mut candidates = match &pod.spec.resolver {
+            Some(resolver) => resolver.candidates(name),
+            None => {
+                Resolver::for_namespace(&pod.spec.namespace, self.routes().names.domain()).candidates(name)
+            }
+        };
+        let (is_node_first, servers) = match &pod.spec.resolver {
+            Some(resolver) => match &resolver.nameservers[..] {
+                [first, others @ ..] if self.is_built_in_name_server(*first) => (true, others),
+                servers => (!resolver.is_exclusive, servers),
+            },
+            None => (true, &[][..]),
+        };
+
+        if !is_node_first {
+            return Box::pin(self.lookup_at(pod, servers, name, &candidates)).await;
+        }
+
+        let result = self.lookup_on_node(pod, name, &candidates).await;
+        if result.is_ok() || servers.is_empty() {
+            return result;
+        }
+        let routes = self.routes();
+        candidates.retain(|candidate| matches!(routes.names.resolve(candidate).answer, Answer::External));
+        Box::pin(self.lookup_at(pod, servers, name, &candidates)).await.or(result)
+    }
+
     /// Whether this address is that of the name server that each node runs.
-    pub(super) fn is_built_in_name_server(&self, address: IpAddr) -> bool {
+    fn is_built_in_name_server(&self, address: IpAddr) -> bool {
         let routes = self.routes();
         routes.datagram_service(&SocketAddr::new(address, DNS_PORT)).is_some_and(|route| route.is_name_server)
     }
 
     /// Returns the addresses of the first of the `candidates` for `name` that has any. IPv4 addresses come first.
-    pub(super) async fn lookup_at(
+    async fn lookup_at(
         &self,
         pod: &Arc<Pod>,
         servers: &[IpAddr],
