@@ -113,7 +113,17 @@ pub(crate) async fn set(
 }
 
 /// Deletes the password, and the controller's record of the access control. This follows the deletion of the data.
-pub(crate) async fn forget(privileged: &Client, id: &AppId) -> Result<(), Status> {
+/// Both remain if they still protect previews, or storage of the `deleted` App that Coracle does not delete.
+pub(crate) async fn forget(privileged: &Client, id: &AppId, deleted: Option<&App>) -> Result<(), Status> {
+    let template = deleted.map(|app| &app.spec.template);
+    if template.is_some_and(|template| template.host_path.is_some() || template.volume_claim.is_some()) {
+        return Ok(());
+    }
+    let apps = privileged.find(Some(id.namespace()), "", |app: App| app.metadata.name).await?;
+    if apps.iter().any(|name| names::original_of(name) == Some(id.name())) {
+        return Ok(());
+    }
+
     for name in [names::access_record(&id.name), names::password(&id.name)] {
         let path = named_path::<Secret>(id, &name);
         if let Some(secret) = privileged.read::<Secret>(&path).await?

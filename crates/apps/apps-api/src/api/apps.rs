@@ -401,12 +401,13 @@ async fn delete(
     if delete_data {
         caller.may_change(&id).await?;
     }
-    let mut has_existed = deploy::delete(&caller, &id, &precondition).await?;
+    let deleted = deploy::delete(&caller, &id, &precondition).await?;
+    let mut has_existed = deleted.is_some();
     let privileged = caller.privileged();
     let deletes_data = delete_data || names::original_of(&id.name).is_some();
     if deletes_data {
         has_existed |= data::delete(&privileged, &*caller.shared.key_values, &id).await?;
-        password::forget(&privileged, &id).await?;
+        password::forget(&privileged, &id, deleted.as_ref()).await?;
     }
     if !has_existed {
         let mut status = application::not_found(&id);

@@ -93,23 +93,27 @@ pub(crate) async fn write(
     }
 }
 
-/// Deletes an App, and returns whether it existed. The garbage collector deletes the objects that it owns.
-pub(crate) async fn delete(caller: &Caller, id: &AppId, precondition: &Precondition) -> Result<bool, Status> {
+/// Deletes an App, and returns it if it existed. The garbage collector deletes the objects that it owns.
+pub(crate) async fn delete(
+    caller: &Caller,
+    id: &AppId,
+    precondition: &Precondition,
+) -> Result<Option<App>, Status> {
     caller.may_use("delete", "apps", id).await?;
     let mut attempts = 1;
     loop {
         let current = caller.privileged().get::<App>(id).await?;
         precondition.check(id, current.as_ref())?;
-        let Some(app) = current else { return Ok(false) };
+        let Some(app) = current else { return Ok(None) };
 
-        let version = if precondition.is_set() { app.metadata.resource_version } else { None };
+        let version = if precondition.is_set() { app.metadata.resource_version.as_deref() } else { None };
         let options =
             json!({"preconditions": {"resourceVersion": version}, "propagationPolicy": "Background"});
         let request = Request::delete(object_path::<App>(id)).header(CONTENT_TYPE, "application/json");
         match caller.authorized().send(request, options.to_string().into()).await {
             Err(status) if status.code == 409 && attempts < ATTEMPTS_MAX => attempts += 1,
-            Err(status) if status.code == 404 => return Ok(false),
-            result => return result.map(|_| true),
+            Err(status) if status.code == 404 => return Ok(None),
+            result => return result.map(|_| Some(app)),
         }
     }
 }

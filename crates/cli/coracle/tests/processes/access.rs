@@ -194,7 +194,11 @@ async fn password_protects_previews_and_retained_data() {
     cluster.until(&visit("shop--pr", "/", ""), "200").await;
 
     cluster.run("echo other | coracle app password set bob -a shop");
+    cluster.until(&visit("shop--pr", "/", ""), "401").await;
     cluster.run(&format!("coracle app delete shop --delete-data; {DEPLOY}"));
+    assert_eq!(cluster.run(&visit("shop--pr", "/", "")), "401");
+
+    cluster.run(&format!("coracle app delete shop--pr; coracle app delete shop --delete-data; {DEPLOY}"));
     cluster.until(&visit("shop", "/", ""), "200").await;
 }
 
