@@ -32,6 +32,7 @@ pub use status::{
     AppStatus, Condition, ConditionStatus, Crash, HostStatus, MessagingReport, MessagingStatus, NodeCounts,
     RestorePhase, RestoreStatus, ScheduleStatus, condition, reason,
 };
+pub use succession::StopsServing;
 
 /// The API group.
 pub const GROUP: &str = "apps.coracle.dev";

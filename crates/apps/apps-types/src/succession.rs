@@ -2,7 +2,11 @@
 
 use crate::app::{AppType, Template};
 use crate::release::{ImageTraits, Release, VOLUME_DEFAULT};
-use crate::validation::InvalidSetting;
+
+/// New code would turn a service into a worker.
+#[derive(Debug, thiserror::Error)]
+#[error("the application is a service, but the module does not serve HTTP: expected the type worker or job")]
+pub struct StopsServing;
 
 impl Template {
     /// Mounts the data that `previous` mounts at `/data`, if it mounts any. The traits are those of the two images.
@@ -44,11 +48,9 @@ impl Release {
     ///
     /// # Errors
     /// If only its image would turn a service into a worker.
-    pub fn check_successor(&self, template: &Template, traits: ImageTraits) -> Result<(), InvalidSetting> {
+    pub fn check_successor(&self, template: &Template, traits: ImageTraits) -> Result<(), StopsServing> {
         if self.app_type() == AppType::Service && template.type_.is_none() && traits.cannot_serve {
-            let expected =
-                "a module that serves HTTP, or the type worker or job, because the application is a service";
-            return Err(InvalidSetting::new("image", &template.image, expected));
+            return Err(StopsServing);
         }
         Ok(())
     }

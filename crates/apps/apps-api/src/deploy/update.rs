@@ -8,6 +8,7 @@ use coracle_api::status::Status;
 use coracle_apps_types::settings::{self, Change};
 use coracle_apps_types::validation::{InvalidSetting, validate, validate_for_image};
 use coracle_apps_types::{App, AppSpec, History, ImageTraits, Template, names};
+use coracle_hint::Message;
 use coracle_images::{CLUSTER_REGISTRY, Digest, Reference, builtin};
 use http::Request;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -162,7 +163,11 @@ impl Update {
             if let Some(serving) = history.serving()
                 && !self.starts_no_release()
             {
-                serving.check_successor(&spec.template, traits).map_err(|error| invalid_setting(&error))?;
+                serving.check_successor(&spec.template, traits).map_err(|error| {
+                    let hint =
+                        "to replace the service, pass --type to `coracle deploy`, or the parameter type";
+                    Status::bad_request(Message::new(error.to_string()).hint(hint).to_string())
+                })?;
             }
             validate_for_image(spec, traits).map_err(|error| invalid_setting(&error))?;
         }

@@ -88,13 +88,14 @@ pub(super) fn create(context: &Context<'_>, changes: &mut Changes<'_>) -> Option
 fn check(context: &Context<'_>, inputs: &Inputs) -> Result<(), Problem> {
     let spec = &context.app.spec;
     let template = &spec.template;
-    let invalid = |error| Problem::new(reason::INVALID_SETTINGS, error);
     if let Some(serving) = context.serving
         && reusable_release(template, &context.snapshot.history).is_none()
     {
-        serving.check_successor(template, inputs.traits).map_err(invalid)?;
+        serving
+            .check_successor(template, inputs.traits)
+            .map_err(|error| Problem::new(reason::INVALID_SETTINGS, error))?;
     }
-    validate_for_image(spec, inputs.traits).map_err(invalid)?;
+    validate_for_image(spec, inputs.traits).map_err(|error| Problem::new(reason::INVALID_SETTINGS, error))?;
 
     let has_trial = !template.is_per_node() && template.type_ != Some(AppType::Job);
     if !has_trial && !pods::is_pinned(&inputs.image) {

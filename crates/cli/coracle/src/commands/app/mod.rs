@@ -161,6 +161,8 @@ async fn delete(client: &AppClient, delete_data: bool, format: AppOutput) -> Res
     }
     output::print(format, &status, &format!("deleted {name}"))?;
     let command = client.command("delete --delete-data");
-    terminal::hint(format_args!("any volume and key-value data are retained; delete them with {command}"));
+    terminal::hint(format_args!(
+        "any volume, key-value data and access control are retained; delete them with {command}"
+    ));
     Ok(())
 }

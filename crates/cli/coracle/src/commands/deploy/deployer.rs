@@ -31,7 +31,13 @@ impl Deployer {
             client.id = plan.origin.select(&client).await?;
         }
         let mut deployer = Self { plan, client };
-        let current = deployer.client.find().await?.map(|app| app.options);
+        let mut current = deployer.client.find().await;
+        if deployer.plan.name.is_none() {
+            // A token for one application cannot list the others to find the project's.
+            current =
+                current.hint("to select another application, pass --name, or set `name` in coracle.toml");
+        }
+        let current = current?.map(|app| app.options);
         let base = if deployer.plan.replaces { AppSpec::default() } else { current.unwrap_or_default() };
         // Settings that contradict each other are reported before a long build.
         if deployer.plan.preview.is_none() {
@@ -158,7 +164,8 @@ impl Deployer {
         if kept.is_empty() {
             return;
         }
-        terminal::note(format_args!("keeping settings that are not in coracle.toml: {}", kept.join(", ")));
+        let which = if self.plan.project_file.is_some() { " that are not in coracle.toml" } else { "" };
+        terminal::note(format_args!("keeping settings{which}: {}", kept.join(", ")));
         let or_all = if self.plan.replaces { "" } else { ", or all with --replace" };
         terminal::hint(format_args!("remove one with --unset SETTING{or_all}"));
     }

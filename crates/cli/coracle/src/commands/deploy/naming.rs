@@ -158,7 +158,7 @@ fn name_taken(app: &Application) -> anyhow::Error {
     let name = &app.name;
     let relation = if app.project.is_some() { "belongs" } else { "exists, and may belong" };
     anyhow!("the application {name} {relation} to another project").hint(format!(
-        "to replace its code with this project's, pass --name {name} once; otherwise, choose another name with --name"
+        "if it is this project's application, pass --name {name}; otherwise, choose another name with --name"
     ))
 }
 
