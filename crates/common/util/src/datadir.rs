@@ -39,11 +39,13 @@ use crate::corruption;
 use crate::durable::{self, Ephemeral};
 use crate::temporary::TemporaryDir;
 
-/// Format that this binary writes. Directories of an older format are rejected.
-pub const FORMAT: u32 = 2;
+/// The format that this binary writes.
+pub const FORMAT: u32 = 3;
+/// The oldest format that `crates/migration` migrates. Older directories and backups are rejected.
+pub const OLDEST_FORMAT: u32 = 2;
 /// The lowest [`FORMAT`] that another binary must have to read a data directory written by this binary. Raise
 /// it whenever the same minimum rises for a subdirectory, since upgrades rely on it.
-pub const OLDEST_READER: u32 = 2;
+pub const OLDEST_READER: u32 = 3;
 
 /// The file that is locked while a process uses the directory.
 pub(crate) const LOCK_FILE: &str = "LOCK";
@@ -118,7 +120,7 @@ pub enum Error {
     },
     /// An older Coracle wrote it, in a format that this binary cannot read.
     #[error(
-        "data directory {} has format {found}, but this binary requires format {FORMAT}",
+        "data directory {} has format {found}, but this binary requires format {OLDEST_FORMAT} or newer",
         dir.display()
     )]
     TooOld {
@@ -130,7 +132,7 @@ pub enum Error {
         #[source]
         hints: Hints,
     },
-    /// It has been used, and nothing shows that it has the current format.
+    /// It has been used, and nothing shows that it has a supported format.
     #[error("data directory {} has an unknown format: VERSION is missing or corrupt", dir.display())]
     UnknownFormat {
         /// The directory.
@@ -163,7 +165,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens and locks `path`, creating it if needed.
+    /// Opens and locks `path`, creating it if needed. A directory of an earlier format keeps it, so commands that use
+    /// the contents open it through `coracle-local-migration`.
     ///
     /// # Errors
     /// See [`Error`]; nothing is changed in a directory that is rejected.
@@ -174,21 +177,17 @@ impl DataDir {
         // Check before `LOCK` is created, and again once no other process can change the format.
         check_format(path)?;
         let mut lock = lock(path)?;
-        let format = checked_format(path)?;
-        let marker = format_marker(path);
-        let is_known = format.is_some() || marker.exists();
+        let known = checked_format(path)?;
         let mut update = || {
-            if format.is_none_or(|found| found == FORMAT) && !marker.exists() {
-                durable::write(&marker, "").map_err(io("record its format"))?;
-            }
-            if format.is_none() {
-                write_version(path)?;
+            let format = known.unwrap_or(FORMAT);
+            if format <= FORMAT {
+                set_format(path, format).map_err(io("record its format"))?;
             }
             record_pid(&mut lock).map_err(io("write LOCK"))
         };
         match update() {
             // An agent must start on a full or read-only disk. Other users of the directory fail at their first write.
-            Err(error) if is_known => tracing::warn!(%error, "failed to update the data directory"),
+            Err(error) if known.is_some() => tracing::warn!(%error, "failed to update the data directory"),
             updated => updated?,
         }
         let path = path.canonicalize().map_err(io("resolve its path"))?;
@@ -314,18 +313,13 @@ fn lock_with_timeout(lock: &File) -> bool {
     true
 }
 
-/// Returns the directory's format if this binary can read it; `None` if `VERSION` may be written, because the
-/// directory is new or is marked as having the current format.
+/// Returns the directory's format if this binary can read it; `None` if the directory is new.
 fn checked_format(path: &Path) -> Result<Option<u32>, Error> {
     let dir = path.to_owned();
     let io = |what| move |source| Error::io(path, what, source);
-    let bytes = match corruption::read(&path.join("VERSION")) {
-        Ok(bytes) => Some(bytes),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => None,
-        Err(source) => return Err(Error::io(&dir, "read VERSION", source)),
-    };
-    match bytes.as_deref().and_then(|bytes| parse_version(&String::from_utf8_lossy(bytes))) {
-        Some((found, _)) if found < FORMAT => {
+    let text = read_version(path).map_err(io("read VERSION"))?;
+    match text.as_deref().and_then(parse_version) {
+        Some((found, _)) if found < OLDEST_FORMAT => {
             Err(Error::TooOld { dir, found, hints: OTHER_BINARY_HINT.into() })
         }
         Some((found, oldest)) if oldest > FORMAT => {
@@ -334,18 +328,77 @@ fn checked_format(path: &Path) -> Result<Option<u32>, Error> {
         Some((found, _)) => Ok(Some(found)),
         None => {
             // Check the marker last, since a process that is initializing the directory creates it first.
-            let is_used = bytes.is_some() || has_state(path).map_err(io("list it"))?;
-            if is_used && !format_marker(path).try_exists().map_err(io("read its format"))? {
-                return Err(Error::UnknownFormat { dir, hints: OTHER_BINARY_HINT.into() });
+            let is_used = text.is_some() || has_state(path).map_err(io("list it"))?;
+            match marked_format(path).map_err(io("read its format"))? {
+                None if is_used => Err(Error::UnknownFormat { dir, hints: OTHER_BINARY_HINT.into() }),
+                marked => Ok(marked),
             }
-            Ok(None)
         }
     }
 }
 
-/// The file that marks a directory as having the current format. Only its name matters, so it cannot be corrupt.
-fn format_marker(path: &Path) -> PathBuf {
-    path.join(format!("FORMAT-{FORMAT}"))
+/// The format of the data in an open directory, which is below [`FORMAT`] until the directory has been migrated. One
+/// that records no format, such as the subdirectory of a further server, has the current one.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn format(path: &Path) -> std::io::Result<u32> {
+    match read_version(path)?.as_deref().and_then(parse_version) {
+        Some((format, _)) => Ok(format.min(FORMAT)),
+        None => Ok(marked_format(path)?.unwrap_or(FORMAT)),
+    }
+}
+
+/// Records the format of a locked directory. Writes nothing if it is already recorded.
+///
+/// # Errors
+/// If the directory cannot be read or written.
+pub fn set_format(path: &Path, format: u32) -> std::io::Result<()> {
+    let marker = format_marker(path, format);
+    if !marker.try_exists()? {
+        durable::write(&marker, "")?;
+    }
+
+    let file = path.join("VERSION");
+    let recorded = read_version(path)?.map(|text| parse_version(&text));
+    if recorded == Some(None) {
+        corruption::report(&file, "replacing it");
+    }
+    if recorded.flatten().is_none_or(|(found, _)| found != format) {
+        durable::write(&file, format!("format={format}\noldest-reader={}\n", format.min(OLDEST_READER)))?;
+    }
+
+    for other in (OLDEST_FORMAT..=FORMAT).filter(|other| *other != format) {
+        let marker = format_marker(path, other);
+        if marker.try_exists()? {
+            durable::remove_file(&marker)?;
+        }
+    }
+    Ok(())
+}
+
+/// The contents of `VERSION`; `None` if it is missing.
+fn read_version(path: &Path) -> std::io::Result<Option<String>> {
+    match corruption::read(&path.join("VERSION")) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The file that marks a directory as having `format`. Only its name matters, so it cannot be corrupt.
+fn format_marker(path: &Path, format: u32) -> PathBuf {
+    path.join(format!("FORMAT-{format}"))
+}
+
+/// The lowest supported format that has a marker. A power cut can leave two, and repeating a migration is harmless.
+fn marked_format(path: &Path) -> std::io::Result<Option<u32>> {
+    for format in OLDEST_FORMAT..=FORMAT {
+        if format_marker(path, format).try_exists()? {
+            return Ok(Some(format));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether a server or a node has run in the directory. Images, keys and configuration may precede the first run.
@@ -357,15 +410,6 @@ fn has_state(path: &Path) -> std::io::Result<bool> {
     // Entries that cannot be searched, such as files and `lost+found`, are not node directories.
     let holds_state = |dir: &Path| NODE_STATE.iter().any(|state| dir.join(state).exists());
     Ok(path.join(SERVER_STATE).try_exists()? || entries.iter().any(|entry| holds_state(&entry.path())))
-}
-
-fn write_version(path: &Path) -> Result<(), Error> {
-    let file = path.join("VERSION");
-    if file.exists() {
-        corruption::report(&file, "replacing it");
-    }
-    durable::write(&file, format!("format={FORMAT}\noldest-reader={OLDEST_READER}\n"))
-        .map_err(|source| Error::io(path, "write VERSION", source))
 }
 
 /// Whether a process holds the data directory's lock.
@@ -438,7 +482,27 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("VERSION"), format!("format=9\noldest-reader={FORMAT}\n")).unwrap();
         DataDir::open(dir.path()).unwrap();
-        assert!(!format_marker(dir.path()).exists());
+        assert_eq!(marked_format(dir.path()).unwrap(), None);
+    }
+
+    #[test]
+    fn earlier_format_stays_until_it_is_raised() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path();
+        create_file(&path.join(SERVER_STATE));
+        // `VERSION` is lost, and a power cut has left both markers.
+        create_file(&format_marker(path, OLDEST_FORMAT));
+        create_file(&format_marker(path, FORMAT));
+        for _ in 0..2 {
+            DataDir::open(path).unwrap();
+            assert_eq!(format(path).unwrap(), OLDEST_FORMAT);
+            assert!(is_readable_by(path, OLDEST_FORMAT) && !format_marker(path, FORMAT).exists());
+        }
+
+        set_format(path, FORMAT).unwrap();
+        assert!(!is_readable_by(path, OLDEST_FORMAT));
+        fs::remove_file(path.join("VERSION")).unwrap();
+        assert_eq!(format(path).unwrap(), FORMAT);
     }
 
     #[test]
@@ -468,7 +532,7 @@ mod tests {
         DataDir::open(dir.path()).unwrap();
         create_file(&dir.path().join(SERVER_STATE));
         // A lost marker is replaced too.
-        fs::remove_file(format_marker(dir.path())).unwrap();
+        fs::remove_file(format_marker(dir.path(), FORMAT)).unwrap();
         DataDir::open(dir.path()).unwrap();
         for lost in LOST_VERSIONS {
             lost.map_or_else(|| fs::remove_file(&version), |bytes| fs::write(&version, bytes)).unwrap();

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 
 use coracle_images::Digest;
 use coracle_store::snapshot::{Snapshot, SnapshotError};
+use coracle_util::datadir;
 use jiff::Timestamp;
 use walkdir::WalkDir;
 
 use crate::Error;
 use crate::format::{
-    BLOBS_DIR, FORMAT, Header, KEY_PATHS, MISSING_BLOBS_ENTRY, SMALL_ENTRY_BYTES_MAX, SNAPSHOT_ENTRY, Writer,
+    BLOBS_DIR, Header, KEY_PATHS, MISSING_BLOBS_ENTRY, SMALL_ENTRY_BYTES_MAX, SNAPSHOT_ENTRY, Writer,
 };
 
 /// The directory, inside a data directory, for key files that server flags refer to.
@@ -82,6 +83,7 @@ pub fn link_external_key(data_dir: &Path, name: &str, target: Option<&Path>) -> 
 
 /// The data for one archive.
 pub struct Contents {
+    format: u32,
     keys: KeyFiles,
     snapshot: Option<Snapshot>,
     blobs_dir: PathBuf,
@@ -103,7 +105,10 @@ impl Contents {
             }
             None => blobs_in(&blobs_dir).map_err(Error::io("read", blobs_dir.display()))?,
         };
-        Ok(Self { keys, snapshot, blobs_dir, blobs })
+        // A directory's format rises before that of the store, so this is never lower than the snapshot's.
+        let format =
+            datadir::format(data_dir).map_err(Error::io("read the format of", data_dir.display()))?;
+        Ok(Self { format, keys, snapshot, blobs_dir, blobs })
     }
 
     /// The approximate size of the archive, in bytes.
@@ -121,7 +126,7 @@ impl Contents {
     /// If a file or the snapshot cannot be read, or `out` fails.
     pub fn write(self, out: impl Write) -> Result<Vec<Digest>, Error> {
         let header = Header {
-            format: FORMAT,
+            format: self.format,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             created: Timestamp::now(),
         };

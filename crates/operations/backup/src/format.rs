@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::{Component, Path};
 
 use coracle_images::Hasher;
+use coracle_util::datadir::{FORMAT, OLDEST_FORMAT};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +20,6 @@ pub(crate) const BLOBS_DIR: &str = "registry/blobs/sha256";
 /// The files and directories of a data directory that hold keys and configuration.
 pub(crate) const KEY_PATHS: [&str; 5] = ["pki", "external-keys", "certs.d", "policy.json", "release.pub"];
 
-/// The format that this version writes, and the only one that it reads.
-pub(crate) const FORMAT: u32 = 2;
 /// Maximum size of an entry that is read into memory. A larger one makes the archive invalid.
 pub(crate) const SMALL_ENTRY_BYTES_MAX: u64 = 16 << 20;
 /// The size of reads and writes.
@@ -33,7 +32,7 @@ const TRAILER_BYTES: usize = 3 * 512 - CHECKSUM_BYTES;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Header {
-    /// The version of the archive format.
+    /// The format of the data directory that it was created from.
     pub format: u32,
     /// The version of Coracle that created the backup.
     pub version: String,
@@ -166,7 +165,7 @@ fn read_header(entry: &mut Entry<'_>) -> Result<Header, Error> {
     }
     let header: Header = serde_json::from_slice(&entry.read_small()?)
         .map_err(|error| Error::Corrupt(format!("{HEADER_ENTRY}: {error}")))?;
-    if header.format == FORMAT {
+    if (OLDEST_FORMAT..=FORMAT).contains(&header.format) {
         Ok(header)
     } else {
         Err(Error::UnsupportedFormat(header.format, "use the coracle version that created it".into()))

@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use coracle_store::snapshot::{self, SnapshotInfo};
-use coracle_util::datadir::{EXTRA_SERVER_PREFIX, MEMBER_FILE};
+use coracle_util::datadir::{self, EXTRA_SERVER_PREFIX, MEMBER_FILE};
 use coracle_util::durable;
 use jiff::Timestamp;
 use walkdir::WalkDir;
@@ -128,7 +128,9 @@ impl Archive<'_> {
         let created = summary.header.as_ref().map_or(Timestamp::UNIX_EPOCH, |header| header.created);
         let marker = staging.dir.join(RESTORED_FILE);
         fs::write(&marker, created.to_string()).map_err(Error::io("write", marker.display()))?;
-        let replaced = staging.install(data_dir).map_err(Error::io("restore into", data_dir.display()))?;
+        let format = summary.header.as_ref().map(|header| header.format);
+        let replaced =
+            staging.install(data_dir, format).map_err(Error::io("restore into", data_dir.display()))?;
         Ok(Restored { summary, replaced, tokens: std::mem::take(&mut staging.tokens) })
     }
 }
@@ -154,8 +156,9 @@ impl Staging {
         Ok(Self { dir, tokens: Vec::new() })
     }
 
-    /// Moves the unpacked files into `data_dir`. Returns the directory that holds the files they replaced.
-    fn install(&self, data_dir: &Path) -> io::Result<Option<PathBuf>> {
+    /// Moves the unpacked files into `data_dir`, which gets their `format` if it is known. Returns the directory that
+    /// holds the files they replaced.
+    fn install(&self, data_dir: &Path, format: Option<u32>) -> io::Result<Option<PathBuf>> {
         for entry in WalkDir::new(&self.dir) {
             durable::sync_path(entry?.path())?;
         }
@@ -171,6 +174,9 @@ impl Staging {
         let replaced = (!obsolete.is_empty()).then(|| move_aside(data_dir, &obsolete)).transpose()?;
         for name in restored {
             fs::rename(self.dir.join(&name), data_dir.join(&name))?;
+        }
+        if let Some(format) = format {
+            datadir::set_format(data_dir, format)?;
         }
         durable::sync_path(data_dir)?;
         durable::remove_file(&data_dir.join(MARKER_FILE))?;

@@ -8,6 +8,7 @@ use std::path::Path;
 use age::secrecy::ExposeSecret as _;
 use coracle_images::Digest;
 use coracle_store::{Embedded, EmbeddedConfig, KeyRange, Kv as _, Op, PutRequest, RangeRequest, TxnRequest};
+use coracle_util::datadir::{FORMAT, OLDEST_FORMAT};
 use tokio::task::block_in_place;
 
 use super::*;
@@ -63,7 +64,10 @@ async fn restores_keys_store_and_intact_blobs() {
     let dir = tempfile::tempdir().unwrap();
     let Restored { summary, replaced, .. } = restore(&archive().await, dir.path(), false).unwrap();
     assert_eq!((summary.blobs, summary.missing_blobs, replaced), (1, 2, None));
-    assert_eq!(names(dir.path()), ["RESTORED", "pki", "registry", "store"]);
+    assert_eq!(
+        names(dir.path()),
+        [&format!("FORMAT-{FORMAT}"), "RESTORED", "VERSION", "pki", "registry", "store"]
+    );
     assert_eq!(fs::read(blob_path(dir.path(), BLOB)).unwrap(), BLOB);
     assert_eq!(dir.path().join("pki/ca.key").metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let store = Embedded::open(EmbeddedConfig::new(dir.path().join("store"))).await.unwrap();
@@ -133,7 +137,7 @@ async fn restores_a_bare_snapshot_and_retains_the_keys() {
 
 #[test]
 fn rejects_other_formats() {
-    for number in [format::FORMAT - 1, format::FORMAT + 1] {
+    for number in [OLDEST_FORMAT - 1, FORMAT + 1] {
         let header = Header { format: number, version: String::new(), created: jiff::Timestamp::UNIX_EPOCH };
         let mut bytes = Vec::new();
         let dir = tempfile::tempdir().unwrap();
@@ -146,8 +150,7 @@ fn rejects_other_formats() {
 
 #[test]
 fn rejects_entries_outside_the_server_data() {
-    let header =
-        Header { format: format::FORMAT, version: String::new(), created: jiff::Timestamp::UNIX_EPOCH };
+    let header = Header { format: FORMAT, version: String::new(), created: jiff::Timestamp::UNIX_EPOCH };
     for (name, error) in [(&b"releases/bin"[..], "unexpected entry"), (b"pki/../../x", "unexpected entry")] {
         let mut bytes = Vec::new();
         format::Writer::new(&mut bytes, &header).unwrap();
