@@ -34,6 +34,7 @@ mod upgrades;
 mod webhook;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use coracle_api::Gvk;
@@ -298,8 +299,28 @@ pub(crate) struct Handles {
     pub(crate) outbound: Outbound,
     /// Fault injection, with which tests make webhooks hang.
     pub(crate) faults: Option<crate::faults::WebhookFaults>,
+    /// The check of the embedding application.
+    pub(crate) write_guard: Option<Arc<dyn WriteGuard>>,
     /// Where webhook calls and policy checks are recorded.
     pub(crate) metrics: AdmissionMetrics,
+}
+
+/// An admission check of the embedding application. It sees the final object of each create and update, and cannot be
+/// disabled.
+pub trait WriteGuard: Send + Sync {
+    /// Whether it currently checks the resource. Every write calls this.
+    fn guards(&self, group: &str, plural: &str) -> bool;
+
+    /// Accepts or rejects an object. `old` is `None` on create.
+    ///
+    /// # Errors
+    /// The status to return to the client.
+    fn check<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        object: &'a Value,
+        old: Option<&'a Value>,
+    ) -> BoxFuture<'a, Result<(), Status>>;
 }
 
 /// An admission plugin.
@@ -450,6 +471,14 @@ impl Admission {
     /// # Errors
     /// The first plugin error.
     pub(crate) async fn validate(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+        let resource = &attributes.row.resource;
+        if let Some(guard) = &self.handles.write_guard
+            && guard.guards(&resource.group, &resource.plural)
+            && matches!(attributes.operation, Operation::Create | Operation::Update)
+        {
+            guard.check(attributes.user, object, attributes.old).await?;
+        }
+
         let mut timer = PhaseTimer::start(self, attributes.operation, false);
         for enabled in self.plugins_for(attributes) {
             timer.record(enabled, enabled.plugin.validate(attributes, object, &self.handles).await)?;

@@ -79,7 +79,7 @@ pub use self::store_shares::StoreShares;
 use self::strategy::{ObjectPart, Strategy};
 pub(crate) use self::unstored::{admit_connection, admit_posted};
 pub(crate) use self::watcher::{FrameEncoder, Frames};
-use crate::admission::{Admission, AdmissionMetrics, Handles, RESOURCE_QUOTA};
+use crate::admission::{Admission, AdmissionMetrics, Handles, RESOURCE_QUOTA, WriteGuard};
 use crate::authorization::{Authorizer, NodeRelations, WebhookAuthorizer};
 use crate::faults::Faults;
 use crate::metrics::RequestMetrics;
@@ -120,6 +120,8 @@ pub struct Config {
     pub disabled_admission_plugins: Vec<String>,
     /// Whether to calculate the status of a new ResourceQuota. A quota without a status is not enforced.
     pub initializes_quotas: bool,
+    /// A further check of writes.
+    pub write_guard: Option<Arc<dyn WriteGuard>>,
     /// Authorizes every request.
     pub always_allow: bool,
     /// The Services whose webhooks and APIServices are skipped.
@@ -153,6 +155,7 @@ impl Default for Config {
             disabled_admission_plugins: crate::admission::opt_in_admission_plugins(),
             has_apps: false,
             initializes_quotas: true,
+            write_guard: None,
             always_allow: false,
             simulated_services: SimulatedServices::default(),
             authorization_webhook: None,
@@ -239,6 +242,7 @@ impl Registry {
             authorizer: authorizer.clone(),
             outbound: outbound.clone(),
             faults: config.faults.as_ref().map(Faults::webhook_faults),
+            write_guard: config.write_guard,
             metrics: AdmissionMetrics::default(),
         };
         if config.has_apps {

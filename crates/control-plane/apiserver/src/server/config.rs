@@ -16,7 +16,7 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use serde_json::Value;
 
-pub use crate::admission::{admission_plugins, opt_in_admission_plugins};
+pub use crate::admission::{WriteGuard, admission_plugins, opt_in_admission_plugins};
 pub use crate::audit::{AuditConfig, LogConfig, Policy as AuditPolicy};
 pub use crate::authentication::{
     Authentication, Configuration as AuthenticationConfiguration, IssuerConfig, TokenAuthenticator,
@@ -151,6 +151,8 @@ pub struct Config {
     pub clock: coracle_util::clock::Clock,
     /// Fault injection for tests. `None` also disables namespace reset.
     pub faults: Option<crate::faults::Faults>,
+    /// A further check of writes.
+    pub write_guard: Option<Arc<dyn WriteGuard>>,
     /// Handlers with their own paths and protocols.
     pub mounts: Vec<Arc<dyn Mount>>,
     /// An optional second listener that serves only the mounts.

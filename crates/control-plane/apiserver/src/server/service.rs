@@ -62,6 +62,7 @@ impl Service {
                 front_proxy: Some(config.front_proxy.identity.clone()),
                 encryption: config.encryption.clone(),
                 faults: config.faults.clone(),
+                write_guard: config.write_guard.clone(),
                 authorization_webhook: webhook,
                 served_apis: config.served_apis.clone(),
                 has_apps: config.has_apps,
