@@ -87,11 +87,37 @@ async fn read(kv: &dyn Kv) -> Result<(Option<Rotation>, i64)> {
 }
 
 /// Where the servers of a cluster are listed.
+#[derive(Clone)]
 pub enum Servers {
     /// They are the members of the embedded store.
     Members(Arc<Embedded>),
     /// With an external etcd, their IDs are the values of the keys with this prefix.
     Claims(&'static str),
+}
+
+impl Servers {
+    /// Returns the ID and the name of each server.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn list(&self, kv: &dyn Kv) -> Result<Vec<(String, String)>> {
+        Ok(match self {
+            Self::Members(store) => {
+                let servers = store.members().into_iter().map(|member| {
+                    let id = format!("{:x}", member.id);
+                    // A server that accepts no peers has no name.
+                    let name = if member.name.is_empty() { format!("member {id}") } else { member.name };
+                    (id, name)
+                });
+                servers.collect()
+            }
+            Self::Claims(prefix) => {
+                let claims = kv.range(RangeRequest::new(KeyRange::prefix(*prefix))).await?.kvs;
+                let ids = claims.iter().map(|claim| String::from_utf8_lossy(&claim.value).into_owned());
+                ids.map(|id| (id.clone(), id)).collect()
+            }
+        })
+    }
 }
 
 /// `GET` returns the [`RotationStatus`], and `POST` accepts a [`RotationRequest`].
@@ -137,25 +163,14 @@ impl CaRotationApi {
 
     /// Returns the names of the servers that have not restarted since `rotation` advanced.
     async fn pending_servers(&self, rotation: &Rotation) -> Result<Vec<String>> {
-        let servers: Vec<_> = match &self.servers {
-            Servers::Members(store) => {
-                store.members().into_iter().map(|member| (format!("{:x}", member.id), member.name)).collect()
-            }
-            Servers::Claims(prefix) => {
-                let claims = self.kv.range(RangeRequest::new(KeyRange::prefix(*prefix))).await?.kvs;
-                let ids = claims.iter().map(|claim| String::from_utf8_lossy(&claim.value).into_owned());
-                ids.map(|id| (id.clone(), id)).collect()
-            }
-        };
+        let servers = self.servers.list(&*self.kv).await?;
         let stages = self.kv.range(RangeRequest::new(KeyRange::prefix(SERVERS_PREFIX))).await?.kvs;
         let is_current = |id: &str| {
             let key = format!("{SERVERS_PREFIX}{id}");
             let stage = rotation.stage().to_string();
             stages.iter().any(|stored| stored.key == key && stored.value == stage)
         };
-        let pending = servers.into_iter().filter(|(id, _)| !is_current(id));
-        // A server that accepts no peers has no name.
-        Ok(pending.map(|(id, name)| if name.is_empty() { format!("member {id}") } else { name }).collect())
+        Ok(servers.into_iter().filter(|(id, _)| !is_current(id)).map(|(_, name)| name).collect())
     }
 
     async fn advance(&self, request: RotationRequest) -> Result<(), Status> {
