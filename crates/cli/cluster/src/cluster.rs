@@ -100,7 +100,7 @@ impl Cluster {
             .then(|| tokio::task::spawn_blocking(coracle_wasi::host::warm_engine));
         let dir = match (&config.data_dir, config.ephemeral) {
             (Some(path), true) => DataDir::open_ephemeral(path)?,
-            (Some(path), false) => DataDir::open(path)?,
+            (Some(path), false) => coracle_local_migration::open(path)?,
             (None, true) => DataDir::temporary()?,
             (None, false) => bail!("a persistent cluster requires a data directory"),
         };

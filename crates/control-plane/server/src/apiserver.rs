@@ -10,6 +10,7 @@ use coracle_apiserver::config::{
     Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, ServiceRanges, TOKEN_ISSUER,
 };
 use coracle_backup_service::{BackupApi, BackupSource, VolumeBackupApi, VolumeBackupService};
+use coracle_cluster_migration::Migration;
 use coracle_controllers::{AcmeConfig, TokenSigner};
 use coracle_key_rotation::ca_rotation::{CaRotationApi, Servers};
 use coracle_key_rotation::encryption;
@@ -46,6 +47,7 @@ pub(crate) struct ApiServerParts {
     pub(crate) expired_certs: Arc<ExpiredCertApi>,
     pub(crate) key_values: Arc<KeyValueApi>,
     pub(crate) registry: coracle_registry::Service,
+    pub(crate) migration: Arc<Migration>,
     pub(crate) status: Arc<ServerStatus>,
     pub(crate) volume_backups: Arc<VolumeBackupService>,
     /// `None` unless Secrets are encrypted with the keys that Coracle generated.
@@ -67,7 +69,7 @@ pub(crate) async fn build_api_server(
         Some(store) => Servers::Members(store.clone()),
         None => Servers::Claims(FABRIC_CLAIMS_PREFIX),
     };
-    let rotation_api = Arc::new(CaRotationApi::new(store.kv(), servers, pki.clone(), rotation));
+    let rotation_api = Arc::new(CaRotationApi::new(store.kv(), servers.clone(), pki.clone(), rotation));
     let retired_cas = rotation.map(Rotation::retired_cas).unwrap_or_default();
     let restores = Arc::new(Restores(store.kv()));
     backup::record_restore(config, &restores).await?;
@@ -76,6 +78,14 @@ pub(crate) async fn build_api_server(
     if let Some(snapshot) = config.origin() {
         snapshot.restore_store(&*store.kv()).await?;
     }
+    let migration = Migration::load(coracle_cluster_migration::Config {
+        kv: store.kv(),
+        servers,
+        id: membership.claim_owner(),
+        dir: (!config.ephemeral).then(|| config.dir.clone()),
+        has_apps: config.overrides.has_apps,
+    })
+    .await?;
     let ranges = address_ranges::load_or_store(&*store.kv(), &config.overrides).await?;
     if config.overrides.has_nodes {
         coracle_bootstrap::address_ranges::warn_about_overlaps(ranges);
@@ -83,7 +93,8 @@ pub(crate) async fn build_api_server(
     let service_ranges = config.overrides.service_ranges.unwrap_or_else(|| ranges.services.into());
     let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.claim_owner()).await?;
     let (mut api, registry) =
-        api_config(config, fabric_ip, service_ranges, store, membership_api.clone(), membership)?;
+        api_config(config, fabric_ip, service_ranges, store, membership_api.clone(), membership, &migration)?;
+    api.extensions.push(migration.clone());
     api.extensions.push(Arc::new(AddressRangesApi(ranges)));
     api.extensions.push(expired_certs.clone());
     api.extensions.push(restores);
@@ -142,6 +153,7 @@ pub(crate) async fn build_api_server(
         expired_certs,
         key_values,
         registry,
+        migration,
         status,
         volume_backups,
         encryption,
@@ -162,6 +174,7 @@ fn api_config(
     store: &Store,
     membership_api: Option<Arc<MembershipApi>>,
     membership: &mut MemberIdentity,
+    migration: &Arc<Migration>,
 ) -> Result<(coracle_apiserver::Config, coracle_registry::Service)> {
     let pki = &membership.pki;
     let renewals = &mut membership.renewals;
@@ -181,6 +194,7 @@ fn api_config(
         .issue_with("front-proxy-client", pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
     let kubelet_tls = Arc::new(tls::rotating_client(Some(&kubelet_client), pki.ca_pem())?);
     let registry = crate::registry::service(config, store, kubelet_tls.clone());
+    let registry_mount = crate::registry::mount(registry.clone(), migration.clone());
     let overrides = &config.overrides;
     let mut tls = tls::rotating_server(&serving, Some(pki.ca_pem()), &config.security.tls())?;
     tls.alpn_protocols.insert(0, coracle_uplink::ALPN.to_vec());
@@ -214,13 +228,10 @@ fn api_config(
             .collect(),
         clock: Default::default(),
         faults: None,
+        write_guard: Some(migration.clone()),
         mounts: vec![
-            crate::registry::mount(registry.clone()),
-            Arc::new(Compiler::new(
-                pki.clone(),
-                config.dir.join("compiled"),
-                crate::registry::mount(registry.clone()),
-            )),
+            registry_mount.clone(),
+            Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled"), registry_mount)),
         ],
         mount_listen: config.registry.port.map(|port| SocketAddr::new(config.listen.ip(), port)),
         frontend: None,

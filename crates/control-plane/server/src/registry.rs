@@ -6,20 +6,23 @@ use std::error::Error;
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::response::IntoResponse as _;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
+use coracle_cluster_migration::Migration;
 use coracle_images::{CLUSTER_REGISTRY, ClusterRegistry, Reference};
 use coracle_registry::{AccessDenied, Config, Peers, RetainedImages, Service};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{Method, Request, Response, StatusCode};
 
 use crate::config::ServerConfig;
 use crate::store::Store;
 
 /// The API group and resource that represent a repository in RBAC rules.
 const RESOURCE: (&str, &str) = ("registry.coracle.dev", "repositories");
+const MIGRATION_PENDING: &str = "unused images are retained until the cluster's upgrade is complete";
 
 /// Creates a server's registry. `tls` authenticates it to the other servers.
 pub(crate) fn service(config: &ServerConfig, store: &Store, tls: Arc<rustls::ClientConfig>) -> Service {
@@ -33,31 +36,43 @@ pub(crate) fn service(config: &ServerConfig, store: &Store, tls: Arc<rustls::Cli
 }
 
 /// Serves a registry on the API server's port.
-pub(crate) fn mount(service: Service) -> Arc<dyn Mount> {
-    Arc::new(RegistryMount(service))
+pub(crate) fn mount(service: Service, migration: Arc<Migration>) -> Arc<dyn Mount> {
+    Arc::new(RegistryMount { service, migration })
 }
 
 /// Makes a registry keep the images that workloads name. The result must live as long as the server.
 pub(crate) fn retain_used_images(
     service: &Service,
     handler: coracle_apps_api::Handler,
+    migration: Arc<Migration>,
 ) -> Arc<dyn RetainedImages> {
     let user = UserInfo::new("system:registry", [UserInfo::MASTERS]);
     let client = coracle_client::in_process(handler, user, "coracle-registry");
-    let images: Arc<dyn RetainedImages> = Arc::new(UsedImages(client));
+    let images: Arc<dyn RetainedImages> = Arc::new(UsedImages { client, migration });
     service.set_retained(&images);
     images
 }
 
-struct UsedImages(kube::Client);
+struct UsedImages {
+    client: kube::Client,
+    migration: Arc<Migration>,
+}
 
 impl RetainedImages for UsedImages {
     fn list(&self) -> BoxFuture<'_, Result<HashSet<Reference>, Box<dyn Error + Send + Sync>>> {
-        Box::pin(async move { coracle_apps_controller::images_in_use(&self.0).await.map_err(Into::into) })
+        Box::pin(async move {
+            if self.migration.is_pending() {
+                return Err(MIGRATION_PENDING.into());
+            }
+            coracle_apps_controller::images_in_use(&self.client).await.map_err(Into::into)
+        })
     }
 }
 
-struct RegistryMount(Service);
+struct RegistryMount {
+    service: Service,
+    migration: Arc<Migration>,
+}
 
 impl Mount for RegistryMount {
     fn serves(&self, path: &str) -> bool {
@@ -69,7 +84,14 @@ impl Mount for RegistryMount {
     }
 
     fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
-        async move { self.0.handle(&Authorizer(access), request).await }.boxed()
+        let prunes = |query: &str| query.split('&').any(|parameter| parameter == "prune=true");
+        if self.migration.is_pending()
+            && request.method() == Method::DELETE
+            && request.uri().query().is_some_and(prunes)
+        {
+            return std::future::ready((StatusCode::CONFLICT, MIGRATION_PENDING).into_response()).boxed();
+        }
+        async move { self.service.handle(&Authorizer(access), request).await }.boxed()
     }
 
     fn unauthorized(&self) -> Response<Body> {

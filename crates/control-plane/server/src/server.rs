@@ -112,6 +112,7 @@ impl Server {
             expired_certs,
             key_values,
             registry,
+            migration,
             status,
             volume_backups,
             encryption,
@@ -124,7 +125,8 @@ impl Server {
         };
         let mut renewals = std::mem::take(&mut membership.renewals);
         let api = service.handle();
-        let used_images = crate::registry::retain_used_images(&registry, api.router().into_fn());
+        let used_images =
+            crate::registry::retain_used_images(&registry, api.router().into_fn(), migration.clone());
         let url = format!("https://{}", reachable(api.local_addr()));
         let kubeconfig = config.dir.join("kubeconfig");
         let server_url = url.clone();
@@ -157,8 +159,19 @@ impl Server {
         }
         progress.report_phase("API server is ready");
 
+        let user = UserInfo::new(coracle_cluster_migration::USER, [UserInfo::MASTERS]);
+        let migrator =
+            Arc::new(coracle_client::in_process(api.router().into_fn(), user, "coracle-migration"));
+        if let Err(error) = migration.start(&migrator).await {
+            api_stop.cancel();
+            api_tasks.join_or_abort(coracle_util::tasks::stop_deadline()).await;
+            store.shutdown().await;
+            return Err(error);
+        }
+
         let stop = CancellationToken::new();
         let mut tasks = Tasks::default();
+        tasks.spawn("migration", migration.run(migrator, stop.clone()));
         let start_record = (config.controllers && !config.ephemeral).then(|| StartRecord::begin(&config.dir));
         if let Some(record) = start_record.clone() {
             tasks.spawn("crash loop detection", record.clear_when_stable(stop.clone()));

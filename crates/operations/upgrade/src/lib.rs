@@ -40,6 +40,6 @@ pub use launcher::{Launch, launch};
 pub use reconciler::{NodeHealth, PodLister, QuorumCheck, watch_node_upgrades, watch_server_upgrades};
 pub use release::BuildVariant;
 pub use staging::Target;
-pub use state::Program;
+pub use state::{Program, is_on_trial};
 pub use transfer::{REPOSITORY, publish};
 pub use watchdog::Watchdog;

@@ -186,6 +186,14 @@ impl State {
     }
 }
 
+/// Whether a binary is on trial in `data_dir`, or is staged for one, so that the machine may still change its version.
+///
+/// # Errors
+/// If the state cannot be read.
+pub fn is_on_trial(data_dir: &Path) -> Result<bool> {
+    Ok(Releases::new(data_dir).load()?.trial.is_some())
+}
+
 /// The `releases/` directory, created by the first upgrade.
 #[derive(Debug, Clone)]
 pub(crate) struct Releases {

@@ -13,7 +13,7 @@ use coracle_backup_service::{PATH, QUORUM_HEADER, SIZE_HEADER};
 use coracle_client::user_agent;
 use coracle_hint::{Message, WithHint as _};
 use coracle_server::backup::{server_name, stopped_server_contents};
-use coracle_util::datadir::{self, DataDir};
+use coracle_util::datadir;
 use futures::TryStreamExt as _;
 use http_body_util::{BodyExt as _, Limited};
 use indicatif::HumanBytes;
@@ -187,7 +187,7 @@ fn verify(arguments: &ReadArchiveArgs) -> Result<()> {
 }
 
 fn restore(data_dir: &Path, arguments: &RestoreArgs) -> Result<()> {
-    let dir = DataDir::open(data_dir)?;
+    let dir = coracle_local_migration::open(data_dir)?;
     let options = RestoreOptions { force: arguments.force };
     let restored = read(&arguments.archive, "Restoring", |archive| archive.restore(dir.path(), options))
         .with_context(|| format!("failed to restore {}", arguments.archive.archive))?;

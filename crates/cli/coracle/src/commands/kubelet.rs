@@ -7,7 +7,6 @@ use coracle_bootstrap::credentials::{NodeCredentials, node_credential};
 use coracle_bootstrap::kubeconfig::{CurrentContext, kubeconfig_text};
 use coracle_hint::WithHint as _;
 use coracle_pki::Pki;
-use coracle_util::datadir::DataDir;
 
 use super::nodes::{self, unix_path};
 use super::shutdown_signal;
@@ -15,7 +14,7 @@ use crate::cli;
 
 pub(super) async fn run(arguments: cli::StandaloneKubelet) -> Result<()> {
     let endpoint = unix_path(&arguments.container_runtime_endpoint)?;
-    let dir = DataDir::open(&arguments.dir.data_dir)?;
+    let dir = super::migration::open_standalone(&arguments.dir.data_dir)?;
     let node_name = node_name(dir.path(), arguments.node_name)?;
     let pki_dir = dir.path().join(&node_name).join("pki");
     let credentials =

@@ -41,6 +41,7 @@ mod login;
 mod membership;
 #[cfg(feature = "server")]
 mod metrics;
+mod migration;
 #[cfg(feature = "server")]
 mod new;
 mod nodes;

@@ -30,7 +30,7 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
     arguments.check_autonomy()?;
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
     let isolation = arguments.runtime.isolation(false)?;
-    let dir = DataDir::open(&arguments.dir.data_dir)?;
+    let dir = coracle_local_migration::open(&arguments.dir.data_dir)?;
     let node_name = node_name(dir.path(), arguments.node_name.clone())?;
     let pki_dir = dir.path().join(&node_name).join("pki");
     let credentials = tokio::select! {
@@ -179,6 +179,7 @@ pub(super) async fn run(
                 };
                 let _stopping = AllowOnDrop(launch.watchdog(), stop_timeout);
                 tokio::select! {
+                    never = super::migration::follow_cluster(dir.path(), client.clone()) => match never {},
                     result = watch_node_upgrades(&launch, client, name, health) => result,
                     never = launch.watchdog().monitor(is_alive) => match never {},
                 }

@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 use coracle_agent::standalone::{StandaloneRuntimeConfig, node_name, start_runtime};
-use coracle_util::datadir::DataDir;
 use coracle_util::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
@@ -11,7 +10,7 @@ use super::metrics::ComponentMetrics;
 use crate::cli::StandaloneRuntime;
 
 pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
-    let dir = DataDir::open(&arguments.dir.data_dir)?;
+    let dir = super::migration::open_standalone(&arguments.dir.data_dir)?;
     let mut tasks = Tasks::default();
     let stop = CancellationToken::new();
     let metrics = ComponentMetrics::start(&arguments.metrics, &mut tasks, &stop).await?;

@@ -7,7 +7,6 @@ use coracle_hint::WithHint as _;
 use coracle_server::membership::{Peering, Recovery, StoreCorrupted};
 use coracle_server::{Progress, Server, ServerConfig};
 use coracle_upgrade::{Launch, watch_server_upgrades};
-use coracle_util::datadir::DataDir;
 
 use super::lifecycle::Foreground;
 use super::{domain, shutdown_signal};
@@ -44,7 +43,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     }
     let has_console = check_console(&arguments.console);
     let progress = Progress::on_terminal();
-    let dir = DataDir::open(&arguments.dir.data_dir)?;
+    let dir = coracle_local_migration::open(&arguments.dir.data_dir)?;
     let mut config = ServerConfig {
         test_controls: None,
         dir: dir.path().to_owned(),

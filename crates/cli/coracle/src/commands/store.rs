@@ -12,7 +12,7 @@ use coracle_pki::{Pki, tls};
 use coracle_server::etcd::{StandaloneStore, api_config, member_config};
 use coracle_server::membership::PATH;
 use coracle_store::{AutoCompaction, EmbeddedConfig, etcd};
-use coracle_util::datadir::{DataDir, create_private_dir};
+use coracle_util::datadir::create_private_dir;
 use coracle_util::host::host_name;
 use coracle_util::tasks::Tasks;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
 
 /// The store and its etcd API, in the foreground.
 pub(super) async fn serve(arguments: StoreRun) -> Result<()> {
-    let dir = DataDir::open(&arguments.dir.data_dir)?;
+    let dir = super::migration::open_standalone(&arguments.dir.data_dir)?;
     coracle_backup::check_not_restoring(dir.path())?;
     let pki = Arc::new(Pki::load_or_create(Some(&dir.path().join("pki")))?);
     let mut config = member_config(dir.path())?;

@@ -15,6 +15,7 @@ use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
 use coracle_pki::{Keys, Pki};
 use coracle_store::{Embedded, Error, KeyRange, Kv as _, MemberHealth, REQUEST_TIMEOUT, RangeRequest};
+use coracle_util::datadir::OLDEST_FORMAT;
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,8 @@ pub(crate) struct JoinRequest {
     /// Whether the server will register a new node with the same name.
     #[serde(default)]
     pub(crate) has_new_node: bool,
+    /// The latest data format that the server reads. Servers of the oldest format do not send it.
+    pub(crate) format: Option<u32>,
 }
 
 /// The response to a successful join.
@@ -86,6 +89,13 @@ impl MembershipApi {
             let message =
                 format!("invalid peerAddress {:?}: expected a reachable IP:PORT", request.peer_address);
             return Err(Status::bad_request(message));
+        }
+        let stored = coracle_cluster_migration::stored_format(&*self.store).await;
+        let stored = stored.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
+        if request.format.unwrap_or(OLDEST_FORMAT) < stored {
+            let message =
+                format!("the cluster's data has format {stored}; upgrade the server before it joins");
+            return Err(Status::failure(409, "Conflict", message));
         }
         if request.has_new_node {
             self.check_node_name(&request.name).await?;

@@ -121,6 +121,7 @@ impl MemberIdentity {
                     peer_address: address,
                     replaces: None,
                     has_new_node: matches!(join_target, JoinTarget::Remote { has_node: true, .. }),
+                    format: Some(coracle_util::datadir::FORMAT),
                 };
                 let response = join(join_target, &request).await?;
                 progress.report_phase("joined the cluster");

@@ -105,6 +105,7 @@ pub(crate) async fn rejoin(
         peer_address: record.peer_address.clone(),
         replaces: Some(record.member_id),
         has_new_node: false,
+        format: Some(coracle_util::datadir::FORMAT),
     };
     let response = match request_replacement(dir, &record, target, &request).await {
         Ok(response) => response,

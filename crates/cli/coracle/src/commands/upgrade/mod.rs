@@ -149,5 +149,9 @@ async fn print_status(client: &kube::Client, spec: &UpgradeSpec) -> Result<()> {
             format!("{progress}: {}", status.message)
         });
     }
+    if let Some(cause) = super::migration::cluster_format(client).await?.and_then(|format| format.waiting_for)
+    {
+        terminal::note(printable(&format!("the migration of the cluster's data is waiting: {cause}")));
+    }
     Ok(())
 }

@@ -92,7 +92,7 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
         "get list patch watch | core | persistentvolumes
         create get list watch | upgrade.coracle.dev | machineupgrades
         patch | upgrade.coracle.dev | machineupgrades/status
-        get | /coracle/v1/address-ranges /coracle/v1/restores",
+        get | /coracle/v1/address-ranges /coracle/v1/format /coracle/v1/restores",
     ),
     // Extends `system:node-proxier` with what a proxy needs to enforce NetworkPolicies.
     (

@@ -1,0 +1,35 @@
+//! The settings of an App that format 2 lacks. An earlier server drops them when it changes the App, which would make a
+//! protected application public.
+
+use serde_json::Value;
+
+/// Returns the name of such a setting, if the App uses one.
+pub(crate) fn new_field(app: &Value) -> Option<&'static str> {
+    let spec = &app["spec"];
+    let items = |field: &str| spec[field].as_array().map(Vec::as_slice).unwrap_or_default();
+    let uses = [
+        ("a password", !spec["passwordSecret"].is_null()),
+        ("an address allowlist", !items("allowedAddresses").is_empty()),
+        ("a public schedule", items("schedules").iter().any(|schedule| schedule["public"] == true)),
+    ];
+    uses.into_iter().find_map(|(name, is_used)| is_used.then_some(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn finds_settings_that_an_earlier_server_drops() {
+        for (spec, expected) in [
+            (json!({"allowedAddresses": [], "schedules": [{"public": false}], "hosts": ["a.test"]}), None),
+            (json!({"passwordSecret": "web.password"}), Some("a password")),
+            (json!({"allowedAddresses": ["192.0.2.0/24"]}), Some("an address allowlist")),
+            (json!({"schedules": [{}, {"public": true}]}), Some("a public schedule")),
+        ] {
+            assert_eq!(new_field(&json!({"spec": spec})), expected);
+        }
+    }
+}

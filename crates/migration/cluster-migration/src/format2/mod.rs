@@ -1,0 +1,25 @@
+//! What differs in format 2.
+//!
+//! Two builds wrote that format. The earlier one stored applications as Deployments, and one store can have the data of
+//! both. Each step therefore recognizes old data by its contents, and can be repeated.
+
+pub(crate) mod apps;
+mod fields;
+pub(crate) mod nodes;
+
+use anyhow::Result;
+use coracle_store::{DeleteRequest, KeyRange, Op};
+
+pub(crate) use fields::new_field;
+
+/// The records of deployments in progress, which the App controller replaces.
+const JOURNAL_PREFIX: &str = "/coracle/deployments/";
+
+/// Converts the data. Returns the store operations that complete the conversion.
+pub(crate) async fn convert(client: &kube::Client, has_apps: bool) -> Result<Vec<Op>> {
+    nodes::prepare(client).await?;
+    if has_apps {
+        apps::convert(client).await?;
+    }
+    Ok(vec![Op::Delete(DeleteRequest { range: KeyRange::prefix(JOURNAL_PREFIX), prev_kv: false })])
+}
