@@ -1,5 +1,7 @@
 //! Images pushed under a namespace's prefix are private to it.
 
+use k8s_openapi::api::core::v1::Namespace;
+
 use super::*;
 
 const PRIVATE: &str = "coracle.local/team/app:v1";
@@ -52,6 +54,39 @@ async fn cached_image_is_private_to_its_namespace() -> Result<()> {
     ensure!(puller.push_module(CLI.into(), copy, &credentials, &progress).await? == id);
     cluster.apply(&pod("copy", copy, "")).await?;
     wait_for_log(&cluster, "copy", "from-copy").await?;
+
+    // The node's copy serves the namespace that pulled it, but no later one with that name.
+    let in_team = |name: &str, image: &str| {
+        pod_with_policy(name, image, "Never").replace("metadata: {", "metadata: {namespace: team, ")
+    };
+    cluster.apply(&in_team("cached", PRIVATE)).await?;
+    eventually("the cached image to run", || async {
+        ensure!(pods.logs("cached", &LogParams::default()).await?.contains("from-cached"));
+        Ok(())
+    })
+    .await?;
+
+    let namespaces: Api<Namespace> = Api::all(cluster.client());
+    namespaces.delete("team", &kube::api::DeleteParams::default()).await?;
+    eventually("the namespace to be deleted", || async {
+        ensure!(namespaces.get_opt("team").await?.is_none());
+        Ok(())
+    })
+    .await?;
+    cluster.apply("{apiVersion: v1, kind: Namespace, metadata: {name: team}}").await?;
+
+    let by_digest = format!("coracle.local/team/app@{id}");
+    for (name, image) in [("tag", PRIVATE.to_owned()), ("digest", by_digest), ("id", id.to_string())] {
+        let successor = in_team(name, &image);
+        eventually("the namespace to accept pods", || cluster.apply(&successor)).await?;
+        eventually("the successor to lack the image", || async {
+            let status = serde_json::to_value(pods.get(name).await?.status)?;
+            let state = &status["containerStatuses"][0]["state"];
+            ensure!(state["waiting"]["reason"] == "ErrImageNeverPull", "{name}: {state}");
+            Ok(())
+        })
+        .await?;
+    }
     cluster.stop().await;
     Ok(())
 }

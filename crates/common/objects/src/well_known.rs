@@ -35,6 +35,10 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Pod annotation: a partial pod spec in JSON, whose images the kubelet pulls and compiles.
 pub const PREFETCH: &str = "coracle.dev/prefetch";
 
+/// Pod annotation: the UID of its namespace. Admission sets it if the pod may name an image that is private to the
+/// namespace, so that kubelets can tell the namespace from a deleted one with the same name.
+pub const IMAGE_NAMESPACE_UID: &str = "registry.coracle.dev/namespace-uid";
+
 /// On a workload: after how long without load it is scaled to zero. Without it or [`SCALING_PAUSED`], the other
 /// scaling annotations have no effect.
 pub const IDLE_TIME: &str = "scale.coracle.dev/idle-time";

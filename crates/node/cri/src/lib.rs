@@ -30,6 +30,9 @@ pub const COMPILE_FOR: &str = "runtime.coracle.dev/compile-for";
 /// `ImageSpec` annotation of a listed image: the namespace whose share of the disk it counts against. A pull that
 /// exceeds the share fails with `ResourceExhausted`.
 pub const CHARGED_TO: &str = "runtime.coracle.dev/charged-to";
+/// `ImageSpec` annotation in the status of an image: it was found by a name that is private to a namespace. The runtime
+/// does not know whether that namespace has since been recreated.
+pub const PRIVATE_IMAGE: &str = "runtime.coracle.dev/private-image";
 /// Container annotation: its in-memory volumes, by mount path. CRI has no fields for this or the following.
 pub const MEMORY_VOLUMES: &str = "runtime.coracle.dev/memory-volumes";
 /// Container annotation: how many bytes it may write outside its volumes.

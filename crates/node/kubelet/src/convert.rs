@@ -50,6 +50,11 @@ pub(crate) fn image_spec(image: &str) -> cri::ImageSpec {
     cri::ImageSpec { image: image.to_owned(), user_specified_image: image.to_owned(), ..Default::default() }
 }
 
+/// Whether the runtime found an image by a name that is private to a namespace.
+pub(crate) fn is_private_image(image: &cri::Image) -> bool {
+    image.spec.as_ref().is_some_and(|spec| spec.annotations.contains_key(coracle_cri::PRIVATE_IMAGE))
+}
+
 /// Builds the CRI config of a pod's sandbox.
 pub(crate) fn sandbox_config(
     config: &Config,

@@ -1,4 +1,4 @@
-//! Persists which credentials each image was pulled with, across kubelet restarts. The access decisions are
+//! Persists the credentials and namespaces of image pulls across kubelet restarts. The access decisions are
 //! in `crate::plan::image_pulls`.
 
 use std::collections::BTreeSet;
@@ -48,6 +48,11 @@ impl ImagePulls {
     /// Whether a pod with these credentials may use an image that is already present.
     pub(crate) fn may_use_cached(&self, id: &str, image: &str, credentials: &[HashedCredential]) -> bool {
         self.pulls.lock().is_accessible(id, image, credentials)
+    }
+
+    /// Whether the namespace with this name and UID has pulled an image.
+    pub(crate) fn was_pulled_by(&self, id: &str, namespace: &str, uid: &str) -> bool {
+        self.pulls.lock().was_pulled_by(id, namespace, uid)
     }
 
     /// Updates the records, and saves them if `change` returns `true`.

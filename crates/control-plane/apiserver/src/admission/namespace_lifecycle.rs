@@ -1,10 +1,12 @@
 //! NamespaceLifecycle: rejects creates in a missing or terminating namespace, and protects the system
-//! namespaces from deletion. It also ties node-local key-value stores to the namespace's UID, and to the generation of the
-//! application's data.
+//! namespaces from deletion. It also ties cached private images and node-local key-value stores to the namespace's UID,
+//! and the stores to the generation of the application's data.
 
 use coracle_api::status::Status;
+use coracle_images::{Digest, Reference};
 use coracle_keyvalue_scope::{self as keyvalue, NAMESPACE_UID};
 use coracle_objects::data_generation::{self, NODE_STORES};
+use coracle_objects::well_known::IMAGE_NAMESPACE_UID;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -43,9 +45,11 @@ impl Plugin for NamespaceLifecycle {
                 return Ok(());
             }
             let is_update = attributes.operation == Operation::Update;
-            let has_node_stores = attributes.is(attributes.operation, "", "pods")
-                && coracle_api::meta::annotation(object, keyvalue::STORE) == Some("node");
-            if is_update && !has_node_stores {
+            let is_pod = attributes.is(attributes.operation, "", "pods");
+            let needs_uid = is_pod && needs_uid_for_images(object, attributes.old, attributes.namespace);
+            let has_node_stores =
+                is_pod && coracle_api::meta::annotation(object, keyvalue::STORE) == Some("node");
+            if is_update && !has_node_stores && !needs_uid {
                 return Ok(());
             }
             let name = attributes.namespace;
@@ -53,6 +57,9 @@ impl Plugin for NamespaceLifecycle {
             else {
                 return if is_update { Ok(()) } else { Err(Status::not_found("", "namespaces", name)) };
             };
+            if needs_uid {
+                object["metadata"]["annotations"][IMAGE_NAMESPACE_UID] = namespace.uid().into();
+            }
             if has_node_stores {
                 let scope = store_scope(object, attributes.old, &namespace.uid(), handles).await?;
                 object["metadata"]["annotations"][NAMESPACE_UID] = scope.into();
@@ -75,6 +82,30 @@ impl Plugin for NamespaceLifecycle {
             Ok(())
         })
     }
+}
+
+/// Whether to set [`IMAGE_NAMESPACE_UID`]. A pod from an earlier version gets it only with new images, because its node
+/// has no record of the current ones, and may be offline when it next needs them.
+fn needs_uid_for_images(pod: &Value, old: Option<&Value>, namespace: &str) -> bool {
+    let may_be_private = |image: &str| {
+        image.parse::<Digest>().is_ok()
+            || image.parse::<Reference>().is_ok_and(|name| name.owner() == Some(namespace))
+    };
+    let images = images_of(pod);
+    if !images.iter().copied().any(may_be_private) {
+        return false;
+    }
+    old.is_none_or(|old| {
+        coracle_api::meta::annotation(old, IMAGE_NAMESPACE_UID).is_some() || images_of(old) != images
+    })
+}
+
+/// The images of a pod's containers and volumes.
+fn images_of(pod: &Value) -> Vec<&str> {
+    let items = |field: &str| pod["spec"][field].as_array().into_iter().flatten();
+    let containers = items("initContainers").chain(items("containers")).map(|container| &container["image"]);
+    let volumes = items("volumes").map(|volume| &volume["image"]["reference"]);
+    containers.chain(volumes).filter_map(Value::as_str).collect()
 }
 
 /// The value of [`NAMESPACE_UID`] for a pod with node-local stores.
@@ -113,4 +144,41 @@ async fn store_scope(
 fn application_of(pod: &Value) -> Result<String, Status> {
     let metadata = ObjectMeta::deserialize(&pod["metadata"]).map_err(Status::internal)?;
     Ok(keyvalue::application_name(&metadata))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const PRIVATE: &str = "coracle.local/team/app:v1";
+
+    fn pod(image: &str) -> Value {
+        json!({"spec": {"containers": [{"image": image}]}})
+    }
+
+    #[test]
+    fn pods_that_may_name_a_private_image_get_the_namespace_uid() {
+        let id = Digest::of(b"").to_string();
+        let volume = json!({"spec": {"volumes": [{"emptyDir": {}}, {"image": {"reference": PRIVATE}}]}});
+        for (new, expected) in [
+            (pod(PRIVATE), true),
+            (pod(&id), true),
+            (volume, true),
+            (pod("coracle.local/app"), false),
+            (pod("registry.example/team/app"), false),
+        ] {
+            assert_eq!(needs_uid_for_images(&new, None, "team"), expected, "{new}");
+        }
+    }
+
+    #[test]
+    fn update_keeps_the_namespace_uid_and_adds_it_only_for_new_images() {
+        let mut annotated = pod(PRIVATE);
+        annotated["metadata"]["annotations"][IMAGE_NAMESPACE_UID] = "uid".into();
+        for (old, expected) in [(annotated, true), (pod("public"), true), (pod(PRIVATE), false)] {
+            assert_eq!(needs_uid_for_images(&pod(PRIVATE), Some(&old), "team"), expected, "{old}");
+        }
+    }
 }

@@ -3,6 +3,8 @@
 //! Privacy is a property of names, not of content. A name that was pulled from `coracle.local/<namespace>/` is
 //! visible only to that namespace, and an image is visible if one of its names is. The index is therefore all that
 //! a decision needs, even offline. An image gains a name only from a source that can see it or supplies its bytes.
+//!
+//! The store knows namespaces only by name. Kubelets keep a recreated namespace from its predecessor's private images.
 
 use std::collections::HashSet;
 
@@ -56,6 +58,12 @@ impl Store {
             .map(|(name, entry)| (name.clone(), *entry))
             .collect();
         self.by_digest(&visible, id)
+    }
+
+    /// Whether `reference`, a name or an id, finds a cached image only for pods in one namespace.
+    pub fn is_private(&self, reference: &str) -> bool {
+        // No namespace has an empty name.
+        self.resolve(reference).is_some() && self.resolve_for(reference, "").is_none()
     }
 
     /// Whether a pull of `name` may reuse a cached image. Any registry can claim to have any digest, so it must prove

@@ -2,6 +2,9 @@
 //! `NeverVerifyPreloadedImages`). Pods with the same login or the same Secret may use the image; others must
 //! pull it again, so that the registry authorizes them. Preloaded and anonymously pulled images are open to
 //! all.
+//!
+//! An image that is private to a namespace must also have been pulled by that namespace, rather than by a deleted one
+//! with the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,6 +45,9 @@ pub struct Pulls {
     images: BTreeMap<String, BTreeMap<String, Access>>,
     /// Full names of authenticated pulls in progress. One left by an earlier kubelet may have completed.
     underway: BTreeSet<String>,
+    /// By id of the image, then by name of a namespace: the UID that the namespace had when it pulled the image.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    namespaces: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl HashedCredential {
@@ -77,7 +83,7 @@ impl Pulls {
     /// Replaces records that were lost: every pod must pull these images again before it may use them.
     pub fn restricted(ids: impl IntoIterator<Item = String>) -> Self {
         let denied = || BTreeMap::from([(String::new(), Access::Holders(Vec::new()))]);
-        Self { images: ids.into_iter().map(|id| (id, denied())).collect(), underway: BTreeSet::new() }
+        Self { images: ids.into_iter().map(|id| (id, denied())).collect(), ..Self::default() }
     }
 
     /// Ends the pulls of an earlier kubelet. If one has left an image without a record, every pod must pull that again.
@@ -107,6 +113,11 @@ impl Pulls {
             // Under a new repository name, only images that were always pulled anonymously are accessible.
             None => names.values().all(|access| *access == Access::Anybody),
         }
+    }
+
+    /// Whether the namespace with this name and UID has pulled the image.
+    pub fn was_pulled_by(&self, id: &str, namespace: &str, uid: &str) -> bool {
+        self.namespaces.get(id).and_then(|uids| uids.get(namespace)).is_some_and(|known| known == uid)
     }
 
     /// Records the start of an authenticated pull. Like the methods below, returns whether anything changed.
@@ -141,9 +152,17 @@ impl Pulls {
         true
     }
 
+    /// Records the namespace of a successful pull.
+    pub fn record_namespace(&mut self, id: &str, namespace: &str, uid: &str) -> bool {
+        let uids = self.namespaces.entry(id.to_owned()).or_default();
+        uids.insert(namespace.to_owned(), uid.to_owned()).as_deref() != Some(uid)
+    }
+
     /// Whether these records differ from `current` only by marking more pulls as in progress, which is stricter.
     pub fn can_stand_in_for(&self, current: &Self) -> bool {
-        self.images == current.images && self.underway.is_superset(&current.underway)
+        self.images == current.images
+            && self.namespaces == current.namespaces
+            && self.underway.is_superset(&current.underway)
     }
 
     /// Ids of the images that have a record.
@@ -155,6 +174,7 @@ impl Pulls {
     pub fn forget(&mut self, gone: &BTreeSet<String>) -> bool {
         let before = self.images.len();
         self.images.retain(|id, _| !gone.contains(id));
+        self.namespaces.retain(|id, _| !gone.contains(id));
         self.images.len() != before
     }
 }
@@ -237,8 +257,22 @@ mod tests {
     fn prunes_records_of_deleted_images() {
         let mut pulls = Pulls::default();
         pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x")));
+        pulls.record_namespace("id", "team", "1");
         let gone = pulls.ids();
         assert!(pulls.forget(&gone) && !pulls.forget(&gone));
         assert_eq!(pulls, Pulls::default());
+    }
+
+    #[test]
+    fn recreated_namespace_has_pulled_nothing() {
+        let mut pulls = Pulls::default();
+        assert!(pulls.record_namespace("id", "team", "old"));
+        assert!(!pulls.record_namespace("id", "team", "old"));
+        assert!(!Pulls::default().can_stand_in_for(&pulls));
+
+        let saved: Pulls = serde_json::from_str(&serde_json::to_string(&pulls).unwrap()).unwrap();
+        assert!(saved.was_pulled_by("id", "team", "old"));
+        assert!(!saved.was_pulled_by("id", "team", "new"));
+        assert!(!saved.was_pulled_by("other", "team", "old"));
     }
 }

@@ -8,7 +8,9 @@ use coracle_client::events::Type;
 use coracle_cri::IMAGE_VOLUME;
 use coracle_cri::runtime::v1 as cri;
 use coracle_image_rules::{Action, GUIDE};
+use coracle_objects::object;
 use coracle_objects::pod::reason;
+use coracle_objects::well_known::IMAGE_NAMESPACE_UID;
 use k8s_openapi::api::core::v1::{PodSpec, Secret};
 
 use super::execute::SyncContext;
@@ -17,7 +19,7 @@ use super::start::{StartError, find_specs};
 use super::worker::PodState;
 use super::{PodWorkers, image_rules};
 use crate::config::Config;
-use crate::convert::{self, image_spec};
+use crate::convert::{self, image_spec, is_private_image};
 use crate::cri::{CallError, Runtime};
 use crate::events::EventRecorder;
 use crate::node_state::NodeState;
@@ -131,7 +133,7 @@ async fn ensure_one(
     // the pod was changed to name another.
     if is_compiling(state, name)
         && let Ok(Some(found)) = workers.runtime.image_status_for(image, &entry.id.namespace).await
-        && may_use(workers, entry, state, name, (image, found.id.as_str())).await
+        && may_use(workers, entry, state, name, &requested, &found).await
     {
         return Ok(found.id);
     }
@@ -150,7 +152,7 @@ async fn ensure_one(
     };
     let mut step = policy.step(present.is_some());
     if let Some(found) = &present
-        && !may_use(workers, entry, state, name, (image, found.id.as_str())).await
+        && !may_use(workers, entry, state, name, &requested, found).await
     {
         // Treat it as absent, so as not to reveal which images others have pulled.
         step = policy.step(false);
@@ -263,8 +265,16 @@ async fn may_use(
     entry: &PodEntry,
     state: &PodState,
     container: &str,
-    (image, id): (&str, &str),
+    requested: &cri::ImageSpec,
+    found: &cri::Image,
 ) -> bool {
+    let image = requested.image.as_str();
+    let id = found.id.as_str();
+    if is_private_image(found) && !belongs_to_namespace(workers, entry, state, container, requested, id).await
+    {
+        return false;
+    }
+
     let pulls = &workers.config.image_pulls;
     // Offline, no registry can confirm the access again if its record was lost.
     if pulls.may_use_cached(id, image, &[])
@@ -277,6 +287,33 @@ async fn may_use(
     let mut presented = secrets.unavailable.clone();
     presented.extend(secrets.logins(image).iter().map(|(login, secret)| HashedCredential::of(secret, login)));
     pulls.may_use_cached(id, image, &presented)
+}
+
+/// Whether a private image is from the pod's namespace, rather than from a deleted one with the same name.
+async fn belongs_to_namespace(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    state: &PodState,
+    container: &str,
+    requested: &cri::ImageSpec,
+    id: &str,
+) -> bool {
+    // Admission does not annotate a pod for the images of its ephemeral containers.
+    if state.ephemeral.iter().any(|ephemeral| ephemeral.name == container) {
+        return false;
+    }
+    // Static pods have no annotation, and neither have pods that an earlier version admitted.
+    let Some(uid) = object::annotation(&state.pod.metadata, IMAGE_NAMESPACE_UID) else { return true };
+    if workers.config.image_pulls.was_pulled_by(id, &entry.id.namespace, uid) {
+        return true;
+    }
+
+    // A container must be able to restart offline, even if the record was lost. Its volumes cannot change.
+    let previous = previous_image(state, container);
+    if requested.annotations.contains_key(IMAGE_VOLUME) {
+        return previous.is_some();
+    }
+    has_run(&workers.runtime, previous, id).await
 }
 
 /// Whether `last`, from a container's status, is the image with this ID. It can have the digest of an index instead.
@@ -308,7 +345,16 @@ async fn pull(
         let sandbox = convert::sandbox_config(config, &entry.id, &state.pod, spec, 0);
         match runtime.pull_image(image.clone(), presented, sandbox).await {
             Ok((id, took)) => {
-                pulls.update(|pulls| pulls.record_success(name, &id, credential)).await;
+                let namespace_uid = object::annotation(&state.pod.metadata, IMAGE_NAMESPACE_UID);
+                pulls
+                    .update(|pulls| {
+                        let mut is_changed = pulls.record_success(name, &id, credential);
+                        if let Some(uid) = namespace_uid {
+                            is_changed |= pulls.record_namespace(&id, &entry.id.namespace, uid);
+                        }
+                        is_changed
+                    })
+                    .await;
                 return Ok((id, took));
             }
             Err(error) if logins.as_slice().is_empty() => {

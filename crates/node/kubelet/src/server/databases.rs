@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::Host;
 use crate::api_call::{ApiError, with_timeout};
-use crate::convert::image_spec;
+use crate::convert::{image_spec, is_private_image};
 use crate::cri::CallError;
 use crate::volumes::{capacity_file, local_path_dir};
 
@@ -95,9 +95,12 @@ async fn request_for(
     ))
 }
 
-/// Pulls an image if it is missing, as it can be while an application is scaled to zero.
+/// Pulls an image if it is missing, as it can be while an application is scaled to zero. A private image is always
+/// pulled, because the cached one may be from a deleted namespace with the same name.
 pub(super) async fn image_id(host: &Host, name: &str, namespace: &str) -> Result<String, CallError> {
-    if let Some(image) = host.runtime.image_status_for(name, namespace).await? {
+    if let Some(image) = host.runtime.image_status_for(name, namespace).await?
+        && !is_private_image(&image)
+    {
         return Ok(image.id);
     }
     let metadata = Some(PodSandboxMetadata { namespace: namespace.to_owned(), ..Default::default() });

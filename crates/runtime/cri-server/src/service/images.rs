@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::image_service_server::ImageService;
-use coracle_cri::{CHARGED_TO, COMPILE_FOR, IMAGE_VOLUME};
+use coracle_cri::{CHARGED_TO, COMPILE_FOR, IMAGE_VOLUME, PRIVATE_IMAGE};
 use coracle_engine::ProgramError;
 use coracle_engine::code::CodeLoader;
 use coracle_images::{
@@ -84,15 +84,21 @@ impl ImageService for Cri {
             request.image.as_ref().and_then(|image| image.annotations.get(COMPILE_FOR)).cloned();
         let name = image_name(request.image)?;
         let mut found = self.resolve_intact(&name).await;
+        let mut spec = None;
         if let Some(namespace) = namespace {
             found = self.node.images.resolve_for(&name, &namespace);
+            spec = self.node.images.is_private(&name).then(|| cri::ImageSpec {
+                image: name.clone(),
+                annotations: [(PRIVATE_IMAGE.to_owned(), "true".to_owned())].into(),
+                ..cri::ImageSpec::default()
+            });
         }
         if let (Some(image), Some(namespace)) = (&found, &compile_for) {
             Box::pin(self.compile(image, namespace)).await?;
         }
         let info = found.as_ref().filter(|_| request.verbose).map(|image| self.verbose_info(image));
         Ok(Response::new(cri::ImageStatusResponse {
-            image: found.map(|image| self.to_cri_image(image)),
+            image: found.map(|image| cri::Image { spec, ..self.to_cri_image(image) }),
             info: info.unwrap_or_default(),
         }))
     }

@@ -42,6 +42,7 @@ async fn cached_image_is_private_under_every_name_after_a_restart() {
         assert_eq!(store.resolve_for(&name, "a").is_none(), is_other_repository, "{name}");
         assert_eq!(store.resolve_for(&name, "b"), None, "{name}");
         assert_eq!(store.resolve_local(&name), None, "{name}");
+        assert!(store.is_private(&name), "{name}");
     }
     assert!(store.check_pull(PRIVATE, "b").is_err());
     assert_eq!(store.check_pull(PRIVATE, "b"), store.check_pull("coracle.local/a/absent", "b"));
@@ -49,6 +50,7 @@ async fn cached_image_is_private_under_every_name_after_a_restart() {
     // The tag moves to an image that an administrator loaded, which is shared.
     store.load(MODULE, PRIVATE).unwrap();
     assert!(store.resolve_for(PRIVATE, "b").is_some());
+    assert!(!store.is_private(PRIVATE));
     assert!(store.resolve_for(&id.to_string(), "a").is_some());
     assert_eq!(store.resolve_for(&id.to_string(), "b"), None);
 }
@@ -64,6 +66,8 @@ async fn copies_are_independent() {
             assert_eq!(pull_id(&puller, second).await.unwrap(), id);
             let store = puller.store();
             assert!(store.resolve_for(PRIVATE, "a").is_some());
+            assert!(store.is_private(PRIVATE));
+            assert_eq!(store.is_private(copy), !is_shared);
             assert_eq!(store.resolve_for(copy, "b").unwrap().repo_tags, [copy]);
             assert_eq!(store.resolve_for(&id.to_string(), "c").is_some(), is_shared);
         }
