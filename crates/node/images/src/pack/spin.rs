@@ -20,7 +20,7 @@ use super::select::Selector;
 use super::{PackError, check_files, componentize, files};
 use crate::embedded::LayerError;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
-use crate::registry::hosts::TlsSettings;
+use crate::registry::hosts::{TlsSettings, UrlSource};
 use crate::registry::http::{HttpClient, Payload};
 use crate::{Digest, DiskError, ModuleInfo, module_bytes_max};
 
@@ -183,7 +183,8 @@ async fn download(url: &str, expected: &str) -> Result<Bytes, String> {
     let uri = url.parse::<Uri>().map_err(|error| error.to_string())?;
     let client = HttpClient::new(&TlsSettings::default())?;
     let no_headers = |_: &Uri| Ok(HeaderMap::new());
-    let (_, response) = client.send(&Method::GET, &uri, &no_headers, &Payload::Empty).await?;
+    let (_, response) =
+        client.send(UrlSource::Configuration, &Method::GET, &uri, &no_headers, &Payload::Empty).await?;
     if !response.status().is_success() {
         return Err(format!("the server returned {}", response.status()));
     }

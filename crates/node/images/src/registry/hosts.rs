@@ -57,6 +57,7 @@ pub(crate) enum Capability {
 pub(crate) struct Endpoint {
     /// Scheme, host and path up to the repository's name, without a slash at its end.
     pub(crate) base: String,
+    pub(crate) source: UrlSource,
     /// The upstream registry, if this is a mirror.
     pub(crate) mirror_of: Option<String>,
     pub(crate) resolve: bool,
@@ -64,6 +65,15 @@ pub(crate) struct Endpoint {
     pub(crate) push: bool,
     pub(crate) headers: HeaderMap,
     pub(crate) tls: TlsSettings,
+}
+
+/// Who chose a registry's URL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UrlSource {
+    /// It follows from an image's name. A tenant can serve such a URL even on loopback, through a NodePort.
+    ImageName,
+    /// The administrator or user of this machine configured it.
+    Configuration,
 }
 
 /// TLS settings for a server: trusted CAs and the client certificate.
@@ -83,6 +93,7 @@ impl Endpoint {
         let scheme = if is_loopback(registry) { "http" } else { "https" };
         Self {
             base: format!("{scheme}://{host}/v2"),
+            source: UrlSource::ImageName,
             mirror_of: None,
             resolve: true,
             pull: true,
@@ -94,7 +105,8 @@ impl Endpoint {
 
     /// The endpoint of a cluster server, which serves the distribution API alongside the Kubernetes API.
     pub(crate) fn of_cluster(url: &str) -> Self {
-        Self { base: format!("{}/v2", url.trim_end_matches('/')), ..Self::default_for("coracle.local") }
+        let base = format!("{}/v2", url.trim_end_matches('/'));
+        Self { base, source: UrlSource::Configuration, ..Self::default_for("coracle.local") }
     }
 
     pub(crate) fn supports(&self, capability: Capability) -> bool {
@@ -193,7 +205,8 @@ fn parse(text: &str, path: &Path, registry: &str) -> Result<Vec<Endpoint>, Strin
         None => {
             // As in containerd, the registry itself keeps all capabilities.
             let settings = Settings { capabilities: None, ..server_settings };
-            endpoint(&Endpoint::default_for(registry).base, settings, config_dir, None)?
+            let default = Endpoint::default_for(registry);
+            Endpoint { source: default.source, ..endpoint(&default.base, settings, config_dir, None)? }
         }
     });
     Ok(found)
@@ -235,6 +248,7 @@ fn endpoint(
     }
     Ok(Endpoint {
         base: format!("{}://{authority}{path}", uri.scheme_str().unwrap_or("https")),
+        source: UrlSource::Configuration,
         mirror_of: mirror_of.filter(|_| !own).map(str::to_owned),
         resolve: can("resolve"),
         pull: can("pull"),
@@ -279,6 +293,15 @@ fn certificate_and_key(client: &ClientFiles) -> Result<(&str, &str), String> {
             },
             _ => Err("client: expected exactly one certificate".to_owned()),
         },
+    }
+}
+
+/// The host that credentials and tokens belong to: its name, and its port unless that is the scheme's default.
+pub(super) fn host_of(uri: &Uri) -> String {
+    let name = uri.host().unwrap_or_default().to_ascii_lowercase();
+    match (uri.scheme_str(), uri.port_u16()) {
+        (_, None) | (Some("https"), Some(443)) | (Some("http"), Some(80)) => name,
+        (_, Some(port)) => format!("{name}:{port}"),
     }
 }
 

@@ -15,7 +15,8 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio_util::io::ReaderStream;
 
-use super::hosts::TlsSettings;
+use super::hosts::{TlsSettings, UrlSource};
+use super::referral;
 
 /// Timeout for the response headers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -91,6 +92,7 @@ impl HttpClient {
     /// If the connection fails or times out, or a redirect is unacceptable.
     pub(crate) async fn send(
         &self,
+        source: UrlSource,
         method: &Method,
         uri: &Uri,
         headers_for: &HeadersFor<'_>,
@@ -105,7 +107,7 @@ impl HttpClient {
                 return Ok((uri, response));
             };
             let next = resolve_location(&uri, location)?;
-            if !super::referral::is_allowed(&uri, &next) {
+            if !referral::is_allowed(source, &uri, &next) {
                 return Err(format!("insecure redirect from {uri} to {next}"));
             }
             uri = next;
@@ -135,15 +137,6 @@ impl HttpClient {
         // Extend the timeout for uploads, by a second per 64 KiB.
         let timeout = RESPONSE_TIMEOUT + Duration::from_secs(length >> 16);
         coracle_http_client::timeout(timeout, self.0.send(request)).await.map_err(|error| error.to_string())
-    }
-}
-
-/// The host that credentials and tokens belong to: its name, and its port unless that is the scheme's default.
-pub(super) fn host_of(uri: &Uri) -> String {
-    let name = uri.host().unwrap_or_default().to_ascii_lowercase();
-    match (uri.scheme_str(), uri.port_u16()) {
-        (_, None) | (Some("https"), Some(443)) | (Some("http"), Some(80)) => name,
-        (_, Some(port)) => format!("{name}:{port}"),
     }
 }
 

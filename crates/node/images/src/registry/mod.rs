@@ -27,8 +27,8 @@ use serde::Deserialize;
 use crate::Digest;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
 use auth::Credentials;
-use hosts::Endpoint;
-use http::{HttpClient, Payload, host_of, resolve_location};
+use hosts::{Endpoint, host_of};
+use http::{HttpClient, Payload, resolve_location};
 
 /// Maximum size of an error body, token response or small blob.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -224,7 +224,7 @@ impl Session {
         let digest = utf8_percent_encode(&digest.to_string(), NON_ALPHANUMERIC).to_string();
         let uri = resolve_location(&begin, &format!("{location}{separator}digest={digest}"));
         let uri = uri.map_err(|problem| self.invalid(problem))?;
-        if !referral::is_allowed(&begin, &uri) {
+        if !referral::is_allowed(self.endpoint.source, &begin, &uri) {
             return Err(self.invalid(format!("upload location at {} must use HTTPS", host_of(&uri))));
         }
 

@@ -9,7 +9,8 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::auth::{Challenge, Credentials, TokenResponse};
-use super::http::{Payload, REDIRECTS_MAX, host_of};
+use super::hosts::host_of;
+use super::http::{Payload, REDIRECTS_MAX};
 use super::{RESPONSE_BYTES_MAX, RegistryError, Session, referral};
 
 impl Session {
@@ -37,7 +38,7 @@ impl Session {
         let mut target = uri.clone();
         let mut authenticated = Vec::new();
         loop {
-            let sent = self.http.send(method, &target, &headers_for, payload).await;
+            let sent = self.http.send(self.endpoint.source, method, &target, &headers_for, payload).await;
             let (reached, response) =
                 sent.map_err(|reason| RegistryError::Unreachable { host: self.host(), reason })?;
             if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
@@ -91,13 +92,14 @@ impl Session {
         let uri =
             request.url.parse::<Uri>().ok().filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
         let uri = uri.ok_or_else(|| self.invalid(format!("invalid token server URL {realm:?}")))?;
-        if !referral::is_allowed(challenger, &uri) {
+        if !referral::is_allowed(self.endpoint.source, challenger, &uri) {
             return Err(self.invalid(format!("token server {realm:?} must use HTTPS")));
         }
 
         let server = host_of(&uri);
         let headers_for = |uri: &Uri| request.headers_for(&server, &host_of(uri));
-        let sent = self.http.send(&request.method, &uri, &headers_for, &request.payload).await;
+        let sent =
+            self.http.send(self.endpoint.source, &request.method, &uri, &headers_for, &request.payload).await;
         let (_, response) =
             sent.map_err(|reason| RegistryError::Unreachable { host: server.clone(), reason })?;
         if response.status().is_client_error() {

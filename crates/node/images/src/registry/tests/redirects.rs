@@ -129,3 +129,33 @@ async fn identity_token_does_not_follow_a_redirect() {
     assert!(error.to_string().contains("identity token"), "{error}");
     assert!(!seen.lock().iter().any(|line| line.starts_with("/moved")));
 }
+
+#[tokio::test]
+async fn loopback_registry_cannot_refer_to_another_port() {
+    /// Refers to the port that the tag names.
+    fn refer(_: &str, request: &Request<Incoming>) -> Option<TestResponse> {
+        let (_, tag) = request.uri().path().rsplit_once('/')?;
+        let (kind, port) = tag.split_once('-')?;
+        let url = format!("http://127.0.0.1:{port}/");
+        Some(if kind == "redirect" {
+            with_header(StatusCode::TEMPORARY_REDIRECT, "location", &url)
+        } else {
+            with_header(StatusCode::UNAUTHORIZED, "www-authenticate", &format!(r#"Bearer realm="{url}""#))
+        })
+    }
+
+    let (registry, _) = serve(refer).await;
+    let (other, seen) = serve(|_, _| None).await;
+    let (_, port) = other.split_once(':').unwrap();
+    for (kind, message) in [("redirect", "insecure redirect"), ("token", "must use HTTPS")] {
+        let tag = format!("{kind}-{port}");
+        let puller = Puller::from(Store::open(None).unwrap());
+        let error = puller.pull(&format!("{registry}/app:{tag}"), &Credentials::default()).await.unwrap_err();
+        assert!(error.to_string().contains(message), "{error}");
+        assert!(seen.lock().is_empty());
+
+        // An administrator can configure a registry that needs this.
+        session(&registry, Credentials::default(), false).manifest(&tag).await.unwrap_err();
+        assert!(!std::mem::take(&mut *seen.lock()).is_empty());
+    }
+}
