@@ -60,7 +60,7 @@ const FORBIDDEN: [(&[&str], &[&str]); 6] = [
 const PREFIX: &str = "coracle-";
 
 /// Crates that do no I/O. They depend only on each other, and on none of the `IMPURE` libraries.
-pub const PURE_CRATES: [&str; 16] = [
+pub const PURE_CRATES: [&str; 17] = [
     "api",
     "api-semantics",
     "apps-types",
@@ -75,6 +75,7 @@ pub const PURE_CRATES: [&str; 16] = [
     "objects",
     "routing",
     "spin",
+    "text",
     "traffic",
     "upgrade-types",
 ];

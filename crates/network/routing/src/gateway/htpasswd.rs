@@ -91,11 +91,15 @@ impl Passwords {
     /// [`PasswordsError`].
     pub fn from_secret(secret: &Secret, kind: ReferenceKind) -> Result<Self, PasswordsError> {
         let passwords = if kind == ReferenceKind::PasswordMap {
-            let entries = secret.data.iter().flatten();
-            Self::from_entries(entries.map(|(user, hash)| Some((&**user, str::from_utf8(&hash.0).ok()?))))
+            let data = secret.data.iter().flatten();
+            let entries: Vec<_> =
+                data.map(|(user, hash)| (user, coracle_text::decode(&hash.0).ok())).collect();
+            Self::from_entries(entries.iter().map(|(user, hash)| Some((user.as_str(), hash.as_deref()?))))
         } else {
             let file = secret.data.as_ref().and_then(|data| data.get(FILE)).ok_or(PasswordsError::NoFile)?;
-            let lines = file.0.split(|byte| *byte == b'\n');
+            // A line in another encoding does not invalidate the others.
+            let file = coracle_text::decode(&file.0).map_or_else(|_| file.0.clone(), String::into_bytes);
+            let lines = file.split(|byte| *byte == b'\n');
             let entries = lines.filter(|line| !line.trim_ascii().is_empty() && !line.starts_with(b"#"));
             Self::from_entries(entries.map(|line| str::from_utf8(line).ok()?.split_once(':')))
         };
@@ -155,5 +159,20 @@ mod tests {
         let map = [("a", "{SHA}x\nb:{SHA}y"), ("tls.key", "-----BEGIN")];
         assert_eq!(read(ReferenceKind::PasswordMap, &map), Ok(("a:{SHA}x\n".into(), 1)));
         assert_eq!(read(ReferenceKind::PasswordFile, &map), Err(PasswordsError::NoFile));
+    }
+
+    #[test]
+    fn reads_files_with_a_byte_order_mark() {
+        let utf16 = |text: &str| -> Vec<u8> { text.encode_utf16().flat_map(u16::to_le_bytes).collect() };
+        for (kind, key, bytes) in [
+            (ReferenceKind::PasswordFile, FILE, utf16("\u{feff}a:{SHA}x\r\n")),
+            (ReferenceKind::PasswordFile, FILE, "\u{feff}a:{SHA}x".as_bytes().to_vec()),
+            (ReferenceKind::PasswordFile, FILE, b"# caf\xe9\na:{SHA}x".to_vec()),
+            (ReferenceKind::PasswordMap, "a", utf16("\u{feff}{SHA}x\r\n")),
+        ] {
+            let secret =
+                Secret { data: Some([(key.to_owned(), ByteString(bytes))].into()), ..Secret::default() };
+            assert_eq!(Passwords::from_secret(&secret, kind).unwrap().to_file(), "a:{SHA}x\n");
+        }
     }
 }

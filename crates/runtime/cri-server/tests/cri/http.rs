@@ -375,9 +375,11 @@ async fn secure_server(node: &Node) -> (std::net::IpAddr, String) {
 async fn https_servers_are_verified() {
     let node = Node::start().await;
     let (ip, certificate) = secure_server(&node).await;
+    let utf16: Vec<u8> = format!("\u{feff}{certificate}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(node.path("utf16.crt"), utf16).unwrap();
     std::fs::write(node.path("ca.crt"), certificate).unwrap();
     let path = format!("/?url=https://{ip}/");
-    let trusting = with_mount(container("caller", &[]), &node.path("ca.crt"), "/etc/own.crt", true);
+    let trusting = with_mount(container("caller", &[]), &node.path("utf16.crt"), "/etc/own.crt", true);
     let usual = "/etc/ssl/certs/ca-certificates.crt";
     let by_place = with_mount(container("caller", &[]), &node.path("ca.crt"), usual, true);
     let mut named = trusting.clone();

@@ -85,7 +85,7 @@ fn cert_file_from(env: &[(String, String)]) -> Option<String> {
 }
 
 fn text(bytes: Vec<u8>) -> io::Result<String> {
-    String::from_utf8(bytes).map_err(io::Error::other)
+    coracle_util::text::decode(&bytes)
 }
 
 fn bundle_config(bundle: String) -> io::Result<Arc<ClientConfig>> {

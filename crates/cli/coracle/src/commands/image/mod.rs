@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_bootstrap::registry::use_cluster_registry;
-use coracle_hint::WithHint as _;
+use coracle_hint::{Message, WithHint as _};
 use coracle_images::local::{open_images, puller};
 use coracle_images::{CLUSTER_REGISTRY, Credentials, ImageInfo, Puller, Reference, Store};
 use coracle_kubelet::plan::credentials;
@@ -252,7 +252,7 @@ fn stored_credentials(image: &str) -> Credentials {
         set("DOCKER_CONFIG").map(|dir| dir.join("config.json")),
         set("HOME").map(|dir| dir.join(".docker/config.json")),
     ];
-    let texts = files.into_iter().flatten().filter_map(|file| coracle_util::text::read(file).ok());
+    let texts = files.into_iter().flatten().filter_map(|file| read_login_file(&file));
     let secrets: Vec<Secret> = texts
         .map(|text| Secret {
             data: Some([(".dockerconfigjson".to_owned(), ByteString(text.into_bytes()))].into()),
@@ -266,5 +266,18 @@ fn stored_credentials(image: &str) -> Credentials {
         password: found.password,
         identity_token: found.identity_token,
         registry_token: found.registry_token,
+    }
+}
+
+/// A file that cannot be used gets only a warning, because the image may need no credentials.
+fn read_login_file(file: &Path) -> Option<String> {
+    match coracle_util::text::read(file) {
+        Ok(text) => Some(text),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => {
+            let message = Message::new(format!("failed to read {}: {error}", file.display()));
+            terminal::warning(message.hint(coracle_hint::hints(&error)));
+            None
+        }
     }
 }
