@@ -5,14 +5,12 @@
 //! choices are seeded by `CORACLE_SIM_SEED`, but where a cut lands also depends on timing.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_pki::tls;
 use coracle_testkit::eventually;
-use coracle_util::durable::simulation::SimulatedDisk;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -20,7 +18,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::appliance::{Appliance, NAMESPACE, files_below};
-use crate::harness::{GUEST_P2, Process, Testbed, coracle, is_full_sweep, send_json, try_stdout};
+use crate::harness::{
+    GUEST_P2, Machine, Process, Testbed, WITHOUT_WORKERS, coracle, cut_power, is_full_sweep, send_json,
+    try_stdout,
+};
 
 /// Cuts per cluster in a long sweep. Clusters run in parallel, since they mostly wait.
 const CUTS_PER_CLUSTER: u64 = 126;
@@ -31,8 +32,6 @@ const LOAD_MS_MAX: u64 = 2000;
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 /// More syncs than the first start of a server or an agent makes.
 const FIRST_START_SYNCS: u64 = 48;
-/// For agents whose guests sync files: a confined worker cannot record its syncs in the simulated disk's journal.
-const WITHOUT_WORKERS: &str = "--workload-isolation=none";
 /// A module that exits immediately.
 const TINY_MODULE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x05\x03\x01\0\x01\x07\x13\x02\x06_start\0\0\x06memory\x02\0\x0a\x04\x01\x02\0\x0b";
 
@@ -73,32 +72,6 @@ spec:
   volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
   containers: [{name: c, image: 'coracle.local/default/web:v1', volumeMounts: [{name: data, mountPath: /data}]}]
 ";
-
-/// A machine that runs on a simulated disk.
-struct Machine {
-    process: Process,
-    disk: SimulatedDisk,
-}
-
-impl Machine {
-    /// Boots the machine, which loses power by itself after `syncs_max` syncs.
-    fn boot(data: &Path, mut command: Command, syncs_max: u64) -> Result<Self> {
-        fs::create_dir_all(data)?;
-        let disk = SimulatedDisk::power_on(&data.canonicalize()?)?;
-        Ok(Self { process: Process::spawn(command.envs(disk.environment(syncs_max))), disk })
-    }
-
-    /// Kills the process, but leaves the disk as it is.
-    fn halt(self) -> SimulatedDisk {
-        self.disk
-    }
-}
-
-/// Discards every unsynced change, or a random half of them.
-fn cut_power(disk: SimulatedDisk, rng: &mut StdRng) -> Result<()> {
-    let is_lucky = rng.random_bool(0.5);
-    Ok(disk.cut_power(&mut || is_lucky && rng.random_bool(0.5))?)
-}
 
 /// One cluster, and what it has acknowledged.
 struct Sweep {

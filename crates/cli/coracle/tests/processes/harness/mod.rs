@@ -13,6 +13,7 @@ mod guests;
 mod guides;
 mod machines;
 mod network;
+mod power;
 mod process;
 mod procfs;
 mod rest;
@@ -40,6 +41,7 @@ pub(crate) use self::guests::{GUEST_P2, GUEST_P3, exponential_component, typed_m
 pub(crate) use self::guides::{Steps, guide};
 pub(crate) use self::machines::{AGENTS, Machines, SERVERS};
 pub(crate) use self::network::{in_own_network, unique_ip};
+pub(crate) use self::power::{Machine, WITHOUT_WORKERS, cut_power};
 pub(crate) use self::process::{Process, spawn_until_line};
 pub(crate) use self::procfs::children_of;
 #[cfg(all(target_os = "linux", debug_assertions))]
