@@ -36,6 +36,7 @@ mod edge;
 mod envtest;
 mod failover;
 mod fair_shares;
+mod formats;
 mod harness;
 #[cfg(target_os = "linux")]
 mod host_commands;
