@@ -2,6 +2,7 @@
 //! the binary under test or misbehave.
 
 mod faults;
+mod migration;
 mod object;
 mod watchdog;
 
