@@ -15,7 +15,14 @@ use crate::layers::metadata;
 pub fn run(root: &Path, arguments: &[String]) -> Result<()> {
     // Building both at once selects the same features of their dependencies.
     cargo(root, &["build", "--package=coracle", "--package=coracle-differential"])?;
+    compare(root, arguments)
+}
 
+/// Like [`run`], for binaries that are already built.
+///
+/// # Errors
+/// If the tests find a difference.
+pub fn compare(root: &Path, arguments: &[String]) -> Result<()> {
     let directory = metadata(root)?.target_directory.join("debug");
     let mut command = Command::new(directory.join("coracle-differential"));
     if !arguments.iter().any(|argument| argument.split('=').next() == Some("--binary")) {

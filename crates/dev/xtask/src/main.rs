@@ -16,9 +16,11 @@ mod purity;
 mod qualify;
 mod release;
 mod test;
+mod test_queue;
 mod tidy;
 mod time_limit;
 mod ui;
+mod verify;
 mod wasm;
 
 use std::ffi::OsString;
@@ -41,13 +43,7 @@ enum Task {
     /// Build and run the tests, and report those that were skipped
     Test(test::Options),
     /// Run formatting checks, lints, architecture checks and tests
-    Verify {
-        /// Do not run the Rust tests
-        #[arg(long, conflicts_with = "test_options")]
-        no_tests: bool,
-        #[command(flatten)]
-        tests: test::Options,
-    },
+    Verify(verify::Verify),
     /// Format the code and apply Clippy's automatic fixes
     Fix,
     /// Run the Kubernetes conformance suite with the `e2e.test` binary on PATH
@@ -106,9 +102,8 @@ fn main() -> ExitCode {
 fn run_task() -> Result<()> {
     let root = root()?;
     match Cli::parse().task {
-        Task::Test(tests) => test::run_all(&root, &tests),
-        Task::Verify { no_tests: true, .. } => lint(&root),
-        Task::Verify { tests, .. } => lint(&root).and_then(|()| test::run_all(&root, &tests)),
+        Task::Test(tests) => test::run(&root, &test::build(&root)?, &tests),
+        Task::Verify(verify) => verify.run(&root),
         Task::Fix => fix(&root),
         Task::Conformance(conformance) => conformance.run(&root),
         Task::Qualify(qualify) => qualify.run(&root),
@@ -126,28 +121,6 @@ fn run_task() -> Result<()> {
             Ok(())
         }
     }
-}
-
-fn lint(root: &Path) -> Result<()> {
-    cargo(root, &["fmt", "--all", "--check"])?;
-    tidy::check(root)?;
-    layers::check(root)?;
-    features::check(root)?;
-    modules::check(root)?;
-    kubernetes::check(root)?;
-    wasm::check_lock(root)?;
-    cargo(root, &["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])?;
-    if installed("cargo-deny") {
-        cargo(root, &["deny", "check"])?;
-    } else {
-        println!("cargo-deny is not installed, so licenses and advisories were not checked");
-    }
-    // This also installs the packages that the browser test needs.
-    if ui::has_toolchain() {
-        ui::build(root)?;
-        ui::check(root)?;
-    }
-    Ok(())
 }
 
 fn fix(root: &Path) -> Result<()> {
@@ -200,4 +173,23 @@ fn root() -> Result<PathBuf> {
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let manifest = PathBuf::from(manifest);
     manifest.ancestors().nth(3).map(Path::to_owned).context("failed to locate the workspace root")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::Cli;
+
+    #[test]
+    fn verify_accepts_test_options_only_if_it_runs_tests() {
+        for (line, is_valid) in [
+            ("xtask verify --differential --deny-skips --slow backup::", true),
+            ("xtask verify --no-tests", true),
+            ("xtask verify --no-tests --slow", false),
+            ("xtask verify --no-tests --differential", false),
+        ] {
+            assert_eq!(Cli::try_parse_from(line.split(' ')).is_ok(), is_valid, "{line}");
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! Style checks that no lint covers: module docs, file length, hints, bindings, purity and the use of `kube::Api`.
+//! Style checks that no lint covers: module docs, file length, hints, doctests, bindings, purity and the use of `kube::Api`.
 
 use std::path::{Path, PathBuf};
 
@@ -38,6 +38,7 @@ pub fn check(root: &Path) -> Result<()> {
         let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
         violations.extend(check_file(&name, &text));
         violations.extend(check_hints(&name, &text));
+        violations.extend(check_doctests(&name, &text));
         violations.extend(crate::bindings::check_file(&name, &text));
         violations.extend(crate::purity::check_file(&name, &text));
         // A `mod.rs` takes the name of its directory.
@@ -116,6 +117,23 @@ fn check_hints(name: &str, text: &str) -> Vec<String> {
     violations
 }
 
+/// Reports Rust code blocks in documentation. `cargo xtask test` does not start rustdoc for each crate to find them.
+fn check_doctests(name: &str, text: &str) -> Vec<String> {
+    let lines = text.lines().map(str::trim);
+    let documentation = lines.filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+    let fences = documentation.filter_map(|line| line.trim().strip_prefix("```"));
+
+    let mut violations = Vec::new();
+    for attributes in fences.step_by(2) {
+        let language = attributes.split(',').next().unwrap_or_default();
+        if ["", "rust", "no_run", "should_panic", "compile_fail"].contains(&language) {
+            violations
+                .push(format!("{name}: doctests do not run; write a unit test, or mark the block as text"));
+        }
+    }
+    violations
+}
+
 /// Returns the tests named in `page` that do not exist. `sources` holds module names and contents.
 fn missing_tests(page: &str, sources: &[(String, String)]) -> Vec<String> {
     let named = page.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::"));
@@ -153,7 +171,15 @@ pub fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{check_file, check_hints, missing_tests};
+    use super::{check_doctests, check_file, check_hints, missing_tests};
+
+    #[test]
+    fn rejects_doctests_but_not_other_code_blocks() {
+        for (language, count) in [("", 1), ("rust,no_run", 1), ("text", 0), ("toml", 0)] {
+            let text = format!("/// ```{language}\n/// a\n/// ```\n");
+            assert_eq!(check_doctests("a.rs", &text).len(), count, "{language}");
+        }
+    }
 
     #[test]
     fn rejects_hints_in_strings_outside_tests_and_the_renderer() {

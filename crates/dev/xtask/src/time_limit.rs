@@ -1,7 +1,7 @@
-//! Runs `cargo test` with a time limit for each test.
+//! Runs a test binary, directly or through Cargo, with a time limit for each test.
 //!
 //! Rust's test harness has no time limit on stable, and a thread cannot be killed. This module finds long-running tests
-//! in the harness's output, and kills the test binary. With `--no-fail-fast`, Cargo continues with the next one.
+//! in the harness's output, and kills the command.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write};
@@ -17,7 +17,7 @@ const WARNING: &str = " has been running for over 60 seconds";
 const WARNING_DELAY: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The result of `cargo test`.
+/// The result of a test run.
 pub struct Outcome {
     pub status: ExitStatus,
     pub stdout: String,
@@ -30,8 +30,8 @@ pub struct Outcome {
 /// # Errors
 /// If the command cannot be run, or `log` cannot be written.
 pub fn run(command: &mut Command, limit: Duration, log: &mut dyn Write) -> Result<Outcome> {
-    let mut child = command.stdout(Stdio::piped()).spawn().context("failed to run cargo")?;
-    let chunks = read_in_background(child.stdout.take().context("failed to read the output of cargo")?);
+    let mut child = command.stdout(Stdio::piped()).spawn().context("failed to start the tests")?;
+    let chunks = read_in_background(child.stdout.take().context("failed to read the output of the tests")?);
     let mut stdout = Vec::new();
     let mut timeouts = String::new();
     let mut deadlines = Deadlines::new(limit);
@@ -43,7 +43,7 @@ pub fn run(command: &mut Command, limit: Duration, log: &mut dyn Write) -> Resul
                 stdout.extend(chunk);
             }
             Err(RecvTimeoutError::Disconnected) => break,
-            // A process that a test has leaked can keep the pipe open after Cargo exits.
+            // A process that a test has leaked can keep the pipe open after the command exits.
             Err(RecvTimeoutError::Timeout) if child.try_wait()?.is_some() => break,
             Err(RecvTimeoutError::Timeout) => {}
         }
@@ -53,11 +53,11 @@ pub fn run(command: &mut Command, limit: Duration, log: &mut dyn Write) -> Resul
             for name in overdue {
                 timeouts += &format!("\nFAILED {name}\n    timed out after {} seconds\n", limit.as_secs());
             }
-            kill_descendants(Pid::from_u32(child.id()))?;
+            kill_tree(Pid::from_u32(child.id()))?;
             deadlines = Deadlines::new(limit);
         }
     }
-    let status = child.wait().context("failed to wait for cargo")?;
+    let status = child.wait().context("failed to wait for the tests")?;
     Ok(Outcome { status, stdout: String::from_utf8_lossy(&stdout).into_owned(), timeouts })
 }
 
@@ -75,19 +75,17 @@ fn read_in_background(mut stdout: ChildStdout) -> Receiver<Vec<u8>> {
 }
 
 /// Kills the test binary, and the clusters and tools that it can no longer stop.
-fn kill_descendants(cargo: Pid) -> Result<()> {
+fn kill_tree(root: Pid) -> Result<()> {
     let mut system = System::new().context("failed to list processes")?;
     system.refresh_processes_specifics(
         ProcessesToUpdate::All,
         true,
         ProcessRefreshKind::nothing().without_tasks(),
     );
-    let mut parents = vec![cargo];
-    while let Some(parent) = parents.pop() {
-        for process in system.processes().values().filter(|process| process.parent() == Some(parent)) {
-            let _ = process.kill();
-            parents.push(process.pid());
-        }
+    let mut pending: Vec<_> = system.processes().values().filter(|process| process.pid() == root).collect();
+    while let Some(parent) = pending.pop() {
+        let _ = parent.kill();
+        pending.extend(system.processes().values().filter(|process| process.parent() == Some(parent.pid())));
     }
     Ok(())
 }
@@ -155,13 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn kills_a_hung_test_and_lets_cargo_continue() -> Result<()> {
-        let script = format!("sh -c 'echo test stuck{WARNING}; exec sleep 300'; echo exited with $?");
-        let mut cargo = Command::new("sh");
-        cargo.args(["-c", &script]).stderr(Stdio::null());
-        let outcome = run(&mut cargo, WARNING_DELAY, &mut std::io::sink())?;
+    fn kills_a_hung_test() -> Result<()> {
+        let script = format!("sh -c 'echo test stuck{WARNING}; exec sleep 300'; echo survived");
+        let mut command = Command::new("sh");
+        command.args(["-c", &script]).stderr(Stdio::null());
+        let outcome = run(&mut command, WARNING_DELAY, &mut std::io::sink())?;
         assert_eq!(outcome.timeouts, "\nFAILED stuck\n    timed out after 60 seconds\n");
-        assert!(outcome.stdout.ends_with("exited with 137\n"), "{}", outcome.stdout);
+        assert!(!outcome.status.success() && !outcome.stdout.contains("survived"), "{}", outcome.stdout);
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Runs `cargo xtask differential`. `.ci/run` also runs its first seed, when the machine is otherwise idle.
+//! Runs `cargo xtask differential`. `.ci/run` also runs its first seed, before the other tests start.
 
 use clap::Parser as _;
 
