@@ -55,6 +55,10 @@ const LONG_BINARIES: [&str; 4] = ["e2e", "cri", SPLIT_BINARY, "store"];
 /// The binary that runs once for each of its tests. They share no state, and each takes seconds.
 const SPLIT_BINARY: &str = "processes";
 
+/// The test that fills the shared code cache. It runs first and alone, because the compiler has a low priority, and
+/// because tests that start together would each compile the same modules.
+const WARM_UP_TEST: &str = "compiling::built_in_images_compile_into_the_shared_cache";
+
 const RUNNER_VARIABLE: &str = "CORACLE_TEST_RUNNER";
 
 /// Which tests run, and which outcomes count as failures.
@@ -133,7 +137,11 @@ pub fn run(root: &Path, binaries: &[Binary], options: &Options) -> Result<()> {
     }
     for job in &mut jobs {
         job.command.env("CORACLE_SKIP_LOG", log.path());
+        if job.name == WARM_UP_TEST {
+            job.threads = threads;
+        }
     }
+    jobs.sort_by_key(|job| job.name != WARM_UP_TEST);
 
     println!("Running {} test binaries, with {threads} tests at once", binaries.len());
     let finished = test_queue::run(jobs, threads, Duration::from_secs(options.timeout));

@@ -21,6 +21,15 @@ fn coracle(data: &Path, arguments: &[&str]) -> Command {
     cold(crate::harness::coracle(data, arguments))
 }
 
+/// `cargo xtask test` runs this first and alone, so that no test has to wait for these modules on a busy machine.
+#[test]
+fn built_in_images_compile_into_the_shared_cache() {
+    let data = tempfile::tempdir().unwrap();
+    let mut command = crate::harness::coracle(data.path(), &["image", "compile"]);
+    command.args(coracle_images::builtin::ALL.iter().map(|module| module.reference()));
+    stdout(&mut command);
+}
+
 /// Encodes a number as unsigned LEB128.
 fn leb128(mut number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -1,14 +1,15 @@
 //! A cluster whose data directory is on a small file system of its own.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, Result};
-use coracle_test_support::{isolated, skip, tool};
+use anyhow::{Context as _, Result, ensure};
+use coracle_images::{CodeCache, Digest};
+use coracle_test_support::{code_cache_dir, isolated, skip, tool};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Process, cold, coracle_binary};
+use super::{Process, cold, coracle, coracle_binary, try_stdout};
 
 /// A running `coracle up` with the default eviction thresholds and a cold code cache.
 pub(crate) struct SmallDisk {
@@ -51,5 +52,24 @@ impl SmallDisk {
         let node_ip = ready["nodeIPs"][0].as_str().context("the node has no address")?.to_owned();
         let data = format!("/proc/{}/root{}", process.pid().as_raw_nonzero(), dir.path().display()).into();
         Ok(Some(Self { process, data, node_ip, _mount_point: dir }))
+    }
+
+    /// Copies the code of the toolbox image from the cache that tests share. The cluster would compile it at a low
+    /// priority, which takes minutes while other tests run guests that never yield.
+    pub(crate) fn preload_toolbox(&self) -> Result<()> {
+        let scratch = tempfile::tempdir()?;
+        try_stdout(&mut coracle(scratch.path(), &["image", "compile", "coracle.local/samples/toolbox"]))?;
+
+        let mut modules = Vec::new();
+        for name in ["toolbox.wasm", "coreutils.wasm"] {
+            let module = std::fs::read(Path::new(env!("CORACLE_ROOT")).join("images/prebuilt").join(name))?;
+            modules.push(Digest::of(&module));
+        }
+
+        let directory = self.data.join("images/code");
+        ensure!(directory.is_dir(), "the cluster has no code cache in {}", directory.display());
+        let shared = CodeCache::open(Some(code_cache_dir()))?;
+        let own = CodeCache::open(Some(directory.as_path()))?;
+        Ok(shared.copy_to(&own, |module| modules.contains(module))?)
     }
 }

@@ -45,6 +45,7 @@ async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> 
 #[tokio::test]
 async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
     let Some(cluster) = SmallDisk::start(300)? else { return Ok(()) };
+    cluster.preload_toolbox()?;
     let write_to_new_claim = async |tenant: &Tenant, name: &str, size: &str, command: &str| {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
         tenant.post("persistentvolumeclaims", &json!({"metadata": {"name": name}, "spec": spec})).await?;

@@ -23,6 +23,7 @@ const DISK_MIB: u64 = 400;
 #[tokio::test]
 async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
     let Some(cluster) = SmallDisk::start(DISK_MIB)? else { return Ok(()) };
+    cluster.preload_toolbox()?;
     let device = StolenDevice::steal(&cluster.data).await?;
     let victim = Tenant::create(client_of(&cluster.data).await, "victim").await?;
     let attacker = Tenant::create(client_of(&cluster.data).await, "attacker").await?;
