@@ -68,6 +68,8 @@ pub const PREVIOUS_ADDRESS: &str = "network.coracle.dev/previous-address";
 pub const MQTT_SESSION: &str = "runtime.coracle.dev/mqtt-session";
 /// Sandbox annotation: whether a cron trigger runs once for the `application`, which is the default, or on each `node`.
 pub const CRON_SCOPE: &str = "runtime.coracle.dev/cron-scope";
+/// Sandbox annotation: the node is not autonomous, so an application's cron triggers do not run while it is offline.
+pub const CRON_REQUIRES_SERVER: &str = "runtime.coracle.dev/cron-requires-server";
 /// The exec command with which the runtime reports the state of a container's triggers.
 pub const TRIGGER_STATUS_COMMAND: &str = "coracle:trigger-status";
 /// The status code that CreateContainer returns while the program is compiling. This is not a failure; the caller

@@ -68,9 +68,14 @@ impl NodeState {
     /// Whether the node is expected to run its pods without an API server: by its flag or label, or because
     /// it is doing so now.
     pub(crate) fn is_autonomous(&self, config: &Config) -> bool {
+        self.is_standalone() || self.is_declared_autonomous(config)
+    }
+
+    /// Whether the node has the flag or the label, so that its pods are not replaced while it is offline.
+    pub(crate) fn is_declared_autonomous(&self, config: &Config) -> bool {
         let has_label =
             || self.facts().object.as_deref().is_some_and(coracle_objects::autonomy::is_autonomous);
-        config.settings.autonomous || self.is_standalone() || has_label()
+        config.settings.autonomous || has_label()
     }
 
     /// Node information used for the downward API and for pod admission.

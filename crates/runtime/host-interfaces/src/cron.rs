@@ -3,14 +3,19 @@
 //! Every replica has a timer, and claims each run that is due. The pods on a node decide in memory, since they share a
 //! process. The winner then competes with other nodes, by a compare-and-swap in the cluster's key-value store.
 //!
-//! If that store fails, the node that won the previous run continues, so that the schedule also works offline.
+//! While that store fails, a node cannot know what the others do. An ordinary node handles no run that it has not won, so
+//! each happens at most once. An autonomous node continues if it won the previous run, so that its schedule works offline.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use coracle_util::backoff::Backoff;
 use coracle_util::budget::{Budget, Resource};
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::keyvalue::{Error, Store};
@@ -24,6 +29,10 @@ const NODE_AHEAD_SECONDS_MAX: i64 = 60;
 const CLUSTER_AHEAD_SECONDS_MAX: i64 = 3600;
 /// How often a swap is tried after conflicts and failures.
 const SWAPS_MAX: usize = 3;
+/// How long a node that requires a server repeats a failed claim, which covers a server's restart. Then it skips the run.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(300);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The state of each trigger in this process, by workload and key.
 static NODE_STATES: Mutex<BTreeMap<[String; 2], Weak<Mutex<NodeState>>>> = Mutex::new(BTreeMap::new());
@@ -32,7 +41,10 @@ static NODE_STATES: Mutex<BTreeMap<[String; 2], Weak<Mutex<NodeState>>>> = Mutex
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CronScope {
     /// All pods of the application.
-    Application,
+    Application {
+        /// Whether this node handles only the runs that the cluster's store has granted to it.
+        requires_server: bool,
+    },
     /// The workload's pods on one node.
     Node,
 }
@@ -75,13 +87,39 @@ impl CronClaims {
         if !self.node.lock().claim(due) {
             return false;
         }
-        if self.scope == CronScope::Node {
-            return true;
+        let CronScope::Application { requires_server } = self.scope else { return true };
+        // Pods that cannot open the store have no way to agree, even with a server.
+        if requires_server && let Ok(store) = self.container.open_cluster_store(STORE) {
+            let claim = Claim::new(due);
+            let budget = self.container.budget();
+            let submit = || claim.submit(&*store, &self.key, budget).boxed();
+            return self.wait_for_store(&submit).await;
         }
 
         let claim =
             claim_in_cluster(Arc::clone(&self.container), Arc::clone(&self.node), self.key.clone(), due);
         self.decide(Box::pin(claim)).await
+    }
+
+    /// Repeats a claim until the store decides it, or [`CLAIM_TIMEOUT`] has passed.
+    async fn wait_for_store<'a>(
+        &self,
+        submit: &(dyn Fn() -> BoxFuture<'a, Result<bool, Error>> + Sync + '_),
+    ) -> bool {
+        let deadline = Instant::now() + CLAIM_TIMEOUT;
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+        loop {
+            match submit().await {
+                Ok(has_won) => return has_won,
+                Err(_) if Instant::now() < deadline => {}
+                Err(error) => {
+                    self.container
+                        .log(format!("failed to claim a cron event, so this node skips it: {error}\n"));
+                    return false;
+                }
+            }
+            backoff.sleep().await;
+        }
     }
 
     /// An unreachable store takes many seconds to fail, so a node that continues without it does not wait for `claim`.
@@ -120,7 +158,7 @@ async fn claim_in_cluster(
     due: i64,
 ) -> bool {
     let result = match container.open_cluster_store(STORE) {
-        Ok(store) => claim_in_store(&*store, &key, due, container.budget()).await,
+        Ok(store) => Claim::new(due).submit(&*store, &key, container.budget()).await,
         Err(error) => Err(error),
     };
 
@@ -137,31 +175,44 @@ async fn claim_in_cluster(
     !node.has_lost
 }
 
-async fn claim_in_store(store: &dyn Store, key: &str, due: i64, budget: &Budget) -> Result<bool, Error> {
-    let claim = format!("{due} {:016x}", rand::random::<u64>()).into_bytes();
-    let mut memory = budget.empty(Resource::Memory);
-    let mut failure = Error::other("too many conflicts");
-    for attempt in 0..=SWAPS_MAX {
-        let current = store.get(key, &mut memory).await?;
-        // A swap that failed may have taken effect.
-        if current.as_ref() == Some(&claim) {
-            return Ok(true);
-        }
-        let last = current.as_deref().and_then(due_of);
-        if last.is_some_and(|last| covers(last, due, CLUSTER_AHEAD_SECONDS_MAX)) {
-            return Ok(false);
-        }
-        if attempt == SWAPS_MAX {
-            break;
-        }
+/// One node's claim on a run.
+struct Claim {
+    due: i64,
+    /// Its value in the store.
+    value: Vec<u8>,
+}
 
-        match store.swap(key, current, claim.clone()).await {
-            Ok(true) => return Ok(true),
-            Ok(false) => {}
-            Err(error) => failure = error,
-        }
+impl Claim {
+    fn new(due: i64) -> Self {
+        Self { due, value: format!("{due} {:016x}", rand::random::<u64>()).into_bytes() }
     }
-    Err(failure)
+
+    /// Returns whether this claim has won. It can be submitted again after a failure.
+    async fn submit(&self, store: &dyn Store, key: &str, budget: &Budget) -> Result<bool, Error> {
+        let mut memory = budget.empty(Resource::Memory);
+        let mut failure = Error::other("too many conflicts");
+        for attempt in 0..=SWAPS_MAX {
+            let current = store.get(key, &mut memory).await?;
+            // A swap that failed may have taken effect.
+            if current.as_ref() == Some(&self.value) {
+                return Ok(true);
+            }
+            let last = current.as_deref().and_then(due_of);
+            if last.is_some_and(|last| covers(last, self.due, CLUSTER_AHEAD_SECONDS_MAX)) {
+                return Ok(false);
+            }
+            if attempt == SWAPS_MAX {
+                break;
+            }
+
+            match store.swap(key, current, self.value.clone()).await {
+                Ok(true) => return Ok(true),
+                Ok(false) => {}
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
 }
 
 fn due_of(claim: &[u8]) -> Option<i64> {
@@ -175,8 +226,6 @@ fn covers(last: i64, due: i64, ahead_seconds_max: i64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt as _;
-
     use super::*;
     use crate::testing::FakeContainer;
 
@@ -202,8 +251,9 @@ mod tests {
     async fn only_the_previous_winner_continues_without_the_store() {
         let container = FakeContainer::new("");
         let context = Context::new(Arc::clone(&container) as _);
-        let [winner, loser] = ["winner", "loser"]
-            .map(|node| CronClaims::new(&context, CronScope::Application, node, "key".to_owned()));
+        let scope = CronScope::Application { requires_server: false };
+        let [winner, loser] =
+            ["winner", "loser"].map(|node| CronClaims::new(&context, scope, node, "key".to_owned()));
         loser.node.lock().has_lost = true;
 
         assert!(winner.claim(1).await);
@@ -214,5 +264,25 @@ mod tests {
         let unreachable = || std::future::pending::<bool>().boxed();
         assert_eq!(winner.decide(unreachable()).now_or_never(), Some(true));
         assert_eq!(loser.decide(unreachable()).now_or_never(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ordinary_node_handles_only_the_runs_that_it_has_won() {
+        let container = FakeContainer::new("");
+        let context = Context::new(Arc::clone(&container) as _);
+        let scope = CronScope::Application { requires_server: true };
+        let claims = CronClaims::new(&context, scope, "ordinary", "key".to_owned());
+
+        for (outage_seconds, has_won, expected) in [(0, false, false), (60, true, true), (3600, true, false)]
+        {
+            let end = Instant::now() + Duration::from_secs(outage_seconds);
+            let submit = || {
+                let result =
+                    if Instant::now() < end { Err(Error::Other("offline".to_owned())) } else { Ok(has_won) };
+                std::future::ready(result).boxed()
+            };
+            assert_eq!(claims.wait_for_store(&submit).await, expected, "{outage_seconds}");
+        }
+        assert!(container.last_line.borrow().contains("this node skips it"));
     }
 }

@@ -2,7 +2,7 @@
 
 use coracle_client::Api;
 use coracle_client::events::Type;
-use coracle_cri::PREVIOUS_ADDRESS;
+use coracle_cri::{CRON_REQUIRES_SERVER, PREVIOUS_ADDRESS};
 use coracle_objects::object;
 use coracle_objects::pod::reason;
 use coracle_objects::well_known::RETAIN_LOGS_AS;
@@ -81,6 +81,11 @@ pub(super) async fn create(
         Some(address) => config.annotations.insert(PREVIOUS_ADDRESS.to_owned(), address),
         None => config.annotations.remove(PREVIOUS_ADDRESS),
     };
+    if workers.node.is_declared_autonomous(&workers.config) {
+        config.annotations.remove(CRON_REQUIRES_SERVER);
+    } else {
+        config.annotations.insert(CRON_REQUIRES_SERVER.to_owned(), "true".to_owned());
+    }
     if config.hostname.len() > FQDN_BYTES_MAX {
         return Err(SandboxError::HostnameTooLong { name: config.hostname });
     }

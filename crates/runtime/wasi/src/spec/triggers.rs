@@ -1,7 +1,7 @@
 //! Pod annotations that configure the MQTT and cron triggers of a Spin application.
 
 use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
-use coracle_cri::{CRON_SCOPE, MQTT_SESSION};
+use coracle_cri::{CRON_REQUIRES_SERVER, CRON_SCOPE, MQTT_SESSION};
 use coracle_host_interfaces::cron::CronScope;
 
 use super::SpecError;
@@ -30,7 +30,9 @@ impl TriggerSettings {
             }
         };
         let cron_scope = match sandbox.annotations.get(CRON_SCOPE).map(String::as_str) {
-            None | Some("application") => CronScope::Application,
+            None | Some("application") => CronScope::Application {
+                requires_server: sandbox.annotations.contains_key(CRON_REQUIRES_SERVER),
+            },
             Some("node") => CronScope::Node,
             Some(other) => {
                 let problem = format!("invalid value {other:?}: expected application or node");
