@@ -10,7 +10,7 @@ use coracle_store::{AutoCompaction, Embedded, EmbeddedConfig, Error, External, K
 
 use crate::config::ServerConfig;
 use crate::datastore::Datastore;
-use crate::membership::recovery::{self, removed_error};
+use crate::membership::recovery::{self, StoreMissing, removed_error};
 use crate::membership::{
     MemberIdentity, Recovery, StoreCorrupted, clean_up_if_sole_member, wait_until_voter,
 };
@@ -70,7 +70,7 @@ impl Store {
         if let Some(path) =
             dir.map(|dir| dir.join("store")).filter(|path| config.must_exist && !path.exists())
         {
-            return Err(OpenError::Corrupt { path, reason: "the directory is missing".into() }.into());
+            return Err(StoreMissing(path).into());
         }
         config.peers = membership.peers.take();
         let address = config.peers.as_ref().map(|peers| peers.address.clone());

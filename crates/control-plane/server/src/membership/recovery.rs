@@ -4,7 +4,7 @@
 //! its old ID. It asks another server to replace that member with a new one, and then catches up like any
 //! server that joins. It needs no join token, since it still has the CA key.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -45,11 +45,21 @@ pub enum Recovery {
 #[error("the datastore is corrupt")]
 pub struct StoreCorrupted;
 
+/// A server that has run before has no store. Deleting it is how an administrator makes a server join again.
+#[derive(Debug, thiserror::Error)]
+#[error("{} is missing", .0.display())]
+pub(crate) struct StoreMissing(pub(crate) PathBuf);
+
 /// Whether a server failed to start because its store is corrupt or missing.
 #[must_use]
 pub fn is_store_lost(error: &anyhow::Error) -> bool {
-    coracle_hint::causes(&**error)
-        .any(|cause| matches!(cause.downcast_ref(), Some(OpenError::Corrupt { .. })))
+    is_store_missing(error)
+        || coracle_hint::causes(&**error)
+            .any(|cause| matches!(cause.downcast_ref(), Some(OpenError::Corrupt { .. })))
+}
+
+fn is_store_missing(error: &anyhow::Error) -> bool {
+    coracle_hint::causes(&**error).any(|cause| cause.is::<StoreMissing>())
 }
 
 /// Whether a server has run from `dir` before: it has had peers, or has written the kubeconfig, which it does only
@@ -99,7 +109,12 @@ pub(crate) async fn rejoin(
              an empty cluster, use a new data directory",
         ));
     };
-    tracing::error!("{error:#}; rejoining the cluster to copy the data from the other servers");
+    let message = format!("{error:#}; rejoining the cluster to copy the data from the other servers");
+    if target.is_some() && is_store_missing(&error) {
+        tracing::info!("{message}");
+    } else {
+        tracing::error!("{message}");
+    }
     let request = JoinRequest {
         name: record.name.clone(),
         peer_address: record.peer_address.clone(),

@@ -37,6 +37,7 @@ async fn the_first_server_rejoins_after_its_store_is_wiped() -> Result<()> {
             trio.start(1, &[])?
         }
         assert_eq!(trio.read(1, "precious").await?, "kept");
+        assert!(!trio.log(1).contains("is corrupt"), "{}", trio.log(1));
         assert_ne!(trio.member(2, 1)?[0], old_id, "a member without its votes needs a new ID");
         assert_eq!(trio.members(2).len(), 3);
     }
