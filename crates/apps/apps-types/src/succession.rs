@@ -38,7 +38,9 @@ impl Template {
         Self { volume: None, volume_claim: None, host_path: None, key_value_store: None, ..self }
     }
 
-    fn mounts_data(&self, traits: ImageTraits) -> bool {
+    /// Whether pods mount a volume at `/data`, if their image has these traits.
+    #[must_use]
+    pub fn mounts_data(&self, traits: ImageTraits) -> bool {
         self.names_storage() || self.has_database() || traits.sqlite
     }
 }

@@ -1,10 +1,12 @@
 //! Changes an App, and waits for the controller to act on the change.
 //!
 //! - `update` derives a new spec from a request, and `secrets` the Secret for secret variables.
+//! - `inherited` checks requests that remove access control from a preview.
 //! - `rollback` derives a spec from an earlier release.
 //! - `precondition` evaluates `If-Match`.
 //! - `wait` watches the App's status, and `probe` confirms that a gateway routes to it.
 
+mod inherited;
 pub(crate) mod precondition;
 mod probe;
 pub(crate) mod rollback;

@@ -3,6 +3,8 @@
 //! The spec's `revision` is a digest of what else a release depends on: the image behind a tag, and the versions of the
 //! Secrets and ConfigMaps. Repeating a request therefore changes nothing, unless one of those has changed.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_apps_types::settings::{self, Change};
@@ -10,10 +12,12 @@ use coracle_apps_types::validation::{InvalidSetting, validate, validate_for_imag
 use coracle_apps_types::{App, AppSpec, History, ImageTraits, Template, names};
 use coracle_hint::Message;
 use coracle_images::{CLUSTER_REGISTRY, Digest, Reference, builtin};
+use coracle_objects::object;
 use http::Request;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::core::PartialObjectMeta;
 
+use super::inherited;
 use super::secrets::SecretChanges;
 use crate::application::{self, has_failed, not_found};
 use crate::caller::{Caller, Client, named_path};
@@ -67,25 +71,34 @@ impl Update {
             None => return Err(not_found(id)),
         };
         let history = match current {
+            // Only the traits of the current image are needed.
+            Some(app) if self.starts_no_release() => {
+                let number = app.status.release.or(app.status.serving_release);
+                let latest = application::release(caller, app, number).await?;
+                History::new(Vec::from_iter(latest.map(Arc::new)), object::uid(&app.metadata))
+            }
             Some(app) => application::history(caller, app).await?,
             None => History::default(),
         };
         let mut spec = self.apply(&base, &history).map_err(|error| invalid_setting(&error))?;
         self.check(current, &history, &spec)?;
         warnings.extend(self.warnings(id, current, &base, &spec));
-        // Without this Secret, gateways would reject every request.
-        if let Some(name) = &spec.password_secret
-            && spec.password_secret != base.password_secret
-        {
+        warnings
+            .extend(inherited::check_removals(&caller.privileged(), id, &self.change, &base, &spec).await?);
+
+        // Admission goes first, so that a caller learns nothing about objects that it may not read.
+        let has_new_password = spec.password_secret.is_some() && spec.password_secret != base.password_secret;
+        if has_new_password || !self.starts_no_release() {
             super::save(caller, id, current, spec.clone(), true).await?;
+        }
+        // Without this Secret, gateways would reject every request.
+        if has_new_password && let Some(name) = &spec.password_secret {
             version::<Secret>(&caller.privileged(), id, "passwordSecret", name).await?;
         }
         if self.starts_no_release() {
             return Ok(spec);
         }
 
-        // Admission goes first, so that a caller learns nothing about objects that it may not read.
-        super::save(caller, id, current, spec.clone(), true).await?;
         refresh(&caller.privileged(), id, &mut spec.template, current).await?;
         if let Some(package) = &self.package
             && !is_dry_run
@@ -200,9 +213,8 @@ impl Update {
             );
         }
 
-        let has_volume = |template: &Template| template.names_storage() || template.has_database();
-        let declares_database = self.package.as_ref().is_some_and(|package| package.traits.sqlite);
-        let keeps_volume = has_volume(&spec.template) || declares_database;
+        let traits = self.package.as_ref().map(|package| package.traits).unwrap_or_default();
+        let keeps_volume = spec.template.mounts_data(traits);
         if (base.template.volume.is_some() || base.template.has_database()) && !keeps_volume {
             let claim = names::claim(&id.name);
             warnings.push(format!(
@@ -228,8 +240,7 @@ fn check_files(package: &Package, template: &Template) -> Result<(), Status> {
         }
     }
 
-    let has_volume = template.names_storage() || template.has_database() || package.traits.sqlite;
-    if has_volume && package.has_directory(names::DATA_PATH) {
+    if template.mounts_data(package.traits) && package.has_directory(names::DATA_PATH) {
         return Err(Status::bad_request(format!(
             "the volume at {0} would hide the uploaded files in {0}; rename that directory, or exclude it from the upload",
             names::DATA_PATH

@@ -183,6 +183,11 @@ async fn password_protects_previews_and_retained_data() {
 
     cluster.run(&format!("{DEPLOY} --allowed-address 192.0.2.0/24"));
     cluster.until(&visit("shop--pr", "/", LOGIN), "403").await;
+    let unset_address = format!("{DEPLOY} --preview pr --unset allowed-address");
+    for removal in ["coracle app password unset -a shop--pr", unset_address.as_str()] {
+        let error = cluster.try_run(removal).unwrap_err().to_string();
+        assert!(error.contains("of its original, shop") && error.contains("hint: remove the"), "{error}");
+    }
     cluster.run(&format!("coracle app delete shop; {DEPLOY}"));
     for app in ["shop", "shop--pr"] {
         assert_eq!(cluster.run(&visit(app, "/", LOGIN)), "403");
