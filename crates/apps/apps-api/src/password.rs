@@ -115,8 +115,7 @@ pub(crate) async fn set(
 /// Deletes the password, and the controller's record of the access control. This follows the deletion of the data.
 /// Both remain if they still protect previews, or storage of the `deleted` App that Coracle does not delete.
 pub(crate) async fn forget(privileged: &Client, id: &AppId, deleted: Option<&App>) -> Result<(), Status> {
-    let template = deleted.map(|app| &app.spec.template);
-    if template.is_some_and(|template| template.host_path.is_some() || template.volume_claim.is_some()) {
+    if deleted.is_some_and(|app| leaves_storage(&app.spec)) {
         return Ok(());
     }
     let apps = privileged.find(Some(id.namespace()), "", |app: App| app.metadata.name).await?;
@@ -133,6 +132,11 @@ pub(crate) async fn forget(privileged: &Client, id: &AppId, deleted: Option<&App
         }
     }
     Ok(())
+}
+
+/// Whether an application has storage that deleting its data leaves behind.
+fn leaves_storage(spec: &AppSpec) -> bool {
+    spec.template.host_path.is_some() || spec.template.volume_claim.is_some()
 }
 
 async fn store(privileged: &Client, id: &AppId, file: String) -> Result<(), Status> {
@@ -174,6 +178,17 @@ mod tests {
             let body = json!({"user": user, "password": password}).to_string();
             let error = Credentials::from_json(body.as_bytes()).err().unwrap();
             assert!(error.code == 400 && !error.message.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn access_control_outlives_the_data_only_for_a_host_path_or_a_claim() {
+        for (field, value, expected) in
+            [("hostPath", "/srv/shop", true), ("volumeClaim", "shared", true), ("volume", "1Gi", false)]
+        {
+            let set = vec![(settings::find(field).unwrap(), value.to_owned())];
+            let spec = Change { set, unset: Vec::new() }.apply(&AppSpec::default()).unwrap();
+            assert_eq!(leaves_storage(&spec), expected, "{field}");
         }
     }
 }

@@ -91,8 +91,7 @@ async fn check_record_count(privileged: &Client, namespace: &Namespace, id: &App
     let selector = format!("{NAMESPACE_UID_LABEL}={namespace_uid}");
     let name_of = |record: ConfigMap| record.metadata.name;
     let records = privileged.find(Some(data_generation::NAMESPACE), &selector, name_of).await?;
-    if records.len() < RECORDS_MAX || records.contains(&data_generation::record_name(namespace_uid, &id.name))
-    {
+    if can_store_record(&records, &data_generation::record_name(namespace_uid, &id.name)) {
         return Ok(());
     }
 
@@ -103,6 +102,11 @@ async fn check_record_count(privileged: &Client, namespace: &Namespace, id: &App
     let hint =
         format!("an administrator can delete the oldest ConfigMaps in kube-system with the label {selector}");
     Err(conflict(message.hint(hint).to_string()))
+}
+
+/// Whether a namespace with these records stays within [`RECORDS_MAX`] if it has one with this name.
+fn can_store_record(records: &[String], name: &str) -> bool {
+    records.len() < RECORDS_MAX || records.iter().any(|record| record == name)
 }
 
 /// Pods that are shutting down, or whose node is offline, must not write to the stores of a later application.
@@ -196,4 +200,18 @@ fn latest_generation(record: &ConfigMap) -> u64 {
 
 fn record_path(name: &str) -> String {
     format!("{}/{name}", collection_path::<ConfigMap>(Some(data_generation::NAMESPACE)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namespace_at_the_limit_can_delete_only_names_that_have_a_record() {
+        let record = |number: usize| data_generation::record_name("uid", &format!("app-{number}"));
+        let records: Vec<String> = (0..5_000).map(record).collect();
+        assert!(can_store_record(&records[1..], &record(5_000)));
+        assert!(!can_store_record(&records, &record(5_000)));
+        assert!(can_store_record(&records, &record(0)));
+    }
 }
