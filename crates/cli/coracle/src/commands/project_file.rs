@@ -13,7 +13,7 @@ use toml::{Spanned, Value};
 
 pub(super) const FILE_NAME: &str = "coracle.toml";
 /// The directories that site generators write to.
-const OUTPUT_DIRS: [&str; 4] = ["dist", "build", "out", "_site"];
+pub(super) const OUTPUT_DIRS: [&str; 4] = ["dist", "build", "out", "_site"];
 
 /// The contents of a `coracle.toml`.
 #[derive(Debug, Default)]

@@ -27,17 +27,17 @@ pub(super) struct Deployer {
 impl Deployer {
     pub(super) async fn new(connection: &Connection, default_namespace: &str, plan: Plan) -> Result<Self> {
         let mut client = AppClient { connection: connection.clone(), id: plan.id(default_namespace)? };
-        if plan.name.is_none() {
-            client.id = plan.origin.select(&client).await?;
-        }
-        let mut deployer = Self { plan, client };
-        let mut current = deployer.client.find().await;
-        if deployer.plan.name.is_none() {
+        let current = if plan.name.is_some() {
+            client.find().await?
+        } else {
+            let (id, app) = plan.origin.select(&client).await?;
+            client.id = id;
             // A token for one application cannot list the others to find the project's.
-            current =
-                current.hint("to select another application, pass --name, or set `name` in coracle.toml");
-        }
-        let current = current?.map(|app| app.options);
+            let hint = "to select another application, pass --name, or set `name` in coracle.toml";
+            if app.is_some() { app } else { client.find().await.hint(hint)? }
+        };
+        let current = current.map(|app| app.options);
+        let mut deployer = Self { plan, client };
         let base = if deployer.plan.replaces { AppSpec::default() } else { current.unwrap_or_default() };
         // Settings that contradict each other are reported before a long build.
         if deployer.plan.preview.is_none() {

@@ -15,10 +15,12 @@ use super::identity::{COMMON_NAMES, Identity};
 use super::source::Source;
 use crate::commands::app::client::{AppClient, list_apps};
 use crate::commands::connection::status_of;
+use crate::commands::project_file::OUTPUT_DIRS;
 use crate::terminal;
 
-/// Directories that hold a project's output, and so do not name the project.
-const OUTPUT_DIRS: [&str; 6] = ["dist", "build", "out", "_site", "public", "www"];
+/// Like [`OUTPUT_DIRS`], these do not name a project. But they often hold only the assets of a server, so `coracle.toml`
+/// does not apply to them.
+const ASSET_DIRS: [&str; 2] = ["public", "www"];
 
 /// The project that a source belongs to.
 pub(super) struct Origin {
@@ -56,8 +58,9 @@ impl Origin {
         })
     }
 
-    /// Returns the project's application in the namespace of `client`, whose name is [`Self::name`].
-    pub(super) async fn select(&self, client: &AppClient) -> Result<AppId> {
+    /// Returns the project's application in the namespace of `client`, whose name is [`Self::name`]. Also returns its
+    /// description, if that has been read.
+    pub(super) async fn select(&self, client: &AppClient) -> Result<(AppId, Option<Application>)> {
         let namespace = client.id.namespace();
         let mut candidates = vec![self.source_name.as_str(), self.name.as_str()];
         candidates.dedup();
@@ -68,7 +71,7 @@ impl Origin {
             let candidate = AppClient { connection: client.connection.clone(), id };
             let Some(app) = unless_forbidden(candidate.find().await)? else { continue };
             if self.may_update(&app) {
-                return Ok(candidate.id);
+                return Ok((candidate.id, Some(app)));
             }
             // An application of unknown origin that is named after the source may be this project's.
             if name == self.name || app.project.is_none() {
@@ -82,14 +85,14 @@ impl Origin {
         match (&own[..], taken) {
             ([app], _) => {
                 terminal::note(format_args!("this project is deployed as {}", app.name));
-                Ok(AppId::new(namespace, &app.name)?)
+                Ok((AppId::new(namespace, &app.name)?, None))
             }
             ([first, second, ..], _) => bail!(
                 anyhow!("this project is deployed as both {} and {}", first.name, second.name)
                     .hint("select an application with --name, or in coracle.toml")
             ),
             ([], Some(app)) => Err(name_taken(&app)),
-            ([], None) => Ok(client.id.clone()),
+            ([], None) => Ok((client.id.clone(), None)),
         }
     }
 
@@ -111,7 +114,8 @@ impl Origin {
             return self.identity.is_same(&Identity::parse(project));
         }
         // Setting secrets before the first deployment creates an application without code.
-        let is_common = OUTPUT_DIRS.iter().chain(&COMMON_NAMES).any(|name| to_name(name) == app.name);
+        let is_common =
+            OUTPUT_DIRS.iter().chain(&ASSET_DIRS).chain(&COMMON_NAMES).any(|name| to_name(name) == app.name);
         app.image.is_empty() || (app.name == self.source_name && !is_common)
     }
 
@@ -139,7 +143,7 @@ impl Origin {
 /// The directory itself, or the project whose output it holds.
 fn project_of(dir: &Path) -> &Path {
     let is_output = |dir: &Path| {
-        OUTPUT_DIRS.iter().any(|name| dir.ends_with(name))
+        OUTPUT_DIRS.iter().chain(&ASSET_DIRS).any(|name| dir.ends_with(name))
             && !dir.join(".git").exists()
             && dir.parent().and_then(Path::file_name).is_some()
     };
