@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use coracle_api::status::Status;
+use coracle_hint::Message;
 use coracle_http_client::{Body, Client, Incoming, read_body};
 use futures::TryStreamExt as _;
 use http::{Request, Response};
@@ -63,8 +64,18 @@ impl Connection {
             let text = String::from_utf8_lossy(&body).trim().to_owned();
             Status::failure(code.as_u16(), "", if text.is_empty() { code.to_string() } else { text })
         });
-        Err(status.into())
+        Err(with_upgrade_hint(status).into())
     }
+}
+
+/// A server of this version knows every parameter that the CLI sends. An older one reports others only by this text.
+fn with_upgrade_hint(mut status: Status) -> Status {
+    if status.code == 400 && status.message.starts_with("unknown parameter ") {
+        let hint =
+            "the servers may be older than this command; upgrade them, or use their version of `coracle`";
+        status.message = Message::new(status.message).hint(hint).to_string();
+    }
+    status
 }
 
 /// The server's response, if `error` is from [`Connection::send`] and has no hints yet.
@@ -75,4 +86,17 @@ pub(super) fn status_of(error: &anyhow::Error) -> Option<&Status> {
 /// A request body that streams a file.
 pub(super) fn file_body(file: tokio::fs::File) -> Body {
     Body::new(StreamBody::new(ReaderStream::with_capacity(file, CHUNK_BYTES).map_ok(Frame::data)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_parameter_suggests_an_upgrade() {
+        for (text, hint_count) in [(r#"unknown parameter "project""#, 1), ("invalid name", 0)] {
+            let message = Message::parse(&with_upgrade_hint(Status::bad_request(text)).message);
+            assert_eq!((message.text.as_str(), message.hints.len()), (text, hint_count));
+        }
+    }
 }
