@@ -8,15 +8,14 @@ mod filter;
 mod hosts;
 mod matcher;
 mod rule;
-mod spellings;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use coracle_objects::gateway::INGRESS_PORTS;
-use coracle_routing::gateway::table;
 use coracle_routing::gateway::table::{Protocol, Reference, ServerTls, ServicePort, Table};
+use coracle_routing::gateway::{spellings, table};
 use http::request::Parts;
 
 pub(crate) use self::fields::{cookies, is_alias, is_named, name_starts_with};

@@ -9,5 +9,6 @@ pub mod ingress;
 mod ownership;
 pub mod pattern;
 pub mod private_paths;
+pub mod spellings;
 pub mod table;
 pub mod template;

@@ -2,12 +2,10 @@
 //!
 //! Backends differ in how they read a path, so a request is rejected if any common reading leads to a private path.
 
-use percent_encoding::percent_decode_str;
+use super::spellings::{SEPARATORS, before, decode};
 
 /// On an Ingress: its private paths, separated by spaces.
 pub const ANNOTATION: &str = "gateway.coracle.dev/private-paths";
-
-const SEPARATORS: [char; 2] = ['/', '\\'];
 
 /// The form in which paths are compared: decoded, in lower case, and without the query, parameters, and empty or dot
 /// segments. It is empty for `/`.
@@ -49,14 +47,6 @@ fn without_authority(path: &str) -> &str {
         Some(start) if path.len() - rest.len() > 1 => &rest[start..],
         _ => path,
     }
-}
-
-fn before<'a>(text: &'a str, delimiters: &[char]) -> &'a str {
-    text.split_once(delimiters).map_or(text, |(start, _)| start)
-}
-
-fn decode(text: &str) -> String {
-    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]
