@@ -4,7 +4,9 @@ A context records its settings, and rejects those that rustls cannot apply.
 """
 
 import base64
+import codecs
 import functools
+import hashlib
 import itertools
 import os
 import re
@@ -39,6 +41,9 @@ SYSTEM_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
 CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
 # The name that `openssl rehash` gives to the first certificate with a subject hash.
 HASHED_NAME = re.compile(r"([0-9a-f]{8})\.0")
+DER_UTF8, DER_SEQUENCE, DER_SET, DER_VERSION = 0x0C, 0x30, 0x31, 0xA0
+# The string types that OpenSSL normalizes in a name, and their bytes per character. That varies in UTF-8.
+DER_TEXT_WIDTHS = {DER_UTF8: None, 0x13: 1, 0x14: 1, 0x16: 1, 0x1A: 1, 0x1C: 4, 0x1E: 2}
 # The names in a cipher list that select suites with ECDHE and AES-GCM or ChaCha20, which are all that rustls has.
 MODERN_CIPHERS = re.compile(r"(^|[:, ])(@SECLEVEL|ALL|DEFAULT|E?ECDH|HIGH|TLSv1|AES|CHACHA20)")
 # Clients often create a context for each connection, so this many files and configurations are cached.
@@ -97,7 +102,7 @@ class _SSLContext:
         if cadata is not None:
             self._trust(cadata if isinstance(cadata, str) else der_to_pem(bytes(cadata)), "cadata")
         if capath is not None and os.path.isdir(capath):
-            for pem in filter(CERTIFICATE.search, map(read_pem, trusted_files(os.fsdecode(capath)))):
+            for pem in filter(CERTIFICATE.search, trusted_in(os.fsdecode(capath))):
                 self._trust(pem, capath)
 
     def set_default_verify_paths(self):
@@ -195,16 +200,64 @@ def configure(is_server, verification, trusted, identity, protocols, tls12, tls1
         raise from_host(error) from None
 
 
-def trusted_files(directory):
-    """Yields the files that OpenSSL looks up in a CA directory: `HASH.0`, `HASH.1`, and so on, up to the first gap."""
+def trusted_in(directory):
+    """Yields the PEM that OpenSSL finds in a CA directory.
+
+    It looks up a certificate by the hash of its subject, in `HASH.0`, `HASH.1`, and so on, up to the first gap.
+    """
     for name in sorted(os.listdir(directory)):
         if match := HASHED_NAME.fullmatch(name):
             paths = (os.path.join(directory, f"{match[1]}.{index}") for index in itertools.count())
-            yield from itertools.takewhile(os.path.isfile, paths)
+            for path in itertools.takewhile(os.path.isfile, paths):
+                certificates = CERTIFICATE.finditer(read_pem(path))
+                yield from (found[0] for found in certificates if subject_hash(found[1]) == match[1])
 
     # Linux distributions have a hashed name for each certificate of the bundle, but containers get only the bundle.
     if os.path.abspath(directory) == os.path.dirname(SYSTEM_BUNDLE) and os.path.isfile(SYSTEM_BUNDLE):
-        yield SYSTEM_BUNDLE
+        yield read_pem(SYSTEM_BUNDLE)
+
+
+def subject_hash(body):
+    """Computes `openssl x509 -subject_hash` from the Base64 of a certificate. Returns None if that is malformed."""
+    try:
+        (_, certificate), *_ = split_der(base64.b64decode(body))
+        (_, signed), *_ = split_der(certificate)
+        # The subject follows an optional version, the serial number, the algorithm, the issuer, and the validity.
+        _, subject = [field for field in split_der(signed) if field[0] != DER_VERSION][4]
+        parts = (sorted(canonical_attribute(pair) for _, pair in split_der(part)) for _, part in split_der(subject))
+        name = b"".join(encode_der(DER_SET, b"".join(attributes)) for attributes in parts)
+    except ValueError, IndexError, OverflowError:
+        return None
+    return hashlib.sha1(name).digest()[3::-1].hex()
+
+
+def canonical_attribute(pair):
+    """Encodes one attribute of a name with its text in UTF-8, in lower case, and without redundant spaces."""
+    identifier, (tag, value) = split_der(pair)
+    if tag in DER_TEXT_WIDTHS:
+        if width := DER_TEXT_WIDTHS[tag]:
+            units = (value[start : start + width] for start in range(0, len(value), width))
+            value = "".join(chr(int.from_bytes(unit)) for unit in units).encode()
+        tag, value = DER_UTF8, b" ".join(value.lower().split())
+    return encode_der(DER_SEQUENCE, encode_der(*identifier) + encode_der(tag, value))
+
+
+def split_der(data):
+    """Yields the tag and the content of consecutive DER values."""
+    while data:
+        tag, length, start = data[0], data[1], 2
+        if length & 0x80:
+            start += length & 0x7F
+            length = int.from_bytes(data[2:start])
+        yield tag, data[start : start + length]
+        data = data[start + length :]
+
+
+def encode_der(tag, content):
+    if len(content) < 0x80:
+        return bytes([tag, len(content)]) + content
+    length = len(content).to_bytes(4).lstrip(b"\0")
+    return bytes([tag, 0x80 | len(length)]) + length + content
 
 
 def read_pem(path):
@@ -214,8 +267,12 @@ def read_pem(path):
 
 @functools.lru_cache(CACHED_MAX)
 def read_version(path, *version):
-    with open(path, encoding="ascii", errors="ignore") as file:
-        return file.read()
+    with open(path, "rb") as file:
+        data = file.read()
+    # PEM is ASCII, so in UTF-16 every other byte is zero.
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        data = data.replace(b"\0", b"")
+    return data.decode("ascii", errors="ignore")
 
 
 def der_to_pem(data):
