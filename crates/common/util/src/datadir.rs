@@ -18,7 +18,7 @@
 //! | `external-keys/` | `coracle-backup`: links to the key files that flags refer to, or restored copies |
 //! | `RESTORING`, `RESTORED`, `restore.tmp/`, `before-restore/` | `coracle-backup`: a restore in progress, and the files it replaced |
 //! | `certs.d/`, `policy.json` | the user: see `docs/guides/applications/images.md` |
-//! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock`, `node.sock`, `port-owners`, `tunnel-port` |
+//! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock`, `node.sock`, `port-owners`, `tunnel.port` |
 //! | `node-name` | `cluster`: the name of the node of a `coracle up` that joined another server |
 //! | `releases/` | `upgrade`: binaries installed by `coracle upgrade`, and which one is active |
 //! | `release.pub` | the user: keys that releases may be signed with |

@@ -9,11 +9,11 @@ use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
 /// The directories of `crates/`, and the groups and single crates that each may depend on besides itself and `common`.
-const GROUPS: [(&str, &[&str]); 10] = [
+const GROUPS: [(&str, &[&str]); 11] = [
     ("common", &["ipc"]),
     ("dev", &[]),
     ("network", &["cri", "ipc"]),
-    ("runtime", &["cri", "images", "pod-network", "spin"]),
+    ("runtime", &["cri", "images", "local-migration", "pod-network", "spin"]),
     ("node", &["network", "runtime", "bootstrap", "image-rules", "keyvalue-scope", "spin"]),
     (
         "apps",
@@ -33,14 +33,35 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ),
     (
         "operations",
-        &["apiserver", "apps-api", "authorization", "images", "local-path", "registry", "store", "uplink"],
+        &[
+            "apiserver",
+            "apps-api",
+            "authorization",
+            "images",
+            "local-migration",
+            "local-path",
+            "registry",
+            "store",
+            "uplink",
+        ],
     ),
+    ("migration", &["apps", "operations", "apiserver", "images", "store"]),
     (
         "control-plane",
-        &["apps", "network", "operations", "device-rollout", "engine", "images", "local-path", "wasi"],
+        &[
+            "apps",
+            "migration",
+            "network",
+            "operations",
+            "device-rollout",
+            "engine",
+            "images",
+            "local-path",
+            "wasi",
+        ],
     ),
     ("testing", &["cli", "control-plane", "network", "node", "runtime"]),
-    ("cli", &["apps", "control-plane", "network", "node", "operations", "runtime", "testing"]),
+    ("cli", &["apps", "control-plane", "migration", "network", "node", "operations", "runtime", "testing"]),
 ];
 
 /// Crates, and what they must not depend on, even indirectly.
@@ -89,6 +110,7 @@ const FULL_BUILD_ONLY: &[&str] = &[
     "coracle-apiserver",
     "coracle-apps-api",
     "coracle-apps-types",
+    "coracle-cluster-migration",
     "coracle-controllers",
     "coracle-upgrade-controller",
     "aide",

@@ -45,6 +45,9 @@ pub fn commit(dir: &Path) -> Result<()> {
     if is_pending(dir)? {
         datadir::set_format(dir, FORMAT).with_context(|| format!("failed to migrate {}", dir.display()))?;
         tracing::info!(format = FORMAT, "migrated the data directory");
+        if let Err(error) = format2::clean_up(dir) {
+            tracing::warn!(error = format!("{error:#}"), "failed to remove files of the previous format");
+        }
     }
     Ok(())
 }

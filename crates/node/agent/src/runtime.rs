@@ -95,7 +95,7 @@ impl RuntimeConfig<'_> {
         let fabric = if self.joined.and_then(|to| to.uplink).is_some_and(Uplink::is_local) {
             Fabric::new(network)
         } else {
-            crate::tunnel_port::create_fabric(network, &self.dir.join("tunnel-port"))
+            crate::tunnel_port::create_fabric(network, &self.dir.join("tunnel.port"))
         }
         .with_context(|| format!("failed to start the pod network on node {}", self.node_name))?;
         tasks.spawn("network", fabric.clone().run(stop.clone()));

@@ -3,7 +3,7 @@
 //! ```text
 //! <dir>/lock               held by the running runtime
 //! <dir>/VERSION            {"format":3,"oldest_reader":3}
-//! <dir>/pod-cidr           the node's pod range, as sealed text
+//! <dir>/pod.cidr           the node's pod range, as sealed text
 //! <dir>/journal            what became of each sandbox and container, in order
 //! <dir>/files/<id>/        what a container has written
 //! <dir>/files/<id>.mount-0 a file that is mounted into it, under a second name
@@ -258,14 +258,14 @@ impl Records {
     }
 
     pub(crate) fn pod_cidr(&self) -> Option<String> {
-        sealed::read_text(&self.dir.join("pod-cidr"), "using the kubelet's copy")
+        sealed::read_text(&self.dir.join("pod.cidr"), "using the kubelet's copy")
     }
 
     pub(crate) fn put_pod_cidr(&self, cidr: &str) -> Result<(), StateError> {
         if self.pod_cidr().as_deref() == Some(cidr) {
             return Ok(());
         }
-        replace(&self.dir.join("pod-cidr"), sealed::seal_text(cidr).as_bytes())
+        replace(&self.dir.join("pod.cidr"), sealed::seal_text(cidr).as_bytes())
     }
 
     fn append(&self, kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Result<(), StateError> {

@@ -13,6 +13,7 @@ use coracle_client::{ApiServers, ClientMetrics, ClientOptions, Informer, Informe
 use coracle_hint::{Message, WithHint as _};
 use coracle_images::local::{open_node_images, puller};
 use coracle_metrics::{Component, Registration, Registry};
+use coracle_objects::autonomy;
 use coracle_objects::device::is_device;
 use coracle_uplink::{Port, Uplink};
 use coracle_util::supervised::Supervised;
@@ -270,7 +271,8 @@ impl Supervised for StandaloneAgent {
 async fn wait_for_ordinary_node(nodes: Informer<Node>, name: String) -> anyhow::Error {
     let mut changes = nodes.revision();
     while nodes.get(None, &name).is_none() && changes.changed().await.is_ok() {}
-    if nodes.get(None, &name).is_none_or(|node| is_device(&node)) {
+    // Servers decide which Nodes may have the label.
+    if nodes.get(None, &name).is_none_or(|node| is_device(&node) || autonomy::is_autonomous(&node)) {
         return std::future::pending().await;
     }
     anyhow!("node {name} cannot be autonomous, because it is not a device").hint(format!(
