@@ -360,7 +360,7 @@ impl Outbox {
     }
 
     async fn queue(&self) -> Result<&Queue, Error> {
-        let open = || Queue::open(&self.container, &self.path);
+        let open = || Queue::open_outbox(&self.container, &self.path);
         self.queue.get_or_try_init(open).await.map_err(|error| self.error(error))
     }
 

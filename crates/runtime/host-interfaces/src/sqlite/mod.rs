@@ -14,6 +14,7 @@ mod functions;
 mod heap;
 pub mod maintenance;
 mod policy;
+mod private_database;
 mod quota;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ use wasmtime::component::Linker;
 
 use self::control::StopOnDrop;
 use self::database::{Counters, Database};
+pub(crate) use self::private_database::PrivateDatabase;
 use crate::config::{self, RuntimeConfig};
 use crate::files::PrivateFile;
 use crate::rows::{ITEM_BYTES, ResultMemory, ResultTooLarge, Rows};
@@ -80,6 +82,9 @@ pub(crate) enum Error {
     /// The statement had no effect and can be retried.
     #[error("database is locked")]
     Locked,
+    /// The file is not an intact database.
+    #[error("{0}")]
+    Corrupt(String),
     #[error("{0}")]
     Other(String),
 }
@@ -110,9 +115,17 @@ impl Connection {
         }
         let path = configured_path(&context, name).await?;
         let name = name.to_owned();
-        let files = context.budget().reserve(Resource::Descriptors, CONNECTION_FILES)?;
         let container = Arc::clone(&context.container);
-        let open = move || Database::open(private_file(&*container, &name, &path)?, files);
+        Self::open_file(context, Box::new(move || private_file(&*container, &name, &path))).await
+    }
+
+    /// Opens or creates the file that `locate` returns. That function may block.
+    async fn open_file(
+        context: Arc<Context>,
+        locate: Box<dyn FnOnce() -> Result<PrivateFile, Error> + Send>,
+    ) -> Result<Self, Error> {
+        let files = context.budget().reserve(Resource::Descriptors, CONNECTION_FILES)?;
+        let open = move || Database::open(locate()?, files);
         let database = context.container.blocking(open).await??;
         let database = Arc::new(tokio::sync::Mutex::new(Some(database)));
         Ok(Self(Arc::new(Shared { context, database, counters: parking_lot::Mutex::default() })))
@@ -219,6 +232,9 @@ impl From<rusqlite::Error> for Error {
         match error.sqlite_error_code() {
             Some(rusqlite::ErrorCode::DiskFull) => Self::Full,
             Some(rusqlite::ErrorCode::DatabaseBusy) => Self::Locked,
+            Some(rusqlite::ErrorCode::DatabaseCorrupt | rusqlite::ErrorCode::NotADatabase) => {
+                Self::Corrupt(error.to_string())
+            }
             _ => Self::Other(error.to_string()),
         }
     }

@@ -81,6 +81,6 @@ fn error_to_wit(error: Error) -> wit::Error {
         Error::NoSuchDatabase => wit::Error::NoSuchDatabase,
         Error::AccessDenied => wit::Error::AccessDenied,
         Error::Full => wit::Error::DatabaseFull,
-        Error::Locked | Error::Other(_) => wit::Error::Io(error.to_string()),
+        Error::Locked | Error::Corrupt(_) | Error::Other(_) => wit::Error::Io(error.to_string()),
     }
 }

@@ -5,6 +5,7 @@
 use std::io::{self, ErrorKind};
 
 use coracle_file_broker::Direction;
+use coracle_local_migration::format2::outbox::Span;
 use coracle_util::budget::{Budget, Reservation, Resource};
 
 use super::directory::Directory;
@@ -29,7 +30,15 @@ pub(crate) struct Batch {
     /// Where to continue reading.
     pub(crate) end: Position,
     offsets: Vec<usize>,
+    /// Set if the records are from the queue's backlog instead.
+    pub(super) backlog: Option<Span>,
     _memory: Option<Reservation>,
+}
+
+impl Batch {
+    pub(super) fn of_backlog(records: Vec<Record>, end: Position, span: Span, memory: Reservation) -> Self {
+        Self { records, end, offsets: Vec::new(), backlog: Some(span), _memory: Some(memory) }
+    }
 }
 
 /// The state of a queue.
@@ -139,7 +148,8 @@ impl Log {
         select: &dyn Fn(&Record) -> bool,
         budget: &Budget,
     ) -> io::Result<Batch> {
-        let mut batch = Batch { records: Vec::new(), end: start, offsets: Vec::new(), _memory: None };
+        let mut batch =
+            Batch { records: Vec::new(), end: start, offsets: Vec::new(), backlog: None, _memory: None };
         for segment in self.segments.iter_mut().filter(|segment| segment.number >= start.segment) {
             let offset = if segment.number == start.segment { start.offset } else { 0 };
             let mut content = segment.load(&self.directory, offset, budget)?;
@@ -168,7 +178,7 @@ impl Log {
 
     /// Removes a batch from the queue, even if the disk cannot be written. It then returns after a restart.
     pub(super) fn remove(&mut self, batch: Batch, budget: &Budget) -> io::Result<()> {
-        let Batch { records, end, offsets, _memory } = batch;
+        let Batch { records, end, offsets, _memory, .. } = batch;
         let bytes = records.iter().map(Record::size).sum();
         drop((records, _memory));
         match self.segments.iter_mut().find(|segment| segment.number == end.segment) {

@@ -9,6 +9,7 @@
 //! - Containers with the same path share one [`Log`], since a namespace's pods run in one process. A lock excludes
 //!   other processes.
 
+mod backlog;
 mod directory;
 mod log;
 mod record;
@@ -22,14 +23,16 @@ use std::sync::{Arc, Weak};
 
 use coracle_util::budget::{Budget, Reservation, Resource};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedMutexGuard, oneshot};
+use tokio::sync::{Notify, OnceCell, OwnedMutexGuard, oneshot};
 
+use self::backlog::Backlog;
 use self::directory::{Directory, Identity};
 use self::log::Log;
 pub(super) use self::log::{Batch, Position, Stats};
 pub(super) use self::record::Record;
 use self::segment::SEGMENT_BYTES;
 use crate::Container;
+use crate::sqlite::PrivateDatabase;
 
 /// The open files of a queue: its directory, its lock, and a segment.
 const QUEUE_FILES: u64 = 3;
@@ -51,6 +54,8 @@ pub(super) struct Queue {
 struct Shared {
     /// `None` until the log has been opened.
     log: Arc<tokio::sync::Mutex<Option<Log>>>,
+    /// Set once the queue has been opened as an outbox.
+    backlog: OnceCell<Option<Backlog>>,
     /// The messages for the next commit. Each is charged to its container's memory limit.
     waiting: Mutex<VecDeque<Push>>,
     stats: Mutex<Stats>,
@@ -110,14 +115,38 @@ impl Queue {
         Ok(queue)
     }
 
+    /// Like [`Self::open`], but the queue starts with the messages that an earlier version has left at `path`.
+    pub(super) async fn open_outbox(container: &Arc<dyn Container>, path: &str) -> io::Result<Self> {
+        let queue = Self::open(container, path).await?;
+        let database = queue.database();
+        queue.shared.backlog.get_or_try_init(|| Backlog::open(&database, now())).await?;
+        Ok(queue)
+    }
+
     pub(super) fn stats(&self) -> Stats {
-        *self.shared.stats.lock()
+        let mut stats = *self.shared.stats.lock();
+        if let Some(backlog) = self.backlog() {
+            backlog.add_to(&mut stats);
+        }
+        stats
     }
 
     /// Stores a message durably, unless the queue would then exceed `capacity_bytes`.
     pub(super) async fn push(&self, record: Record, capacity_bytes: u64) -> Result<(), PushError> {
         let memory = self.container.budget().reserve(Resource::Memory, record.size() as u64);
         let _memory = memory.map_err(io::Error::other)?;
+
+        let capacity_bytes = capacity_bytes.saturating_sub(self.backlog().map_or(0, Backlog::bytes));
+        if let Some(backlog) = self.backlog() {
+            // The backlog is delivered first, so it can only grow while nothing follows it.
+            let is_last = self.shared.stats.lock().messages == 0;
+            let fits = record.size() as u64 <= capacity_bytes;
+            if is_last && fits && backlog.push(&self.database(), &record).await? {
+                self.shared.added.notify_one();
+                return Ok(());
+            }
+        }
+
         let (result, mut committed) = oneshot::channel();
         self.shared.waiting.lock().push_back(Push { record, capacity_bytes, result, _memory });
 
@@ -153,19 +182,38 @@ impl Queue {
         &self,
         start: Position,
         count: usize,
-        select: impl Fn(&Record) -> bool + Send + 'static,
+        select: impl Fn(&Record) -> bool + Send + Sync + 'static,
     ) -> io::Result<Batch> {
+        if let Some(backlog) = self.backlog()
+            && let Some(batch) = backlog.read(&self.database(), start, count, &select).await?
+        {
+            return Ok(batch);
+        }
         self.run(move |log, budget| log.read(start, count, &select, budget)).await
     }
 
     /// Removes a batch. The caller must not use positions before `reader` again, except for the start.
-    pub(super) async fn remove(&self, batch: Batch, reader: Position) -> io::Result<()> {
+    pub(super) async fn remove(&self, mut batch: Batch, reader: Position) -> io::Result<()> {
+        if let Some(backlog) = self.backlog()
+            && let Some(span) = batch.backlog.take()
+        {
+            backlog.remove(&self.database(), span).await;
+            return Ok(());
+        }
         self.run(move |log, budget| {
             log.remove(batch, budget)?;
             log.reclaim(reader, budget);
             Ok(())
         })
         .await
+    }
+
+    fn backlog(&self) -> Option<&Backlog> {
+        self.shared.backlog.get()?.as_ref()
+    }
+
+    fn database(&self) -> PrivateDatabase {
+        PrivateDatabase { container: Arc::clone(&self.container), path: self.path.clone() }
     }
 
     async fn run<T: Send + 'static>(

@@ -5,6 +5,7 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use coracle_file_quota::{Quota, VolumeLimit, VolumeQuota};
+use coracle_local_migration::format2::outbox::Database as _;
 
 use super::segment::Segment;
 use super::*;
@@ -187,4 +188,66 @@ async fn waiting_messages_of_all_containers_are_committed_together() {
     let results = pushes.await;
     assert!(matches!(results[..], [Ok(()), Ok(()), Ok(()), Ok(()), Err(PushError::Full)]), "{results:?}");
     assert_eq!(drain(log.as_mut().unwrap(), |_| true), [0, 1, 2, 3]);
+}
+
+/// Removes all messages of a queue, and returns the first letters of their topics.
+async fn drain_topics(queue: &Queue) -> String {
+    let mut topics = String::new();
+    let mut position = Position::default();
+    loop {
+        let batch = queue.read(position, 2, |_| true).await.unwrap();
+        if batch.records.is_empty() {
+            return topics;
+        }
+        topics.extend(batch.records.iter().map(|record| &record.topic[..1]));
+        position = batch.end;
+        queue.remove(batch, position).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn outbox_starts_with_the_messages_of_an_earlier_version() {
+    let with_topic = |topic: &str| Record { topic: topic.to_owned(), ..record(0) };
+    for has_log in [false, true] {
+        let fake = FakeContainer::new("");
+        let container: Arc<dyn Container> = Arc::clone(&fake) as _;
+        if has_log {
+            let queue = Queue::open(&container, "/q").await.unwrap();
+            queue.push(with_topic("c"), u64::MAX).await.unwrap();
+        }
+        let path = fake.root().join("q.sqlite");
+        let database = PrivateDatabase { container: Arc::clone(&container), path: "/q".to_owned() };
+        for sql in [
+            "CREATE TABLE messages_v1 (position INTEGER PRIMARY KEY AUTOINCREMENT, size, topic, payload)",
+            "INSERT INTO messages_v1 VALUES (34, 34, 'a', x'01'), (67, 33, 'b', x'')",
+        ] {
+            database.execute(sql, Vec::new()).await.unwrap();
+        }
+
+        let queue = Queue::open_outbox(&container, "/q").await.unwrap();
+        assert!(matches!(queue.push(with_topic("x"), SIZE as u64).await, Err(PushError::Full)));
+        queue.push(with_topic("d"), u64::MAX).await.unwrap();
+        assert_eq!(segment(fake.root(), 0).exists(), has_log);
+
+        let expected = if has_log { "abcd" } else { "abd" };
+        assert_eq!(queue.stats().messages, expected.len() as u64);
+        assert_eq!(drain_topics(&queue).await, expected);
+        assert!(!path.exists() && !fake.root().join("q.sqlite-journal").exists());
+
+        queue.push(with_topic("e"), u64::MAX).await.unwrap();
+        assert_eq!(drain_topics(&queue).await, "e");
+    }
+}
+
+#[tokio::test]
+async fn corrupt_outbox_of_an_earlier_version_is_reported_and_retained() {
+    let fake = FakeContainer::new("");
+    let container: Arc<dyn Container> = Arc::clone(&fake) as _;
+    let path = fake.root().join("q.sqlite");
+    fs::write(&path, [b'x'; 4096]).unwrap();
+
+    let queue = Queue::open_outbox(&container, "/q").await.unwrap();
+    queue.push(record(0), u64::MAX).await.unwrap();
+    assert_eq!(drain_topics(&queue).await, "t");
+    assert!(fake.last_line.borrow().contains("not a database") && path.exists());
 }
