@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
+use coracle_local_migration::format2::upgrade_state;
 use coracle_upgrade_types::TrialCriteria;
 use coracle_upgrade_types::version::Version;
 use coracle_util::{corruption, datadir, durable, sealed};
@@ -296,7 +297,9 @@ impl Releases {
         let mut state = self.load()?;
         let outcome = change(&mut state)?;
 
-        let json = sealed::seal(&serde_json::to_vec_pretty(&state)?);
+        let mut value = serde_json::to_value(&state)?;
+        upgrade_state::before_writing(&mut value);
+        let json = sealed::seal(&serde_json::to_vec_pretty(&value)?);
         let [path, copy] = STATE_FILES.map(|name| self.path(name));
         durable::write(&path, &json).with_context(|| format!("failed to write {}", path.display()))?;
         self.set_abandoned_trial(None);
@@ -361,7 +364,11 @@ impl Releases {
             Err(error) if corruption::is_bad_block(&error) => return Ok(corrupt(&error)),
             Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
         };
-        let parse = || anyhow::Ok(serde_json::from_slice::<Box<State>>(sealed::verify(&json)?)?);
+        let parse = || -> Result<Box<State>> {
+            let mut value: serde_json::Value = serde_json::from_slice(sealed::verify(&json)?)?;
+            upgrade_state::after_reading(&mut value);
+            Ok(serde_json::from_value(value)?)
+        };
         let state = match parse() {
             Ok(state) => state,
             Err(error) => return Ok(corrupt(&error)),
@@ -449,6 +456,20 @@ mod tests {
             releases.update(|_| Ok(())).unwrap();
             assert!(releases.load().unwrap() == state && !releases.is_outdated(&state).unwrap());
         }
+    }
+
+    #[test]
+    fn shares_outcomes_with_the_earliest_launcher() {
+        let dir = tempfile::tempdir().unwrap();
+        let releases = Releases::new(dir.path());
+        let path = releases.path(STATE_FILES[0]);
+        fs::create_dir(releases.path("")).unwrap();
+        let old = br#"{"outcomes":[{"order":"a","error":"crashed","isRejected":false}]}"#;
+        fs::write(&path, sealed::seal(old)).unwrap();
+
+        let state = releases.update(|state| Ok(state.clone())).unwrap();
+        assert_eq!(state.outcome("a").unwrap().result, OrderResult::Failed);
+        assert!(fs::read_to_string(&path).unwrap().contains(r#""error": "crashed""#));
     }
 
     #[test]
