@@ -34,6 +34,19 @@ pub fn serving_name(node_name: &str) -> String {
     hex::encode(&digest[..SERVING_DIGEST_BYTES]) + SERVING_SUFFIX
 }
 
+/// Whether a certificate has the [`serving_name`] of a node.
+///
+/// # Errors
+/// If the PEM holds no certificate.
+pub fn has_serving_name(cert_pem: &str, node_name: &str) -> Result<bool, Error> {
+    let expected = serving_name(node_name);
+    tls::inspect(cert_pem, |cert| {
+        let Ok(Some(extension)) = cert.subject_alternative_name() else { return false };
+        let mut names = extension.value.general_names.iter();
+        names.any(|name| matches!(name, GeneralName::DNSName(name) if *name == expected))
+    })
+}
+
 /// Whether a DNS name is reserved for the serving certificates of nodes.
 #[must_use]
 pub fn is_serving_name(name: &str) -> bool {
@@ -154,6 +167,15 @@ mod tests {
             params.distinguished_name.push(kind.clone(), *value);
         }
         params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+    }
+
+    #[test]
+    fn recognizes_only_the_serving_name_of_the_node() {
+        let pki = Pki::load_or_create(None).unwrap();
+        for (name, expected) in [(serving_name("a"), true), (serving_name("b"), false), ("a".into(), false)] {
+            let issued = pki.issue(&CertRequest { sans: vec![name], usage: Usage::Server, ..node("a") });
+            assert_eq!(has_serving_name(&issued.unwrap().cert_pem, "a").unwrap(), expected);
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use coracle_client::ApiServers;
+use coracle_pki::nodes::has_serving_name;
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{Credential, TrustBundle, Usage, integrity};
 use futures::future::BoxFuture;
@@ -188,10 +189,12 @@ impl LiveCredentials {
         })
     }
 
-    /// Renews the serving certificate if it is bound to another Node than the client certificate, as after a readmission.
+    /// Renews the serving certificate if it is bound to another Node than the client certificate, as after a readmission,
+    /// or lacks the name that servers and nodes verify.
     pub(crate) async fn rebind_serving_certificate(&self) -> Result<()> {
         let Certificates { client, serving } = self.current.borrow().clone();
-        if tls::subject_uid(&client.cert_pem)? != tls::subject_uid(&serving.cert_pem)? {
+        let has_same_node = tls::subject_uid(&client.cert_pem)? == tls::subject_uid(&serving.cert_pem)?;
+        if !has_same_node || !has_serving_name(&serving.cert_pem, self.node_name())? {
             self.renew(Usage::Server, RenewalReason::Routine).await?;
         }
         Ok(())
