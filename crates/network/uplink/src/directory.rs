@@ -31,6 +31,8 @@ const BUCKET_LINES_MAX: usize = 1024;
 const UPDATE_DELAY_PER_NODE: Duration = Duration::from_millis(1);
 /// While changes keep coming the delay doubles up to this, so one flapping node cannot saturate every link.
 const UPDATE_DELAY_MAX: Duration = Duration::from_secs(4);
+/// How long a server waits for an agent's interest. An earlier agent sends none, and then receives all nodes.
+const INTEREST_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
@@ -163,7 +165,8 @@ pub(crate) async fn serve(
     {
         digests[usize::from(index)] = digest;
     }
-    let interest = Interest::parse(&read_line(&mut stream).await?);
+    let has_interest = tokio::time::timeout(INTEREST_TIMEOUT, stream.fill_buf()).await.is_ok();
+    let interest = if has_interest { Interest::parse(&read_line(&mut stream).await?) } else { Interest::All };
     let mut delay = Duration::ZERO;
     let mut is_first = true;
     loop {
@@ -306,6 +309,19 @@ mod tests {
             let mut published = fleet(500);
             published.set("worker", Some("worker".to_owned()), None);
             assert_eq!(synced(&mut directory, &only(keys), published).await.len(), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lists_all_nodes_for_an_agent_that_sends_no_interest() {
+        let (near, far) = tokio::io::duplex(1024);
+        let (_server, published) = watch::channel(fleet(1));
+        let mut agent: BufReader<BoxIo> = BufReader::new(Box::new(near));
+        agent.write_all(b"\n").await.unwrap();
+        tokio::select! {
+            ended = serve(Box::new(far), published) => panic!("{ended:?}"),
+            line = read_line(&mut agent) => assert!(line.unwrap().starts_with("bucket ")),
+            () = tokio::time::sleep(2 * INTEREST_TIMEOUT) => panic!("no update"),
         }
     }
 
