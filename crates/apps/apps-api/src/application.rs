@@ -236,7 +236,9 @@ impl ReleaseSummary {
             options: settings_of(release.spec.template.clone()),
             description: release.spec.description.clone(),
             author: release.spec.author.clone(),
-            created_at: release.metadata.creation_timestamp.as_ref().map(|time| time.0),
+            created_at: object::annotation(&release.metadata, names::CREATED_AT)
+                .and_then(|time| time.parse().ok())
+                .or(release.metadata.creation_timestamp.as_ref().map(|time| time.0)),
             served_at: release.status.served_at,
         };
         history.iter().enumerate().map(describe).collect()

@@ -5,6 +5,7 @@ use coracle_client::Api;
 use coracle_client::driver::SnapshotError;
 use coracle_images::{CLUSTER_REGISTRY, Digest, Document, Reference, builtin, spin_application};
 use coracle_objects::pod::health::FailureReason;
+use futures::future::BoxFuture;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde::Deserialize;
@@ -47,6 +48,28 @@ pub(crate) async fn read(
         Err(Error::Problem(problem)) => Ok(Err(problem)),
         Err(Error::Read(error)) => Err(error),
     }
+}
+
+/// Reads what an image of a namespace declares; `None` if the image is invalid.
+///
+/// # Errors
+/// A message, if the cluster's registry is unavailable.
+pub fn image_traits<'a>(
+    client: &'a kube::Client,
+    namespace: &'a str,
+    image: &'a str,
+) -> BoxFuture<'a, Result<Option<ImageTraits>, String>> {
+    Box::pin(async move {
+        let reader = Reader { client, namespace };
+        match reader.image(image).await {
+            Ok((_, traits)) => Ok(Some(traits)),
+            Err(Error::Problem(problem)) if problem.reason == FailureReason::InvalidImage.as_str() => {
+                Ok(None)
+            }
+            Err(Error::Problem(problem)) => Err(problem.message),
+            Err(Error::Read(error)) => Err(error.to_string()),
+        }
+    })
 }
 
 struct Reader<'a> {

@@ -34,6 +34,8 @@ use kube::api::ListParams;
 use tokio_util::sync::CancellationToken;
 
 pub use self::image_uses::images_in_use;
+pub use self::inputs::image_traits;
+pub use self::plan::certificate_secret;
 
 /// The controller's name in `--controllers`, logs and metrics.
 pub const NAME: &str = "app-controller";

@@ -24,6 +24,10 @@ pub const RELEASE_LABEL: &str = "apps.coracle.dev/release";
 pub const REPLICA_LABEL: &str = "apps.coracle.dev/replica-of";
 /// Label of a Secret with secret variables, with the value `true`. Only such a Secret can be `secretVariables`.
 pub const VARIABLES_LABEL: &str = "apps.coracle.dev/secret-variables";
+/// Label of a Secret that has a release's copy of other objects, with the value `true`.
+pub const COPY_LABEL: &str = "apps.coracle.dev/copy";
+/// Annotation of a Release that is older than its object: when it was created.
+pub const CREATED_AT: &str = "apps.coracle.dev/created-at";
 /// Label of a preview that the REST API has created: the name of its original.
 pub const PREVIEW_OF: &str = "apps.coracle.dev/preview-of";
 const PREVIEW_SEPARATOR: &str = "--";

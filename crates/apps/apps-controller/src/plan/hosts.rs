@@ -101,7 +101,8 @@ pub(crate) fn issuer(app: &App, routing: &Routing) -> Option<Issuer> {
 }
 
 /// The name of the Secret for a host's certificate. The digest separates, for example, `a-b.test` from `a.b.test`.
-pub(crate) fn certificate_secret(app: &App, host: &str) -> String {
+#[must_use]
+pub fn certificate_secret(app: &App, host: &str) -> String {
     format!("{}-tls-{:.10}", object::name(&app.metadata), Digest::of(host.as_bytes()).to_hex())
 }
 

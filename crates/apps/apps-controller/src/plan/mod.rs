@@ -46,7 +46,8 @@ use jiff::Timestamp;
 
 use self::changes::Changes;
 use self::context::Context;
-pub(crate) use self::hosts::{candidate_hosts, certificate_secret, issuer};
+pub use self::hosts::certificate_secret;
+pub(crate) use self::hosts::{candidate_hosts, issuer};
 use self::progress::Progress;
 pub(crate) use self::releases::{needs_release, reusable_release};
 pub(crate) use self::snapshot::{

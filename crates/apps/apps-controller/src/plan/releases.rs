@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use coracle_apps_types::names::COPY_LABEL;
 use coracle_apps_types::validation::validate_for_image;
 use coracle_apps_types::{App, AppType, History, Phase, Release, ReleaseSpec, Template, names, reason};
 use coracle_hint::Message;
@@ -19,8 +20,6 @@ use super::context::Context;
 use super::pods;
 use super::snapshot::{Inputs, Problem, SecretData};
 
-/// Label of a Secret that the controller has copied, with the value `true`.
-const COPY_LABEL: &str = "apps.coracle.dev/copy";
 /// How long an unused Secret with secret variables is retained, in seconds. The REST API creates it before the spec
 /// refers to it.
 const UNUSED_VARIABLES_S: i64 = 60;
