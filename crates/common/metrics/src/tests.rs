@@ -19,6 +19,24 @@ crate::metrics! {
 }
 
 #[test]
+fn the_example_in_the_crate_documentation_works() {
+    crate::metrics! {
+        /// Metrics of an example server.
+        struct RequestMetrics {
+            /// Number of completed requests.
+            requests: Counter("example_requests_total", ["verb"]),
+            /// Request latency in seconds.
+            latency: Histogram("example_request_duration_seconds", [], &buckets::DEFAULT),
+        }
+    }
+
+    let metrics = RequestMetrics::default();
+    metrics.requests.with(["GET"]).inc();
+    metrics.latency.with([]).observe(0.02);
+    assert!(Exposition::of(&metrics).encode().contains("example_requests_total{verb=\"GET\"} 1\n"));
+}
+
+#[test]
 fn encodes_the_prometheus_text_format() {
     let metrics = Example::default();
     metrics.requests.with(["GET", "a\"\\\n"]).add(2);
