@@ -111,7 +111,7 @@ spec:
       annotations: {{keyvalue.coracle.dev/store: node}}
     spec:
       nodeSelector: {{coracle.dev/autonomous: "true"}}
-      tolerations: [{{operator: Exists, effect: NoSchedule}}]
+      tolerations: [{{key: coracle.dev/device, operator: Exists}}, {{key: site, operator: Exists}}]
       containers:
       - name: sensor
         image: coracle.local/default/sensor:v1
@@ -290,7 +290,7 @@ def archive(machine: str) -> None:
         path = PurePosixPath(entry.name)
         if path.suffix == ".log" or path.name == "ballast":
             return None
-        return entry.replace(uname="", gname="")
+        return entry
 
     with tarfile.open(f"out/{machine}.tar.gz", "w:gz") as packed:
         packed.add(machine, filter=select)
