@@ -16,6 +16,7 @@ import socket
 import subprocess
 import sys
 import tarfile
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -28,8 +29,9 @@ FIXTURES = ROOT / "crates/cli/coracle/tests/processes/formats/fixtures"
 GUEST = ROOT / "crates/runtime/host-interfaces/tests/guest/guest-p2.wasm"
 SENSOR = ROOT / "wasm-samples/tutorial/sensor.wasm"
 
-# Data directories contain their own path and the host name, so neither may depend on the machine.
-WORK = Path("/tmp/coracle-fixture")
+# Data directories contain their own path and the host name, so neither may depend on the machine. This script and
+# the tests each mount a private directory at this path.
+WORK = Path("/var/opt")
 HOST_NAME = "fixture"
 
 GATEWAY = "127.0.0.1:8080"
@@ -138,24 +140,24 @@ def main() -> None:
     arguments = parser.parse_args()
 
     fixture = arguments.out.resolve() / arguments.name
-    for path in (fixture, WORK):
-        if path.exists():
-            sys.exit(f"error: {path} already exists")
+    if fixture.exists():
+        sys.exit(f"error: {fixture} already exists")
 
+    scratch = Path(tempfile.mkdtemp(prefix="coracle-fixture-"))
     try:
-        isolate(arguments.binary.resolve(strict=True))
+        isolate(arguments.binary.resolve(strict=True), scratch)
         record(DIALECTS.get(arguments.name, Dialect()))
     except (OSError, subprocess.SubprocessError) as error:
-        sys.exit(f"error: failed to record the fixture: {error}\nhint: read the logs in {WORK}, and then delete it")
+        sys.exit(f"error: failed to record the fixture: {error}\nhint: read the logs in {scratch}")
 
     shutil.copytree(WORK / "out", fixture)
-    subprocess.run(["umount", "--lazy", WORK / "coracle"], check=True)
-    shutil.rmtree(WORK)
+    run("umount coracle")
+    shutil.rmtree(scratch)
     print(fixture)
 
 
-def isolate(binary: Path) -> None:
-    """Gives this process a dedicated network, a neutral identity, and the binary at a neutral path."""
+def isolate(binary: Path, scratch: Path) -> None:
+    """Gives this process a dedicated network, a neutral identity, and the binary and `scratch` at neutral paths."""
     user = os.getuid()
     group = os.getgid()
     os.unshare(os.CLONE_NEWUSER | os.CLONE_NEWNET | os.CLONE_NEWUTS | os.CLONE_NEWNS)
@@ -164,7 +166,7 @@ def isolate(binary: Path) -> None:
     Path("/proc/self/gid_map").write_text(f"0 {group} 1")
     socket.sethostname(HOST_NAME)
 
-    WORK.mkdir(mode=0o700)
+    run(f"mount --bind {shlex.quote(str(scratch))} {WORK}")
     os.chdir(WORK)
     Path("out").mkdir()
     Path("coracle").touch()
@@ -298,7 +300,7 @@ def archive(machine: str) -> None:
 
 @contextmanager
 def daemon(machine: str, command: str, ready: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Runs a server or an agent in the data directory `machine`, once it has printed a line that starts with `ready`."""
+    """Runs a server or an agent in the data directory `machine`. Waits for a line that starts with `ready`."""
     log = Path(f"{machine}.log")
     arguments = shlex.split(f"./coracle {command} {IGNORE_DISK_USAGE} --data-dir {WORK / machine}")
     with log.open("w") as output:
