@@ -387,7 +387,7 @@ fn merge_resources(current: &mut LinuxContainerResources, update: &LinuxContaine
     current.unified.extend(unified);
 }
 
-pub(super) fn log_path(sandbox: &PodSandboxConfig, config: Option<&ContainerConfig>) -> Option<PathBuf> {
+pub(crate) fn log_path(sandbox: &PodSandboxConfig, config: Option<&ContainerConfig>) -> Option<PathBuf> {
     let log_path = &config?.log_path;
     if sandbox.log_directory.is_empty() || log_path.is_empty() {
         return None;

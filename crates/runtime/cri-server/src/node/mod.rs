@@ -27,6 +27,7 @@ use ipnet::IpNet;
 use parking_lot::{Mutex, RwLock};
 
 pub(crate) use container::{Container, Phase};
+pub(crate) use containers::log_path;
 pub(crate) use events::Events;
 pub(crate) use sandbox::Sandbox;
 

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::BroadcastStream;
 use tonic::{Request, Response, Status};
 
 use super::{Cri, ResponseStream, filter, stats, stream_chunks};
-use crate::node::{Container, Sandbox, now_ns};
+use crate::node::{Container, Sandbox, log_path, now_ns};
 
 /// The only supported CRI version.
 const API_VERSION: &str = "v1";
@@ -218,7 +218,13 @@ impl RuntimeService for Cri {
     ) -> Reply<cri::CreateContainerResponse> {
         let request = request.into_inner();
         let config = request.config;
-        let config = config.ok_or_else(|| Status::invalid_argument("missing container config"))?;
+        let mut config = config.ok_or_else(|| Status::invalid_argument("missing container config"))?;
+        // The sandbox's own log directory is outdated if the data directory has been moved.
+        if let Some(path) = request.sandbox_config.and_then(|sandbox| log_path(&sandbox, Some(&config)))
+            && path.is_absolute()
+        {
+            config.log_path = path.to_string_lossy().into_owned();
+        }
         let container = self.node.create_container(&request.pod_sandbox_id, config).await?;
         Ok(Response::new(cri::CreateContainerResponse { container_id: container.id.clone() }))
     }

@@ -34,6 +34,15 @@ async fn arguments_environment_and_exit_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn logs_to_the_directory_that_the_request_names() {
+    let node = Node::start().await;
+    let mut pod = node.sandbox("p").await;
+    pod.config.log_directory = node.path("moved").display().to_string();
+    pod.complete(container("cli", &["echo:here"])).await;
+    assert_eq!(pod.log("cli"), ["stdout F here"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn successful_exit_has_reason_completed() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
