@@ -70,8 +70,11 @@ async fn check_objects(site: &Site) -> Result<()> {
     assert_eq!(objects["items"][2]["spec"], json!({"teeth": 12}));
     check_device_node(site)?;
 
-    // The App controller reports the status of a migrated application only after the server is ready.
-    site.shell.until("coracle app status shop -o json", "servingRelease").await;
+    // This needs no controller, which may still be waiting for its lease.
+    let status = read_json(site, "kubectl get app shop -o jsonpath={.status}")?;
+    assert_eq!((&status["servingRelease"], &status["volumeClaim"]), (&json!(4), &json!("shop-data")));
+
+    site.shell.until("kubectl get app shop -o jsonpath={.status.conditions}", "Ready").await;
     let applications = read_json(site, "coracle app list -o json")?;
     assert_eq!(column(&applications, "name")?, ["shop", "site"]);
     let shop = &applications["items"][0];

@@ -51,7 +51,7 @@ pub(super) fn is_converted(release: &Value) -> bool {
     meta::annotation(release, names::CREATED_AT).is_some()
 }
 
-pub(super) fn number_of(release: &Value) -> u32 {
+fn number_of(release: &Value) -> u32 {
     release["spec"]["number"].as_u64().and_then(|number| number.try_into().ok()).unwrap_or(0)
 }
 

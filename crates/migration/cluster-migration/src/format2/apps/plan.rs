@@ -337,24 +337,31 @@ fn is_issued(secret: &Value) -> bool {
 }
 
 fn specify(old: &OldApp<'_>, app: &Value) -> Result<Vec<Write>> {
-    // Any other template would start a release.
     let releases =
         old.objects.controlled_by(RELEASE, app).into_iter().filter(|one| history::is_converted(one));
-    let latest = releases.max_by_key(|release| history::number_of(release));
-    let latest =
-        Release::from_value(latest.with_context(|| format!("App {} has lost its releases", old.name))?)?;
+    let releases = releases.map(Release::from_value).collect::<Result<Vec<_>, _>>()?;
+    let latest = releases.iter().max_by_key(|release| release.spec.number);
+    let latest = latest.with_context(|| format!("App {} has lost its releases", old.name))?;
+    let serving = releases.iter().find(|release| release.status.phase == Phase::Serving);
 
     let current = App::from_value(app)?.spec;
     let settings = edits::settings(old);
     let spec = AppSpec {
-        template: latest.spec.template,
+        // Any other template would start a release.
+        template: latest.spec.template.clone(),
         allowed_addresses: current.allowed_addresses,
         password_secret: current.password_secret,
         project: current.project,
         ..settings.spec
     };
     let spec = App { spec, ..App::default() }.to_value()?["spec"].take();
-    let status = json!({"status": {"defaultHosts": settings.default_hosts}});
+    // The REST API relies on these fields, and the controller may have to wait for its lease.
+    let status = json!({"status": {
+        "defaultHosts": settings.default_hosts,
+        "release": latest.spec.number,
+        "servingRelease": serving.map(|release| release.spec.number),
+        "volumeClaim": serving.unwrap_or(latest).data_claim(),
+    }});
     let mut writes = vec![
         Write::new(Verb::ReplaceSpec, APP, old.name, spec),
         Write::new(Verb::MergeStatus, APP, old.name, status),
