@@ -95,15 +95,13 @@ fn type_requirements(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     }
 }
 
-/// Registry credentials must be a JSON object. The error does not include them. Unlike in Kubernetes, they can have a
-/// byte order mark.
+/// Registry credentials must be a JSON object. The error does not include them.
 fn docker_config(value: Option<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(value) = value else {
         errors.push(FieldError::required(path, ""));
         return;
     };
     let bytes = STANDARD.decode(value).unwrap_or_default();
-    let bytes = coracle_text::decode(&bytes).map_or(bytes, String::into_bytes);
     let detail = match serde_json::from_slice::<Value>(&bytes) {
         Ok(Value::Object(_) | Value::Null) => return,
         Ok(_) => "json: cannot unmarshal into Go value of type map[string]interface {}".to_owned(),
@@ -111,20 +109,4 @@ fn docker_config(value: Option<&str>, path: &FieldPath<'_>, errors: &mut FieldEr
         Err(_) => "invalid character in JSON".to_owned(),
     };
     errors.push(FieldError::invalid(path, "<secret contents redacted>", detail));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn docker_config_can_have_a_byte_order_mark() {
-        let files: [(&[u8], usize); 4] =
-            [(b"\xff\xfe{\0}\0", 0), (b"\xef\xbb\xbf{}", 0), (b"\xff\xfe{\0", 1), (b"{\xe9}", 1)];
-        for (file, error_count) in files {
-            let mut errors = FieldErrors::new();
-            docker_config(Some(&STANDARD.encode(file)), &FieldPath::new("data"), &mut errors);
-            assert_eq!(errors.len(), error_count, "{file:?}");
-        }
-    }
 }

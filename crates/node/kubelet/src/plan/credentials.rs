@@ -56,12 +56,11 @@ pub fn logins<'a>(secrets: impl IntoIterator<Item = &'a Secret>, image: &str) ->
 }
 
 fn parse_secret(secret: &Secret) -> BTreeMap<String, Login> {
-    let data =
-        |key: &str| secret.data.as_ref()?.get(key).and_then(|bytes| coracle_text::decode(&bytes.0).ok());
+    let data = |key: &str| secret.data.as_ref()?.get(key).map(|bytes| bytes.0.as_slice());
     if let Some(text) = data(".dockerconfigjson") {
-        return serde_json::from_str::<DockerConfig>(&text).map(|config| config.auths).unwrap_or_default();
+        return serde_json::from_slice::<DockerConfig>(text).map(|config| config.auths).unwrap_or_default();
     }
-    data(".dockercfg").and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+    data(".dockercfg").and_then(|text| serde_json::from_slice(text).ok()).unwrap_or_default()
 }
 
 impl Login {
@@ -205,15 +204,6 @@ mod tests {
         assert!(std::ptr::eq(found[2].1, &secrets[1]));
         assert_ne!(found[0].0.fingerprint(), found[1].0.fingerprint());
         assert!(logins(&[secret(".dockerconfigjson", "{")], "a.io/x").is_empty());
-    }
-
-    #[test]
-    fn secret_from_a_utf16_file_is_read() {
-        let text = "\u{feff}{\"auths\":{\"a.io\":{\"username\":\"me\"}}}";
-        let bytes = k8s_openapi::ByteString(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
-        let data = Some([(".dockerconfigjson".to_owned(), bytes)].into());
-        let secrets = [Secret { data, ..Secret::default() }];
-        assert_eq!(logins(&secrets, "a.io/app")[0].0.username, "me");
     }
 
     #[test]
