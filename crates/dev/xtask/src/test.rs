@@ -46,18 +46,22 @@ pub const ARM64_TESTS: &str = "arm64::";
 const BUILD: [&str; 6] =
     ["build", "--workspace", "--locked", "--tests", "--bin=coracle", "--bin=coracle-differential"];
 
-/// How many tests run at once for each CPU, plus one. Most end-to-end tests spend more time waiting than computing.
+/// How many tests run at once for each CPU. End-to-end tests alternate between waiting and computing.
 const TESTS_PER_CPU: usize = 2;
 
 /// The binaries that take longest, in the order in which they start. The short ones fill the gaps at the end.
-const LONG_BINARIES: [&str; 4] = ["e2e", "cri", SPLIT_BINARY, "store"];
+const LONG_BINARIES: [&str; 4] = ["cri", "e2e", SPLIT_BINARY, "store"];
 
 /// The binary that runs once for each of its tests. They share no state, and each takes seconds.
 const SPLIT_BINARY: &str = "processes";
 
-/// The test that fills the shared code cache. It runs first and alone, because the compiler has a low priority, and
-/// because tests that start together would each compile the same modules.
-const WARM_UP_TEST: &str = "compiling::built_in_images_compile_into_the_shared_cache";
+/// The tests and binaries that run first, in this order, and alone. They mostly wait for compilation or packing, which
+/// has a low priority and would starve. The first one fills the shared code cache.
+const EXCLUSIVE_JOBS: [&str; 3] = [
+    "compiling::built_in_images_compile_into_the_shared_cache",
+    "hostile_tenant::all_attacks_together_harm_only_the_attacker",
+    "cri",
+];
 
 const RUNNER_VARIABLE: &str = "CORACLE_TEST_RUNNER";
 
@@ -137,11 +141,11 @@ pub fn run(root: &Path, binaries: &[Binary], options: &Options) -> Result<()> {
     }
     for job in &mut jobs {
         job.command.env("CORACLE_SKIP_LOG", log.path());
-        if job.name == WARM_UP_TEST {
+        if EXCLUSIVE_JOBS.contains(&job.name.as_str()) {
             job.threads = threads;
         }
     }
-    jobs.sort_by_key(|job| job.name != WARM_UP_TEST);
+    jobs.sort_by_key(|job| EXCLUSIVE_JOBS.iter().position(|name| *name == job.name).unwrap_or(usize::MAX));
 
     println!("Running {} test binaries, with {threads} tests at once", binaries.len());
     let finished = test_queue::run(jobs, threads, Duration::from_secs(options.timeout));
@@ -177,7 +181,7 @@ pub fn use_runner(cargo: &mut Command) -> Result<bool> {
 /// How many tests run at once.
 fn threads() -> Result<usize> {
     let Ok(value) = env::var("RUST_TEST_THREADS") else {
-        return Ok(std::thread::available_parallelism()?.get() * TESTS_PER_CPU + 1);
+        return Ok(std::thread::available_parallelism()?.get() * TESTS_PER_CPU);
     };
     let threads: NonZeroUsize =
         value.parse().context("invalid RUST_TEST_THREADS: expected a positive number")?;
@@ -214,7 +218,8 @@ impl Binary {
     /// Returns the jobs that run the selected tests, for a queue of `queue_threads` threads.
     fn jobs(&self, selection: &[&str], queue_threads: usize) -> Result<Vec<Job>> {
         if self.target != SPLIT_BINARY {
-            let threads = (queue_threads / 2).max(1);
+            let is_exclusive = EXCLUSIVE_JOBS.contains(&self.target.as_str());
+            let threads = if is_exclusive { queue_threads } else { (queue_threads / 2).max(1) };
             let mut command = self.command(selection);
             command.arg(format!("--test-threads={threads}"));
             return Ok(vec![Job { name: self.target.clone(), is_single_test: false, threads, command }]);

@@ -1,6 +1,6 @@
 //! `cargo xtask verify`: the repository checks, the lints and the tests.
 //!
-//! Tests leave the CPUs idle about half of the time, so Clippy runs alongside them at the lowest priority. Clippy holds
+//! Clippy runs alongside the other steps at the lowest priority, and uses the time in which they wait. It holds
 //! Cargo's lock on the build directory, so everything else is built before it starts.
 
 use std::path::Path;
