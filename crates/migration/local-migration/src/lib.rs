@@ -44,7 +44,7 @@ pub fn is_pending(dir: &Path) -> Result<bool> {
 pub fn commit(dir: &Path) -> Result<()> {
     if is_pending(dir)? {
         datadir::set_format(dir, FORMAT).with_context(|| format!("failed to migrate {}", dir.display()))?;
-        tracing::info!(format = FORMAT, "migrated the data directory");
+        tracing::warn!("migrated the data directory to format {FORMAT}, which earlier versions cannot read");
         if let Err(error) = format2::clean_up(dir) {
             tracing::warn!(error = format!("{error:#}"), "failed to remove files of the previous format");
         }

@@ -6,7 +6,7 @@ use coracle_testkit::eventually;
 use coracle_util::datadir::{self, FORMAT};
 
 use super::{Signer, exec_coracle, reports, upgrade, version};
-use crate::harness::{Testbed, output};
+use crate::harness::{Testbed, failure, output};
 
 #[tokio::test]
 async fn directory_is_committed_only_after_the_trial() -> Result<()> {
@@ -27,6 +27,8 @@ async fn directory_is_committed_only_after_the_trial() -> Result<()> {
 
     // The installed binary takes over, and has no trial to pass.
     let _server = testbed.start_server();
+    let printed = failure(&data, &upgrade(&["--local", "--rollback", &version(0), "--restore-data"]));
+    ensure!(printed.contains("is the installed binary"), "{printed}");
     eventually("the directory to be committed", || async {
         ensure!(datadir::format(&data)? == FORMAT);
         Ok(())
