@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use coracle_local_migration::{FORMAT_PATH, commit, is_pending};
 use coracle_util::backoff::Backoff;
-use coracle_util::datadir::{DataDir, FORMAT};
+use coracle_util::datadir::FORMAT;
 use serde::Deserialize;
 
 /// Initial and maximum pause between an agent's requests for the cluster's format.
@@ -22,7 +22,8 @@ pub(super) struct ClusterFormat {
 }
 
 /// Opens the directory of a single component. It is migrated at once, since `coracle upgrade` does not manage it.
-pub(super) fn open_standalone(path: &Path) -> Result<DataDir> {
+#[cfg(feature = "server")]
+pub(super) fn open_standalone(path: &Path) -> Result<coracle_util::datadir::DataDir> {
     let dir = coracle_local_migration::open(path)?;
     commit(dir.path())?;
     Ok(dir)
