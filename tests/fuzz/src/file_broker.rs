@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use std::time::SystemTime;
 
 use coracle_file_broker::{self as broker, Access, Direction, Grants, Location, Open};
-use coracle_ipc::Channel;
+use coracle_util::ipc::Channel;
 use rustix::fs::OFlags;
 
 const NAMES: [&str; 10] = ["rw", "ro", "secret", "layer", "file", "dir", "link", "dir (deleted)", ".", ".."];

@@ -8,9 +8,9 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::time::Duration;
 
-use coracle_ipc::{Channel, DESCRIPTORS_MAX, is_violation};
 use coracle_pod_network::{AttachSpec, Config, Fabric};
 use coracle_util::budget::{Budget, Resource};
+use coracle_util::ipc::{Channel, DESCRIPTORS_MAX, is_violation};
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
 
 use crate::connection::{settle, simulate};

@@ -1,4 +1,5 @@
-//! Small utilities that several Coracle crates share. Of those, this crate depends only on `coracle-hint`.
+//! Small utilities that several Coracle crates share. Of those, this crate depends only on `coracle-hint` and
+//! `coracle-text`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -19,6 +20,7 @@ pub mod fs;
 pub mod grpc;
 pub mod host;
 pub mod io;
+pub mod ipc;
 pub mod listen;
 pub mod lru;
 pub mod memory;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use coracle_ipc::Channel;
 use coracle_util::budget::Budget;
+use coracle_util::ipc::Channel;
 use futures::future::BoxFuture;
 
 use self::Side::{Local, Remote};
@@ -77,7 +77,7 @@ impl PodNet {
     /// Dropping the future frees the worker's ports. Its connections get a limited time to deliver their output.
     ///
     /// # Errors
-    /// A [violation](coracle_ipc::is_violation), or if this handle is remote or restricted.
+    /// A [violation](coracle_util::ipc::is_violation), or if this handle is remote or restricted.
     pub fn serve(self, channel: Channel) -> BoxFuture<'static, io::Result<()>> {
         match self {
             Self { side: Local(net), filter: None } => Box::pin(remote::serve(net, channel)),

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use coracle_ipc::Channel;
+use coracle_util::ipc::Channel;
 use parking_lot::Mutex;
 use rustix::io::{Errno, Result};
 

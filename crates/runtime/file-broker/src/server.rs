@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
-use coracle_ipc::{Channel, violation};
+use coracle_util::ipc::{Channel, violation};
 use futures::future::BoxFuture;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;

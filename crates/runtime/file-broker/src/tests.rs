@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coracle_ipc::{Channel, is_violation};
+use coracle_util::ipc::{Channel, is_violation};
 use rustix::fs::{CWD, Mode};
 use rustix::io::{Errno, Result};
 use tokio::runtime::Runtime;

@@ -5,7 +5,7 @@
 use std::hint::{black_box, spin_loop};
 
 use coracle_containers::backend::SessionKind;
-use coracle_ipc::Channel;
+use coracle_util::ipc::Channel;
 
 use crate::protocol::ContainerCall;
 

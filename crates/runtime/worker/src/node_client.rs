@@ -14,7 +14,7 @@ use coracle_engine::code::CodeSource;
 use coracle_engine::native::NativeCode;
 use coracle_host_interfaces::keyvalue::cluster::Transport;
 use coracle_images::Digest;
-use coracle_ipc::Channel;
+use coracle_util::ipc::Channel;
 use coracle_wasi::http::NODE_CERTIFICATES;
 use coracle_wasi::log::LogFiles;
 use futures::future::BoxFuture;

@@ -12,7 +12,7 @@ use coracle_containers::backend::{ContainerLimits, PodParts};
 use coracle_containers::error::ContainerError;
 use coracle_file_broker::Grants;
 use coracle_images::Digest;
-use coracle_ipc::{Channel, is_violation};
+use coracle_util::ipc::{Channel, is_violation};
 use coracle_wasi::account::BudgetUsage;
 use coracle_wasi::exit::{Exit, KILLED};
 use futures::future::BoxFuture;

@@ -11,7 +11,7 @@ use coracle_containers::error::with_causes;
 use coracle_engine::code::{CodeLoader, CodeSource as _};
 use coracle_host_interfaces::keyvalue::cluster::{self, Transport};
 use coracle_images::Digest;
-use coracle_ipc::Channel;
+use coracle_util::ipc::Channel;
 use coracle_wasi::log::{LocalLogFiles, LogFiles as _};
 use serde::Serialize;
 use serde_bytes::ByteBuf;

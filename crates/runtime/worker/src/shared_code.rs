@@ -110,7 +110,7 @@ mod tests {
     async fn one_worker_cannot_take_all_memory_for_code() {
         let node = Budget::default();
         node.set_limit(Resource::Memory, Some(100));
-        let worker = |namespace| WorkerProcess::new(namespace, coracle_ipc::Channel::pair().unwrap().0);
+        let worker = |namespace| WorkerProcess::new(namespace, coracle_util::ipc::Channel::pair().unwrap().0);
         let load = |process: &WorkerProcess, module: &[u8], bytes| {
             let memory = node.reserve(Resource::Memory, bytes).unwrap();
             let info = CodeInfo { is_component: false, is_cached: false };

@@ -14,7 +14,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use coracle_ipc::{Channel, is_violation, violation};
+use coracle_util::ipc::{Channel, is_violation, violation};
 use futures::future::BoxFuture;
 use opentelemetry_sdk::trace::SpanProcessor as _;
 use parking_lot::Mutex;

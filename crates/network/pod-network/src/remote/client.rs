@@ -10,8 +10,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use coracle_ipc::Channel;
 use coracle_util::budget::{Budget, Resource};
+use coracle_util::ipc::Channel;
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, unfold};
 use parking_lot::Mutex;

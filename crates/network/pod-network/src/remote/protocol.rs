@@ -1,11 +1,11 @@
 //! The messages of a call. Each response is a `Result` with the fabric's [`Error`](crate::Error).
 //!
-//! Requests have the format of `coracle_ipc`, but the node reads them as plain bytes, which discards descriptors.
+//! Requests have the format of `coracle_util::ipc`, but the node reads them as plain bytes, which discards descriptors.
 
 use std::io;
 use std::net::SocketAddr;
 
-use coracle_ipc::{Channel, violation};
+use coracle_util::ipc::{Channel, violation};
 use rustix::io::retry_on_intr;
 use rustix::net::SendFlags;
 use serde::{Deserialize, Serialize};

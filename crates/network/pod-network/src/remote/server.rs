@@ -8,8 +8,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 
-use coracle_ipc::{Channel, violation};
 use coracle_util::budget::{Reservation, Resource};
+use coracle_util::ipc::{Channel, violation};
 use futures::FutureExt as _;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

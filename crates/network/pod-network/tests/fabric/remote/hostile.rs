@@ -34,7 +34,7 @@ async fn invalid_requests_are_violations() {
         let (mut node, channel) = Node::with_channel();
         let mut call = channel.dial().await.unwrap();
         call.write_all(&case.concat()).await.unwrap();
-        assert!(coracle_ipc::is_violation(&(&mut node.served).await.unwrap().unwrap_err()), "{case:?}");
+        assert!(coracle_util::ipc::is_violation(&(&mut node.served).await.unwrap().unwrap_err()), "{case:?}");
         node.wait_until_released().await;
     }
 }

@@ -9,9 +9,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use coracle_ipc::Channel;
 use coracle_pod_network::{Fabric, PodNet, Stream};
 use coracle_util::budget::{Budget, Resource};
+use coracle_util::ipc::Channel;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 

@@ -12,7 +12,7 @@ use rustix::net::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::violation;
+use super::violation;
 
 /// Maximum descriptors in one message. More are a violation.
 pub const DESCRIPTORS_MAX: usize = 4;
@@ -28,14 +28,14 @@ const CLOSE_ON_EXEC: RecvFlags = RecvFlags::CMSG_CLOEXEC;
 const CLOSE_ON_EXEC: RecvFlags = RecvFlags::empty();
 
 /// A message that is being sent.
-pub(crate) struct Outgoing<'a> {
+pub(super) struct Outgoing<'a> {
     bytes: Vec<u8>,
     sent: usize,
     descriptors: &'a [BorrowedFd<'a>],
 }
 
 impl<'a> Outgoing<'a> {
-    pub(crate) fn new(message: &impl Serialize, descriptors: &'a [BorrowedFd<'a>]) -> io::Result<Self> {
+    pub(super) fn new(message: &impl Serialize, descriptors: &'a [BorrowedFd<'a>]) -> io::Result<Self> {
         let mut bytes = vec![0; HEADER_BYTES];
         postcard::to_extend(message, &mut bytes)
             .map_err(|error| io::Error::other(format!("failed to encode message: {error}")))?;
@@ -44,7 +44,7 @@ impl<'a> Outgoing<'a> {
         Ok(Self { bytes, sent: 0, descriptors })
     }
 
-    pub(crate) fn send(&mut self, socket: BorrowedFd<'_>, flags: SendFlags) -> io::Result<()> {
+    pub(super) fn send(&mut self, socket: BorrowedFd<'_>, flags: SendFlags) -> io::Result<()> {
         while self.sent < self.bytes.len() {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
             let mut control = SendAncillaryBuffer::new(&mut space);
@@ -62,7 +62,7 @@ impl<'a> Outgoing<'a> {
 }
 
 /// A message that is being received. Nothing after its end is read.
-pub(crate) struct Incoming {
+pub(super) struct Incoming {
     bytes: Vec<u8>,
     bytes_max: usize,
     descriptors: Vec<OwnedFd>,
@@ -71,11 +71,11 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes: Vec::new(), bytes_max, descriptors: Vec::new(), is_truncated: false }
     }
 
-    pub(crate) fn receive(&mut self, socket: BorrowedFd<'_>, flags: RecvFlags) -> io::Result<()> {
+    pub(super) fn receive(&mut self, socket: BorrowedFd<'_>, flags: RecvFlags) -> io::Result<()> {
         loop {
             let length = self.bytes.first_chunk().map_or(0, |header| u32::from_le_bytes(*header) as usize);
             if length > self.bytes_max {
@@ -112,7 +112,7 @@ impl Incoming {
         Ok(read.bytes)
     }
 
-    pub(crate) fn decode<T: DeserializeOwned>(self) -> io::Result<(T, Vec<OwnedFd>)> {
+    pub(super) fn decode<T: DeserializeOwned>(self) -> io::Result<(T, Vec<OwnedFd>)> {
         if self.is_truncated {
             return Err(rustix::io::Errno::MFILE.into());
         }
@@ -121,7 +121,7 @@ impl Incoming {
     }
 
     /// The descriptor of a dial; `None` if the kernel discarded it.
-    pub(crate) fn into_dialed(mut self) -> io::Result<Option<OwnedFd>> {
+    pub(super) fn into_dialed(mut self) -> io::Result<Option<OwnedFd>> {
         match self.descriptors.pop() {
             None if !self.is_truncated => Err(violation("a call has no channel")),
             socket => Ok(socket),

@@ -6,8 +6,6 @@
 //!
 //! The peer is not trusted. A receiver limits the size of each message, and an asynchronous operation never blocks,
 //! whatever descriptor the peer has passed. See [`is_violation`].
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
 mod channel;
 mod frame;
 #[cfg(test)]

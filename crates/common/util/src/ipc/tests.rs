@@ -4,7 +4,7 @@ use std::os::fd::AsFd as _;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::{Channel, is_violation};
+use super::{Channel, is_violation};
 
 fn pair() -> (Channel, Channel) {
     let (near, far) = Channel::pair().unwrap();

@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
-use crate::frame::{Incoming, Outgoing};
-use crate::is_violation;
+use super::frame::{Incoming, Outgoing};
+use super::is_violation;
 
 /// One end of a connection between two processes. Dropping it closes the connection.
 ///
@@ -46,7 +46,7 @@ impl Channel {
         Ok((OwnedFd::from(near).into(), far.into()))
     }
 
-    /// Sends a message, with copies of up to [`crate::DESCRIPTORS_MAX`] descriptors.
+    /// Sends a message, with copies of up to [`super::DESCRIPTORS_MAX`] descriptors.
     ///
     /// # Errors
     /// If the peer has closed the channel.
