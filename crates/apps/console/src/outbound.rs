@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coracle_api::status::Status;
-use coracle_http_client::{Client, full, timeout};
+use coracle_dialer::http_client::{Client, full, timeout};
 use coracle_pki::tls;
 use http::{StatusCode, header};
 use serde::de::DeserializeOwned;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coracle_dialer::Dialer;
-use coracle_http_client::Client as HttpClient;
+use coracle_dialer::http_client::Client as HttpClient;
 use futures::future::BoxFuture;
 use http::uri::{Authority, Scheme};
 use http::{Request, Response, StatusCode, Uri};
@@ -128,7 +128,7 @@ async fn attempt(
     request: Request<Body>,
     server: &Authority,
 ) -> Result<Response<Incoming>, Failure> {
-    let response = client.send_unchanged(request.map(coracle_http_client::boxed));
+    let response = client.send_unchanged(request.map(coracle_dialer::http_client::boxed));
     match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => Err(Failure { is_unsent: error.is_connect(), error: error.into() }),

@@ -1,6 +1,7 @@
 //! Outbound connections of Coracle's components.
 //!
 //! - [`connect`] opens TCP connections, through a proxy if the environment sets one.
+//! - [`http_client`] sends HTTP requests.
 //! - [`Dialer`] connects HTTP clients that way, or through a [`Relay`].
 //! - [`Proxies`] and [`forward_requests`] let the pod network use the same proxy.
 //! - [`connect_untrusted`] connects to addresses that tenants choose.
@@ -10,6 +11,7 @@
 mod dialer;
 mod forward;
 mod host_ports;
+pub mod http_client;
 mod local_kubelet;
 mod proxy;
 mod relay;

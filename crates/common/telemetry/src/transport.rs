@@ -44,7 +44,7 @@ impl Transport {
         let connector = Connector(dialer);
         let mut tls = ClientConfig::clone(&config.tls);
         if !config.is_grpc {
-            let client = coracle_http_client::Client::new(connector, tls);
+            let client = coracle_dialer::http_client::Client::new(connector, tls);
             return Self::Http(Arc::new(Http { client, is_failing: AtomicBool::new(false) }));
         }
         tls.alpn_protocols = vec![b"h2".to_vec()];
@@ -66,7 +66,7 @@ async fn dial_grpc(https: HttpsConnector<Connector>, url: Uri) -> io::Result<Box
 }
 
 struct Http {
-    client: coracle_http_client::Client,
+    client: coracle_dialer::http_client::Client,
     is_failing: AtomicBool,
 }
 
@@ -79,7 +79,8 @@ impl std::fmt::Debug for Http {
 #[async_trait]
 impl HttpClient for Http {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let result = self.client.fetch(request.map(coracle_http_client::full), RESPONSE_BYTES_MAX).await;
+        let result =
+            self.client.fetch(request.map(coracle_dialer::http_client::full), RESPONSE_BYTES_MAX).await;
         // The exporter's own error omits the cause.
         if let (Err(error), false) = (&result, self.is_failing.swap(result.is_err(), Ordering::Relaxed)) {
             tracing::warn!(%error, "failed to reach OTLP collector");

@@ -261,8 +261,8 @@ async fn read_first_byte(
     if only_local {
         request = request.header(FROM_SERVER, "1");
     }
-    let Ok(request) = request.body(coracle_http_client::full("")) else { return false };
-    let response = coracle_http_client::Client::direct(server.tls.clone()).send(request).await;
+    let Ok(request) = request.body(coracle_dialer::http_client::full("")) else { return false };
+    let response = coracle_dialer::http_client::Client::direct(server.tls.clone()).send(request).await;
     // An empty blob has no first byte.
     response.is_ok_and(|response| {
         matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)

@@ -53,7 +53,7 @@ pub(crate) struct ServerStatus {
     /// `None` without scheduled backups.
     pub(crate) backups: Option<BackupLog>,
     /// Authenticates as a server.
-    peer_client: coracle_http_client::Client,
+    peer_client: coracle_dialer::http_client::Client,
 }
 
 impl ServerStatus {
@@ -79,7 +79,7 @@ impl ServerStatus {
             hub: api.kubelets.hub.clone(),
             certificates,
             backups: config.backup_schedule().map(BackupLog::new),
-            peer_client: coracle_http_client::Client::direct((*api.kubelets.tls).clone()),
+            peer_client: coracle_dialer::http_client::Client::direct((*api.kubelets.tls).clone()),
         });
         for path in [OWN_PATH, ALL_PATH] {
             api.extensions.push(Arc::new(StatusApi { path, status: status.clone() }));
@@ -135,10 +135,10 @@ impl ServerStatus {
 
     /// The fields are passed on unparsed, because the other server may run another version.
     async fn query(&self, address: SocketAddr) -> Result<Map<String, Value>> {
-        let request =
-            Request::get(format!("https://{address}{OWN_PATH}")).body(coracle_http_client::full(""))?;
+        let request = Request::get(format!("https://{address}{OWN_PATH}"))
+            .body(coracle_dialer::http_client::full(""))?;
         let fetching = self.peer_client.fetch(request, PEER_STATUS_BYTES_MAX);
-        let response = coracle_http_client::timeout(PEER_TIMEOUT, fetching).await?;
+        let response = coracle_dialer::http_client::timeout(PEER_TIMEOUT, fetching).await?;
         ensure!(response.status().is_success(), "the server responded with {}", response.status());
         Ok(serde_json::from_slice(response.body())?)
     }

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coracle_http_client::{Client, full, timeout};
+use coracle_dialer::http_client::{Client, full, timeout};
 use http::header::{HeaderValue, RETRY_AFTER, USER_AGENT};
 use http::{Request, Response, StatusCode, request};
 use http_body_util::{BodyExt as _, Full};

@@ -95,7 +95,7 @@ impl S3Path {
         let tls = coracle_pki::tls::system_client().map_err(io::Error::other)?;
         let builder = AmazonS3Builder::from_env()
             .with_bucket_name(&self.bucket)
-            .with_http_connector(Transport(coracle_http_client::Client::new(Dialer::default(), tls)))
+            .with_http_connector(Transport(coracle_dialer::http_client::Client::new(Dialer::default(), tls)))
             // Archives are encrypted and requests are signed, so an `http://` endpoint exposes no secret.
             .with_allow_http(true);
         builder.build().map_err(to_io)
@@ -156,7 +156,7 @@ fn to_io(error: object_store::Error) -> io::Error {
 }
 
 #[derive(Debug, Clone)]
-struct Transport(coracle_http_client::Client);
+struct Transport(coracle_dialer::http_client::Client);
 
 impl HttpConnector for Transport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -168,7 +168,7 @@ impl HttpConnector for Transport {
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let request = request.map(|body| body.map_err(io::Error::other).boxed_unsync());
-        let response = coracle_http_client::timeout(REQUEST_TIMEOUT, self.0.send(request)).await;
+        let response = coracle_dialer::http_client::timeout(REQUEST_TIMEOUT, self.0.send(request)).await;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         let interrupted = |error| HttpError::new(HttpErrorKind::Interrupted, error);
         Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))))

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use coracle_http_client::{Incoming, full, send_over};
+use coracle_dialer::http_client::{Incoming, full, send_over};
 use coracle_objects::gateway::SERVER;
 use http::{Request, Response, StatusCode, header};
 use tokio::net::TcpStream;

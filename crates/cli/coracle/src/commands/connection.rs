@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use coracle_api::status::Status;
+use coracle_dialer::http_client::{Body, Client, Incoming, read_body};
 use coracle_hint::Message;
-use coracle_http_client::{Body, Client, Incoming, read_body};
 use futures::TryStreamExt as _;
 use http::{Request, Response};
 use http_body_util::StreamBody;

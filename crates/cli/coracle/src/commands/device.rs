@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::ArgMatches;
+use coracle_dialer::http_client::{Client, Incoming, full, read_body};
 use coracle_hint::WithHint as _;
-use coracle_http_client::{Client, Incoming, full, read_body};
 use coracle_kubelet::local_api::{ContainerStatus, NodeStatus, SOCKET, StoreUsage};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use coracle_apps_api::{Role, Token, TokenRequest};
-use coracle_http_client::full;
+use coracle_dialer::http_client::full;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use serde_json::{Value, json};

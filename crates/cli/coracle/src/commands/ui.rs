@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use coracle_dialer::http_client::{full, send_over};
 use coracle_hint::{Message, WithHint as _};
-use coracle_http_client::{full, send_over};
 use coracle_util::fair::{self, Client, Gate, Limits, Socket};
 use coracle_util::host::{is_localhost, loopback_ip};
 use http_body_util::{BodyExt as _, Limited};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_client::{Api, ObjectKey, api_message, await_condition};
+use coracle_dialer::http_client::{Body, Incoming};
 use coracle_hint::WithHint as _;
-use coracle_http_client::{Body, Incoming};
 use coracle_local_path as local_path;
 use coracle_objects::pod::reason;
 use coracle_objects::storage::SELECTED_NODE;

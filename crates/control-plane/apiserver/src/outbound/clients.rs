@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coracle_http_client::Client as HttpClient;
+use coracle_dialer::http_client::Client as HttpClient;
 use coracle_util::lru::{self, LruCache};
 use hyper_util::client::legacy::Builder;
 use hyper_util::rt::{TokioExecutor, TokioTimer};

@@ -271,7 +271,8 @@ impl Outbound {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         *request.uri_mut() = format!("https://{authority}{path}").parse().map_err(http::Error::from)?;
         request.headers_mut().insert(HOST, authority.parse().map_err(http::Error::from)?);
-        let response = self.clients.client(server)?.send_unchanged(request.map(coracle_http_client::boxed));
+        let response =
+            self.clients.client(server)?.send_unchanged(request.map(coracle_dialer::http_client::boxed));
         Ok(response.await?)
     }
 

@@ -85,10 +85,10 @@ async fn send_join_request(
         .header(HOST, authority.as_str())
         .header(AUTHORIZATION, format!("Bearer {}", token.bearer()))
         .header(CONTENT_TYPE, "application/json")
-        .body(coracle_http_client::full(serde_json::to_vec(request)?))?;
-    let response = coracle_http_client::send_over(stream, http_request).await?;
+        .body(coracle_dialer::http_client::full(serde_json::to_vec(request)?))?;
+    let response = coracle_dialer::http_client::send_over(stream, http_request).await?;
     let code = response.status();
-    let body = coracle_http_client::read_body(response.into_body(), RESPONSE_BYTES_MAX)
+    let body = coracle_dialer::http_client::read_body(response.into_body(), RESPONSE_BYTES_MAX)
         .await
         .context("failed to read join response")?;
     if code.is_success() {

@@ -188,9 +188,10 @@ async fn download(url: &str, expected: &str) -> Result<Bytes, String> {
     if !response.status().is_success() {
         return Err(format!("the server returned {}", response.status()));
     }
-    let body = coracle_http_client::read_body(response.into_body(), module_bytes_max());
-    let module =
-        coracle_http_client::timeout(DOWNLOAD_TIMEOUT, body).await.map_err(|error| error.to_string())?;
+    let body = coracle_dialer::http_client::read_body(response.into_body(), module_bytes_max());
+    let module = coracle_dialer::http_client::timeout(DOWNLOAD_TIMEOUT, body)
+        .await
+        .map_err(|error| error.to_string())?;
     let found = Digest::of(&module).to_string();
     if found == expected { Ok(module) } else { Err(format!("expected {expected}, got {found}")) }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coracle_dialer::Dialer;
-use coracle_http_client::{Body, Client, Incoming, full};
+use coracle_dialer::http_client::{Body, Client, Incoming, full};
 use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
 use http::header::{HOST, LOCATION};
@@ -136,7 +136,9 @@ impl HttpClient {
         let request = request.body(body).map_err(|error| error.to_string())?;
         // Extend the timeout for uploads, by a second per 64 KiB.
         let timeout = RESPONSE_TIMEOUT + Duration::from_secs(length >> 16);
-        coracle_http_client::timeout(timeout, self.0.send(request)).await.map_err(|error| error.to_string())
+        coracle_dialer::http_client::timeout(timeout, self.0.send(request))
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use ::http::header::{ACCEPT, CONTENT_TYPE, LOCATION};
 use ::http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use bytes::Bytes;
-use coracle_http_client::Incoming;
+use coracle_dialer::http_client::Incoming;
 use http_body_util::{BodyExt, Limited};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};

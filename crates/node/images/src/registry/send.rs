@@ -3,7 +3,7 @@
 //! A registry can refer the client to other hosts. Credentials go only to the registry and to the token server that the
 //! registry itself names. Other hosts are accessed anonymously, and a token goes only to the host that asked for it.
 
-use coracle_http_client::Incoming;
+use coracle_dialer::http_client::Incoming;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};

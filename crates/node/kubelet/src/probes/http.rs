@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use coracle_http_client::Body;
+use coracle_dialer::http_client::Body;
 use coracle_pki::tls::insecure_client;
 use http::header::{ACCEPT, CONNECTION, HOST, HeaderName, HeaderValue, LOCATION, USER_AGENT};
 use http::{Request, StatusCode};
@@ -144,7 +144,7 @@ enum StatusLineError {
 #[derive(Debug, thiserror::Error)]
 enum SendError {
     #[error(transparent)]
-    Request(#[from] coracle_http_client::Error),
+    Request(#[from] coracle_dialer::http_client::Error),
     #[error(transparent)]
     Body(#[from] hyper::Error),
 }
@@ -191,7 +191,7 @@ struct ProbeResponse {
 
 /// Sends the request. As upstream, a failure to close the connection afterwards does not fail the probe.
 async fn send(stream: Box<dyn Connection>, request: Request<Body>) -> Result<ProbeResponse, SendError> {
-    Ok(read_response(coracle_http_client::send_over(stream, request).await?).await?)
+    Ok(read_response(coracle_dialer::http_client::send_over(stream, request).await?).await?)
 }
 
 /// Reads the status and `Location`, and the start of the body if the response is a redirect.

@@ -208,7 +208,7 @@ async fn forward(
     upstream_request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
     *upstream_request.uri_mut() =
         url.path_and_query().ok_or("the streaming URL has no path")?.as_str().parse()?;
-    let mut response = coracle_http_client::send_over(stream, upstream_request).await?;
+    let mut response = coracle_dialer::http_client::send_over(stream, upstream_request).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {

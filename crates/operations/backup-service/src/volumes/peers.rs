@@ -28,7 +28,7 @@ pub(super) const JSON_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Peers {
     hub: Hub,
     /// Authenticates as a server.
-    client: coracle_http_client::Client,
+    client: coracle_dialer::http_client::Client,
     announced: Mutex<Vec<ClaimId>>,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Announcement<'a> {
 impl Peers {
     /// Reaches the other servers with the credentials in `kubelets`.
     pub(super) fn new(kubelets: &Kubelets) -> Self {
-        let client = coracle_http_client::Client::direct((*kubelets.tls).clone());
+        let client = coracle_dialer::http_client::Client::direct((*kubelets.tls).clone());
         Self { hub: kubelets.hub.clone(), client, announced: Mutex::default() }
     }
 
@@ -85,12 +85,13 @@ impl Peers {
     /// Requests a path below [`PREFIX`].
     pub(super) async fn query(&self, address: SocketAddr, path: &str) -> Result<Body, Status> {
         let request = Request::get(format!("https://{address}{PREFIX}{path}"));
-        let request = request.body(coracle_http_client::full("")).map_err(Status::internal)?;
-        let cause = match coracle_http_client::timeout(SERVER_TIMEOUT, self.client.send(request)).await {
-            Ok(response) if response.status().is_success() => return Ok(Body::new(response.into_body())),
-            Ok(response) => response.status().to_string(),
-            Err(error) => error.to_string(),
-        };
+        let request = request.body(coracle_dialer::http_client::full("")).map_err(Status::internal)?;
+        let cause =
+            match coracle_dialer::http_client::timeout(SERVER_TIMEOUT, self.client.send(request)).await {
+                Ok(response) if response.status().is_success() => return Ok(Body::new(response.into_body())),
+                Ok(response) => response.status().to_string(),
+                Err(error) => error.to_string(),
+            };
         Err(Status::service_unavailable(format!("failed to read the backups of server {address}: {cause}")))
     }
 }

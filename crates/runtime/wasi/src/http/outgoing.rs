@@ -8,8 +8,8 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use coracle_dialer::http_client::Client;
 use coracle_host_interfaces::HttpBody;
-use coracle_http_client::Client;
 use coracle_pod_network::{PodNet, Stream};
 use coracle_telemetry::InstanceTracer;
 use coracle_util::budget::{Reservation, Resource};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_apps_api::Backup;
+use coracle_dialer::http_client::full;
 use coracle_hint::WithHint as _;
-use coracle_http_client::full;
 use coracle_util::durable;
 use http::Method;
 use http_body_util::BodyExt as _;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use coracle_apps_api::{AppId, Application};
-use coracle_http_client::{Body, Incoming, full, read_body};
+use coracle_dialer::http_client::{Body, Incoming, full, read_body};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use anyhow::{Context as _, Result};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use coracle_http_client::{full, read_body};
+use coracle_dialer::http_client::{full, read_body};
 use http::Method;
 use serde_json::{Value, json};
 

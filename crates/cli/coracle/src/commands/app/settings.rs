@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use coracle_apps_api::{Application, ReleaseSummary};
 use coracle_apps_types::settings::Change;
-use coracle_http_client::full;
+use coracle_dialer::http_client::full;
 use http::Method;
 use http::header::CONTENT_TYPE;
 use serde_json::{Value, json};

@@ -4,8 +4,8 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_apps_api::{AppId, Application, reason};
 use coracle_apps_types::settings::Change;
 use coracle_apps_types::{AppSpec, AppType, names};
+use coracle_dialer::http_client::full;
 use coracle_hint::WithHint as _;
-use coracle_http_client::full;
 use http::Method;
 
 use super::plan::{Plan, Preview};

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use coracle_apps_api::{AppId, Run, RunReason, RunState};
+use coracle_dialer::http_client::full;
 use coracle_hint::Message;
-use coracle_http_client::full;
 use coracle_util::backoff::Backoff;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};

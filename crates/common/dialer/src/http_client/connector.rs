@@ -8,10 +8,10 @@ use tower::BoxError;
 use tower::util::BoxCloneSyncService;
 
 /// Opens the connections of a pool.
-pub(crate) type Connector = BoxCloneSyncService<Uri, Box<dyn Pooled>, BoxError>;
+pub(super) type Connector = BoxCloneSyncService<Uri, Box<dyn Pooled>, BoxError>;
 
 /// A connection that a connector has opened.
-pub(crate) trait Pooled: Connection + Read + Write + Send + Unpin {}
+pub(super) trait Pooled: Connection + Read + Write + Send + Unpin {}
 
 impl<T: Connection + Read + Write + Send + Unpin> Pooled for T {}
 
@@ -22,6 +22,6 @@ impl Connection for Box<dyn Pooled> {
 }
 
 /// A connection that the caller has opened.
-pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}

@@ -6,8 +6,6 @@
 //! Callers that need other settings, such as HTTP/2, use [`Client::from_builder`], so that hyper's pooling client
 //! is compiled only in this crate.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
 mod connector;
 
 use std::path::Path;
