@@ -1,6 +1,6 @@
 //! The definitions from which the API server serves Apps and Releases. The schemas are derived from the types.
 
-use coracle_definitions::{Column, definition};
+use coracle_json::definitions::{Column, definition};
 use serde_json::{Value, json};
 
 use crate::{App, Release};

@@ -21,7 +21,8 @@ mod status;
 mod succession;
 pub mod validation;
 
-use coracle_definitions::{impl_resource, is_default};
+use coracle_json::definitions::is_default;
+use coracle_json::impl_resource;
 
 pub use app::{App, AppSpec, AppType, Issuer, Schedule, StoreLocation, Template};
 pub use definitions::definitions;

@@ -6,6 +6,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod definitions;
 pub mod yaml;
 
 use k8s_openapi::api::{

@@ -12,7 +12,7 @@ mod upgrade;
 pub mod version;
 mod window;
 
-use coracle_definitions::{Column, definition};
+use coracle_json::definitions::{Column, definition};
 use serde_json::{Value, json};
 
 pub use machine::{

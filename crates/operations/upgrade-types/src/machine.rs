@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use coracle_definitions::impl_resource;
+use coracle_json::impl_resource;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use schemars::JsonSchema;

@@ -4,7 +4,8 @@ use std::fmt::Display;
 
 use coracle_api::field::FieldError;
 use coracle_api::selector::LabelSelector;
-use coracle_definitions::{impl_resource, is_default};
+use coracle_json::definitions::is_default;
+use coracle_json::impl_resource;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use schemars::JsonSchema;

@@ -57,20 +57,20 @@ macro_rules! impl_resource {
                 object.serialize_field("kind", stringify!($type))?;
                 object.serialize_field("metadata", &self.metadata)?;
                 object.serialize_field("spec", &self.spec)?;
-                if !$crate::is_default(&self.status) {
+                if !$crate::definitions::is_default(&self.status) {
                     object.serialize_field("status", &self.status)?;
                 }
                 object.end()
             }
         }
 
-        impl coracle_json::ToJson for $type {
-            fn to_json(&self) -> coracle_json::Result<String> {
+        impl $crate::ToJson for $type {
+            fn to_json(&self) -> $crate::Result<String> {
                 serde_json::to_string(self)
             }
         }
 
-        coracle_json::impl_from_json!($type);
+        $crate::impl_from_json!($type);
     };
 }
 
