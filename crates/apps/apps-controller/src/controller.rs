@@ -14,7 +14,7 @@ use coracle_objects::autonomy::is_node_away;
 use coracle_objects::gateway::nodes::GatewayNode;
 use coracle_objects::pod::node_name;
 use coracle_objects::storage::claim::volume_of;
-use coracle_objects::storage::local_volume::node_of;
+use coracle_objects::storage::local_path::node_of;
 use coracle_objects::{device, object};
 use coracle_util::clock::Clock;
 use futures::stream::{BoxStream, StreamExt as _};

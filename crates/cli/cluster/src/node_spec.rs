@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use coracle_client::Api;
 use coracle_kubelet::NodeMount;
-use coracle_local_path::OVERCOMMIT;
 use coracle_objects::gateway::SKIP_DEFAULTS;
+use coracle_objects::storage::local_path::OVERCOMMIT;
 use k8s_openapi::api::core::v1::{self as core, Node, Taint};
 use kube::api::{ObjectMeta, PostParams};
 

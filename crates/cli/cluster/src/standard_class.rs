@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use coracle_client::{Api, Informers};
-use coracle_local_path as local_path;
 use coracle_objects::storage::is_default_class;
+use coracle_objects::storage::local_path;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::PostParams;
 

@@ -12,6 +12,7 @@ pub mod cluster_defaults;
 pub mod data_generation;
 pub mod device;
 pub mod gateway;
+pub mod keyvalue;
 pub mod node_grant;
 pub mod node_registration;
 pub mod node_selector;

@@ -2,7 +2,7 @@
 //! what they refer to. A stolen one reaches no further.
 
 use coracle_api::meta::text;
-use coracle_objects::storage::local_volume;
+use coracle_objects::storage::local_path;
 use coracle_objects::well_known::PREFETCH;
 use coracle_upgrade_types::{MACHINE_UPGRADES, MachineId};
 use serde_json::Value;
@@ -63,7 +63,7 @@ pub fn decide(
         // Admission restricts what a node may patch.
         ("", "persistentvolumes", None) if is_read || request.verb == "patch" => match name {
             Some(_) => NodeDecision::IfRelated,
-            None if selected(SelectorKey::Label(local_volume::NODE)).as_deref() == Some(node) => {
+            None if selected(SelectorKey::Label(local_path::NODE)).as_deref() == Some(node) => {
                 NodeDecision::ByRole
             }
             None => not_allowed(INDIVIDUAL),

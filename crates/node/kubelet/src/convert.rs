@@ -125,7 +125,7 @@ fn is_per_node(pod: &Pod) -> bool {
     let controller = coracle_objects::object::controller_of(&pod.metadata);
     controller.is_some_and(|owner| owner.kind == "DaemonSet")
         || crate::plan::static_pod::is_static(pod)
-        || coracle_keyvalue_scope::is_node_local(&pod.metadata) == Ok(true)
+        || coracle_objects::keyvalue::is_node_local(&pod.metadata) == Ok(true)
 }
 
 /// A name that is the same for all revisions of a workload on one node.

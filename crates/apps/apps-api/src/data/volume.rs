@@ -3,9 +3,9 @@
 use coracle_api::names::dns1123_subdomain;
 use coracle_api::status::Status;
 use coracle_apps_types::{App, names};
-use coracle_local_path as local_path;
 use coracle_objects::data_generation::DATA_DELETED;
 use coracle_objects::object::{annotation, label, name, uid};
+use coracle_objects::storage::local_path;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::caller::{Client, collection_path};

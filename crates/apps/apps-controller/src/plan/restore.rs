@@ -19,7 +19,7 @@ use coracle_objects::action::Write;
 use coracle_objects::object;
 use coracle_objects::pod::node_name;
 use coracle_objects::storage::claim::{pod_claim_names, volume_of};
-use coracle_objects::storage::local_volume::node_of;
+use coracle_objects::storage::local_path::node_of;
 use coracle_objects::storage::matching::{self, is_prebound};
 use coracle_objects::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec};

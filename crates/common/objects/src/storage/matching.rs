@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use super::claim::{
     capacity_bytes, class_of, class_of_volume, reference, refers_to, requested_bytes, volume_mode,
 };
-use super::{BOUND_BY_CONTROLLER, local_volume};
+use super::{BOUND_BY_CONTROLLER, local_path};
 use crate::node_selector::matches_any;
 use crate::object;
 
@@ -45,7 +45,7 @@ pub fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result
     let offered = have.and_then(|spec| spec.volume_attributes_class_name.as_deref()).unwrap_or_default();
     let requested = want.and_then(|spec| spec.volume_attributes_class_name.as_deref()).unwrap_or_default();
     // Only CSI volumes can have attributes, so the built-in provisioner ignores them.
-    if offered != requested && local_volume::node_of(volume).is_none() {
+    if offered != requested && local_path::node_of(volume).is_none() {
         return Err(Mismatch::AttributesClass);
     }
     let modes = (have.and_then(|s| s.volume_mode.as_deref()), want.and_then(|s| s.volume_mode.as_deref()));

@@ -5,10 +5,10 @@
 //! |---|---|
 //! | [`claim`] | what does a claim request, and is it bound? |
 //! | [`matching`] | which volume is the best for a claim? |
-//! | [`local_volume`] | is a volume on a node's own disk, and on which node? |
+//! | [`local_path`] | can a node provide a volume on its own disk, and which node has one? |
 
 pub mod claim;
-pub mod local_volume;
+pub mod local_path;
 pub mod matching;
 
 use k8s_openapi::api::storage::v1::StorageClass;

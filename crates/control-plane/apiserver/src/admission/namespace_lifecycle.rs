@@ -4,8 +4,8 @@
 
 use coracle_api::status::Status;
 use coracle_images::{Digest, Reference};
-use coracle_keyvalue_scope::{self as keyvalue, NAMESPACE_UID};
 use coracle_objects::data_generation::{self, NODE_STORES};
+use coracle_objects::keyvalue::{self, NAMESPACE_UID};
 use coracle_objects::well_known::IMAGE_NAMESPACE_UID;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;

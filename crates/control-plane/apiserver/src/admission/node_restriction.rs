@@ -13,7 +13,7 @@ use coracle_authorization::rbac::Target;
 use coracle_objects::autonomy;
 use coracle_objects::device::LABEL as DEVICE_LABEL;
 use coracle_objects::node_registration::may_set_label;
-use coracle_objects::storage::local_volume;
+use coracle_objects::storage::local_path;
 use coracle_objects::well_known::MIRROR;
 use futures::future::BoxFuture;
 use serde::Deserialize;
@@ -326,18 +326,18 @@ fn volume_denial(node: &str, attributes: &Attributes<'_>, volume: &Value) -> Opt
 /// Whether a node changes only what it manages on its own volume. It removes the request for a directory after
 /// creating the directory, and the local-path finalizer after deleting it.
 fn is_allowed_volume_update(node: &str, old: &Value, new: &Value) -> bool {
-    let is_own = meta::labels(old).and_then(|labels| labels.get(local_volume::NODE)) == Some(&node.into());
-    let is_request_removed = meta::annotation(new, local_volume::CREATE_DIRECTORY).is_none();
+    let is_own = meta::labels(old).and_then(|labels| labels.get(local_path::NODE)) == Some(&node.into());
+    let is_request_removed = meta::annotation(new, local_path::CREATE_DIRECTORY).is_none();
     // Ignore those changes and the fields that the server sets on every write.
     let rest = |volume: &Value| {
         let mut volume = volume.clone();
         if let Some(meta) = volume.get_mut("metadata").and_then(Value::as_object_mut) {
             let finalizers = meta.remove("finalizers");
             let mut finalizers = finalizers.as_ref().and_then(Value::as_array).cloned().unwrap_or_default();
-            finalizers.retain(|one| one != local_volume::FINALIZER);
+            finalizers.retain(|one| one != local_path::FINALIZER);
             meta.insert("finalizers".to_owned(), finalizers.into());
             if is_request_removed && let Some(Value::Object(annotations)) = meta.get_mut("annotations") {
-                annotations.remove(local_volume::CREATE_DIRECTORY);
+                annotations.remove(local_path::CREATE_DIRECTORY);
             }
             for name in ["managedFields", "resourceVersion", "generation"] {
                 meta.remove(name);
@@ -418,10 +418,10 @@ mod tests {
     #[test]
     fn nodes_can_only_release_their_own_volumes() {
         let volume = |node: &str, finalizers: Value, path: &str| {
-            let labels = json!({ local_volume::NODE: node });
+            let labels = json!({ local_path::NODE: node });
             json!({"metadata": {"labels": labels, "finalizers": finalizers}, "spec": {"local": {"path": path}}})
         };
-        let old = volume("a", json!(["x", local_volume::FINALIZER]), "/v");
+        let old = volume("a", json!(["x", local_path::FINALIZER]), "/v");
         assert!(is_allowed_volume_update("a", &old, &volume("a", json!(["x"]), "/v")));
         assert!(!is_allowed_volume_update("b", &old, &volume("a", json!(["x"]), "/v")), "another's");
         assert!(!is_allowed_volume_update("a", &old, &volume("a", json!([]), "/v")), "another finalizer");
@@ -431,10 +431,10 @@ mod tests {
     #[test]
     fn nodes_can_only_remove_directory_requests_of_their_own_volumes() {
         let volume = |annotations: Value| {
-            let labels = json!({ local_volume::NODE: "a" });
+            let labels = json!({ local_path::NODE: "a" });
             json!({"metadata": {"labels": labels, "annotations": annotations}})
         };
-        let requested = volume(json!({"x": "1", local_volume::CREATE_DIRECTORY: "true"}));
+        let requested = volume(json!({"x": "1", local_path::CREATE_DIRECTORY: "true"}));
         let created = volume(json!({"x": "1"}));
         assert!(is_allowed_volume_update("a", &requested, &created));
         assert!(!is_allowed_volume_update("b", &requested, &created), "another node's volume");

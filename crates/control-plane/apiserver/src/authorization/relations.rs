@@ -5,7 +5,7 @@ use std::sync::Arc;
 use coracle_api::meta;
 use coracle_api_semantics::managed;
 use coracle_authorization::node_access::{needs_image, pod_refers_to, volume_uses_secret};
-use coracle_objects::storage::local_volume;
+use coracle_objects::storage::local_path;
 use coracle_objects::well_known::MIRROR;
 use memchr::memmem;
 use serde_json::Value;
@@ -77,7 +77,7 @@ impl NodeRelations {
     pub(crate) fn has_volume(&self, node: &str, name: &str) -> bool {
         let volumes = self.volumes(&KeyScope::Object(name.to_owned()));
         let Some(volume) = volumes.first().and_then(|volume| volume.value()) else { return false };
-        let label = meta::labels(&volume).and_then(|labels| labels.get(local_volume::NODE));
+        let label = meta::labels(&volume).and_then(|labels| labels.get(local_path::NODE));
         label.is_some_and(|label| label == node) || self.is_claimed(node, &volume)
     }
 

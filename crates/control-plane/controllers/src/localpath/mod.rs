@@ -4,8 +4,8 @@ pub(crate) mod plan;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
-use coracle_local_path as local_path;
 use coracle_objects::action::Plan;
+use coracle_objects::storage::local_path;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::StorageClass;

@@ -1,12 +1,12 @@
-//! The StorageClass of [`coracle_local_path`]. It is created when a node with local storage appears,
+//! The StorageClass of [`coracle_objects::storage::local_path`]. It is created when a node with local storage appears,
 //! so a cluster without nodes has none. If deleted, it is not recreated until the next start.
 
 use std::sync::Arc;
 
-use coracle_local_path as local_path;
 use coracle_objects::action::{Plan, Write};
 use coracle_objects::object;
 use coracle_objects::storage::is_default_class;
+use coracle_objects::storage::local_path;
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::StorageClass;
 

@@ -7,12 +7,12 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use coracle_local_path as local_path;
 use coracle_objects::object;
 use coracle_objects::storage::claim::{
     capacity_bytes, class_of, is_bound, phase, pod_claim_names, requested_bytes, selected_node, volume_of,
     waits_for_consumer,
 };
+use coracle_objects::storage::local_path;
 use coracle_objects::storage::matching::{is_candidate, is_prebound, is_reachable, with_claim_ref};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;

@@ -151,7 +151,7 @@ pub(crate) async fn take(
     let stored = kv.range(RangeRequest::new(KeyRange::prefix("/coracle/"))).await?.kvs;
     let transient = TRANSIENT.map(|(group, plural)| key_prefix(group, plural));
     let volumes = key_prefix("", "persistentvolumes");
-    let provisioner = coracle_local_path::PROVISIONER;
+    let provisioner = coracle_objects::storage::local_path::PROVISIONER;
     let mut entries = Vec::new();
     for entry in stored.iter().filter(|entry| entry.lease == 0) {
         let key = String::from_utf8(entry.key.to_vec())?;

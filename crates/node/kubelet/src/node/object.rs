@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coracle_cri::runtime::v1 as cri;
 use coracle_json::ToJson as _;
-use coracle_local_path as local_path;
+use coracle_objects::storage::local_path;
 use coracle_objects::well_known::{FAKE_NODE, TUNNEL_ADDRESS, UPLINK};
 use coracle_util::host::architecture;
 use jiff::Timestamp;

@@ -13,9 +13,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use coracle_client::Api;
-use coracle_local_path as local_path;
 use coracle_objects::object::annotation;
 use coracle_objects::storage::claim::{capacity_bytes, volume_claim_name};
+use coracle_objects::storage::local_path;
 use coracle_util::disk_fault::DiskFault;
 use coracle_util::disk_reserve::Unreserved;
 use coracle_util::durable;

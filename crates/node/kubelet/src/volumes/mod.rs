@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{fs, io};
 
-use coracle_local_path as local_path;
+use coracle_objects::storage::local_path;
 use coracle_util::corruption;
 use coracle_util::fs::remove_tree;
 use coracle_util::memory_dir;

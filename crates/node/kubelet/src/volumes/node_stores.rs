@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use coracle_cri::NODE_STORES_PATH;
 use coracle_cri::runtime::v1::Mount;
-use coracle_keyvalue_scope::{NAMESPACE_UID, application_name, is_node_local};
+use coracle_objects::keyvalue::{NAMESPACE_UID, application_name, is_node_local};
 use coracle_objects::object;
 use coracle_util::durable;
 use coracle_util::fs::remove_tree;
@@ -178,7 +178,7 @@ fn names(dir: &Path) -> io::Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use coracle_keyvalue_scope::STORE;
+    use coracle_objects::keyvalue::STORE;
     use serde_json::json;
 
     use super::*;

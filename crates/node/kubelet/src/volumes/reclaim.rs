@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::{Api, Informer, Informers, api_message};
-use coracle_local_path as local_path;
-use coracle_local_path::OrphanAction;
+use coracle_objects::storage::local_path::{self, OrphanAction};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::Client;
 use kube::api::{Patch, PatchParams};

@@ -2,11 +2,11 @@
 
 use coracle_api::status::Status;
 use coracle_client::{Api, api_message};
-use coracle_local_path as local_path;
 use coracle_objects::data_generation::{self, BACKUPS, DATA_DELETED};
 use coracle_objects::object::{annotation, name, uid};
 use coracle_objects::storage::LAST_BACKUP;
 use coracle_objects::storage::claim::{is_bound, volume_of};
+use coracle_objects::storage::local_path;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim};
 use kube::Client;

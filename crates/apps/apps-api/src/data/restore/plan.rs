@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use coracle_api::quantity::Quantity;
 use coracle_apps_types::names::restore::{DISCARDED, FILLING, REPLACED, REPLACED_AT, STATE, SWITCHING};
-use coracle_local_path as local_path;
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::object;
 use coracle_objects::storage::claim::{capacity_bytes, pod_claim_names, requested_bytes, volume_of};
+use coracle_objects::storage::local_path;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota,

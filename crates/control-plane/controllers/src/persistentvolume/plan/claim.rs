@@ -1,12 +1,12 @@
 //! Reconciles a claim.
 
-use coracle_local_path as local_path;
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use coracle_objects::storage::claim::{
     class_of, has_explicit_class, phase, refers_to, selected_node, volume_of, waits_for_consumer,
 };
+use coracle_objects::storage::local_path;
 use coracle_objects::storage::matching::{best_match, check, is_prebound, with_claim_ref};
 use coracle_objects::storage::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, PROVISIONER_BETA, SELECTED_NODE,

@@ -5,7 +5,7 @@
 //! The volume's reference is written first, so that a claim never gets a volume that another took; updating
 //! the claim completes the binding.
 //!
-//! Volumes of [`coracle_local_path`] are provisioned and expanded here. External provisioners are
+//! Volumes of [`coracle_objects::storage::local_path`] are provisioned and expanded here. External provisioners are
 //! triggered by an annotation. Their volumes, like static ones, are never deleted here.
 
 mod claim;

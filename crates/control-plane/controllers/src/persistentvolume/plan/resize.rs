@@ -3,12 +3,11 @@
 //! Expanding a local-path volume only reserves more of the node's disk. The claim's status goes through the
 //! same states as with an external resizer. Other volumes are left to their own resizers.
 
-use coracle_local_path as local_path;
-use coracle_local_path::ProvisionError;
 use coracle_objects::action::{Plan, Write};
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use coracle_objects::storage::claim::{capacity_bytes, requested_bytes, status_capacity_bytes};
+use coracle_objects::storage::local_path::{self, ProvisionError};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

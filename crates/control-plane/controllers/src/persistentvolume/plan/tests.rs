@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use coracle_local_path as local_path;
 use coracle_objects::action::Action;
+use coracle_objects::storage::local_path;
 use coracle_objects::storage::{BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE};
 use coracle_test_support::builders::{MakeNode, claim, volume};
 use serde_json::json;

@@ -1,10 +1,10 @@
 //! Reconciles a volume.
 
-use coracle_local_path as local_path;
 use coracle_objects::action::{Plan, Severity, Write};
 use coracle_objects::object;
 use coracle_objects::reason::Reason;
 use coracle_objects::storage::claim::volume_of;
+use coracle_objects::storage::local_path;
 use coracle_objects::storage::{BOUND_BY_CONTROLLER, PROVISIONED_BY};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;

@@ -1,14 +1,13 @@
 //! Determines which key-value stores a pod uses. Pods of one application share their stores.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
-use coracle_objects::object::controller_of;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::object::controller_of;
 
 /// Pod annotation: where stores without a configured back end are, either `cluster` or `node`.
 pub const STORE: &str = "keyvalue.coracle.dev/store";
 /// Pod annotation that admission sets. It separates a namespace's stores from those of a deleted one with the same name.
-/// If the application has a [generation](coracle_objects::data_generation), a dot and its number follow the UID.
+/// If the application has a [generation](crate::data_generation), a dot and its number follow the UID.
 pub const NAMESPACE_UID: &str = "keyvalue.coracle.dev/namespace-uid";
 /// The labels that name an application, in order of precedence.
 const NAME_LABELS: [&str; 4] = [OVERRIDE, "core.spinkube.dev/app-name", "app.kubernetes.io/name", "app"];

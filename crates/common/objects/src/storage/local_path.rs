@@ -8,20 +8,28 @@
 //! A node creates a directory only while the volume has the [`CREATE_DIRECTORY`] annotation. The request is stored
 //! in the cluster, so a node that has lost its whole disk can still tell a lost volume from a new one.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
 use std::sync::Arc;
 
 use coracle_api::quantity::Quantity;
 use coracle_json::FromJson as _;
-use coracle_objects::object::{annotation, is_deleting, name, uid};
-use coracle_objects::storage::claim::{capacity_bytes, reference, requested_bytes};
-pub use coracle_objects::storage::local_volume::{CREATE_DIRECTORY, FINALIZER, NODE, PROVISIONER, node_of};
-use coracle_objects::storage::{BOUND_BY_CONTROLLER, DEFAULT_CLASS, PROVISIONED_BY};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
+use super::claim::{capacity_bytes, reference, requested_bytes};
+use super::{BOUND_BY_CONTROLLER, DEFAULT_CLASS, PROVISIONED_BY};
+use crate::object::{annotation, is_deleting, name, uid};
+
+/// The provisioner's name in StorageClasses.
+pub const PROVISIONER: &str = "coracle.dev/local-path";
+/// On a volume: the node that has its directory.
+pub const NODE: &str = "storage.coracle.dev/node";
+/// On a volume: `"true"` requests that its node create the directory if it is missing. The provisioner sets it on
+/// a new volume, and an administrator sets it to reset a lost one. The node removes it once the directory
+/// exists.
+pub const CREATE_DIRECTORY: &str = "storage.coracle.dev/create-directory";
+/// Volume finalizer, present while the directory may exist.
+pub const FINALIZER: &str = "storage.coracle.dev/local-path";
 /// The name of the built-in StorageClass.
 pub const CLASS: &str = "local-path";
 /// On a Node: the directory that its volumes are in.
@@ -71,6 +79,13 @@ pub fn class(is_default: bool) -> StorageClass {
         "allowVolumeExpansion": true,
     });
     StorageClass::from_value(&class).unwrap_or_default()
+}
+
+/// The node that has a volume's directory, if it is such a volume.
+#[must_use]
+pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
+    let is_ours = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER);
+    volume.metadata.labels.as_ref()?.get(NODE).filter(|_| is_ours).map(String::as_str)
 }
 
 /// Where a node keeps volumes, if it does.
@@ -255,7 +270,7 @@ mod tests {
         let spec = first.spec.as_ref().unwrap();
         assert_eq!(spec.local.as_ref().unwrap().path, "/var/volumes/pvc-uid-a");
         assert_eq!(spec.claim_ref.as_ref().unwrap().uid.as_deref(), Some("uid-a"));
-        assert!(coracle_objects::storage::matching::is_reachable(&first, &node));
+        assert!(crate::storage::matching::is_reachable(&first, &node));
         assert_eq!(free_bytes(&node, [&first]), 1 << 30);
         let full = provision(&two("b"), &class, &node, [&first]).unwrap_err();
         assert_eq!(
