@@ -20,7 +20,6 @@ use coracle_key_rotation::restores::Restores;
 use coracle_keyvalue_server::KeyValueApi;
 use coracle_objects::address_ranges::AddressRanges;
 use coracle_pki::{CertRequest, Rotation, Usage, tls};
-use coracle_remote_compile::Compiler;
 use coracle_uplink::Hub;
 use coracle_util::disk_reserve::Unreserved;
 
@@ -32,6 +31,7 @@ use crate::config::ServerConfig;
 use crate::console::Console;
 use crate::controllers::legacy_token_signer;
 use crate::membership::{FABRIC_CLAIMS_PREFIX, MemberIdentity, MembershipApi, claim_fabric_ip};
+use crate::remote_compile::Compiler;
 use crate::server_discovery::ServerDiscoveryApi;
 use crate::status::ServerStatus;
 use crate::store::Store;

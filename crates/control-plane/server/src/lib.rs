@@ -26,6 +26,7 @@ mod node_routes;
 mod overrides;
 mod progress;
 mod registry;
+mod remote_compile;
 mod security;
 mod server;
 mod server_discovery;

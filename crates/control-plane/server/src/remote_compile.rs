@@ -12,8 +12,6 @@
 //! 429 means that the server is busy; 422 explains why the module cannot be compiled. The first device
 //! uploads the module, unless the cluster registry has it, and the others only download.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -50,7 +48,7 @@ type HandlerResult = Result<Response<Body>, (StatusCode, String)>;
 type Job = Shared<BoxFuture<'static, Result<(), String>>>;
 
 /// Compiles modules for devices. Does not touch the disk before the first request.
-pub struct Compiler(Arc<Inner>);
+pub(crate) struct Compiler(Arc<Inner>);
 
 struct Inner {
     pki: Arc<Pki>,
@@ -98,7 +96,7 @@ impl NodePermits {
 
 impl Compiler {
     /// Creates a compiler that signs with the CA of `pki` and caches code in `dir`.
-    pub fn new(pki: Arc<Pki>, dir: PathBuf, registry: Arc<dyn Mount>) -> Self {
+    pub(crate) fn new(pki: Arc<Pki>, dir: PathBuf, registry: Arc<dyn Mount>) -> Self {
         let modules = NodePermits::new(MODULES_MAX);
         Self(Arc::new(Inner {
             pki,
