@@ -9,7 +9,7 @@ use std::time::Duration;
 use coracle_client::driver::{BACKOFF_MAX, Controller, Driver, Executor, SnapshotError};
 use coracle_client::events::Recorder;
 use coracle_client::{Api, Delta, Informer, Informers, ObjectKey, api_message};
-use coracle_gateway_informers::{self as gateway_informers, GatewayApi, changes};
+use coracle_network_client::gateway_informers::{self, GatewayApi, changes};
 use coracle_objects::action::{Action, Plan};
 use coracle_objects::gateway::nodes::GatewayNode;
 use coracle_objects::gateway::{CLASS, NAMESPACE, SKIP_DEFAULTS};

@@ -1,7 +1,7 @@
-//! The load that nodes report in Leases. The format is in [`coracle_load_reports::lease`].
+//! The load that nodes report in Leases. The format is in [`coracle_network_client::load_reports::lease`].
 
 use coracle_client::{Informer, Informers};
-use coracle_load_reports::lease::{REPORT_NAMESPACE, REPORTER, decode_load};
+use coracle_network_client::load_reports::lease::{REPORT_NAMESPACE, REPORTER, decode_load};
 use k8s_openapi::api::coordination::v1::Lease;
 
 /// The index of reports by the Services and addresses that they name.

@@ -96,7 +96,7 @@ fn start_apps(manager: &mut Manager) {
     let config = coracle_apps_controller::Config {
         client: manager.client.clone(),
         informers: manager.informers.clone(),
-        route_claims: coracle_gateway_informers::watch_claims(
+        route_claims: coracle_network_client::gateway_informers::watch_claims(
             manager.client.clone(),
             manager.informers.clone(),
         ),

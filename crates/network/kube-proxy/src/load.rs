@@ -7,7 +7,7 @@ use std::time::Duration;
 use coracle_client::ObjectKey;
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_cri::network::v1::{Load, WatchLoadRequest};
-use coracle_load_reports::{Gauge, Reporter};
+use coracle_network_client::load_reports::{Gauge, Reporter};
 use tonic::transport::Channel;
 use tracing::debug;
 

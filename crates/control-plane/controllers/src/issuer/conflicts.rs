@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use coracle_client::events::{Recorder, Type};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
-use coracle_gateway_informers::{changes, changes_routes, host_owners, is_used, watch_when_used};
 use coracle_host_ownership::owners::HostOwners;
 use coracle_host_ownership::served::is_served;
 use coracle_host_ownership::{claims, index};
+use coracle_network_client::gateway_informers::{
+    changes, changes_routes, host_owners, is_used, watch_when_used,
+};
 use coracle_objects::gateway::tls_field_path;
 use coracle_objects::object;
 use futures::stream::{StreamExt as _, select_all};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, Object, ObjectKey};
-use coracle_load_reports::lease::{REPORT_NAMESPACE, decode_load};
+use coracle_network_client::load_reports::lease::{REPORT_NAMESPACE, decode_load};
 use coracle_objects::action::{Plan, ResourceType, TargetObject};
 use coracle_objects::autonomy::is_autonomous;
 use coracle_objects::pod::node_name;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use coracle_load_reports::Reporter;
+use coracle_network_client::load_reports::Reporter;
 use coracle_objects::gateway::nodes::OpenPorts;
 use coracle_routing::gateway::table::Reference;
 use http::{HeaderMap, HeaderValue};

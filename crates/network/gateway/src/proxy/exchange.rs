@@ -38,7 +38,7 @@ pub(super) struct Exchange {
     /// The deadline for the complete response.
     pub(super) deadline: Option<Instant>,
     /// Counts the request as load on a scale-to-zero Service.
-    pub(super) load: Option<coracle_load_reports::InFlight>,
+    pub(super) load: Option<coracle_network_client::load_reports::InFlight>,
     /// Set if the rule has access control.
     pub(super) admission: Option<Box<Admission>>,
     /// Set while the response is copied into the cache.

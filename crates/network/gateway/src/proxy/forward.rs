@@ -7,7 +7,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_load_reports::{BusyEndpoint, InFlight};
+use coracle_network_client::load_reports::{BusyEndpoint, InFlight};
 use coracle_routing::gateway::table::Timeouts;
 use coracle_telemetry::Span;
 use http::header::{CONTENT_LENGTH, HOST};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coracle_client::{Informer, Informers};
-use coracle_gateway_informers::{self as gateway_informers, GatewayApi};
+use coracle_network_client::gateway_informers::{self, GatewayApi};
 use coracle_objects::gateway::NAMESPACE;
 use coracle_routing::gateway::copies;
 use k8s_openapi::api::core::v1::{Namespace, Node, Secret, Service};

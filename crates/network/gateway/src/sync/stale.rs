@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use coracle_client::{Delta, Informer, ObjectKey};
-use coracle_gateway_informers::changes_routes;
 use coracle_host_ownership::index;
+use coracle_network_client::gateway_informers::changes_routes;
 use coracle_routing::gateway::ingress::BY_SERVICE;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::Ingress;

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use coracle_client::ObjectKey;
-use coracle_load_reports::{Gauge, InFlight, Reporter};
+use coracle_network_client::load_reports::{Gauge, InFlight, Reporter};
 use coracle_routing::gateway::table::ServicePort;
 use tokio::sync::{Notify, Semaphore};
 

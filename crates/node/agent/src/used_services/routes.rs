@@ -1,7 +1,7 @@
 //! Follows the routes of the gateway, which needs the definitions of their backends before the first request.
 
 use coracle_client::{Informer, Informers, ObjectKey, Selection};
-use coracle_gateway_informers::{self as gateway_informers, GatewayApi};
+use coracle_network_client::gateway_informers::{self, GatewayApi};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use k8s_openapi::api::networking::v1::Ingress;
 

@@ -13,7 +13,7 @@ mod settings;
 mod tests;
 mod workload;
 
-use coracle_load_reports::lease::REPORT_TTL;
+use coracle_network_client::load_reports::lease::REPORT_TTL;
 use coracle_objects::action::{Plan, TargetObject, Write};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;

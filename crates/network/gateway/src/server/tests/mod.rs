@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use coracle_cri::network::v1::{HostRoute, SyncRequest};
-use coracle_load_reports::Reporter;
+use coracle_network_client::load_reports::Reporter;
 use coracle_objects::gateway::CONTROLLER;
 use coracle_pod_network::Fabric;
 use coracle_routing::gateway::ingress;

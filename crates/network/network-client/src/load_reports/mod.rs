@@ -6,8 +6,6 @@
 //!
 //! State owned: the active gauges and what was last written. It never makes a request wait.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
 pub mod lease;
 
 use std::collections::BTreeMap;
@@ -30,7 +28,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::lease::{LOAD, REPORT_NAMESPACE, REPORT_TTL, REPORTER, encode_load};
+use self::lease::{LOAD, REPORT_NAMESPACE, REPORT_TTL, REPORTER, encode_load};
 
 /// The window over which a peak is taken.
 const WINDOW: Duration = Duration::from_secs(1);

@@ -21,7 +21,7 @@ const REPORT_SERVICES_MAX: usize = 1500;
 
 /// Encodes the concurrency by `namespace/name` or address as values of [`LOAD`], one per Lease.
 #[must_use]
-pub(crate) fn encode_load(load: &BTreeMap<String, u32>) -> Vec<String> {
+pub(super) fn encode_load(load: &BTreeMap<String, u32>) -> Vec<String> {
     let entries: Vec<String> = load.iter().map(|(service, count)| format!("{service}={count}")).collect();
     entries.chunks(REPORT_SERVICES_MAX).map(|page| page.join(",")).collect()
 }
