@@ -104,9 +104,9 @@ pub use store::{
 pub use unpack::UnpackError;
 
 /// The confined jobs of this crate.
-pub const JOBS: [coracle_confined_job::Entry; 2] = [
-    coracle_confined_job::Entry::of::<pack::Pack>(),
-    coracle_confined_job::Entry::of::<pull::assemble::Unpack>(),
+pub const JOBS: [coracle_confinement::job::Entry; 2] = [
+    coracle_confinement::job::Entry::of::<pack::Pack>(),
+    coracle_confinement::job::Entry::of::<pull::assemble::Unpack>(),
 ];
 
 /// Default disk quota of the cluster registry on each server: 10 GiB.

@@ -5,8 +5,13 @@
 //!
 //! A confined process can still read the metadata of a file whose path it knows, and can allocate kernel
 //! resources such as threads, page tables and socket buffers.
+//!
+//! [`job`] runs work on untrusted input in such a process.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod child;
+pub mod job;
 #[cfg_attr(
     all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")),
     path = "linux/mod.rs"
@@ -16,6 +21,8 @@ mod child;
     path = "unsupported.rs"
 )]
 mod platform;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 

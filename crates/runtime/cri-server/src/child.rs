@@ -16,8 +16,8 @@ use coracle_wasi::inspection;
 #[must_use]
 pub fn run_if_child(purge_heap: fn()) -> Option<ExitCode> {
     let role = std::env::args_os().next().unwrap_or_default();
-    if role != coracle_confined_job::ARG0 && role != coracle_worker::ARG0 {
-        coracle_confined_job::set_available();
+    if role != coracle_confinement::job::ARG0 && role != coracle_worker::ARG0 {
+        coracle_confinement::job::set_available();
         return None;
     }
     let result = if role == coracle_worker::ARG0 {
@@ -25,7 +25,7 @@ pub fn run_if_child(purge_heap: fn()) -> Option<ExitCode> {
         coracle_worker::main(purge_heap).map_err(|error| format!("{error:#}"))
     } else {
         let jobs = [&compiler::JOBS[..], &inspection::JOBS, &coracle_images::JOBS].concat();
-        coracle_confined_job::child_main(&jobs).map_err(|error| error.to_string())
+        coracle_confinement::job::child_main(&jobs).map_err(|error| error.to_string())
     };
     let Err(error) = result else { return Some(ExitCode::SUCCESS) };
     // The parent may have exited.

@@ -7,7 +7,7 @@ use std::time::Instant;
 use std::{fmt, thread};
 
 use bytes::Bytes;
-use coracle_confined_job::{JobError, Request};
+use coracle_confinement::job::{JobError, Request};
 use coracle_images::{CompilationTarget, Digest, Store};
 use coracle_util::fair::{Turn, Turns};
 use coracle_util::lru::{self, LruCache};
@@ -262,7 +262,7 @@ impl CodeLoader {
 
     async fn compile(&self, module: Digest, demand: &Demand) -> Result<Vec<u8>, ProgramError> {
         let estimate = |wasm| {
-            compiler::request(&EstimateCost { has_limits: coracle_confined_job::is_available() }, wasm)
+            compiler::request(&EstimateCost { has_limits: coracle_confinement::job::is_available() }, wasm)
         };
         let code_bytes: Result<usize, Unfit> = self.inspect(module, estimate, REPLY_BYTES_MAX).await?;
         let turn = demand.wait(self.shared.queue.for_size(code_bytes?)).await;

@@ -1,8 +1,8 @@
-//! The [jobs](coracle_confined_job) that parse a module or its compiled code. Each has the module, or the code, as its
+//! The [jobs](coracle_confinement::job) that parse a module or its compiled code. Each has the module, or the code, as its
 //! only input.
 
 use bytes::Bytes;
-use coracle_confined_job::{Entry, Failure, Input, Job, JobError, Limits, Parent, Request};
+use coracle_confinement::job::{Entry, Failure, Input, Job, JobError, Limits, Parent, Request};
 use coracle_images::{ModuleReport, embedded};
 use serde::{Deserialize, Serialize};
 use wasmtime::Engine;
@@ -56,7 +56,7 @@ pub(crate) async fn compile(wasm: Bytes, compiler: Compiler) -> Result<Vec<u8>, 
     if could_be_remote {
         request = request.with_memory_hint("start the agent with --compile-on-server");
     }
-    let compiled = coracle_confined_job::supervise(move |cancel| {
+    let compiled = coracle_confinement::job::supervise(move |cancel| {
         let mut running = request.start(cancel)?;
         let code_bytes = running.receive(REPLY_BYTES_MAX)?;
         if code_bytes > code_bytes_max {

@@ -1,6 +1,6 @@
 //! The errors of setting up the engine and of loading a module.
 
-use coracle_confined_job::JobError;
+use coracle_confinement::job::JobError;
 use coracle_util::budget::Exhausted;
 
 /// The process could not be made ready to run guests.

@@ -13,7 +13,7 @@ const WINCH_VARIABLE: &str = "CORACLE_CHILD_WINCH_THRESHOLD";
 
 /// Prepares a child that is killed when its handle is dropped. `executable` defaults to this one.
 pub fn command(executable: Option<&Path>, role: &str) -> io::Result<Command> {
-    let mut command = Command::from(coracle_confined_job::command(executable, role)?);
+    let mut command = Command::from(coracle_confinement::job::command(executable, role)?);
     command
         .env(WASI_P3_VARIABLE, if settings::has_wasi_p3() { "1" } else { "0" })
         .envs(settings::winch_threshold().map(|bytes| (WINCH_VARIABLE, bytes.to_string())))

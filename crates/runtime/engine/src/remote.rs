@@ -4,7 +4,7 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use coracle_confined_job::JobError;
+use coracle_confinement::job::JobError;
 use coracle_images::{CompilationTarget, Digest, Store};
 use coracle_util::fair::Turn;
 use futures::future::BoxFuture;
@@ -129,7 +129,7 @@ impl ForeignTarget {
     /// If the compiler cannot run, rejects the module or exceeds its limits.
     pub fn compile(&self, wasm: Bytes) -> BoxFuture<'_, Result<Vec<u8>, CrossCompileError>> {
         Box::pin(async move {
-            if !coracle_confined_job::is_available() {
+            if !coracle_confinement::job::is_available() {
                 return Err(CrossCompileError::Unavailable);
             }
             let compiler = Compiler::Cross(self.0.processor.clone());

@@ -1,8 +1,8 @@
-//! Examines an untrusted module without running it, in [confined jobs](coracle_confined_job).
+//! Examines an untrusted module without running it, in [confined jobs](coracle_confinement::job).
 
 use bytes::Bytes;
-pub use coracle_confined_job::JobError;
-use coracle_confined_job::{Entry, Failure, Job, Parent, Request};
+pub use coracle_confinement::job::JobError;
+use coracle_confinement::job::{Entry, Failure, Job, Parent, Request};
 use coracle_engine::ProgramError;
 use coracle_engine::code::CodeLoader;
 use coracle_engine::compiler::{self, Settings};

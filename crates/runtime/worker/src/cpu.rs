@@ -188,7 +188,7 @@ impl System {
 
         let mut jobs = Load::default();
         let mut previous = std::mem::take(&mut self.jobs);
-        for id in coracle_confined_job::process_ids() {
+        for id in coracle_confinement::job::process_ids() {
             let Some(pid) = Pid::from_raw(id.cast_signed()) else { continue };
             let mut meter = previous.remove(&id).unwrap_or_default();
             let load = meter.measure(pid, elapsed, is_node_busy);

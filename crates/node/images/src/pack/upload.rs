@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use coracle_confined_job::{Failure, Input, Job, JobError, Limits, Parent, Request, Running};
+use coracle_confinement::job::{Failure, Input, Job, JobError, Limits, Parent, Request, Running};
 use coracle_hint::Message;
 use coracle_util::fair::{Quota, Share};
 use futures::future::BoxFuture;
@@ -108,7 +108,7 @@ impl AppImage {
         let memory = memory.clone();
         let namespace = namespace.to_owned();
         Box::pin(async move {
-            coracle_confined_job::supervise(move |cancel| {
+            coracle_confinement::job::supervise(move |cancel| {
                 receive(request.start(cancel)?, body, &memory, &namespace)
             })
             .await?

@@ -76,7 +76,7 @@ pub(crate) async fn assemble(
         downloads.iter().try_for_each(|download| disk::remove(download))?;
         Ok(info)
     };
-    coracle_confined_job::supervise(work).await?
+    coracle_confinement::job::supervise(work).await?
 }
 
 /// Commits a local image under `names`. `blobs` are its configuration and layers, in the manifest's order. Blocking.

@@ -1,6 +1,6 @@
 //! Pull errors, worded for pod events.
 
-use coracle_confined_job::JobError;
+use coracle_confinement::job::JobError;
 
 use crate::form::FormatError;
 use crate::oci::ManifestError;

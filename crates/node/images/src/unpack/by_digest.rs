@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::io::Read;
 
-use coracle_confined_job::Parent;
+use coracle_confinement::job::Parent;
 use tar::EntryType;
 
 use super::tree::TreeEntry;
@@ -101,7 +101,7 @@ impl<'a> DigestUnpacker<'a> {
 
 #[cfg(test)]
 mod tests {
-    use coracle_confined_job::{Failure, Job};
+    use coracle_confinement::job::{Failure, Job};
 
     use super::*;
     use crate::unpack::Step;

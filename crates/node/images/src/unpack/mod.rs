@@ -18,7 +18,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use coracle_confined_job::Parent;
+use coracle_confinement::job::Parent;
 use coracle_util::durable;
 use serde::{Deserialize, Serialize};
 use tar::EntryType;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use coracle_confined_job::{Failure, Input, Job, Request};
+use coracle_confinement::job::{Failure, Input, Job, Request};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
@@ -30,7 +30,7 @@ impl Job for ApplyLayers {
 /// Runs a job, and moves the files that it has unpacked to `root`.
 pub(crate) fn run(job: &impl Job, inputs: &[Vec<u8>], root: &Path) -> Result<Vec<Module>, PullError> {
     let inputs = inputs.iter().map(|input| Input::Bytes(input.clone().into())).collect();
-    let limits = coracle_confined_job::Limits { memory_bytes: 0, cpu_seconds: 0 };
+    let limits = coracle_confinement::job::Limits { memory_bytes: 0, cpu_seconds: 0 };
     let mut running = Request::new(job, inputs, limits).start(&CancellationToken::new())?;
 
     let scratch = tempfile::tempdir_in(root.parent().unwrap()).unwrap();

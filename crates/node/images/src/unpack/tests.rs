@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use coracle_confined_job::{Failure, Job};
+use coracle_confinement::job::{Failure, Job};
 
 use super::testing::{ApplyLayers, run};
 use super::*;

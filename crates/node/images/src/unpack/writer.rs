@@ -16,7 +16,7 @@ use std::os::unix::fs::{
 };
 use std::path::{Component, Path, PathBuf};
 
-use coracle_confined_job::Running;
+use coracle_confinement::job::Running;
 
 use super::entries::MODE_BITS;
 use super::tree::{ENTRIES_MAX, TreeEntry, confine_symlink_target};

@@ -4,7 +4,7 @@
 //! layers. Any other module may be only data, such as a download on a static site, so it is left unchanged.
 
 use bytes::Bytes;
-use coracle_confined_job::Failure;
+use coracle_confinement::job::Failure;
 use oci_spec::image::{ANNOTATION_TITLE, ImageConfiguration};
 
 use super::job::Source;

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use coracle_confined_job::{Failure, Input, Job, Limits, Parent, Request};
+use coracle_confinement::job::{Failure, Input, Job, Limits, Parent, Request};
 use oci_spec::image::ImageManifest;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::io::Read as _;
 
-use coracle_confined_job::Failure;
+use coracle_confinement::job::Failure;
 use coracle_spin::{AppError, ComponentLayout, Content};
 use oci_spec::image::{Descriptor, MediaType};
 

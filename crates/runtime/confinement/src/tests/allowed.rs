@@ -6,13 +6,13 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use std::{ptr, thread};
 
-use coracle_confinement::{Profile, Support, confine};
 use rustix::fs::{Dir, FlockOperation, fcntl_lock};
 use rustix::mm::{self, Advice, MapFlags, MprotectFlags, ProtFlags};
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::in_child;
+use super::in_child;
+use crate::{Profile, Support, confine};
 
 #[test]
 fn compiler_uses_threads_and_memory() {

@@ -6,20 +6,20 @@
 use std::io::{self, Read, Write};
 
 /// A value in the postcard format.
-pub(crate) const MESSAGE: u8 = 0;
+pub(super) const MESSAGE: u8 = 0;
 /// A part of a content. An empty one ends it.
-pub(crate) const DATA: u8 = 1;
+pub(super) const DATA: u8 = 1;
 /// The index of an input and an offset. The response is the input's size as a message, and one [`DATA`] frame.
-pub(crate) const READ: u8 = 2;
+pub(super) const READ: u8 = 2;
 /// The text of the error that has ended the job.
-pub(crate) const FAILURE: u8 = 3;
+pub(super) const FAILURE: u8 = 3;
 
 /// Maximum size of any frame other than a message, in bytes.
-pub(crate) const CHUNK_BYTES: usize = 128 << 10;
+pub(super) const CHUNK_BYTES: usize = 128 << 10;
 /// Longer error messages are truncated to this many bytes.
-pub(crate) const ERROR_BYTES_MAX: usize = 4 << 10;
+pub(super) const ERROR_BYTES_MAX: usize = 4 << 10;
 
-pub(crate) fn write(to: &mut dyn Write, tag: u8, payload: &[u8]) -> io::Result<()> {
+pub(super) fn write(to: &mut dyn Write, tag: u8, payload: &[u8]) -> io::Result<()> {
     let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
     let mut header = [tag; 5];
     header[1..].copy_from_slice(&length.to_le_bytes());
@@ -28,7 +28,7 @@ pub(crate) fn write(to: &mut dyn Write, tag: u8, payload: &[u8]) -> io::Result<(
 }
 
 /// Returns a frame's tag and payload. Fails with `FileTooLarge` if it is a message of more than `message_bytes_max`.
-pub(crate) fn read(from: &mut dyn Read, message_bytes_max: usize) -> io::Result<(u8, Vec<u8>)> {
+pub(super) fn read(from: &mut dyn Read, message_bytes_max: usize) -> io::Result<(u8, Vec<u8>)> {
     let mut header = [0; 5];
     from.read_exact(&mut header)?;
     let [tag, length @ ..] = header;

@@ -8,13 +8,13 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Cursor, Read, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 
-use coracle_confinement::Profile;
 use coracle_hint::Message;
 use rustix::process::{Resource, Rlimit};
 use serde::Serialize;
 
-use crate::wire::{self, CHUNK_BYTES, ERROR_BYTES_MAX};
-use crate::{Failure, Job};
+use super::wire::{self, CHUNK_BYTES, ERROR_BYTES_MAX};
+use super::{Failure, Job};
+use crate::{Profile, confine, prepare_child};
 
 /// The child's nice increment: running containers take priority.
 const NICENESS: i32 = 10;
@@ -22,7 +22,7 @@ const NICENESS: i32 = 10;
 /// A kind of [`Job`].
 #[derive(Clone, Copy)]
 pub struct Entry {
-    pub(crate) name: &'static str,
+    pub(super) name: &'static str,
     run: fn(&[u8], &Parent) -> Result<(), Failure>,
 }
 
@@ -42,7 +42,7 @@ struct InputReader<'a> {
 /// # Errors
 /// If the process cannot be confined, or the parent has exited.
 pub fn child_main(jobs: &[Entry]) -> Result<(), Failure> {
-    coracle_confinement::prepare_child()?;
+    prepare_child()?;
     let mut arguments = std::env::args().skip(1);
     let name = arguments.next().unwrap_or_default();
     let entry = jobs.iter().find(|entry| entry.name == name).ok_or("unknown job")?;
@@ -55,7 +55,7 @@ pub fn child_main(jobs: &[Entry]) -> Result<(), Failure> {
     // The soft limit comes first, so that the parent sees SIGXCPU rather than SIGKILL.
     let limit = Rlimit { current: Some(seconds), maximum: Some(seconds + 5) };
     let _ = rustix::process::setrlimit(Resource::Cpu, limit);
-    coracle_confinement::confine(Profile::Compiler)?;
+    confine(Profile::Compiler)?;
 
     std::thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
@@ -76,7 +76,7 @@ impl Entry {
         }
     }
 
-    pub(crate) fn serve(&self, socket: OwnedFd) -> io::Result<()> {
+    pub(super) fn serve(&self, socket: OwnedFd) -> io::Result<()> {
         // A file, because a confined process may only call `read` and `write`.
         let mut socket = File::from(socket);
         let (_, parameters) = wire::read(&mut socket, usize::MAX)?;
@@ -114,7 +114,7 @@ impl Parent {
         Ok(bytes)
     }
 
-    /// Sends a message for [`Running::receive`](crate::Running::receive).
+    /// Sends a message for [`Running::receive`](super::Running::receive).
     ///
     /// # Errors
     /// If the parent has stopped waiting.
@@ -122,7 +122,7 @@ impl Parent {
         self.write(wire::MESSAGE, &encode(message)?)
     }
 
-    /// Sends a part of a content for [`Running::receive_chunk`](crate::Running::receive_chunk).
+    /// Sends a part of a content for [`Running::receive_chunk`](super::Running::receive_chunk).
     ///
     /// # Errors
     /// If the parent has stopped waiting.
@@ -174,6 +174,6 @@ impl Read for InputReader<'_> {
     }
 }
 
-pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
+pub(super) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
     postcard::to_vec(message).map_err(|error| io::Error::other(error.to_string()))
 }

@@ -6,10 +6,10 @@ use std::os::fd::IntoRawFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::{Command, Stdio};
 
-use coracle_confinement::{Profile, confine, prepare_child};
 use libc::*;
 
-use crate::{case, run};
+use super::{case, run};
+use crate::{Profile, confine, prepare_child};
 
 /// The targets of an attempt, which a child creates before it is confined.
 struct Targets {
@@ -128,7 +128,7 @@ fn confined_code_cannot_perform_forbidden_actions() {
         for profile in ["worker", "compiler"] {
             // Without Landlock, a worker needs memory files to load code.
             let is_needed = (profile, name) == ("worker", "memfd_create")
-                && coracle_confinement::Support::detect().landlock_abi.is_none();
+                && crate::Support::detect().landlock_abi.is_none();
             assert_eq!(errno(profile, name), Some(if is_needed { 0 } else { ENOSYS }), "{profile}: {name}");
         }
     }

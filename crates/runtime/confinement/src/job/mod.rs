@@ -12,8 +12,6 @@
 //! - The parent does not trust a job to finish, to stay within its memory, or to send valid messages.
 //! - A child is killed as soon as its result is no longer needed.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
 mod child;
 mod process;
 mod running;

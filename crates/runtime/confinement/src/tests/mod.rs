@@ -1,7 +1,7 @@
 //! Runs native code under confinement. Each test runs itself again in child processes.
 
 #![cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
-#![allow(unsafe_code, clippy::unwrap_used)]
+#![allow(unsafe_code)]
 
 mod allowed;
 mod forbidden;
@@ -18,11 +18,11 @@ fn case() -> Option<String> {
     std::env::var(CASE_VARIABLE).ok()
 }
 
-/// Runs `test` on the main thread of a child, in an empty directory.
+/// Runs `test`, a path below this module, on the main thread of a child, in an empty directory.
 fn run(test: &str, case: &str) -> ExitStatus {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args([test, "--exact", "--nocapture", "--test-threads=1"]);
+    command.arg(format!("tests::{test}")).args(["--exact", "--nocapture", "--test-threads=1"]);
     command.env(CASE_VARIABLE, case).stdout(Stdio::null()).current_dir(dir.path()).status().unwrap()
 }
 

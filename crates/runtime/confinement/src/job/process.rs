@@ -12,8 +12,8 @@ use coracle_hint::Message;
 use coracle_util::usage;
 use parking_lot::Mutex;
 
-use crate::wire::ERROR_BYTES_MAX;
-use crate::{ARG0, JobError, Limits};
+use super::wire::ERROR_BYTES_MAX;
+use super::{ARG0, JobError, Limits};
 
 /// The only variables that a child inherits. Others may hold credentials.
 const INHERITED: [&str; 3] = ["LD_LIBRARY_PATH", "RUST_BACKTRACE", "CORACLE_TEST_FAULTS"];
@@ -41,7 +41,7 @@ pub fn command(executable: Option<&Path>, role: &str) -> io::Result<Command> {
 }
 
 /// A child that runs a job. Dropping it waits until it is dead, so that its memory is free before the next one starts.
-pub(crate) struct Process {
+pub(super) struct Process {
     name: &'static str,
     child: Child,
     _listed: Listed,
@@ -78,7 +78,7 @@ impl Drop for Listed {
 }
 
 impl Process {
-    pub(crate) fn spawn(
+    pub(super) fn spawn(
         name: &'static str,
         limits: Limits,
         memory_hint: Option<&'static str>,
@@ -107,7 +107,7 @@ impl Process {
     }
 
     /// Fails if the child exceeds its memory limit, or the machine is about to run out.
-    pub(crate) fn check_memory(&self) -> Result<(), JobError> {
+    pub(super) fn check_memory(&self) -> Result<(), JobError> {
         let Some(bytes) = usage::process_memory_bytes(self.child.id()) else { return Ok(()) };
         if bytes > self.memory_bytes_max {
             let problem = format!("exceeded the limit of {} MiB of memory", self.memory_bytes_max >> 20);
@@ -136,12 +136,12 @@ impl Process {
     }
 
     /// The CPU time that the child has used; `None` if it cannot be measured.
-    pub(crate) fn cpu_time(&self) -> Option<Duration> {
+    pub(super) fn cpu_time(&self) -> Option<Duration> {
         usage::process_cpu_time(self.child.id())
     }
 
     /// Explains why the child has closed its socket.
-    pub(crate) fn diagnose(&mut self) -> JobError {
+    pub(super) fn diagnose(&mut self) -> JobError {
         // This does not change the status of a child that is already exiting.
         let _ = self.child.kill();
         let status = match self.child.wait() {
@@ -177,7 +177,7 @@ impl Drop for Process {
 }
 
 /// Blames a job's error message on its input, unless the machine was short of memory or threads.
-pub(crate) fn classify(message: &[u8]) -> JobError {
+pub(super) fn classify(message: &[u8]) -> JobError {
     let message = String::from_utf8_lossy(message).into_owned();
     let mentions =
         |code: &io::Error| message.contains(&code.to_string()) || message.contains(&format!("{code:?}"));

@@ -4,13 +4,11 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::fd::IntoRawFd as _;
 
-use coracle_confinement::{
-    Level, Profile, Support, confine, die_with_parent, ignore_termination_signals, prepare_child,
-};
 use rustix::process::{self, Resource, Signal};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
-use crate::in_child;
+use super::in_child;
+use crate::{Level, Profile, Support, confine, die_with_parent, ignore_termination_signals, prepare_child};
 
 #[test]
 fn child_is_prepared() {

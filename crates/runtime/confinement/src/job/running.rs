@@ -10,10 +10,10 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use crate::child::encode;
-use crate::process::{Process, classify};
-use crate::wire::{self, CHUNK_BYTES};
-use crate::{Input, JobError, Request};
+use super::child::encode;
+use super::process::{Process, classify};
+use super::wire::{self, CHUNK_BYTES};
+use super::{Input, JobError, Request};
 
 /// How often the child's memory is measured, and how soon a cancellation takes effect.
 const CHECK_PERIOD: Duration = Duration::from_millis(20);
@@ -59,7 +59,7 @@ impl StallDetector {
 }
 
 impl Running {
-    pub(crate) fn start(request: Request, cancel: CancellationToken) -> Result<Self, JobError> {
+    pub(super) fn start(request: Request, cancel: CancellationToken) -> Result<Self, JobError> {
         let Request { entry, parameters, inputs, limits, memory_hint } = request;
         let name = entry.name;
         let failed =
@@ -67,11 +67,11 @@ impl Running {
         let parameters = parameters.map_err(|error| failed(&error))?;
         let (socket, far) = socket_pair().map_err(|error| failed(&error))?;
 
-        let process = if crate::is_available() {
+        let process = if super::is_available() {
             Some(Process::spawn(name, limits, memory_hint, far.into()).map_err(|error| failed(&error))?)
         } else {
             // It fails only if the parent has stopped waiting.
-            crate::spawn_thread(Box::new(move || drop(entry.serve(far.into()))))?;
+            super::spawn_thread(Box::new(move || drop(entry.serve(far.into()))))?;
             None
         };
 
