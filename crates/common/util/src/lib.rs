@@ -19,6 +19,7 @@ pub mod fair;
 pub mod fs;
 pub mod grpc;
 pub mod host;
+pub mod image;
 pub mod io;
 pub mod ipc;
 pub mod listen;

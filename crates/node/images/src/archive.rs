@@ -12,7 +12,7 @@ use serde_json::json;
 use tar::{Builder, EntryType, Header};
 
 use crate::form::{self, FormatError, Purpose};
-use crate::oci::{DOCUMENT_BYTES_MAX, Document, annotation, digest_of};
+use crate::oci::{DOCUMENT_BYTES_MAX, Document, annotation, describe, digest_of};
 use crate::pull::assemble::assemble;
 use crate::pull::blobs::Fetcher;
 use crate::pull::{Progress, PullError, Puller, references_to_store};
@@ -85,8 +85,7 @@ pub fn save(store: &Store, images: &[String], out: &Path) -> Result<(), PushErro
 
 /// The descriptor of an image in `index.json`, annotated with its name unless that has a digest.
 fn index_entry(name: &str, parts: OciImage) -> Descriptor {
-    let mut entry =
-        Descriptor::new(parts.media_type.as_str().into(), parts.manifest.len() as u64, parts.digest);
+    let mut entry = describe(&parts.media_type, parts.manifest.len(), parts.digest);
     if let Some(full) = name.parse::<Reference>().ok().filter(|name| name.digest().is_none()) {
         let name = (IMAGE_NAME.to_owned(), full.to_string());
         let tag = (ANNOTATION_REF_NAME.to_owned(), full.tag().unwrap_or_default().to_owned());

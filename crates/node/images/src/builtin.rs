@@ -1,15 +1,11 @@
 //! The built-in images from `images/` and the samples from `wasm-samples/`, embedded in every binary under
 //! `coracle.local/samples/<name>:latest`.
 
+use coracle_util::image::builtin::{BUSYBOX, image_name};
+pub use coracle_util::image::builtin::{REPOSITORY, is_builtin};
+
 use crate::store::{Builtin, BuiltinEntry, Module, StaticBytes};
-use crate::{Digest, InvalidReference, Reference, Store};
-
-/// The prefix of the built-in images' names.
-pub const REPOSITORY: &str = "coracle.local/samples";
-
-/// Common image names that are aliases of the `toolbox` image. An image loaded under one of them takes
-/// precedence.
-const BUSYBOX: [&str; 3] = ["busybox:latest", "busybox:stable", "busybox:1.28"];
+use crate::{Digest, InvalidReference, Store};
 
 /// The modules' precomputed digests, to avoid hashing at start-up. A test verifies them.
 const WASM_LOCK: &str = include_str!("../../../../wasm.lock");
@@ -49,15 +45,12 @@ macro_rules! embed {
 }
 
 /// Every embedded module. The build script compresses them.
-pub const ALL: &[EmbeddedModule] = embed! {
-    "coreutils", "curl", "nginx", "pause", "toolbox",
-    "caller", "cli", "counter", "crash", "either", "graceful", "hello", "memhog", "spin", "tcp-echo"
-};
+pub const ALL: &[EmbeddedModule] = coracle_util::with_builtin_modules!(embed);
 
 impl EmbeddedModule {
     /// The image's full name.
     pub fn reference(&self) -> String {
-        format!("{REPOSITORY}/{}:latest", self.name)
+        image_name(self.name)
     }
 
     fn builtin(&self) -> Builtin {
@@ -106,14 +99,6 @@ fn digest(name: &str) -> Option<Digest> {
     lines
         .find_map(|mut words| (words.next() == Some(name)).then(|| words.nth(1))?)
         .and_then(|digest| format!("sha256:{digest}").parse().ok())
-}
-
-/// Whether `image` names a built-in image, by tag or by digest.
-pub fn is_builtin(image: &Reference) -> bool {
-    let names = ALL.iter().map(EmbeddedModule::reference).chain(BUSYBOX.map(str::to_owned));
-    names
-        .filter_map(|name| name.parse::<Reference>().ok())
-        .any(|name| name == *image || (image.digest().is_some() && name.repository() == image.repository()))
 }
 
 /// Makes every embedded module an image of `store`.

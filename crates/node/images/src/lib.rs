@@ -47,7 +47,6 @@ mod built;
 pub mod builtin;
 mod code_cache;
 pub mod delta;
-mod digest;
 mod disk;
 pub mod embedded;
 mod form;
@@ -62,7 +61,6 @@ mod pack;
 mod program;
 mod pull;
 mod push;
-mod reference;
 mod registry;
 mod store;
 mod unpack;
@@ -71,7 +69,7 @@ mod weak_map;
 pub use archive::{ArchiveError, save};
 pub use built::BuiltImages;
 pub use code_cache::{CODE_BYTES_MAX, CodeCache, CompilationTarget};
-pub use digest::{Digest, Hasher, InvalidDigest};
+pub use coracle_util::image::{CLUSTER_REGISTRY, Digest, Hasher, InvalidDigest, InvalidReference, Reference};
 pub use disk::DiskError;
 pub use form::{FormatError, Purpose};
 pub use index::OpenError;
@@ -89,11 +87,8 @@ pub use program::{
 pub use pull::assemble::verify;
 pub use pull::blobs::download_code;
 pub use pull::download::{Blob, Source, SourceResponse};
-pub use pull::{
-    CLUSTER_REGISTRY, ClusterRegistry, Progress, Pull, PullConfig, PullError, Puller, SignatureError,
-};
+pub use pull::{ClusterRegistry, Progress, Pull, PullConfig, PullError, Puller, SignatureError};
 pub use push::PushError;
-pub use reference::{InvalidReference, Reference};
 pub use registry::RegistryError;
 pub use registry::auth::Credentials;
 pub use registry::hosts::HostsError;

@@ -224,6 +224,13 @@ pub fn spin_application(manifest: &ImageManifest) -> Option<&Descriptor> {
     })
 }
 
+/// Describes content of `bytes` bytes.
+pub(crate) fn describe(media_type: &str, bytes: usize, digest: Digest) -> Descriptor {
+    let digest: oci_spec::image::Digest =
+        digest.to_string().try_into().expect("every SHA-256 is a valid OCI digest");
+    Descriptor::new(media_type.into(), bytes as u64, digest)
+}
+
 /// A descriptor's digest. Only SHA-256 is supported.
 pub(crate) fn digest_of(descriptor: &Descriptor) -> Result<Digest, ManifestError> {
     descriptor.digest().as_ref().parse().map_err(malformed)

@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use oci_spec::image::{Descriptor, ImageManifestBuilder, MediaType, SCHEMA_VERSION};
+use oci_spec::image::{ImageManifestBuilder, MediaType, SCHEMA_VERSION};
 use serde_json::json;
 
 use crate::inspect::ModuleReport;
-use crate::oci::media;
+use crate::oci::{describe, media};
 use crate::pull::{Progress, PullError, Puller};
 use crate::registry::hosts::Capability;
 use crate::registry::http::Payload;
@@ -95,8 +95,8 @@ impl ModuleArtifact {
         let manifest = ImageManifestBuilder::default()
             .schema_version(SCHEMA_VERSION)
             .media_type(MediaType::ImageManifest)
-            .config(Descriptor::new(media::WASM_CONFIG.into(), config.len() as u64, config_digest))
-            .layers([Descriptor::new(media::WASM.into(), module.len() as u64, digest)])
+            .config(describe(media::WASM_CONFIG, config.len(), config_digest))
+            .layers([describe(media::WASM, module.len(), digest)])
             .build()
             .expect("all required fields are set");
         Self {

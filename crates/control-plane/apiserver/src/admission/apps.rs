@@ -11,8 +11,8 @@ use coracle_apps_types::validation::{self, InvalidSetting};
 use coracle_apps_types::{AppSpec, GROUP, Release, Template, names};
 use coracle_authorization::rbac::Target;
 use coracle_host_ownership::claims;
-use coracle_images::{Digest, Reference, builtin};
 use coracle_objects::gateway;
+use coracle_util::image::{Digest, Reference, builtin};
 use futures::future::BoxFuture;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -166,7 +166,7 @@ impl Request<'_> {
         let original = spec_of(&original)?.template;
         // A preview shares the repository of its original.
         let repository =
-            format!("{}/{}/{name}@", coracle_images::CLUSTER_REGISTRY, self.attributes.namespace);
+            format!("{}/{}/{name}@", coracle_util::image::CLUSTER_REGISTRY, self.attributes.namespace);
         if new.image == original.image || new.image.starts_with(&repository) {
             granted.image.clone_from(&new.image);
         }

@@ -3,10 +3,10 @@
 //! and the stores to the generation of the application's data.
 
 use coracle_api::status::Status;
-use coracle_images::{Digest, Reference};
 use coracle_objects::data_generation::{self, NODE_STORES};
 use coracle_objects::keyvalue::{self, NAMESPACE_UID};
 use coracle_objects::well_known::IMAGE_NAMESPACE_UID;
+use coracle_util::image::{Digest, Reference};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

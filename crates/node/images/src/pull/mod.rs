@@ -30,13 +30,11 @@ use crate::registry::http::HttpClient;
 use crate::registry::{RegistryError, Session};
 use crate::store::NewImage;
 use crate::weak_map::WeakMap;
-use crate::{Credentials, Digest, ImageInfo, Reference, Store};
+use crate::{CLUSTER_REGISTRY, Credentials, Digest, ImageInfo, Reference, Store};
 use blobs::Fetcher;
 pub use error::PullError;
 pub use signatures::SignatureError;
 
-/// The registry that the cluster's servers serve.
-pub const CLUSTER_REGISTRY: &str = "coracle.local";
 /// Maximum number of rejected images that are remembered. The least recently used is evicted.
 const REJECTED_MAX: usize = 1024;
 /// Images that are unpacked at a time, each for a different namespace. Others wait.

@@ -9,8 +9,7 @@ use tar::EntryType;
 
 use super::tree::TreeEntry;
 use super::{Limits, Meter, UnpackError, Unpacker, decompress, for_each_member, printable};
-use crate::Digest;
-use crate::digest::Hasher;
+use crate::{Digest, Hasher};
 
 /// The mode of every file.
 const FILE_MODE: u32 = 0o644;

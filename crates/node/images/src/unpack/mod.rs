@@ -23,8 +23,7 @@ use coracle_util::durable;
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
 
-use crate::digest::Hasher;
-use crate::{Digest, DiskError, Module, disk};
+use crate::{Digest, DiskError, Hasher, Module, disk};
 
 pub(crate) use by_digest::DigestUnpacker;
 pub(crate) use compression::decompress;

@@ -4,8 +4,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::{CLUSTER_REGISTRY, Digest};
+use super::Digest;
 
+/// The registry that the cluster's servers serve.
+pub const CLUSTER_REGISTRY: &str = "coracle.local";
 /// Maximum name length (domain and path), in bytes. Registries also reject longer names.
 const NAME_BYTES_MAX: usize = 255;
 /// The [`InvalidReference::problem`] of a name that exceeds the limit.

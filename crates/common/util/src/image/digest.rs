@@ -82,12 +82,6 @@ impl FromStr for Digest {
     }
 }
 
-impl From<Digest> for oci_spec::image::Digest {
-    fn from(digest: Digest) -> Self {
-        digest.to_string().try_into().expect("every SHA-256 is a valid OCI digest")
-    }
-}
-
 impl Serialize for Digest {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
