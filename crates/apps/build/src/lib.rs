@@ -17,6 +17,7 @@ mod procfile;
 pub mod project;
 mod python;
 pub mod report;
+pub mod runtime;
 mod rust;
 pub mod sources;
 pub mod spin;

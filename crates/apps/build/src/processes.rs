@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_images::PROJECT_MARKER;
-use coracle_wasi::spec::start_command::{self, DEFAULT_PROCESS, DIRECTORY, Step, is_process_type};
+use coracle_images::start_command::{self, DEFAULT_PROCESS, DIRECTORY, Step, is_process_type};
 use serde_json::Value;
 
 use crate::artifact::{self, write_layer};

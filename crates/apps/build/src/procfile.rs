@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use coracle_hint::WithHint as _;
-use coracle_wasi::spec::start_command::is_process_type;
+use coracle_images::start_command::is_process_type;
 
 use crate::tool;
 

@@ -13,6 +13,7 @@ use crate::Language;
 use crate::files::{self, Files, Selection};
 use crate::processes::{self, Processes};
 use crate::report;
+use crate::runtime::Runtime;
 use crate::{artifact, go, javascript, obstacle, python, rust};
 
 const WORK_DIR: &str = ".coracle";
@@ -116,9 +117,13 @@ impl Project {
     }
 
     /// Builds the module, and collects it with the project's files.
-    pub fn bundle<'a>(&'a self, selection: &'a Selection) -> LocalBoxFuture<'a, Result<Bundle>> {
+    pub fn bundle<'a>(
+        &'a self,
+        selection: &'a Selection,
+        runtime: &'a dyn Runtime,
+    ) -> LocalBoxFuture<'a, Result<Bundle>> {
         Box::pin(async move {
-            let (module, files) = match self.build(selection).await? {
+            let (module, files) = match self.build(selection, runtime).await? {
                 Built::Module(module, files) => (module, files),
                 Built::Site(dir) => return files::of_site(&dir, selection),
             };
@@ -129,9 +134,13 @@ impl Project {
     }
 
     /// Builds a module that can be deployed on its own. For an interpreter, that includes the project's files.
-    pub fn module<'a>(&'a self, selection: &'a Selection) -> LocalBoxFuture<'a, Result<Vec<u8>>> {
+    pub fn module<'a>(
+        &'a self,
+        selection: &'a Selection,
+        runtime: &'a dyn Runtime,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>>> {
         Box::pin(async move {
-            let Built::Module(mut module, files) = self.build(selection).await? else {
+            let Built::Module(mut module, files) = self.build(selection, runtime).await? else {
                 let error = anyhow!("{} is a static site, which has no module", self.name());
                 bail!(error.hint("run `coracle deploy`, or create an archive with --output site.tar.gz"));
             };
@@ -155,12 +164,12 @@ impl Project {
         Ok(files)
     }
 
-    async fn build(&self, selection: &Selection) -> Result<Built> {
+    async fn build(&self, selection: &Selection, runtime: &dyn Runtime) -> Result<Built> {
         report::note(format_args!("Building {} as a {:?} project", self.name(), self.language));
-        self.compile(selection).await.with_context(|| format!("failed to build {}", self.name()))
+        self.compile(selection, runtime).await.with_context(|| format!("failed to build {}", self.name()))
     }
 
-    async fn compile(&self, selection: &Selection) -> Result<Built> {
+    async fn compile(&self, selection: &Selection, runtime: &dyn Runtime) -> Result<Built> {
         let dir = &self.dir;
         let mut processes = self.processes(selection)?;
         processes.report();
@@ -177,7 +186,7 @@ impl Project {
                 }
             }
             Language::Python => {
-                python::build(dir, &self.work_dir()?, selection, &mut processes).await?.read()?
+                python::build(dir, &self.work_dir()?, selection, &mut processes, runtime).await?.read()?
             }
         };
         ensure!(

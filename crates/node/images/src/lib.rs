@@ -14,6 +14,7 @@
 //! - [`ModuleReport`] is a module's metadata.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
+//! - [`start_command`] parses the start commands that `coracle build` stores in an image.
 //! - [`builtin`] lists the images and samples embedded in the binary.
 //!
 //! All nodes of a process share one [`Store`] and one [`CodeCache`]. Nothing here runs or
@@ -62,6 +63,7 @@ mod program;
 mod pull;
 mod push;
 mod registry;
+pub mod start_command;
 mod store;
 mod unpack;
 mod weak_map;

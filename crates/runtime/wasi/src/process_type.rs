@@ -4,10 +4,12 @@
 
 use std::io::ErrorKind;
 
+use coracle_images::start_command::{
+    self, BYTES_MAX, DEFAULT_PROCESS, DIRECTORY, SERVE, Step, is_process_type,
+};
 use coracle_images::{PROJECT_DIRECTORY, PROJECT_MARKER};
 
 use crate::files::ContainerFs;
-use crate::spec::start_command::{self, BYTES_MAX, DEFAULT_PROCESS, DIRECTORY, SERVE, Step, is_process_type};
 use crate::spec::{ARGUMENT_BYTES_MAX, EntryPoint, GuestSpec, Prelude, SpecError};
 
 impl GuestSpec {

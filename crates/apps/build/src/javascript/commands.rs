@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use coracle_wasi::spec::start_command::{self, Step};
+use coracle_images::start_command::{self, Step};
 
 use super::manifest::{self, Manifest};
 use super::output::{self, Framework, needs_compiler};

@@ -1,6 +1,6 @@
 //! The command lines of package managers, `node` and the programs that stand in for it. This module does no I/O.
 
-use coracle_wasi::spec::start_command;
+use coracle_images::start_command;
 
 /// The options with which `node` runs no file.
 pub(super) const EVALUATE: [&str; 4] = ["-e", "--eval", "-p", "--print"];

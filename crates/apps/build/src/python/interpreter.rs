@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_hint::WithHint as _;
-use coracle_wasi::BuildTool;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -15,6 +14,7 @@ use super::{Layer, create_dir, temporary_dir};
 use crate::artifact;
 use crate::cache;
 use crate::report;
+use crate::runtime::{Component, Runtime};
 use crate::tool::{Tool, generate};
 
 macro_rules! sources {
@@ -85,11 +85,11 @@ pub(super) struct Interpreter {
     /// A directory with `build.py` and its modules.
     scripts: PathBuf,
     world: World,
-    tool: BuildTool,
+    tool: Box<dyn Component>,
 }
 
 impl Interpreter {
-    pub(super) async fn for_project(project: &Path, work: &Path) -> Result<Self> {
+    pub(super) async fn for_project(project: &Path, work: &Path, runtime: &dyn Runtime) -> Result<Self> {
         let version = componentize(project).args(["--version"]).output().await?;
         check_version(version.trim())?;
         let world = World::of_project(project, work)?;
@@ -102,7 +102,7 @@ impl Interpreter {
         let dir = cache::directory("python", &inputs, fill).await?;
         let module = dir.join(MODULE);
         let wasm = fs::read(&module).with_context(|| format!("failed to read {}", module.display()))?;
-        let tool = BuildTool::load(coracle_images::local::open_images(None)?, wasm).await;
+        let tool = runtime.load(coracle_images::local::open_images(None)?, wasm).await;
         let tool = tool.context("failed to load the Python interpreter")?;
 
         let scripts = work.join("scripts");

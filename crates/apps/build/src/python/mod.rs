@@ -16,7 +16,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use coracle_wasi::spec::start_command::{SERVE, Step};
+use coracle_images::start_command::{SERVE, Step};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,6 +27,7 @@ use crate::files::{self, Selection};
 use crate::obstacle::{self, Obstacle};
 use crate::processes::{Processes, WEB};
 use crate::report;
+use crate::runtime::Runtime;
 
 /// Also adapts `processes` to the servers that run them.
 pub(super) async fn build(
@@ -34,12 +35,13 @@ pub(super) async fn build(
     work: &Path,
     selection: &Selection,
     processes: &mut Processes,
+    runtime: &dyn Runtime,
 ) -> Result<Artifact> {
     // Preparing an interpreter can take minutes, so unlisted files are reported first.
     let files = files::selected(dir, selection, &[])?;
     selection.check(&files)?;
 
-    let interpreter = Interpreter::for_project(dir, work).await?;
+    let interpreter = Interpreter::for_project(dir, work, runtime).await?;
     version::check_project(dir, &interpreter.version()?)?;
     let sources = temporary_dir(work)?;
     files::copy(&files, sources.path(), |name| name.ends_with(".py"))?;

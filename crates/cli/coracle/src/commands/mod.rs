@@ -7,6 +7,8 @@ mod backup;
 #[cfg(feature = "server")]
 mod build;
 #[cfg(feature = "server")]
+mod build_runtime;
+#[cfg(feature = "server")]
 mod cluster;
 #[cfg(feature = "server")]
 mod config;

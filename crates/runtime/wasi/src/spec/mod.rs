@@ -3,7 +3,6 @@
 
 mod command;
 mod http;
-pub mod start_command;
 mod triggers;
 
 use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};

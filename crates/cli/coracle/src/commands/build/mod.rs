@@ -10,6 +10,7 @@ use coracle_build::project::{self, Project};
 use coracle_build::{Language, go, spin};
 use coracle_images::Bundle;
 
+use super::build_runtime::BuildRuntime;
 use super::project_file::{self, ProjectFile};
 use crate::cli::{BuildArgs, GoArgs};
 
@@ -60,7 +61,7 @@ pub(super) async fn run(
     let content = if is_archive {
         bundle(&source, &selection, go, false).await?.into_archive(is_compressed)?
     } else {
-        open(&dir, &selection, go)?.module(&selection).await?
+        open(&dir, &selection, go)?.module(&selection, &BuildRuntime).await?
     };
     std::fs::write(&output, content).with_context(|| format!("failed to write {}", output.display()))?;
     println!("{}", output.display());
@@ -82,9 +83,9 @@ async fn bundle(dir: &Path, selection: &Selection, go: GoArgs, is_image: bool) -
     let project = open(&dir, selection, go)?;
     if is_image && project.language == Language::Go {
         // The image of a Go program usually has only the binary, and the repository may hold test keys and manifests.
-        return files::of_module(project.module(selection).await?, selection);
+        return files::of_module(project.module(selection, &BuildRuntime).await?, selection);
     }
-    project.bundle(selection).await
+    project.bundle(selection, &BuildRuntime).await
 }
 
 fn open(dir: &Path, selection: &Selection, go: GoArgs) -> Result<Project> {

@@ -14,6 +14,7 @@ use coracle_build::{files, spin};
 use coracle_hint::WithHint as _;
 use coracle_images::{AppImage, Bundle, Digest};
 
+use crate::commands::build_runtime::BuildRuntime;
 use crate::terminal;
 
 /// What to deploy.
@@ -89,7 +90,7 @@ impl Source {
                 );
                 files::of_module(body, selection)?
             }
-            Self::Project(project) => project.bundle(selection).await?,
+            Self::Project(project) => project.bundle(selection, &BuildRuntime).await?,
             Self::Site(dir) => files::of_site(dir, selection)?,
             Self::Spin { manifest, is_built } => {
                 if !is_built {
