@@ -3,13 +3,10 @@
 use axum::body::Body;
 use bytes::Bytes;
 use coracle_api::status::Status;
+use coracle_apps_types::Backup;
 use futures::future::BoxFuture;
-use jiff::Timestamp;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::id::AppId;
-use crate::invalid::conflict;
 
 /// The cluster's key-value stores. Callers must have authorized the request.
 pub trait KeyValues: Send + Sync {
@@ -60,37 +57,6 @@ pub enum KeyValueResponse {
     Value(Bytes),
     /// The write is durable.
     Written,
-}
-
-/// A backup of a volume: the kubelet's `.tar.gz` archive, which may be encrypted with age.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Backup {
-    /// Identifies the backup among those of its claim, and is suitable as a file name.
-    pub name: String,
-    /// When the backup began.
-    pub created_at: Timestamp,
-    /// The stored size.
-    pub bytes: u64,
-    /// Whether reading it requires an age identity, which servers do not have.
-    pub encrypted: bool,
-}
-
-impl Backup {
-    /// Checks that the newest listed backup is not older than the last one that its claim records, to the second.
-    ///
-    /// # Errors
-    /// 409 if a newer backup is unavailable.
-    pub fn check_latest(&self, last_backup: Option<Timestamp>) -> Result<(), Status> {
-        match last_backup.filter(|last| last.as_second() > self.created_at.as_second()) {
-            Some(last) => Err(conflict(format!(
-                "the latest backup, from {last}, is unavailable, and its server may be down: \
-                 specify the older backup {} to restore it instead",
-                self.name
-            ))),
-            None => Ok(()),
-        }
-    }
 }
 
 /// The volume backups of the whole cluster. Callers must have authorized the request.

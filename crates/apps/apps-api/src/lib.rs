@@ -43,7 +43,7 @@ mod traffic;
 mod uploads;
 
 pub use application::{Application, ReleaseState, ReleaseSummary, State};
-pub use backends::{Backup, KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues, VolumeBackups};
+pub use backends::{KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues, VolumeBackups};
 pub use caller::{ApiServer, Handler};
 pub use data::restore::Restored;
 pub use id::AppId;

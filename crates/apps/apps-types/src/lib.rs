@@ -9,6 +9,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod app;
+mod backup;
 mod definitions;
 mod history;
 pub mod names;
@@ -25,6 +26,7 @@ use coracle_json::definitions::is_default;
 use coracle_json::impl_resource;
 
 pub use app::{App, AppSpec, AppType, Issuer, Schedule, StoreLocation, Template};
+pub use backup::Backup;
 pub use definitions::definitions;
 pub use history::History;
 pub use release::{ImageTraits, Phase, Release, ReleaseSpec, ReleaseStatus, Strategy};

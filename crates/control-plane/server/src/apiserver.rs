@@ -25,7 +25,7 @@ use coracle_util::disk_reserve::Unreserved;
 
 use crate::address_ranges::{self, AddressRangesApi};
 use crate::api_host::ApiHost;
-use crate::apps::AppsMount;
+use crate::apps::{AppsBackups, AppsMount};
 use crate::backup;
 use crate::config::ServerConfig;
 use crate::console::Console;
@@ -123,7 +123,7 @@ pub(crate) async fn build_api_server(
     let apps = Arc::new(AppsMount(coracle_apps_api::Service::new(coracle_apps_api::Config {
         has_apps: config.overrides.has_apps,
         key_values: key_values.clone(),
-        backups: volume_backup_api,
+        backups: Arc::new(AppsBackups(volume_backup_api)),
     })));
     api.mounts.push(apps);
     let status = ServerStatus::install(config, store, membership, &mut api);

@@ -9,7 +9,9 @@ use coracle_api::user::UserInfo;
 use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_apps_api::reason::INVALID_MODULE;
-use coracle_apps_api::{ApiServer, Handler, Service};
+use coracle_apps_api::{ApiServer, Handler, Service, VolumeBackups};
+use coracle_apps_types::Backup;
+use coracle_backup_service::VolumeBackupApi;
 use coracle_wasi::inspection::{self, JobError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -30,6 +32,28 @@ impl Mount for AppsMount {
 
     fn unauthorized(&self) -> Response<Body> {
         Service::unauthorized()
+    }
+}
+
+/// Gives the applications API the volume backups of the backup service.
+pub(crate) struct AppsBackups(pub(crate) Arc<VolumeBackupApi>);
+
+impl VolumeBackups for AppsBackups {
+    fn list<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Vec<Backup>, Status>> {
+        self.0.list(namespace, claim)
+    }
+
+    fn create<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Backup, Status>> {
+        self.0.create(namespace, claim)
+    }
+
+    fn open<'a>(
+        &'a self,
+        namespace: &'a str,
+        claim: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Body, Status>> {
+        self.0.open(namespace, claim, name)
     }
 }
 

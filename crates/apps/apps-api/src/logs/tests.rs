@@ -4,6 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use coracle_api::user::UserInfo;
+use coracle_apps_types::Backup;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use parking_lot::Mutex;
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::backends::{Backup, KeyValueRequest, KeyValueResponse, KeyValues, VolumeBackups};
+use crate::backends::{KeyValueRequest, KeyValueResponse, KeyValues, VolumeBackups};
 use crate::caller::{ApiServer, Handler};
 use crate::shared::Shared;
 

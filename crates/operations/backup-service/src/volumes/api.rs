@@ -12,7 +12,7 @@ use axum::response::IntoResponse as _;
 use coracle_api::status::Status;
 use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
-use coracle_apps_api::{Backup, VolumeBackups};
+use coracle_apps_types::Backup;
 use coracle_backup::volumes::{ClaimId, Kind, VolumeBackup};
 use coracle_util::fair::{Quota, Share};
 use futures::StreamExt as _;
@@ -31,14 +31,24 @@ const REQUESTS_MAX: usize = 64;
 /// The address of another server, or `None` for this one.
 type Server = Option<SocketAddr>;
 
-/// The volume backups of the cluster.
+/// The volume backups of the cluster. Callers must have authorized the request.
 pub struct VolumeBackupApi {
     service: Arc<VolumeBackupService>,
     requests: Quota,
 }
 
-impl VolumeBackups for VolumeBackupApi {
-    fn list<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Vec<Backup>, Status>> {
+impl VolumeBackupApi {
+    /// Creates the API.
+    pub fn new(service: Arc<VolumeBackupService>) -> Self {
+        Self { service, requests: Quota::new(REQUESTS_MAX) }
+    }
+
+    /// Lists a claim's backups, newest first.
+    pub fn list<'a>(
+        &'a self,
+        namespace: &'a str,
+        claim: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Backup>, Status>> {
         Box::pin(async move {
             let _share = self.admit(namespace)?;
             let found = self.find(&self.service.identify(namespace, claim).await?, None).await?;
@@ -52,7 +62,8 @@ impl VolumeBackups for VolumeBackupApi {
         })
     }
 
-    fn create<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Backup, Status>> {
+    /// Backs up a claim's volume now.
+    pub fn create<'a>(&'a self, namespace: &'a str, claim: &'a str) -> BoxFuture<'a, Result<Backup, Status>> {
         Box::pin(async move {
             let _share = self.admit(namespace)?;
             let id = self.service.identify(namespace, claim).await?;
@@ -65,7 +76,8 @@ impl VolumeBackups for VolumeBackupApi {
         })
     }
 
-    fn open<'a>(
+    /// Streams a backup as it is stored; 404 if there is none with that name.
+    pub fn open<'a>(
         &'a self,
         namespace: &'a str,
         claim: &'a str,
@@ -114,11 +126,6 @@ impl Mount for VolumeBackupApi {
 }
 
 impl VolumeBackupApi {
-    /// Creates the API.
-    pub fn new(service: Arc<VolumeBackupService>) -> Self {
-        Self { service, requests: Quota::new(REQUESTS_MAX) }
-    }
-
     fn admit(&self, namespace: &str) -> Result<Share, Status> {
         let share = self.requests.try_take(namespace, 1);
         share.ok_or_else(|| Status::too_many_requests("too many backup requests in progress", 5))

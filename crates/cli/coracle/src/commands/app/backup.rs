@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_apps_api::Backup;
+use coracle_apps_types::Backup;
 use coracle_dialer::http_client::full;
 use coracle_hint::WithHint as _;
 use coracle_util::durable;

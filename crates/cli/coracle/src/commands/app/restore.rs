@@ -5,7 +5,8 @@ use std::io::{BufRead as _, BufReader, Seek as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use coracle_apps_api::{Backup, Restored};
+use coracle_apps_api::Restored;
+use coracle_apps_types::Backup;
 use coracle_hint::WithHint as _;
 use http::Method;
 use http::header::CONTENT_TYPE;
