@@ -2,8 +2,8 @@
 
 use coracle_api::status::Status;
 use coracle_apps_api::{AppId, KeyValueOperation, KeyValueRequest, KeyValueResponse, KeyValues};
-use coracle_host_interfaces::keyvalue::cluster::{self, Operation};
-use coracle_host_interfaces::keyvalue::{KEY_BYTES_MAX, is_cluster_store};
+use coracle_keyvalue_protocol::{self as protocol, KEY_BYTES_MAX, Operation};
+use coracle_spin::runtime_config::is_cluster_store;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::StatusCode;
@@ -49,9 +49,9 @@ impl KeyValueApi {
         };
         check(&store, &key, &runtime_config, is_node_local)?;
         let missing = (StatusCode::NOT_FOUND, format!("key {key:?} not found in store {store:?}"));
-        let request = cluster::Request { store, key, operation: Some(operation) };
+        let request = protocol::Request { store, key, operation: Some(operation) };
         let encoded = self.operate(owner, request.encode_to_vec().into()).await?;
-        let response = cluster::Response::decode(encoded)
+        let response = protocol::Response::decode(encoded)
             .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         Ok(match request.operation {
             Some(Operation::List(())) => KeyValueResponse::Page(response.keys, response.next_key),
@@ -80,7 +80,7 @@ impl KeyValueApi {
 }
 
 fn check(store: &str, key: &str, runtime_config: &[u8], is_local: bool) -> Result<(), Failure> {
-    if !cluster::is_valid_name(store) {
+    if !protocol::is_valid_name(store) {
         let message =
             format!("invalid store {store:?}: expected up to 128 letters, digits, '-', '_' and '.'");
         return Err((StatusCode::BAD_REQUEST, message));

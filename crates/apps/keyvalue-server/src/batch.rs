@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use coracle_hint::Message;
-use coracle_host_interfaces::keyvalue::add_to_counter;
-use coracle_host_interfaces::keyvalue::cluster::{Operation, Response, Swap};
+use coracle_keyvalue_protocol::{Operation, Response, Swap, add_to_counter};
 use http::StatusCode;
 
 use super::Failure;

@@ -1,6 +1,6 @@
 //! The default key-value stores of applications, which are held in the cluster's datastore (decision 31).
 //!
-//! Nodes use the protocol of [`coracle_host_interfaces::keyvalue::cluster`]. Users manage the data with:
+//! Nodes use the protocol of [`coracle_keyvalue_protocol`]. Users manage the data with:
 //!
 //! | request | verb on `stores.keyvalue.coracle.dev` | response |
 //! |---|---|---|
@@ -26,9 +26,8 @@ use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
 use coracle_authorization::node_access::node_of;
 use coracle_client::Informers;
-use coracle_host_interfaces::keyvalue::KEY_BYTES_MAX;
-pub use coracle_host_interfaces::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
-use coracle_host_interfaces::keyvalue::cluster::{self, Operation, PATH_PREFIX, VALUE_BYTES_MAX};
+pub use coracle_keyvalue_protocol::KEY_VALUE_QUOTA_BYTES;
+use coracle_keyvalue_protocol::{self as protocol, KEY_BYTES_MAX, Operation, PATH_PREFIX, VALUE_BYTES_MAX};
 use coracle_objects::data_generation::DATA_DELETED;
 use coracle_objects::keyvalue::application_name;
 use coracle_objects::object::annotation;
@@ -233,7 +232,7 @@ impl KeyValueApi {
         Ok(json!({"quotaBytes": self.quotas.namespace_bytes_max(), "applications": applications}))
     }
 
-    async fn list(&self, owner: &Owner, store: &str, first: &str) -> Result<cluster::Response, Failure> {
+    async fn list(&self, owner: &Owner, store: &str, first: &str) -> Result<protocol::Response, Failure> {
         let _turn = self.scans.wait(&owner.namespace).await;
         // The scans before this one may have used up the namespace's rate.
         self.quotas.admit(&owner.namespace, 0)?;
@@ -277,10 +276,10 @@ async fn read_request(body: Body) -> Result<(String, String, Operation), Failure
         |problem: &dyn std::fmt::Display| (StatusCode::BAD_REQUEST, format!("invalid request: {problem}"));
     let body =
         timeout(BODY_TIMEOUT, to_bytes(body, REQUEST_BYTES_MAX)).await.map_err(|error| invalid(&error))?;
-    let cluster::Request { store, key, operation } =
-        cluster::Request::decode(body.map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
+    let protocol::Request { store, key, operation } =
+        protocol::Request::decode(body.map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
     let operation = operation.ok_or_else(|| invalid(&"this server does not support the operation"))?;
-    if !cluster::is_valid_name(&store)
+    if !protocol::is_valid_name(&store)
         || key.len() > KEY_BYTES_MAX
         || operation.value_bytes() > VALUE_BYTES_MAX
     {
@@ -322,7 +321,7 @@ mod tests {
             Owner { namespace: namespace.into(), namespace_uid: uid.into(), application: "web".into() }
         });
         let set = Some(Operation::Set("value".into()));
-        let request = cluster::Request { store: "default".into(), key: "key".into(), operation: set };
+        let request = protocol::Request { store: "default".into(), key: "key".into(), operation: set };
         for owner in &owners {
             api.operate(owner.clone(), request.encode_to_vec().into()).await.unwrap();
         }

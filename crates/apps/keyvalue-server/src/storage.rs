@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_apiserver::{KEY_VALUE_DATA_PREFIX as DATA, KEY_VALUE_USAGE_PREFIX as USAGE};
-use coracle_host_interfaces::keyvalue::cluster::Response;
+use coracle_keyvalue_protocol::Response;
 use coracle_store::{
     Compare, DeleteRequest, Error, KeyRange, KeyValue, Kv, Op, OpResponse, PutRequest, RangeRequest,
     TxnRequest,

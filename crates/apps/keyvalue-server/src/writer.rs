@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use coracle_host_interfaces::keyvalue::cluster::{Operation, Response, VALUE_BYTES_MAX};
+use coracle_keyvalue_protocol::{Operation, Response, VALUE_BYTES_MAX};
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

@@ -8,6 +8,7 @@
 //! - [`cron`] decides when cron triggers run.
 //! - [`variables`] expands templates.
 //! - [`outbound`] evaluates `allowed_outbound_hosts`.
+//! - [`runtime_config`] assigns back ends to stores and databases.
 //!
 //! Formats and behavior follow Spin's documentation and implementation. All input is untrusted.
 
@@ -19,6 +20,7 @@ pub mod locked;
 pub mod manifest;
 pub mod outbound;
 pub mod routes;
+pub mod runtime_config;
 pub mod variables;
 
 pub use app::{

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use wasmtime::component::{self, Accessor, HasData, ResourceTable};
 
-use crate::config::{ConfigError, RuntimeConfig};
+use crate::config::{self, ConfigError, RuntimeConfig};
 use crate::{Container, Variables};
 
 /// How many jobs that cannot be interrupted, such as password hashes, a container runs at once. Others wait. This
@@ -54,7 +54,7 @@ impl Context {
 
     /// The runtime configuration, which is read on first use.
     pub(crate) async fn config(&self) -> Result<&RuntimeConfig, ConfigError> {
-        self.shared.config.get_or_try_init(|| RuntimeConfig::load(&*self.container)).await
+        self.shared.config.get_or_try_init(|| config::load(&*self.container)).await
     }
 
     pub(crate) fn budget(&self) -> &Budget {

@@ -33,7 +33,7 @@ pub const ARG0: &str = "coracle-worker";
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// Maximum size of a request to the cluster's key-value store, in bytes: two values and a key.
-pub(crate) const KEY_VALUE_BYTES_MAX: usize = 3 * coracle_host_interfaces::keyvalue::cluster::VALUE_BYTES_MAX;
+pub(crate) const KEY_VALUE_BYTES_MAX: usize = 3 * coracle_keyvalue_protocol::VALUE_BYTES_MAX;
 
 /// The [`NodeCall`]s of one worker that the node serves at a time. Further ones wait.
 pub(crate) const NODE_CALLS_MAX: usize = 64;

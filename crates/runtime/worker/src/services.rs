@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use coracle_containers::error::with_causes;
 use coracle_engine::code::{CodeLoader, CodeSource as _};
-use coracle_host_interfaces::keyvalue::cluster::{self, Transport};
+use coracle_host_interfaces::keyvalue::cluster::Transport;
 use coracle_images::Digest;
+use coracle_keyvalue_protocol::PATH_PREFIX;
 use coracle_util::ipc::Channel;
 use coracle_wasi::log::{LocalLogFiles, LogFiles as _};
 use serde::Serialize;
@@ -122,11 +123,8 @@ impl Services {
 /// The node's transport, if `path` is that of the pod's key-value stores.
 fn transport_for(pod: &PodEntry, path: &str) -> Option<Arc<dyn Transport>> {
     let metadata = pod.parts.config.metadata.as_ref()?;
-    let is_own = path.strip_prefix(cluster::PATH_PREFIX)?.split('/').eq([
-        &metadata.namespace,
-        &metadata.name,
-        &metadata.uid,
-    ]);
+    let is_own =
+        path.strip_prefix(PATH_PREFIX)?.split('/').eq([&metadata.namespace, &metadata.name, &metadata.uid]);
     pod.parts.cluster.clone().filter(|_| is_own)
 }
 
@@ -192,7 +190,7 @@ mod tests {
             [
                 services.loader(&Digest::of(module.as_bytes())).is_ok(),
                 services.on_log(Path::new(log), |_| Ok(())).await.is_ok(),
-                services.post(&format!("{}{store}", cluster::PATH_PREFIX), ByteBuf::new()).await.is_ok(),
+                services.post(&format!("{PATH_PREFIX}{store}"), ByteBuf::new()).await.is_ok(),
             ]
         };
         assert_eq!(allowed("own", "/logs/a", "a/web/1").await, [true; 3]);

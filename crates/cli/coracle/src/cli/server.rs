@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use coracle_api::Version;
-use coracle_host_interfaces::keyvalue::cluster::KEY_VALUE_QUOTA_BYTES;
 use coracle_images::REGISTRY_QUOTA_BYTES;
+use coracle_keyvalue_protocol::KEY_VALUE_QUOTA_BYTES;
 use ipnet::Ipv4Net;
 
 use super::{AcmeArgs, BackupScheduleArgs, ConfigFileArg, DataDirArg, EtcdListen, SecurityArgs};

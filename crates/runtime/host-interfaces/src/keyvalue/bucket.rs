@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use coracle_keyvalue_protocol::KEY_BYTES_MAX;
 use coracle_util::budget::Reservation;
 
-use super::{Error, KEY_BYTES_MAX, KeyPage, Store, open_store};
+use super::{Error, KeyPage, Store, open_store};
 use crate::trace::TracedCall;
 use crate::{Context, Grants};
 

@@ -19,38 +19,13 @@ mod wasi_draft2;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use coracle_keyvalue_protocol::is_valid_name;
+use coracle_spin::runtime_config::StoreConfig;
 use parking_lot::Mutex;
-use serde::Deserialize;
 use wasmtime::component::Linker;
 
-pub use self::store::{Error, KEY_BYTES_MAX, KeyPage, Store, add_to_counter};
+pub use self::store::{Error, KeyPage, Store};
 use crate::{CapabilitiesView, Context, config};
-
-/// A `[key_value_store.NAME]` table.
-#[derive(Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
-enum StoreConfig {
-    /// The cluster's store.
-    Cluster {},
-    /// A Redis or Valkey server.
-    Redis { url: String },
-    /// A directory in the container.
-    Volume { path: String },
-    /// Spin's built-in store: in memory unless it has a path.
-    Spin { path: Option<String> },
-}
-
-/// Whether the cluster holds a store, given the text of a runtime configuration; `None` if that is invalid.
-/// `is_node_local` is whether the pod selects the node-local stores.
-#[must_use]
-pub fn is_cluster_store(runtime_config: &[u8], name: &str, is_node_local: bool) -> Option<bool> {
-    let file = config::RuntimeConfig::parse(runtime_config).ok()?;
-    let store = config::entry::<StoreConfig>(file.key_value_store.get(name)).ok()?;
-    Some(match store {
-        None | Some(StoreConfig::Spin { path: None }) => !is_node_local,
-        Some(configured) => matches!(configured, StoreConfig::Cluster {}),
-    })
-}
 
 /// The configured stores that a container has opened, which share their connections.
 #[derive(Default)]
@@ -72,7 +47,7 @@ async fn open_store(context: &Context, name: &str) -> Result<Arc<dyn Store>, Err
     let stores = &context.config().await.map_err(Error::other)?.key_value_store;
     match &config::entry(stores.get(name)).map_err(Error::other)? {
         None if name.starts_with('/') => container.open_directory_store(name).await,
-        None if !cluster::is_valid_name(name) => Err(Error::NoSuchStore),
+        None if !is_valid_name(name) => Err(Error::NoSuchStore),
         // Spin's store without a path is temporary. The cluster's is a superset that also works with replicas.
         None | Some(StoreConfig::Spin { path: None }) => container.open_default_store(name).await,
         Some(StoreConfig::Cluster {}) => container.open_cluster_store(name),

@@ -3,9 +3,6 @@
 use async_trait::async_trait;
 use coracle_util::budget::{Exhausted, Reservation};
 
-/// Maximum length of a key in every back end, in bytes. Longer keys are errors.
-pub const KEY_BYTES_MAX: usize = 1024;
-
 /// A key-value store. Each operation is atomic.
 ///
 /// Operations that return data first add its size to `memory`.
@@ -67,14 +64,4 @@ impl From<Exhausted> for Error {
     fn from(error: Exhausted) -> Self {
         Self::other(error)
     }
-}
-
-/// Returns the result of [`Store::increment`] for a stored value.
-///
-/// # Errors
-/// If the value is not a decimal integer, or the sum overflows.
-pub fn add_to_counter(value: Option<&[u8]>, delta: i64) -> Result<i64, Error> {
-    let parse = |text| std::str::from_utf8(text).ok()?.trim().parse::<i64>().ok();
-    let count = value.map_or(Some(0), parse).ok_or_else(|| Error::other("the value is not an integer"))?;
-    count.checked_add(delta).ok_or_else(|| Error::other("the counter would overflow"))
 }

@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 use super::Broker;
 use crate::Container;
-use crate::config::{self, RuntimeConfig};
+use crate::config;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,7 +47,7 @@ pub(super) async fn connect(container: &dyn Container, broker: &Broker) -> io::R
 
 async fn find(container: &dyn Container, host: &str) -> io::Result<Option<Config>> {
     let mut found = None;
-    for (name, value) in RuntimeConfig::load(container).await.map_err(io::Error::other)?.mqtt_client_tls {
+    for (name, value) in config::load(container).await.map_err(io::Error::other)?.mqtt_client_tls {
         // All entries are validated, since a mistake such as a name with a port would otherwise never match.
         let entry = config::entry::<Config>(Some(&value)).map_err(io::Error::other)?;
         if rustls::pki_types::ServerName::try_from(name.as_str()).is_err() {

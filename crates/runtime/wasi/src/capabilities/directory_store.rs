@@ -1,7 +1,8 @@
 //! The key-value store in a directory of a container. Its operations run on the blocking pool.
 
 use async_trait::async_trait;
-use coracle_host_interfaces::keyvalue::{Error, KeyPage, Store, add_to_counter};
+use coracle_host_interfaces::keyvalue::{Error, KeyPage, Store};
+use coracle_keyvalue_protocol::add_to_counter;
 use coracle_util::budget::{Budget, Reservation, Resource};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
@@ -82,7 +83,7 @@ impl Store for DirectoryStore {
                 if let Ok(sum) = &sum {
                     bucket.set(&key, sum.to_string().as_bytes())?;
                 }
-                Ok(sum)
+                Ok(sum.map_err(Error::other))
             })
         };
         self.run(0, increment).await?

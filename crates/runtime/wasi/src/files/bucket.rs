@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use coracle_host_interfaces::keyvalue::KEY_BYTES_MAX;
 use coracle_images::Digest;
+use coracle_keyvalue_protocol::KEY_BYTES_MAX;
 use coracle_util::budget::Reservation;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_hint::Message;
+pub use coracle_spin::runtime_config::{FILE_BYTES_MAX as CONFIG_BYTES_MAX, PATH as CONFIG_PATH};
 use coracle_util::budget::{Budget, Resource};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -25,7 +26,6 @@ use super::database::Database;
 pub use super::database::SUFFIX;
 use super::{CONNECTION_FILES, Error, heap, policy, quota};
 use crate::config::RuntimeConfig;
-pub use crate::config::{FILE_BYTES_MAX as CONFIG_BYTES_MAX, PATH as CONFIG_PATH};
 use crate::files::PrivateFile;
 
 /// The pause between attempts to get a lock. It is short, to find the gaps between the commits of a busy guest.
