@@ -105,7 +105,6 @@ nav:
       - Conformance: concepts/conformance.md
       - Upstream end-to-end tests: concepts/upstream-tests.md
       - Application compatibility: concepts/application-compatibility.md
-      - Qualification report: concepts/qualification.md
       - Benchmarks: concepts/benchmarks.md
       - Threat model: concepts/threat-model.md
   - Reference:
