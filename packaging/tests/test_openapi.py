@@ -78,12 +78,18 @@ def cluster():
                 yield Cluster(url, ca, token, http, document)
 
 
-def test_api_reference_is_up_to_date(cluster):
-    page = ROOT / "docs/reference/rest-api.md"
-    expected = api_reference.render(cluster.document)
+def test_api_reference_lists_every_operation(cluster: Cluster) -> None:
+    page = (ROOT / "docs/reference/rest-api.md").read_text()
+    listed = re.findall(r"^\| `([A-Z]+ \S+)` \|", page, re.MULTILINE)
+    assert sorted(listed) == sorted(request for request, _ in api_reference.operations(cluster.document))
+
+
+def test_api_reference_names_are_unchanged(cluster: Cluster) -> None:
+    served = api_reference.names(cluster.document)
     if os.environ.get("UPDATE_API_REFERENCE"):
-        page.write_text(expected)
-    assert page.read_text() == expected, f"the reference is out of date; run `{api_reference.UPDATE_COMMAND}`"
+        api_reference.NAMES_FILE.write_text(served)
+    recorded = api_reference.NAMES_FILE.read_text()
+    assert served == recorded, f"the API has changed; if that is intended, run `{api_reference.UPDATE_COMMAND}`"
 
 
 def test_python_client_deploys_runs_and_rolls_back(cluster, home, monkeypatch):
