@@ -1,16 +1,18 @@
-//! Generates the tables in `docs/reference/metrics.md` from the metric definitions, and checks that the page and the
-//! files in `packaging/monitoring` agree with those definitions.
+//! Checks that `docs/reference/metrics.md`, the recorded metric names, and the files in `packaging/monitoring` agree
+//! with the metric definitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use coracle_metrics::{Definition, Kind, OVERFLOW_LABEL, SERIES_MAX};
+use glob::Pattern;
 use serde_json::Value;
 
 const UPDATE_COMMAND: &str = "UPDATE_METRICS_REFERENCE=1 cargo test --workspace --lib metrics_reference";
 const REFERENCE: &str = "docs/reference/metrics.md";
-/// The start of the generated part of the reference, which extends to the end of the page.
-const MARKER: &str = "<!-- The rest of this page is generated";
+const OMITTED_HEADING: &str = "## Omitted metrics";
+/// Records the name, type, and labels of every metric, so that a change to one of them cannot go unnoticed.
+const NAMES: &str = "crates/cli/coracle/src/metric_names.txt";
 
 /// As in Kubernetes, these have fewer labels in `/metrics/resource` than in `/metrics/cadvisor`.
 const DIFFER_BY_ENDPOINT: [&str; 3] = [
@@ -19,45 +21,35 @@ const DIFFER_BY_ENDPOINT: [&str; 3] = [
     "container_start_time_seconds",
 ];
 
-/// A section of the reference: its title, its introduction, and the metrics of one crate.
-type Section = (&'static str, &'static str, &'static [&'static [Definition]]);
-
-const SECTIONS: &[Section] = &[
-    ("Process", "In every `/metrics` response.", coracle_metrics::METRICS),
-    ("API server", "Job `kube-apiserver`.", coracle_apiserver::METRICS),
-    ("Backups", "Job `kube-apiserver`.", coracle_backup_service::METRICS),
-    ("Devices", "Job `kube-apiserver`.", coracle_server::METRICS),
-    ("Certificates", "Jobs `kube-apiserver` and `kubelet`.", coracle_bootstrap::METRICS),
-    ("Embedded store", "Job `etcd`.", coracle_store::METRICS),
-    ("Scheduler", "Job `kube-scheduler`.", coracle_scheduler::METRICS),
-    ("Controllers", "Job `kube-controller-manager`.", coracle_controllers::METRICS),
-    ("API clients and work queues", "In the job of the component that uses them.", coracle_client::METRICS),
-    ("Objects", "Job `kube-state-metrics`.", coracle_objectmetrics::METRICS),
-    (
-        "Kubelet",
-        "Jobs `kubelet`, `cadvisor`, `kubelet-probes`, and `kubelet-resource`.",
-        coracle_kubelet::METRICS,
-    ),
-    ("Runtime", "Job `kubelet`.", coracle_cri_server::METRICS),
-    (
-        "Gateway",
-        "Job `kubelet`. Unlike in ingress-nginx, there are no `host`, `path`, or `method` labels, and `kind`\n\
-         distinguishes Ingresses from HTTPRoutes. TLSRoutes have no metrics.",
-        coracle_gateway::METRICS,
-    ),
-    ("Trace and log export", "Job `kubelet`.", coracle_telemetry::METRICS),
-    ("Service proxy", "Job `kube-proxy`.", coracle_kube_proxy::METRICS),
+/// The metrics of each crate that defines some.
+const CRATES: &[&[&[Definition]]] = &[
+    coracle_apiserver::METRICS,
+    coracle_backup_service::METRICS,
+    coracle_bootstrap::METRICS,
+    coracle_client::METRICS,
+    coracle_controllers::METRICS,
+    coracle_cri_server::METRICS,
+    coracle_gateway::METRICS,
+    coracle_kube_proxy::METRICS,
+    coracle_kubelet::METRICS,
+    coracle_metrics::METRICS,
+    coracle_objectmetrics::METRICS,
+    coracle_scheduler::METRICS,
+    coracle_server::METRICS,
+    coracle_store::METRICS,
+    coracle_telemetry::METRICS,
 ];
 
 #[test]
-fn metrics_reference_is_up_to_date() {
-    let page = read(REFERENCE);
-    let (written, _) = page.split_once(MARKER).unwrap();
-    let expected = format!("{written}{}", render());
+fn names_types_and_labels_are_unchanged() {
+    let expected = render_names();
     if std::env::var_os("UPDATE_METRICS_REFERENCE").is_some() {
-        std::fs::write(path(REFERENCE), &expected).unwrap();
+        std::fs::write(path(NAMES), &expected).unwrap();
     }
-    assert!(read(REFERENCE) == expected, "{REFERENCE} is out of date; run `{UPDATE_COMMAND}`");
+    assert!(
+        read(NAMES) == expected,
+        "the metrics differ from {NAMES}; if that is intended, run `{UPDATE_COMMAND}`"
+    );
 }
 
 #[test]
@@ -70,20 +62,35 @@ fn reference_covers_every_crate_with_metrics() {
             root.exists() && std::fs::read_to_string(root).unwrap().contains("\npub const METRICS:")
         })
         .collect();
-    assert_eq!(defining.len(), SECTIONS.len(), "add a section for each of {defining:#?}");
+    assert_eq!(defining.len(), CRATES.len(), "CRATES must list each of {defining:#?}");
+}
+
+#[test]
+fn reference_lists_the_family_of_every_metric() {
+    let page = read(REFERENCE);
+    let (exported, _) = page.split_once(OMITTED_HEADING).unwrap();
+    let families = table_patterns(exported);
+
+    for definition in definitions() {
+        let name = definition.name;
+        assert!(families.iter().any(|family| family.matches(name)), "{REFERENCE} has no row for {name}");
+    }
+    for family in &families {
+        assert!(
+            definitions().any(|definition| family.matches(definition.name)),
+            "no metric matches {family}"
+        );
+    }
 }
 
 #[test]
 fn reference_states_the_series_limit_and_omits_no_exported_metric() {
     let page = read(REFERENCE);
-    let (written, _) = page.split_once(MARKER).unwrap();
     let limit = format!("{},{:03} series", SERIES_MAX / 1000, SERIES_MAX % 1000);
-    assert!(written.contains(&limit) && written.contains(&format!("`{OVERFLOW_LABEL}`")));
+    assert!(page.contains(&limit) && page.contains(&format!("`{OVERFLOW_LABEL}`")));
 
-    let (_, omitted) = written.split_once("## Omitted metrics").unwrap();
-    let cells = omitted.lines().filter(|row| row.starts_with("| `")).filter_map(|row| row.split('|').nth(1));
-    for pattern in cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
-        let pattern = glob::Pattern::new(pattern).unwrap();
+    let (_, omitted) = page.split_once(OMITTED_HEADING).unwrap();
+    for pattern in table_patterns(omitted) {
         let exported = definitions().find(|definition| pattern.matches(definition.name));
         assert_eq!(exported.map(|definition| definition.name), None, "{pattern} is listed as omitted");
     }
@@ -134,33 +141,39 @@ fn every_alert_links_to_its_runbook() {
     }
 }
 
-fn render() -> String {
-    let mut page = format!("{MARKER}. To update, run: {UPDATE_COMMAND} -->\n");
-    for (title, introduction, sets) in SECTIONS {
-        let mut rows: Vec<_> = sets.iter().copied().flatten().map(row).collect();
-        rows.sort();
-        rows.dedup();
-        page += &format!(
-            "\n## {title}\n\n{introduction}\n\n| Metric | Type | Labels | Description |\n|---|---|---|---|\n"
-        );
-        page.extend(rows);
-    }
-    page
+fn render_names() -> String {
+    let mut text = format!(
+        "# The name, type, and labels of every metric. Dashboards and alerts depend on them.\n\
+         # After you add a metric, run: {UPDATE_COMMAND}\n"
+    );
+    let lines: BTreeSet<_> = definitions().map(names_line).collect();
+    text.extend(lines);
+    text
 }
 
-fn row(definition: &Definition) -> String {
+fn names_line(definition: &Definition) -> String {
     let kind = match definition.kind {
-        Kind::Counter => "Counter",
-        Kind::Gauge => "Gauge",
-        Kind::Histogram => "Histogram",
+        Kind::Counter => "counter",
+        Kind::Gauge => "gauge",
+        Kind::Histogram => "histogram",
     };
-    let labels: Vec<_> = definition.labels.iter().map(|label| format!("`{label}`")).collect();
-    let help = definition.help().replace('|', "\\|");
-    format!("| `{}` | {kind} | {} | {help} |\n", definition.name, labels.join(", "))
+    let mut labels = definition.labels.to_vec();
+    labels.sort_unstable();
+
+    let mut words = vec![definition.name, kind];
+    words.extend(labels);
+    words.join(" ") + "\n"
+}
+
+/// Returns the metric names and patterns in the first column of the tables in `text`.
+fn table_patterns(text: &str) -> Vec<Pattern> {
+    let cells = text.lines().filter(|row| row.starts_with("| `")).filter_map(|row| row.split('|').nth(1));
+    let patterns = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+    patterns.map(|pattern| Pattern::new(pattern).unwrap()).collect()
 }
 
 fn definitions() -> impl Iterator<Item = &'static Definition> {
-    SECTIONS.iter().flat_map(|(_, _, sets)| sets.iter().copied().flatten())
+    CRATES.iter().flat_map(|sets| sets.iter().copied().flatten())
 }
 
 /// The labels of a series name in a query; `None` if no metric has such a series.
