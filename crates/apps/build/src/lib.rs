@@ -11,6 +11,8 @@ pub mod dockerfile;
 pub mod files;
 pub mod go;
 mod javascript;
+#[cfg(test)]
+mod language_tests;
 mod obstacle;
 pub mod processes;
 mod procfile;

@@ -12,6 +12,8 @@ pub mod convert;
 pub mod custom;
 pub mod decode;
 pub mod defaults;
+#[cfg(test)]
+mod differential_tests;
 mod duration;
 pub mod emulation;
 mod fit;

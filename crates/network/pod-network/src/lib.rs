@@ -70,6 +70,8 @@ mod service;
 mod socket_pair;
 mod socket_table;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod traffic;
 mod tunnel;
 mod usage;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use coracle_cri::network::v1::{Protocol, Service, SyncRequest, SyncServiceRequest};
-use coracle_pod_network::{Error, Fabric, LoadWatch, PodNet};
 use futures::future::{join_all, select_all};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use crate::fixtures::{self, attach, endpoint, fabric, free_port};
+use super::fixtures::{self, attach, endpoint, fabric, free_port};
+use crate::{Error, Fabric, LoadWatch, PodNet};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const WEB: &str = "10.0.0.9:80";

@@ -1,5 +1,4 @@
 //! Tests the fabric as the runtime and the proxy use it, on one node and across two.
-#![allow(clippy::unwrap_used)]
 
 mod activation;
 mod datagrams;

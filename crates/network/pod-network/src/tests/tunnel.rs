@@ -4,7 +4,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use coracle_cri::network::v1::{Endpoint, Node, Protocol, Service, SyncRequest};
-use coracle_pod_network::{AttachSpec, Config, Error, Fabric, HostPort, Peer, PodNet, TunnelConfig};
 use coracle_uplink::Hub;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::RootCertStore;
@@ -15,7 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::fixtures::{self, attach, endpoint, free_port, ip, pod, policies};
+use super::fixtures::{self, attach, endpoint, free_port, ip, pod, policies};
+use crate::{AttachSpec, Config, Error, Fabric, HostPort, Peer, PodNet, TunnelConfig};
 
 type Ca = CertifiedIssuer<'static, KeyPair>;
 

@@ -2,10 +2,10 @@
 
 use std::os::fd::AsFd as _;
 
-use coracle_pod_network::Error;
 use tokio::io::AsyncWriteExt as _;
 
 use super::*;
+use crate::Error;
 
 const CONNECT: u8 = 0;
 const BIND: u8 = 1;

@@ -2,12 +2,12 @@
 
 use std::pin::pin;
 
-use coracle_pod_network::{DATAGRAM_BYTES_MAX, DestinationFilter, Error, Peer};
 use coracle_util::budget::Exhausted;
 use futures::FutureExt as _;
 use tokio::io::AsyncWriteExt as _;
 
 use super::*;
+use crate::{DATAGRAM_BYTES_MAX, DestinationFilter, Error, Peer};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_keep_their_variants() {
@@ -104,9 +104,8 @@ async fn datagrams_are_sent_while_others_are_unread() {
     assert!(matches!(socket.send("x".into(), at(&node.other, 1)), Err(Error::ConnectionRefused(_))));
     assert!(socket.send(vec![1; DATAGRAM_BYTES_MAX + 1].into(), own).is_err());
     for size in sizes {
-        let check = |datagram: coracle_pod_network::Datagram| {
-            assert_eq!((datagram.from, datagram.bytes.len()), (own, size))
-        };
+        let check =
+            |datagram: crate::Datagram| assert_eq!((datagram.from, datagram.bytes.len()), (own, size));
         until(|| socket.receive().now_or_never().map(Result::unwrap).map(check).is_some()).await;
     }
     node.budget.set_limit(Resource::NetworkBuffers, Some(0));

@@ -9,13 +9,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use coracle_pod_network::{Fabric, PodNet, Stream};
 use coracle_util::budget::{Budget, Resource};
 use coracle_util::ipc::Channel;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 
-use crate::fixtures::{attach, fabric};
+use super::fixtures::{attach, fabric};
+use crate::{Fabric, PodNet, Stream};
 
 /// A node that serves `pod`, and also has the pod `other`.
 struct Node {

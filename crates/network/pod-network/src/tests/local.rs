@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use coracle_pod_network::{AttachSpec, Config, Error, Fabric};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::fixtures::{attach, fabric, fabric_with, ip, pod};
+use super::fixtures::{attach, fabric, fabric_with, ip, pod};
+use crate::{AttachSpec, Config, Error, Fabric};
 
 #[tokio::test]
 async fn pods_talk_and_half_close() {

@@ -1,7 +1,5 @@
 //! Runs the formatter, linter and unit tests of each runtime in `languages/`, without writing to the checkout.
 
-#![allow(clippy::unwrap_used)]
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

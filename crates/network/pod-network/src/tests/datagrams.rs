@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use coracle_cri::network::v1::{Node, Protocol, SyncRequest};
-use coracle_pod_network::{AttachSpec, Config, Error, HostPort};
 
-use crate::fixtures::{attach, endpoint, fabric, fabric_with, ip, pod, web};
+use super::fixtures::{attach, endpoint, fabric, fabric_with, ip, pod, web};
+use crate::{AttachSpec, Config, Error, HostPort};
 
 #[tokio::test]
 async fn pods_exchange_datagrams() {

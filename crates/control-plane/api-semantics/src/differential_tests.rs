@@ -1,7 +1,6 @@
 //! Compares Coracle's parsers with Go's, on handwritten inputs and on random sequences of tokens.
 //!
 //! The inputs are the same in each run. `DIFFERENTIAL_CASES` sets how many are generated for each format.
-#![allow(clippy::unwrap_used)]
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -9,12 +8,13 @@ use std::sync::Mutex;
 
 use coracle_api::encoding::canonicalize_base64;
 use coracle_api::time::{UtcTime, parse_duration_nanos};
-use coracle_api_semantics::decode;
-use coracle_api_semantics::jsonpath::{JsonPath, Visits};
-use coracle_api_semantics::pattern::Pattern;
 use coracle_test_support::Go;
 use coracle_test_support::corpus::Random;
 use serde_json::{Value, json};
+
+use crate::decode;
+use crate::jsonpath::{JsonPath, Visits};
+use crate::pattern::Pattern;
 
 #[test]
 fn base64_matches_go() {

@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use coracle_cri::network::v1::{
     Endpoint, Isolation, Peers, PodPolicy, Policies, PolicyRule, Protocol, Service, ServicePort,
 };
-use coracle_pod_network::{AttachSpec, Config, Fabric, PodNet};
+
+use crate::{AttachSpec, Config, Fabric, PodNet};
 
 /// Parses an IP address.
 pub fn ip(text: &str) -> IpAddr {

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use coracle_cri::network::v1::{Endpoint, HostRoute, Protocol, Service, SyncRequest};
-use coracle_pod_network::{AttachSpec, Config, Error, HostPort, Listener, PodNet, Resolver};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::fixtures::{self, attach, endpoint, fabric, fabric_with, free_port, ip, pod};
+use super::fixtures::{self, attach, endpoint, fabric, fabric_with, free_port, ip, pod};
+use crate::{AttachSpec, Config, Error, HostPort, Listener, PodNet, Resolver};
 
 /// The Service `web`, targeting port 8080 of `pods`.
 fn request(generation: u64, node_port: u16, pods: &[&PodNet]) -> SyncRequest {

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use coracle_cri::network::v1::{LoadBalancer, PortProblem, Protocol, SyncRequest};
-use coracle_pod_network::{Fabric, PodNet};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::fixtures::{self, attach, endpoint, fabric, free_port, ip};
+use super::fixtures::{self, attach, endpoint, fabric, free_port, ip};
+use crate::{Fabric, PodNet};
 
 /// A pod that answers every connection with a byte.
 fn server(fabric: &Fabric) -> PodNet {

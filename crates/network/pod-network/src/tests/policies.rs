@@ -3,10 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use coracle_cri::network::v1::{Policies, Protocol, SyncRequest};
-use coracle_pod_network::{Error, Fabric, IngressVerdict};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::fixtures::{self, attach, endpoint, fabric, policies};
+use super::fixtures::{self, attach, endpoint, fabric, policies};
+use crate::{Error, Fabric, IngressVerdict};
 
 /// Syncs only [`policies`].
 fn sync(fabric: &Fabric, generation: u64, addresses: &[IpAddr], pods: &[(&str, Option<u32>, Option<u32>)]) {

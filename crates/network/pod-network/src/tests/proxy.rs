@@ -2,13 +2,13 @@
 
 use coracle_cri::network::v1::SyncRequest;
 use coracle_dialer::Proxies;
-use coracle_pod_network::{Config, Egress, Error, Fabric};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use crate::fixtures::{attach, fabric_with, ip, policies};
-use crate::names;
+use super::fixtures::{attach, fabric_with, ip, policies};
+use super::names;
+use crate::{Config, Egress, Error, Fabric};
 
 /// `site:secret`.
 const CREDENTIALS: &str = "c2l0ZTpzZWNyZXQ=";

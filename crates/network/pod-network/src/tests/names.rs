@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use coracle_cri::network::v1::{Endpoint, Protocol, Service, ServicePort, SyncRequest};
-use coracle_pod_network::{AttachSpec, Config, DatagramSocket, Egress, Error, Fabric, PodNet, Resolver};
 use coracle_util::budget::{Budget, Resource};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 
-use crate::fixtures::{self, attach, endpoint, fabric, fabric_with, ip, policies};
+use super::fixtures::{self, attach, endpoint, fabric, fabric_with, ip, policies};
+use crate::{AttachSpec, Config, DatagramSocket, Egress, Error, Fabric, PodNet, Resolver};
 
 const SERVER: &str = "10.0.0.10:53";
 

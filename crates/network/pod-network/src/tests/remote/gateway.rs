@@ -1,10 +1,10 @@
 //! A gateway's connections to a worker, which need no relay.
 
-use coracle_pod_network::Peer;
 use futures::FutureExt as _;
 use tokio::io::AsyncWriteExt as _;
 
 use super::*;
+use crate::Peer;
 
 /// The guest's end of a new connection, and the gateway's.
 async fn connect(node: &Node, worker: &PodNet) -> (Stream, Stream) {

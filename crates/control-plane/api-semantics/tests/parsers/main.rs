@@ -1,3 +1,0 @@
-//! Tests of the parsers on generated inputs.
-
-mod differential;
