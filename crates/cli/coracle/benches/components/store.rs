@@ -1,13 +1,10 @@
 //! Benchmarks the store against etcd. Both serve gRPC on loopback, use the same disk, fsync before
 //! responding, and take the same load in turn.
 //!
-//! `cargo bench -p coracle --bench store` runs every workload five times (`CORACLE_BENCH_RUNS`), alternating
+//! `cargo bench -p coracle -- store` runs every workload five times (`CORACLE_BENCH_RUNS`), alternating
 //! between the two, and prints the medians: operations per second, p50 and p99 latency, and server CPU time
 //! per operation. The load generator runs on the same cores. `CORACLE_BENCH_ONLY=put` selects workloads by
 //! name prefix. Needs Debian's `etcd` on PATH.
-#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
-
-mod up;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -26,10 +23,8 @@ use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::watch_client::WatchClient;
 use prost::Message;
 use tonic::transport::{Channel, Endpoint};
-use up::fsync_ms;
 
-// A fast allocator reduces the CPU that the load generator takes from the servers.
-use coracle as _;
+use crate::up::{self, fsync_ms};
 
 /// How long one workload runs.
 const WINDOW: Duration = Duration::from_secs(2);
@@ -66,7 +61,7 @@ const WORKLOADS: [(&str, Workload, usize); 12] = [
     ("put with 100 watchers, 64 clients", Workload::PutWatched, 64),
 ];
 
-fn main() {
+pub fn run() {
     if Command::new("etcd").arg("--version").output().is_err() {
         println!("skipping the benchmark: etcd is not on PATH");
         return;

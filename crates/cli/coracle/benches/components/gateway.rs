@@ -1,12 +1,9 @@
 //! Benchmarks the gateway against nginx as a reverse proxy, and scale-from-zero latency.
 //!
-//! `cargo bench -p coracle --bench gateway` needs `nginx`, `wrk`, `ip`, `openssl` and `unshare`. It runs in
+//! `cargo bench -p coracle -- gateway` needs `nginx`, `wrk`, `ip`, `openssl` and `unshare`. It runs in
 //! its own network namespace, with a second nginx as the backend of both proxies. Each run loads one proxy
 //! and then the other. `CORACLE_BENCH_APPLICATIONS=10000` keeps that many applications scaled to zero while
 //! one is woken.
-#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
-
-mod up;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -18,7 +15,7 @@ use futures::{StreamExt as _, stream};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use serde_json::{Value, json};
 
-use up::{Measurements, Up, cpu_s, medians};
+use crate::up::{Measurements, Up, cpu_s, medians};
 
 /// Set when running inside the network namespace.
 const INSIDE: &str = "CORACLE_BENCH_INSIDE";
@@ -28,11 +25,12 @@ const IDLE_CONNECTIONS: usize = 10_000;
 /// Number of applications woken sequentially per run.
 const WAKES: usize = 50;
 
-fn main() {
+pub fn run() {
     if std::env::var_os(INSIDE).is_none() {
         let inside = Command::new("unshare")
             .arg("-Urn")
             .arg(std::env::current_exe().unwrap())
+            .arg("gateway")
             .env(INSIDE, "1")
             // If the system's OpenSSL config prefers a slow key exchange, wrk's handshakes dominate the p99.
             .env("OPENSSL_CONF", "/dev/null")

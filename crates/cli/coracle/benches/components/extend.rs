@@ -1,12 +1,9 @@
 //! Benchmarks authorization and admission with 1,000 roles and bindings, and startup with 100
 //! CustomResourceDefinitions.
 //!
-//! `cargo bench -p coracle --bench extend` runs five times (`CORACLE_BENCH_RUNS`) against the real binary
+//! `cargo bench -p coracle -- extend` runs five times (`CORACLE_BENCH_RUNS`) against the real binary
 //! without nodes. `CORACLE_BENCH_DEFINITIONS=5000` changes the number of CRDs. Authorization and admission
 //! times come from the server's metrics.
-#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
-
-mod up;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,7 +13,7 @@ use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
 
-use up::{Measurements, Up, medians};
+use crate::up::{Measurements, Up, medians};
 
 const ROLES: usize = 1_000;
 const REQUESTS: usize = 2_000;
@@ -24,7 +21,7 @@ const IN_FLIGHT: usize = 32;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-fn main() {
+pub fn run() {
     medians(|| {
         let dir = tempfile::tempdir().unwrap();
         let mut measurements = Measurements::new();

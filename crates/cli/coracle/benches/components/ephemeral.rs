@@ -3,9 +3,6 @@
 //!
 //! The snapshot has `CORACLE_BENCH_DEFINITIONS` (50) CustomResourceDefinitions with ten objects each. The namespace
 //! has a Service and thirty other objects. `CORACLE_BENCH_CLUSTERS` (100) clusters start together.
-#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
-
-mod up;
 
 use std::path::Path;
 use std::time::Instant;
@@ -14,12 +11,12 @@ use coracle_client::controls::Controls;
 use kube::Client;
 use serde_json::{Value, json};
 
-use up::{Measurements, Up, median, medians, number};
+use crate::up::{Measurements, Up, median, medians, number};
 
 /// Starts and resets per run; the median is reported.
 const REPEATS: usize = 9;
 
-fn main() {
+pub fn run() {
     coracle_pki::tls::install();
     medians(one_run);
 }

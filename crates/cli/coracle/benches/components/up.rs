@@ -1,5 +1,4 @@
 //! Helpers for whole-binary benchmarks: starting it, reading its memory and CPU time, and medians.
-#![allow(dead_code, reason = "each benchmark uses only some of these helpers")]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};

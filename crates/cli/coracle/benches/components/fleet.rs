@@ -4,9 +4,6 @@
 //! `CORACLE_BENCH_AGENTS` (5,000) simulated devices run in this process. Each loads the servers like an autonomous
 //! one, with its own certificate and uplink, the node directory, two clients and 13 watches. None has a kubelet.
 //! With `CORACLE_BENCH_SERVERS=1` (default 3), there is no failover.
-#![allow(clippy::unwrap_used, reason = "benchmarks panic on failure")]
-
-mod up;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
@@ -30,6 +27,8 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::up;
+
 /// Maximum number of agents starting concurrently.
 const STARTS_MAX: usize = 32;
 
@@ -44,7 +43,7 @@ impl Drop for Server {
 }
 
 #[tokio::main]
-async fn main() {
+pub async fn run() {
     tls::install();
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
