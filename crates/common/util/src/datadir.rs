@@ -41,7 +41,7 @@ use crate::temporary::TemporaryDir;
 
 /// The format that this binary writes.
 pub const FORMAT: u32 = 3;
-/// The oldest format that `crates/migration` migrates. Older directories and backups are rejected.
+/// The oldest format that the migration crates support. Older directories and backups are rejected.
 pub const OLDEST_FORMAT: u32 = 2;
 /// The lowest [`FORMAT`] that another binary must have to read a data directory written by this binary. Raise
 /// it whenever the same minimum rises for a subdirectory, since upgrades rely on it.

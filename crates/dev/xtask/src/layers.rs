@@ -8,91 +8,53 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
-/// The directories of `crates/`, and the groups and single crates that each may depend on besides itself and `common`.
-const GROUPS: [(&str, &[&str]); 11] = [
-    ("common", &["ipc"]),
-    ("dev", &[]),
-    ("network", &["cri", "ipc"]),
-    ("runtime", &["cri", "images", "local-migration", "pod-network", "spin"]),
-    ("node", &["network", "runtime", "bootstrap", "image-rules", "keyvalue-scope", "spin"]),
-    (
-        "apps",
-        &[
-            "apiserver",
-            "authorization",
-            "device-rollout",
-            "host-interfaces",
-            "host-ownership",
-            "images",
-            "local-path",
-            "routing",
-            "store",
-            "traffic",
-            "wasi",
-        ],
-    ),
-    (
-        "operations",
-        &[
-            "apiserver",
-            "apps-api",
-            "authorization",
-            "images",
-            "local-migration",
-            "local-path",
-            "registry",
-            "store",
-            "uplink",
-        ],
-    ),
-    ("migration", &["apps", "operations", "apiserver", "images", "store"]),
-    (
-        "control-plane",
-        &[
-            "apps",
-            "migration",
-            "network",
-            "operations",
-            "device-rollout",
-            "engine",
-            "images",
-            "local-path",
-            "wasi",
-        ],
-    ),
-    ("testing", &["cli", "control-plane", "network", "node", "runtime"]),
-    ("cli", &["apps", "control-plane", "migration", "network", "node", "operations", "runtime", "testing"]),
+/// The directories of `crates/`, lowest first. A crate may depend on its own group and on those before it.
+const GROUPS: [&str; 11] = [
+    "common",
+    "network",
+    "runtime",
+    "node",
+    "apps",
+    "control-plane",
+    "operations",
+    "testing",
+    "assembly",
+    "cli",
+    "dev",
 ];
 
-/// Crates, and what they must not depend on, even indirectly.
-const FORBIDDEN: [(&[&str], &[&str]); 6] = [
+/// Crates, and what they must not depend on, even indirectly, although the order of [`GROUPS`] allows it.
+const FORBIDDEN: [(&[&str], &[&str]); 10] = [
     // These are ordinary API clients, which work with any API server.
-    (&["controllers", "scheduler", "kubelet", "kube-proxy", "gateway"], &["apiserver", "store"]),
+    (&["controllers", "scheduler"], &["apiserver", "store"]),
     // The kubelet works with any CRI runtime.
     (&["kubelet"], &["engine"]),
     (&["server"], &["kubelet", "cri-server"]),
-    (&["apiserver"], &["client", "cri", "engine"]),
+    (&["apiserver"], &["client", "cri", "engine", "images"]),
+    // These need a protocol or a trait, not the large crate that uses it too.
+    (&["keyvalue-server"], &["host-interfaces"]),
+    (&["build"], &["wasi"]),
+    (&["backup-service"], &["apps-api"]),
     // Many crates depend on these, and would be rebuilt for every change to a single feature.
     (&["apiserver", "apps-api"], &["routing", "device-rollout"]),
-    (&["backup", "bootstrap", "cli-support", "images", "pod-network"], &["apiserver", "routing", "uplink"]),
+    (&["backup", "bootstrap", "cli-support"], &["apiserver", "routing", "uplink"]),
+    (&["images", "pod-network"], &["routing", "uplink"]),
 ];
 
 /// The prefix of package names, which the names of their directories omit.
 const PREFIX: &str = "coracle-";
 
 /// Crates that do no I/O. They depend only on each other, and on none of the `IMPURE` libraries.
-pub const PURE_CRATES: [&str; 17] = [
+pub const PURE_CRATES: [&str; 15] = [
     "api",
     "api-semantics",
     "apps-types",
     "authorization",
-    "definitions",
     "device-rollout",
     "hint",
     "host-ownership",
     "json",
-    "keyvalue-scope",
-    "local-path",
+    "keyvalue-protocol",
     "objects",
     "routing",
     "spin",
@@ -194,7 +156,7 @@ pub fn map(root: &Path) -> Result<String> {
     let metadata = metadata(root)?;
     let graph = graph(&metadata, root);
     let mut text = String::new();
-    for (group, _) in GROUPS {
+    for group in GROUPS {
         for (name, member) in graph.iter().filter(|(_, member)| member.group == group) {
             let dependencies = Vec::from_iter(member.dependencies.iter().copied()).join(" ");
             let rebuilt = graph.keys().filter(|other| reachable(&graph, other).contains(name)).count();
@@ -207,7 +169,7 @@ pub fn map(root: &Path) -> Result<String> {
 fn check_graph(graph: &Graph<'_>) -> Vec<String> {
     let mut violations = Vec::new();
     for (name, member) in graph {
-        let Some((_, allowed)) = GROUPS.iter().find(|(group, _)| *group == member.group) else {
+        let Some(own_layer) = layer(member.group) else {
             violations.push(format!("{name} is in the unknown group {}", member.group));
             continue;
         };
@@ -215,11 +177,14 @@ fn check_graph(graph: &Graph<'_>) -> Vec<String> {
 
         for dependency in &member.dependencies {
             let group = graph.get(dependency).map_or("tests", |other| other.group);
-            let is_allowed = [member.group, "common"].contains(&group)
-                || allowed.contains(&group)
-                || allowed.contains(dependency);
-            if !is_allowed || (is_pure && !PURE_CRATES.contains(dependency)) {
-                violations.push(format!("{name} must not depend on {dependency}"));
+            if layer(group).is_none_or(|other_layer| other_layer > own_layer) {
+                violations.push(format!(
+                    "{name} must not depend on {dependency}: {group} is above {}",
+                    member.group
+                ));
+            }
+            if is_pure && !PURE_CRATES.contains(dependency) {
+                violations.push(format!("{name} is a pure crate and must not depend on {dependency}"));
             }
         }
 
@@ -240,6 +205,11 @@ fn check_graph(graph: &Graph<'_>) -> Vec<String> {
         }
     }
     violations
+}
+
+/// The position of a group in [`GROUPS`].
+fn layer(group: &str) -> Option<usize> {
+    GROUPS.iter().position(|known| *known == group)
 }
 
 /// A crate, and the workspace crates that it depends on directly or indirectly.
@@ -323,12 +293,25 @@ mod tests {
     #[test]
     fn rejects_dependencies_that_break_a_rule() {
         for (group, name, dependency, expected) in [
-            ("node", "agent", "coracle-wasi", ""),
-            ("common", "client", "coracle-wasi", "client must not depend on wasi"),
+            ("assembly", "agent", "coracle-wasi", ""),
+            ("runtime", "worker", "coracle-wasi", ""),
+            (
+                "network",
+                "gateway",
+                "coracle-wasi",
+                "gateway must not depend on wasi: runtime is above network",
+            ),
+            (
+                "cli",
+                "coracle",
+                "coracle-test-support",
+                "coracle must not depend on test-support: tests is above cli",
+            ),
+            ("apps", "build", "coracle-wasi", "build must not depend on wasi, even indirectly"),
             ("node", "kubelet", "coracle-wasi", "kubelet must not depend on engine, even indirectly"),
-            ("network", "routing", "coracle-util", "routing must not depend on util"),
+            ("network", "routing", "coracle-util", "routing is a pure crate and must not depend on util"),
             ("network", "routing", "tokio", "routing is a pure crate and must not depend on tokio"),
-            ("node", "agent", "clap", "agent is a library and must not depend on clap"),
+            ("assembly", "agent", "clap", "agent is a library and must not depend on clap"),
             ("cli", "coracle", "clap", ""),
             ("misc", "new", "tokio", "new is in the unknown group misc"),
         ] {
