@@ -14,7 +14,7 @@ jobs:
     # Each target runs for five minutes.
     timeout-minutes: 300
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
 
@@ -25,7 +25,7 @@ jobs:
           cargo +nightly install --locked cargo-fuzz
 
       - name: Restore the inputs of earlier runs
-        uses: actions/cache/restore@v5
+        uses: actions/cache/restore@v6
         with:
           path: fuzz/generated
           key: fuzz-${{ github.run_id }}
@@ -35,14 +35,14 @@ jobs:
 
       - name: Save the inputs for later runs
         if: ${{ !cancelled() }}
-        uses: actions/cache/save@v5
+        uses: actions/cache/save@v6
         with:
           path: fuzz/generated
           key: fuzz-${{ github.run_id }}-${{ github.run_attempt }}
 
       - name: Upload the findings
         if: failure()
-        uses: actions/upload-artifact@v5
+        uses: actions/upload-artifact@v7
         with:
           name: findings
           path: fuzz/artifacts

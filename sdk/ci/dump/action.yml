@@ -17,7 +17,7 @@ runs:
     # Even a failed dump contains the cluster log.
     - name: Upload the dump
       if: always() && env.CORACLE_CLUSTER != ''
-      uses: actions/upload-artifact@v5
+      uses: actions/upload-artifact@v7
       with:
         name: ${{ inputs.name }}
         path: ${{ runner.temp }}/coracle-dump
