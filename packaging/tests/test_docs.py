@@ -1,4 +1,4 @@
-"""Tests the site build and documented commands, and lints the scripts."""
+"""Tests the site build and documented commands."""
 
 import os
 import re
@@ -104,18 +104,3 @@ def test_kind_migration_guide(installed, home, monkeypatch):
         assert re.search(r"kind-control-plane +Ready", sh(example(guide, "## Create a cluster")))
     finally:
         sh("kind delete clusters --all")
-
-
-def test_python_is_formatted_and_has_no_lints():
-    for check in (["format", "--check"], ["check"]):
-        run(sys.executable, "-m", "ruff", *check, "--no-cache", "packaging", "sdk", cwd=ROOT)
-
-
-def test_workflows_have_no_lints():
-    require_tools("actionlint", "shellcheck")
-    run("actionlint", *ROOT.glob(".github/workflows/*.yml"), cwd=ROOT)
-
-
-def test_shell_scripts_have_no_lints():
-    require_tools("shellcheck")
-    run("shellcheck", "packaging/install.sh", cwd=ROOT)

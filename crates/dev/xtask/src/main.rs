@@ -11,6 +11,7 @@ mod features;
 mod fuzz;
 mod kubernetes;
 mod layers;
+mod lint;
 mod modules;
 mod purity;
 mod qualify;
@@ -44,6 +45,8 @@ enum Task {
     Test(test::Options),
     /// Run formatting checks, lints, architecture checks and tests
     Verify(verify::Verify),
+    /// Run the formatting checks, linters and type checkers, except Clippy for the workspace
+    Lint(lint::Lint),
     /// Format the code and apply Clippy's automatic fixes
     Fix,
     /// Run the Kubernetes conformance suite with the `e2e.test` binary on PATH
@@ -104,6 +107,7 @@ fn run_task() -> Result<()> {
     match Cli::parse().task {
         Task::Test(tests) => test::run(&root, &test::build(&root)?, &tests),
         Task::Verify(verify) => verify.run(&root),
+        Task::Lint(lint) => lint.run(&root),
         Task::Fix => fix(&root),
         Task::Conformance(conformance) => conformance.run(&root),
         Task::Qualify(qualify) => qualify.run(&root),
@@ -125,7 +129,7 @@ fn run_task() -> Result<()> {
 
 fn fix(root: &Path) -> Result<()> {
     cargo(root, &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"])?;
-    cargo(root, &["fmt", "--all"])
+    lint::format(root)
 }
 
 fn cargo(root: &Path, arguments: &[&str]) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Style checks that no lint covers: module docs, file length, hints, doctests, bindings, purity and the use of `kube::Api`.
+//! Style checks that no lint covers: module docs, file length, hints, doctests, purity and the use of `kube::Api`.
 
 use std::path::{Path, PathBuf};
 
@@ -21,50 +21,40 @@ const KUBE_API_USERS: [&str; 4] = [
 /// The code that may write hints into text: the renderer, and the test kit, which depends on no other Coracle crate.
 const HINT_RENDERERS: [&str; 2] = ["crates/common/hint/src/message.rs", "crates/testing/testkit/"];
 
-/// Checks every Rust file in the workspace, and that the tests named in [`THREAT_MODEL`] exist.
+/// Returns a message for each rule that a Rust file breaks. `name` is relative to the root of the checkout.
+pub fn check_source(name: &str, text: &str) -> Vec<String> {
+    [check_file, check_hints, check_doctests, crate::purity::check_file]
+        .iter()
+        .flat_map(|check| check(name, text))
+        .collect()
+}
+
+/// Checks that the tests named in [`THREAT_MODEL`] exist.
 ///
 /// # Errors
-/// Lists every file that breaks a rule.
-pub fn check(root: &Path) -> Result<()> {
+/// Lists those that do not.
+pub fn check_threat_model(root: &Path) -> Result<()> {
     let mut files = Vec::new();
     for directory in ["crates", "tests"] {
         collect(&root.join(directory), &mut files)?;
     }
-    let mut violations = Vec::new();
     let mut sources = Vec::new();
     for file in &files {
         let text =
             std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
-        let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
-        violations.extend(check_file(&name, &text));
-        violations.extend(check_hints(&name, &text));
-        violations.extend(check_doctests(&name, &text));
-        violations.extend(crate::bindings::check_file(&name, &text));
-        violations.extend(crate::purity::check_file(&name, &text));
         // A `mod.rs` takes the name of its directory.
         let named = if file.ends_with("mod.rs") { file.parent().unwrap_or(file) } else { file };
         let module = named.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         sources.push((module, text));
     }
 
-    let mut guest_files = Vec::new();
-    for directory in ["images", "languages", "wasm-samples"] {
-        collect(&root.join(directory), &mut guest_files)?;
-    }
-    for file in &guest_files {
-        let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
-        let text = std::fs::read_to_string(file).with_context(|| format!("failed to read {name}"))?;
-        violations.extend(crate::bindings::check_file(&name, &text));
-    }
-
     let threat_model = root.join(THREAT_MODEL);
     let text = std::fs::read_to_string(&threat_model)
         .with_context(|| format!("failed to read {}", threat_model.display()))?;
-    violations.extend(missing_tests(&text, &sources));
+    let violations = missing_tests(&text, &sources);
     if !violations.is_empty() {
         bail!("{}", violations.join("\n"));
     }
-    println!("tidy: {} files", files.len());
     Ok(())
 }
 

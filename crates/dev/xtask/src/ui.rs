@@ -1,4 +1,4 @@
-//! Builds and checks the web console in `ui/`, for the browser tests and for the license list of a release.
+//! Builds and tests the web console in `ui/`, for the browser tests and for the license list of a release.
 //! `crates/apps/console/build.rs` builds the copy that the binary embeds.
 
 use std::fs;
@@ -33,14 +33,12 @@ pub fn build(root: &Path) -> Result<()> {
     npm(&dir, &["run", "build"])
 }
 
-/// Checks types, lints and formatting, and runs the unit tests. Browser tests run with the binary's tests.
+/// Runs the unit tests. Browser tests run with the binary's tests.
 ///
 /// # Errors
-/// If a check or test fails.
-pub fn check(root: &Path) -> Result<()> {
-    let dir = root.join("ui");
-    npm(&dir, &["run", "check"])?;
-    npm(&dir, &["test"])
+/// If a test fails.
+pub fn test(root: &Path) -> Result<()> {
+    npm(&root.join("ui"), &["test"])
 }
 
 /// Runs `npm ci` in `dir` unless its lock file is already installed.

@@ -11,8 +11,8 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, anyhow, ensure};
 
 use crate::{
-    cargo, cargo_command, differential, features, installed, kubernetes, layers, modules, test, tidy, ui,
-    wasm,
+    cargo, cargo_command, differential, features, installed, kubernetes, layers, lint, modules, test, tidy,
+    ui, wasm,
 };
 
 /// What Clippy checks: everything, and then the agent-only binary. The second run also selects the whole workspace, so
@@ -45,7 +45,11 @@ impl Verify {
     /// # Errors
     /// Reports every step that failed.
     pub fn run(&self, root: &Path) -> Result<()> {
-        let mut steps = vec![Step::run("Repository checks", &|| check_repository(root))];
+        let deny_skips = std::env::args_os().any(|argument| argument == "--deny-skips");
+        let mut steps = vec![
+            Step::run("Repository checks", &|| check_repository(root)),
+            Step::run("Lints", &|| lint::check(root, deny_skips)),
+        ];
         if self.no_tests {
             steps.push(Step::run("Clippy", &|| clippy(root, &[])));
             steps.push(Step::run("Console", &|| check_console(root)));
@@ -104,8 +108,7 @@ fn report(steps: &[Step]) -> Result<()> {
 }
 
 fn check_repository(root: &Path) -> Result<()> {
-    cargo(root, &["fmt", "--all", "--check"])?;
-    tidy::check(root)?;
+    tidy::check_threat_model(root)?;
     layers::check(root)?;
     features::check(root)?;
     modules::check(root)?;
@@ -124,7 +127,7 @@ fn check_console(root: &Path) -> Result<()> {
         return Ok(());
     }
     ui::build(root)?;
-    ui::check(root)
+    ui::test(root)
 }
 
 /// Runs Clippy through `launcher`, which may be empty. Its messages become the error, so that they stay together.
