@@ -108,6 +108,23 @@ pub fn status_failure(status: &PodStatus, is_deleting: bool) -> Option<Failure> 
     all.min_by_key(|failure| failure.reason.rank())
 }
 
+/// Classifies one exit of a container by its termination reason and exit code. `None` if another container's exit
+/// caused it.
+///
+/// [`failure`] describes only the present, and ignores a container that the kubelet has just stopped. Use this function
+/// to count past exits too. The caller decides whether the container was meant to complete.
+#[must_use]
+pub fn classify_exit(termination_reason: Option<&str>, exit_code: i32) -> Option<FailureReason> {
+    match termination_reason {
+        Some(reason::RESTARTING_ALL_CONTAINERS) => None,
+        Some(reason::CONTAINER_STATUS_UNKNOWN | reason::RUNTIME_RESTARTED) => {
+            Some(FailureReason::Interrupted)
+        }
+        _ if exit_code == 0 => Some(FailureReason::Completed),
+        _ => Some(FailureReason::Crashed),
+    }
+}
+
 /// Whether the pod's [`TRIGGERS_WORKING`] condition is true.
 #[must_use]
 pub fn has_working_triggers(pod: &Pod) -> bool {
@@ -229,12 +246,7 @@ fn waiting_failure(
 }
 
 fn exit_failure(exit: &ContainerStateTerminated) -> Option<Failure> {
-    let reason = match exit.reason.as_deref() {
-        Some(reason::RESTARTING_ALL_CONTAINERS) => return None,
-        Some(reason::CONTAINER_STATUS_UNKNOWN | reason::RUNTIME_RESTARTED) => FailureReason::Interrupted,
-        _ if exit.exit_code == 0 => FailureReason::Completed,
-        _ => FailureReason::Crashed,
-    };
+    let reason = classify_exit(exit.reason.as_deref(), exit.exit_code)?;
 
     let cause = exit.message.as_ref().or(exit.reason.as_ref());
     let cause = cause.and_then(|text| text.lines().next()).unwrap_or("no reason");
