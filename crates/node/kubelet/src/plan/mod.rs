@@ -23,7 +23,7 @@
 //! | [`stage`] | what does a container on a fake node simulate? |
 //! | [`static_pod`] | which pod does a static manifest define? |
 //! | [`unsupported`] | which unsupported features does a pod request? |
-//! | [`update`] | does the new version of a DaemonSet's pod work? |
+//! | [`update`] | which version of a DaemonSet's pod runs on a device? |
 //! | [`patch`] | which patch brings the stored status up to date? |
 //!
 //! Invariant: nothing here reads a clock, a file or a socket. Times are arguments, and a

@@ -59,11 +59,8 @@ impl Deferral {
     }
 }
 
-/// Defers a replacement that is being prepared, if the disk requires that. Returns whether it did.
+/// Defers a replacement that [can wait](crate::plan::update::can_defer), if the disk requires that. Returns whether it did.
 pub(super) fn check(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState) -> bool {
-    if state.memory.eviction.is_some() {
-        return false;
-    }
     let Some(cause) = find_cause(workers, state) else { return false };
 
     let message = format!("The previous version keeps running until there is disk space: {cause}");

@@ -322,7 +322,7 @@ async fn execute_plan(
     let stops = next.actions.iter().any(|action| matches!(action, Action::StopContainers(_)));
     let probed =
         (stops && state.is_terminating() && !state.memory.probes.is_empty()).then(|| Box::new(state.clone()));
-    let deadline = state.update.deadline();
+    let deadline = update::deadline(state);
     // The purpose of a pod delay is that clients see the interim status.
     let pod_delay = workers.config.settings.pod_delay;
     let interim_delay = if pod_delay.is_zero() { INTERIM_DELAY } else { INTERIM_DELAY.min(pod_delay / 2) };

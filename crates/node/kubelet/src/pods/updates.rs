@@ -70,7 +70,7 @@ impl Updates {
         exists: impl Fn(&str) -> bool,
     ) -> io::Result<()> {
         let _writing = self.writing.lock().await;
-        let is_switch = phase == Phase::Trial(0);
+        let is_switch = phase.is_switch();
         let mut next = self.stored.lock().clone();
         // Other phases are also set at startup, before all pods are known.
         if is_switch {
