@@ -19,9 +19,23 @@ pub struct Difference {
     pub path: String,
     /// What Kubernetes has there. `null` also stands for a missing value.
     pub expected: Value,
-    pub is_wording: bool,
+    /// What Coracle has there.
+    pub actual: Value,
+    pub subject: Subject,
     /// The values of Kubernetes and Coracle, for people.
     shown: [String; 2],
+}
+
+/// The part of an observation that differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// The status code of an outcome.
+    Code,
+    /// The message or the warnings of an outcome.
+    Wording,
+    /// The object of an outcome, apart from its `managedFields`.
+    Object,
+    Other,
 }
 
 /// How often both servers rejected a request.
@@ -36,16 +50,20 @@ pub struct Rejections {
 /// Returns the differences, and adds to `rejections`.
 pub fn compare(kubernetes: &Value, coracle: &Value, rejections: &mut Rejections) -> Vec<Difference> {
     let mut comparison = Comparison { differences: Vec::new(), rejections };
-    comparison.values("", kubernetes, coracle);
+    comparison.values("", kubernetes, coracle, Subject::Other);
     comparison.differences
 }
 
 impl Difference {
+    pub fn is_wording(&self) -> bool {
+        self.subject == Subject::Wording
+    }
+
     /// A key that is equal for differences that probably have the same cause. It omits indexes, values, and the path to
     /// a pod template.
     pub fn class(&self) -> String {
         let mut class = self.path.clone();
-        if self.is_wording || self.path.ends_with("/code") {
+        if self.is_wording() || self.path.ends_with("/code") {
             // Only the parts that differ matter, and an error can list several causes.
             let [kubernetes, coracle] = self.shown.each_ref().map(|text| causes(text));
             class.extend(kubernetes.symmetric_difference(&coracle).take(2).map(String::as_str));
@@ -100,17 +118,17 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    fn values(&mut self, path: &str, kubernetes: &Value, coracle: &Value) {
+    fn values(&mut self, path: &str, kubernetes: &Value, coracle: &Value, subject: Subject) {
         let is_outcome = kubernetes["code"].is_number() && coracle["code"].is_number();
         if is_outcome && kubernetes["code"] != coracle["code"] {
             let shown = [kubernetes, coracle].map(|outcome| {
                 format!("{} {}", outcome["code"], outcome["message"].as_str().unwrap_or_default())
             });
-            let expected = kubernetes["code"].clone();
             self.differences.push(Difference {
                 path: format!("{path}/code"),
-                expected,
-                is_wording: false,
+                expected: kubernetes["code"].clone(),
+                actual: coracle["code"].clone(),
+                subject: Subject::Code,
                 shown,
             });
             return;
@@ -126,31 +144,39 @@ impl Comparison<'_> {
             (Value::Object(left), Value::Object(right)) => {
                 for name in left.keys().chain(right.keys()).collect::<BTreeSet<_>>() {
                     let path = format!("{path}/{}", name.replace('~', "~0").replace('/', "~1"));
-                    if is_outcome && ["message", "warnings"].contains(&name.as_str()) {
-                        self.leaves(&path, &kubernetes[name], &coracle[name], true);
+                    let subject = match name.as_str() {
+                        "message" | "warnings" if is_outcome => Subject::Wording,
+                        "object" if is_outcome => Subject::Object,
+                        "managedFields" => Subject::Other,
+                        _ => subject,
+                    };
+                    if subject == Subject::Wording {
+                        self.leaves(&path, &kubernetes[name], &coracle[name], subject);
                     } else {
-                        self.values(&path, &kubernetes[name], &coracle[name]);
+                        self.values(&path, &kubernetes[name], &coracle[name], subject);
                     }
                 }
             }
             (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {
                 for (index, (left, right)) in left.iter().zip(right).enumerate() {
                     let known = self.differences.len();
-                    self.values(&format!("{path}/{index}"), left, right);
-                    if path.ends_with("/steps") && self.differences[known..].iter().any(|new| !new.is_wording)
+                    self.values(&format!("{path}/{index}"), left, right, subject);
+                    if path.ends_with("/steps")
+                        && self.differences[known..].iter().any(|new| !new.is_wording())
                     {
                         break;
                     }
                 }
             }
-            _ => self.leaves(path, kubernetes, coracle, false),
+            _ => self.leaves(path, kubernetes, coracle, subject),
         }
     }
 
-    fn leaves(&mut self, path: &str, kubernetes: &Value, coracle: &Value, is_wording: bool) {
+    fn leaves(&mut self, path: &str, kubernetes: &Value, coracle: &Value, subject: Subject) {
         if kubernetes == coracle {
             return;
         }
+        let is_wording = subject == Subject::Wording;
         let shown =
             [kubernetes, coracle].map(|value| if is_wording { wording(value) } else { value.to_string() });
         if shown[0] == shown[1] {
@@ -159,7 +185,8 @@ impl Comparison<'_> {
         self.differences.push(Difference {
             path: path.to_owned(),
             expected: kubernetes.clone(),
-            is_wording,
+            actual: coracle.clone(),
+            subject,
             shown,
         });
     }
@@ -189,7 +216,7 @@ mod tests {
             ),
         ] {
             let found = compare(&kubernetes, &coracle, &mut Rejections::default());
-            let found: Vec<_> = found.iter().map(|found| (found.path.as_str(), found.is_wording)).collect();
+            let found: Vec<_> = found.iter().map(|found| (found.path.as_str(), found.is_wording())).collect();
             assert_eq!(found, expected, "{kubernetes} {coracle}");
         }
     }

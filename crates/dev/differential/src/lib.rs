@@ -1,8 +1,8 @@
 //! Differential tests that send generated inputs to Kubernetes and to Coracle.
 //!
 //! Each `suite` generates cases, and observes how a `cluster` handles one. The `search` compares the observations of
-//! both clusters, and shrinks a case for each `difference` that is not `accepted`. Recorded cases are `regressions`,
-//! which need only Coracle.
+//! both clusters, and shrinks a case for each `difference` that is not `accepted`. Its `severity` decides whether
+//! the run fails. Recorded cases are `regressions`, which need only Coracle.
 #![cfg(target_os = "linux")]
 
 mod accepted;
@@ -17,6 +17,7 @@ mod regressions;
 mod scene;
 mod scheduler;
 mod search;
+mod severity;
 mod suite;
 
 use std::path::PathBuf;
@@ -27,6 +28,9 @@ use clap::ValueEnum as _;
 use crate::suite::Suite;
 
 /// Send generated inputs to Kubernetes and to Coracle, and report the differences
+///
+/// With seed 1, every difference fails the run. With other seeds, a difference fails it only if Coracle accepts or
+/// stores what Kubernetes rejects, or if controllers settle differently.
 #[derive(clap::Parser)]
 #[command(name = "cargo xtask differential")]
 pub struct Options {
@@ -85,7 +89,7 @@ enum SuiteName {
 /// Runs the selected suites.
 ///
 /// # Errors
-/// If there is a difference that is not accepted, or a cluster fails.
+/// If a difference fails the run, or a cluster fails.
 pub fn run(options: &Options) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut differences = 0;
@@ -108,7 +112,7 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Returns the number of differences.
+/// Returns the number of differences that fail the run.
 async fn run_suite<S: Suite>(options: &Options) -> Result<usize> {
     if options.replay {
         Box::pin(regressions::replay::<S>(options)).await

@@ -1,9 +1,11 @@
 //! Runs the generated cases of a suite on both clusters, and reports one small case for each class of difference.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
+use coracle_hint::Message;
 use futures::future::try_join;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use proptest::strategy::{BoxedStrategy, Strategy as _, ValueTree};
@@ -13,6 +15,7 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::difference::{Difference, Rejections, compare};
+use crate::severity::Severity;
 use crate::suite::{REPRODUCTIONS, Suite};
 use crate::{Options, accepted, regressions};
 
@@ -29,11 +32,20 @@ struct Search<'a> {
 #[derive(Default)]
 struct Findings {
     cases: usize,
-    classes: BTreeSet<String>,
+    /// Whether it fails the run, and its class, for each reported difference. One that is tolerated must not hide one
+    /// that fails.
+    classes: BTreeSet<(bool, String)>,
     rejections: Rejections,
 }
 
-/// Returns the number of classes of differences.
+/// A difference that is not accepted.
+#[derive(PartialEq)]
+struct Finding {
+    difference: Difference,
+    severity: Severity,
+}
+
+/// Returns the number of classes of differences that fail the run.
 pub async fn run<S: Suite>(options: &Options) -> Result<usize> {
     let kubernetes = Cluster::kubernetes(S::COMPONENTS).await?;
     let coracle = Cluster::coracle(&options.binary, S::COMPONENTS, &kubernetes.version).await?;
@@ -56,16 +68,17 @@ pub async fn run<S: Suite>(options: &Options) -> Result<usize> {
     }
 
     let Findings { cases, classes, rejections } = findings;
+    let failures = classes.iter().filter(|(fails, _)| *fails).count();
     println!(
-        "{}: {} differences in {cases} cases, with seeds {first_seed} to {seed}, in {} s. Of {} errors, {} are identical, and {} apart from the objects that they quote.",
+        "{}: {failures} failing and {} tolerated differences in {cases} cases, with seeds {first_seed} to {seed}, in {} s. Of {} errors, {} are identical, and {} apart from the objects that they quote.",
         S::NAME,
-        classes.len(),
+        classes.len() - failures,
         started_at.elapsed().as_secs(),
         rejections.total,
         rejections.with_same_message,
         rejections.with_same_wording,
     );
-    Ok(classes.len())
+    Ok(failures)
 }
 
 impl Search<'_> {
@@ -88,25 +101,25 @@ impl Search<'_> {
 
         let runs = trees.iter().map(async |tree| {
             let mut rejections = Rejections::default();
-            let differences = self.differences::<S>(&tree.current(), &mut rejections).await?;
-            anyhow::Ok((differences, rejections))
+            let found = self.find::<S>(&tree.current(), &mut rejections).await?;
+            anyhow::Ok((found, rejections))
         });
         let results: Vec<_> = stream::iter(runs).buffered(S::CONCURRENCY).try_collect().await?;
 
-        for (tree, (differences, rejections)) in trees.into_iter().zip(results) {
+        for (tree, (found, rejections)) in trees.into_iter().zip(results) {
             findings.cases += 1;
             findings.rejections.total += rejections.total;
             findings.rejections.with_same_message += rejections.with_same_message;
             findings.rejections.with_same_wording += rejections.with_same_wording;
 
-            // Wording matters least, and a case is shrunk for only one difference.
-            let first = differences.into_iter().min_by_key(|difference| difference.is_wording);
-            if let Some(difference) = first
-                && !findings.classes.contains(&difference.class())
+            // A case is shrunk for only one difference.
+            let worst = found.into_iter().min_by_key(|finding| Reverse(finding.severity));
+            if let Some(finding) = worst
+                && !findings.classes.contains(&finding.class(seed))
             {
-                let (case, difference) = self.shrink::<S>(tree, difference).await?;
-                if findings.classes.insert(difference.class()) {
-                    self.report::<S>(seed, &case, &difference)?;
+                let (case, finding) = self.shrink::<S>(tree, finding).await?;
+                if findings.classes.insert(finding.class(seed)) {
+                    self.report::<S>(seed, &case, &finding)?;
                 }
             }
         }
@@ -114,11 +127,7 @@ impl Search<'_> {
     }
 
     /// Returns the differences that are to be reported.
-    async fn differences<S: Suite>(
-        &self,
-        case: &S::Case,
-        rejections: &mut Rejections,
-    ) -> Result<Vec<Difference>> {
+    async fn find<S: Suite>(&self, case: &S::Case, rejections: &mut Rejections) -> Result<Vec<Finding>> {
         let mut differences = self.run_case::<S>(case, S::observe, rejections).await?;
         if !S::DEPENDS_ON_TIMING {
             return Ok(differences);
@@ -142,7 +151,7 @@ impl Search<'_> {
         case: &S::Case,
         observe: impl AsyncFn(&Cluster, &S::Case) -> Result<Value>,
         rejections: &mut Rejections,
-    ) -> Result<Vec<Difference>> {
+    ) -> Result<Vec<Finding>> {
         let kubernetes = async { observe(&self.kubernetes, case).await.context("Kubernetes failed") };
         let coracle = async { observe(&self.coracle, case).await.context("Coracle failed") };
         let input = serde_json::to_string(case)?;
@@ -154,29 +163,29 @@ impl Search<'_> {
         differences.retain(|difference| {
             let report = format!("{} {} {difference} Case: {input}", S::NAME, S::label(case));
             let report = report.split_whitespace().collect::<Vec<_>>().join(" ");
-            (self.options.messages || !difference.is_wording) && !self.accepted.is_match(&report)
+            (self.options.messages || !difference.is_wording()) && !self.accepted.is_match(&report)
         });
-        Ok(differences)
+
+        let classify = |difference: Difference| Finding {
+            severity: Severity::of::<S>(&difference, &kubernetes),
+            difference,
+        };
+        Ok(differences.into_iter().map(classify).collect())
     }
 
     /// Returns the smallest case that still has a difference of the same severity.
-    async fn shrink<S: Suite>(
-        &self,
-        mut tree: Tree<S>,
-        difference: Difference,
-    ) -> Result<(S::Case, Difference)> {
-        let mut smallest = (tree.current(), difference);
+    async fn shrink<S: Suite>(&self, mut tree: Tree<S>, finding: Finding) -> Result<(S::Case, Finding)> {
+        let severity = finding.severity;
+        let mut smallest = (tree.current(), finding);
         let mut has_candidate = tree.simplify();
         for _ in 0..S::SHRINK_STEPS_MAX {
             if !has_candidate {
                 break;
             }
             let case = tree.current();
-            let differences = self.differences::<S>(&case, &mut Rejections::default()).await?;
-            if let Some(found) =
-                differences.into_iter().find(|found| found.is_wording == smallest.1.is_wording)
-            {
-                smallest = (case, found);
+            let found = self.find::<S>(&case, &mut Rejections::default()).await?;
+            if let Some(finding) = found.into_iter().find(|finding| finding.severity == severity) {
+                smallest = (case, finding);
                 has_candidate = tree.simplify();
             } else {
                 has_candidate = tree.complicate();
@@ -185,16 +194,35 @@ impl Search<'_> {
         Ok(smallest)
     }
 
-    fn report<S: Suite>(&self, seed: u64, case: &S::Case, difference: &Difference) -> Result<()> {
+    fn report<S: Suite>(&self, seed: u64, case: &S::Case, finding: &Finding) -> Result<()> {
+        let Finding { difference, severity } = finding;
+        let suite = S::NAME;
+        let label = S::label(case);
         let input = serde_json::to_string(case)?;
-        println!(
-            "{} {} {difference}\n    Case:       {input}\n    Seed:       {seed}",
-            S::NAME,
-            S::label(case)
-        );
+        let verdict = match severity {
+            Severity::Blocking => "blocks a release",
+            _ if severity.fails(seed) => "fails, because the seed is recorded",
+            _ => "tolerated, because the seed is new",
+        };
+        let mut report = Message::new(format!(
+            "{suite} {label} {difference}\n    Case:       {input}\n    Seed:       {seed}\n    Verdict:    {verdict}"
+        ));
+
         if self.options.record {
             regressions::record::<S>(&self.kubernetes.version, case, difference)?;
+        } else {
+            let messages = if difference.is_wording() { " --messages" } else { "" };
+            report = report.hint(format!(
+                "to save it as a regression test, run `cargo xtask differential {suite} --seed {seed}{messages} --record`"
+            ));
         }
+        println!("{}", report.lines());
         Ok(())
+    }
+}
+
+impl Finding {
+    fn class(&self, seed: u64) -> (bool, String) {
+        (self.severity.fails(seed), self.difference.class())
     }
 }

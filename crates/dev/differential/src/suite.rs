@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::difference::Difference;
 
 /// How often a case that [depends on timing](Suite::DEPENDS_ON_TIMING) must differ again.
 pub const REPRODUCTIONS: usize = 3;
@@ -53,4 +54,10 @@ pub trait Suite {
 
     /// Copies the parts of an observation that Kubernetes chose at random to that of Coracle.
     fn ignore_chance(_kubernetes: &Value, _coracle: &mut Value) {}
+
+    /// Whether a difference blocks a release, although it is neither a request that only Coracle accepts nor a value
+    /// that only Coracle stores. The second argument is the whole observation of Kubernetes.
+    fn blocks_release(_difference: &Difference, _kubernetes: &Value) -> bool {
+        false
+    }
 }

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use self::script::{SUBJECTS, Subject};
 use crate::cluster::Cluster;
+use crate::difference::Difference;
 use crate::scene::{items, name_of};
 use crate::suite::Suite;
 
@@ -75,6 +76,10 @@ impl Suite for Controllers {
 
     async fn observe_patiently(cluster: &Cluster, case: &Case) -> Result<Value> {
         run::observe(cluster, case, 2 * QUIET).await
+    }
+
+    fn blocks_release(_difference: &Difference, _kubernetes: &Value) -> bool {
+        true
     }
 }
 

@@ -17,7 +17,9 @@ use serde_json::{Value, json};
 use super::webhook::{self, HttpResponse, Reply, Scripts};
 use super::{DEFINITIONS, add_second_version, definition, grammar, remove_managers};
 use crate::cluster::{APPLY, Cluster, JSON, MERGE_PATCH, Response};
+use crate::difference::Difference;
 use crate::normalize::normalize;
+use crate::severity::is_success;
 use crate::suite::Suite;
 
 /// The collection and the object of each subject. `NAMESPACE` stands for the namespace of a case.
@@ -163,6 +165,11 @@ impl Suite for Admission {
         ]);
         let steps = GENERATED_NAME.replace_all(&steps.to_string(), "generated").parse::<Value>()?;
         Ok(normalize(json!({"steps": steps})))
+    }
+
+    /// The stored object differs after a request that Kubernetes has rejected.
+    fn blocks_release(difference: &Difference, kubernetes: &Value) -> bool {
+        difference.path.starts_with("/steps/2/") && !is_success(&kubernetes["steps"][0]["outcome"]["code"])
     }
 }
 

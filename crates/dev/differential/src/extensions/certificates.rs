@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 use super::grammar;
 use super::webhook::{HttpResponse, Reply, Server};
 use crate::cluster::{Cluster, JSON};
+use crate::difference::Difference;
 use crate::suite::Suite;
 
 const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
@@ -22,6 +23,8 @@ const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwe
 const SERVICE_NAME: &str = "hook.certificates.svc";
 /// An object identifier that is reserved for examples (RFC 5612).
 const UNKNOWN_EXTENSION: [u64; 8] = [1, 3, 6, 1, 4, 1, 32473, 1];
+/// The status which shows that the webhook was reached. Otherwise, it is 500.
+const DENIED: u16 = 400;
 
 pub struct Certificates;
 
@@ -121,9 +124,13 @@ impl Suite for Certificates {
         outcome["message"] = message.replace(&format!(":{}", server.port), ":PORT").into();
         Ok(outcome)
     }
+
+    /// Only Coracle has trusted the certificates.
+    fn blocks_release(difference: &Difference, _kubernetes: &Value) -> bool {
+        difference.path == "/code" && difference.actual == DENIED
+    }
 }
 
-/// The status 400 shows that the webhook was reached, and 500 that it was not.
 fn deny(_uri: &http::Uri, review: Value) -> Result<HttpResponse> {
     Reply::default().to(&review, json!({"allowed": false}))
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{DEFINITIONS, definition, grammar, remove_managers};
 use crate::cluster::{APPLY, Cluster, JSON, MERGE_PATCH, Response};
+use crate::difference::Difference;
 use crate::suite::Suite;
 
 const GRAMMAR: &str = concat!(include_str!("resources.grammar"), include_str!("schemas.grammar"));
@@ -31,6 +32,8 @@ struct Widget<'a> {
     cluster: &'a Cluster,
     group: String,
     version: Value,
+    /// How many of the requests that write the CRD and create the object were accepted.
+    prepared: u32,
 }
 
 impl Suite for Resources {
@@ -55,10 +58,15 @@ impl Suite for Resources {
 
     async fn observe(cluster: &Cluster, case: &Case) -> Result<Value> {
         let group = format!("{}.example.com", cluster.unique_name());
-        let mut widget = Widget { cluster, group, version: Value::Null };
+        let mut widget = Widget { cluster, group, version: Value::Null, prepared: 0 };
         let outcomes = widget.run(case).await?;
         cluster.delete(&format!("{DEFINITIONS}/widgets.{}", widget.group)).await?;
-        Ok(json!({"steps": outcomes}))
+        Ok(json!({"prepared": widget.prepared, "steps": outcomes}))
+    }
+
+    /// Only Coracle has accepted the schema, or the object.
+    fn blocks_release(difference: &Difference, _kubernetes: &Value) -> bool {
+        difference.path == "/prepared" && difference.actual.as_u64() > difference.expected.as_u64()
     }
 }
 
@@ -69,6 +77,8 @@ impl Widget<'_> {
         if !self.cluster.send(Method::POST, DEFINITIONS, JSON, &first).await?.is_success() {
             return Ok(vec!["invalid schema".into()]);
         }
+        self.prepared += 1;
+
         // Kubernetes delays a POST to a new CRD by two seconds, but not a patch.
         self.wait_for_revision(1).await?;
         let created = self.apply("a", "").await?;
@@ -76,6 +86,7 @@ impl Widget<'_> {
         if !created.is_success() {
             return Ok(vec![created.outcome()]);
         }
+        self.prepared += 1;
 
         let mut outcomes = Vec::new();
         if case.is_ratcheted {
@@ -86,6 +97,7 @@ impl Widget<'_> {
             if !self.cluster.send(Method::PATCH, &path, MERGE_PATCH, &patch).await?.is_success() {
                 return Ok(vec!["invalid schema".into()]);
             }
+            self.prepared += 1;
             self.wait_for_revision(2).await?;
         }
         for value in &case.values {

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, JSON};
 use crate::controllers::Controllers;
+use crate::difference::Difference;
 use crate::scene::{Scene, condition, is_deleting, merge, name_of, text};
 use crate::suite::Suite;
 
@@ -108,6 +109,10 @@ impl Suite for Scheduler {
         if kubernetes["chosen"].as_array().is_some_and(|nodes| nodes.len() > 1) {
             coracle["chosen"] = kubernetes["chosen"].clone();
         }
+    }
+
+    fn blocks_release(_difference: &Difference, _kubernetes: &Value) -> bool {
+        true
     }
 }
 
