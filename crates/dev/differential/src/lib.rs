@@ -13,6 +13,7 @@ mod extensions;
 mod normalize;
 mod objects;
 mod patches;
+mod queue;
 mod regressions;
 mod scene;
 mod scheduler;
@@ -20,12 +21,19 @@ mod search;
 mod severity;
 mod suite;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
+use coracle_hint::Message;
 
 use crate::suite::Suite;
+
+/// The default of `--jobs`, for each CPU. A suite spends much of its time waiting for clusters to start and to settle.
+const SUITES_PER_CPU: usize = 2;
 
 /// Send generated inputs to Kubernetes and to Coracle, and report the differences
 ///
@@ -43,9 +51,12 @@ pub struct Options {
     /// The first seed [default: a random one]
     #[arg(long)]
     seed: Option<u64>,
-    /// Continue with the following seeds for this long, divided among the suites
+    /// Continue with the following seeds for this long in total
     #[arg(long, value_name = "SECONDS", default_value = "0")]
     duration: u64,
+    /// Number of suites to run at once [default: twice the number of CPUs]
+    #[arg(long, value_name = "N")]
+    jobs: Option<NonZeroUsize>,
     /// Run only the cases whose label, such as a kind, matches this regular expression
     #[arg(long, value_name = "PATTERN")]
     filter: Option<regex::Regex>,
@@ -60,16 +71,17 @@ pub struct Options {
     replay: bool,
 }
 
-#[derive(Clone, Copy, clap::ValueEnum)]
+// Suites start in this order. Those that wait longest or have the most cases come first.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum SuiteName {
-    /// Create and update mutated objects of every built-in kind
-    Objects,
-    /// Apply and patch an object as several field managers
-    Patches,
     /// Scale, edit, suspend and delete workloads, with a scripted kubelet
     Controllers,
+    /// Create and update mutated objects of every built-in kind
+    Objects,
     /// Place a pod on generated nodes
     Scheduler,
+    /// Apply and patch an object as several field managers
+    Patches,
     /// Install CRDs with generated schemas
     Definitions,
     /// Compile and evaluate generated CEL rules
@@ -86,47 +98,103 @@ enum SuiteName {
     Openapi,
 }
 
-/// Runs the selected suites.
+/// Runs the selected suites, each on its own thread and with its own clusters.
 ///
 /// # Errors
 /// If a difference fails the run, or a cluster fails.
 pub fn run(options: &Options) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let results = queue::run(&options.suites(), options.jobs(), |name| name.run(options));
+
     let mut differences = 0;
-    for name in options.suites() {
-        differences += match name {
-            SuiteName::Objects => runtime.block_on(run_suite::<objects::Objects>(options))?,
-            SuiteName::Patches => runtime.block_on(run_suite::<patches::Patches>(options))?,
-            SuiteName::Controllers => runtime.block_on(run_suite::<controllers::Controllers>(options))?,
-            SuiteName::Scheduler => runtime.block_on(run_suite::<scheduler::Scheduler>(options))?,
-            SuiteName::Definitions => runtime.block_on(run_suite::<extensions::Definitions>(options))?,
-            SuiteName::Rules => runtime.block_on(run_suite::<extensions::Rules>(options))?,
-            SuiteName::Resources => runtime.block_on(run_suite::<extensions::Resources>(options))?,
-            SuiteName::Admission => runtime.block_on(run_suite::<extensions::Admission>(options))?,
-            SuiteName::Conversion => runtime.block_on(run_suite::<extensions::Conversion>(options))?,
-            SuiteName::Certificates => runtime.block_on(run_suite::<extensions::Certificates>(options))?,
-            SuiteName::Openapi => runtime.block_on(run_suite::<extensions::OpenApi>(options))?,
-        };
+    let mut errors = Vec::new();
+    for result in results {
+        match result {
+            Ok(count) => differences += count,
+            Err(error) => errors.push(error),
+        }
+    }
+
+    if let Some(last) = errors.pop() {
+        for error in errors {
+            eprintln!("Error: {}", Message::from_error(&*error).lines());
+        }
+        return Err(last);
     }
     ensure!(differences == 0, "found {differences} differences from Kubernetes");
     Ok(())
 }
 
-/// Returns the number of differences that fail the run.
-async fn run_suite<S: Suite>(options: &Options) -> Result<usize> {
-    if options.replay {
-        Box::pin(regressions::replay::<S>(options)).await
-    } else {
-        Box::pin(search::run::<S>(options)).await
+impl SuiteName {
+    /// Returns the number of differences that fail the run.
+    fn run(self, options: &Options) -> Result<usize> {
+        match self {
+            Self::Controllers => run_suite::<controllers::Controllers>(options),
+            Self::Objects => run_suite::<objects::Objects>(options),
+            Self::Scheduler => run_suite::<scheduler::Scheduler>(options),
+            Self::Patches => run_suite::<patches::Patches>(options),
+            Self::Definitions => run_suite::<extensions::Definitions>(options),
+            Self::Rules => run_suite::<extensions::Rules>(options),
+            Self::Resources => run_suite::<extensions::Resources>(options),
+            Self::Admission => run_suite::<extensions::Admission>(options),
+            Self::Conversion => run_suite::<extensions::Conversion>(options),
+            Self::Certificates => run_suite::<extensions::Certificates>(options),
+            Self::Openapi => run_suite::<extensions::OpenApi>(options),
+        }
     }
 }
 
+fn run_suite<S: Suite>(options: &Options) -> Result<usize> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = if options.replay {
+        runtime.block_on(Box::pin(regressions::replay::<S>(options)))
+    } else {
+        runtime.block_on(Box::pin(search::run::<S>(options)))
+    };
+    result.with_context(|| format!("failed to run the suite {}", S::NAME))
+}
+
 impl Options {
-    fn suites(&self) -> &[SuiteName] {
-        if self.suites.is_empty() { SuiteName::value_variants() } else { &self.suites }
+    /// Returns each selected suite once, in the order in which they start.
+    fn suites(&self) -> Vec<SuiteName> {
+        let all = SuiteName::value_variants().iter().copied();
+        all.filter(|name| self.suites.is_empty() || self.suites.contains(name)).collect()
+    }
+
+    fn jobs(&self) -> usize {
+        let cpus = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        self.jobs.map_or(cpus * SUITES_PER_CPU, NonZeroUsize::get)
+    }
+
+    /// How long each suite continues with further seeds, so that all of them together take `--duration`.
+    fn duration_per_suite(&self) -> Duration {
+        let rounds = self.suites().len().div_ceil(self.jobs());
+        Duration::from_secs(self.duration / rounds as u64)
     }
 
     fn selects(&self, label: &str) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.is_match(label))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[test]
+    fn suites_that_cannot_run_at_once_share_the_duration() {
+        for (arguments, seconds) in [
+            ("--jobs=1 objects", 600),
+            ("--jobs=1 objects objects", 600),
+            ("--jobs=1 objects rules patches", 200),
+            ("--jobs=2 objects rules patches", 300),
+            ("--jobs=4 objects rules patches", 600),
+            ("--jobs=4", 200),
+        ] {
+            let line = format!("differential --binary=coracle --duration=600 {arguments}");
+            let options = Options::parse_from(line.split(' '));
+            assert_eq!(options.duration_per_suite().as_secs(), seconds, "{arguments}");
+        }
     }
 }

@@ -85,8 +85,10 @@ async fn passes<S: Suite>(
     }
     let actual = observation.pointer(path).unwrap_or(&Value::Null);
     if actual != expected {
-        println!("{location} {path}\n    Kubernetes: {expected}\n    Coracle:    {actual}");
-        println!("    Case:       {}", serde_json::to_string(case)?);
+        let input = serde_json::to_string(case)?;
+        println!(
+            "{location} {path}\n    Kubernetes: {expected}\n    Coracle:    {actual}\n    Case:       {input}"
+        );
     }
     Ok(actual == expected)
 }

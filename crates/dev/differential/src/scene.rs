@@ -17,6 +17,10 @@ use crate::cluster::{Cluster, JSON, MERGE_PATCH, Response};
 
 /// A Node without a heartbeat for 50 seconds is not ready.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
+/// How many times the duration of one write a controller gets to react, after a silence.
+const WRITES_PER_REACTION: u32 = 4;
+/// The longest that this extends a silence. A case that is observed too early differs, and runs again.
+const REACTION_MAX: Duration = Duration::from_secs(2);
 
 /// Each kind, and its collection. `*` stands for the namespace.
 const COLLECTIONS: [(&str, &str); 20] = [
@@ -130,6 +134,25 @@ impl<'a> Scene<'a> {
             self.objects.insert(key, object.clone());
         }
         Ok(Some(object))
+    }
+
+    /// Like [`Self::next_change`], for callers that infer from `None` that the controllers have finished.
+    ///
+    /// A cluster on a busy machine can be silent because it is stalled. After `quiet`, this therefore waits for a write
+    /// to complete, and then for longer the slower that write was.
+    pub async fn next_change_unless_settled(&mut self, quiet: Duration) -> Result<Option<Value>> {
+        if let Some(object) = self.next_change(quiet).await? {
+            return Ok(Some(object));
+        }
+
+        let path = format!("/api/v1/namespaces/{}", self.namespace);
+        let patch = json!({"metadata": {"annotations": {"probed-at": Timestamp::now().to_string()}}});
+        let started_at = Instant::now();
+        let response = self.cluster.send(Method::PATCH, &path, MERGE_PATCH, &patch).await?;
+        response.success().context("failed to annotate the namespace")?;
+
+        let reaction = WRITES_PER_REACTION * started_at.elapsed();
+        self.next_change(reaction.min(REACTION_MAX)).await
     }
 
     pub fn objects(&self) -> impl Iterator<Item = &Value> {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, anyhow};
 use coracle_hint::Message;
@@ -48,14 +48,20 @@ struct Finding {
 /// Returns the number of classes of differences that fail the run.
 pub async fn run<S: Suite>(options: &Options) -> Result<usize> {
     let kubernetes = Cluster::kubernetes(S::COMPONENTS).await?;
-    let coracle = Cluster::coracle(&options.binary, S::COMPONENTS, &kubernetes.version).await?;
-    S::prepare(&kubernetes).await.context("failed to prepare Kubernetes")?;
-    S::prepare(&coracle).await.context("failed to prepare Coracle")?;
-    let strategy = S::cases(&kubernetes).await?;
+    let prepare_kubernetes = async {
+        S::prepare(&kubernetes).await.context("failed to prepare Kubernetes")?;
+        S::cases(&kubernetes).await
+    };
+    let start_coracle = async {
+        let coracle = Cluster::coracle(&options.binary, S::COMPONENTS, &kubernetes.version).await?;
+        S::prepare(&coracle).await.context("failed to prepare Coracle")?;
+        anyhow::Ok(coracle)
+    };
+    let (strategy, coracle) = try_join(prepare_kubernetes, start_coracle).await?;
     let search = Search { options, kubernetes, coracle, accepted: accepted::patterns()? };
 
     let started_at = Instant::now();
-    let duration = Duration::from_secs(options.duration) / u32::try_from(options.suites().len())?;
+    let duration = options.duration_per_suite();
     let first_seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let mut seed = first_seed;
     let mut findings = Findings::default();

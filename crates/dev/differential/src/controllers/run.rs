@@ -179,7 +179,7 @@ impl Run<'_> {
             let periods =
                 if self.scene.objects().any(|object| self.has_work(object)) { BUSY_PERIODS } else { 1 };
             let timeout = (periods * self.quiet).saturating_sub(changed_at.elapsed());
-            let Some(object) = self.scene.next_change(timeout).await? else {
+            let Some(object) = self.scene.next_change_unless_settled(timeout).await? else {
                 return Ok(true);
             };
             // A controller that retries repeats its warning forever.

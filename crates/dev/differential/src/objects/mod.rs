@@ -6,7 +6,7 @@ mod mutation;
 mod schema;
 mod values;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context as _, Result, ensure};
@@ -73,12 +73,17 @@ impl Suite for Objects {
         let vocabulary =
             Arc::new(Vocabulary::of(EXAMPLES.iter().map(|example| example.object(Operation::Create))));
 
+        // The documents are large, and most groups have several examples.
+        let mut groups = BTreeMap::new();
+        for path in EXAMPLES.iter().map(Example::group_path).collect::<BTreeSet<_>>() {
+            let document = Arc::new(Document::new(kubernetes.get(&format!("/openapi/v3{path}")).await?));
+            let resources = kubernetes.get(&path).await?;
+            groups.insert(path, (document, resources));
+        }
+
         let mut weighted = Vec::new();
         for example in &*EXAMPLES {
-            let document = Arc::new(Document::new(
-                kubernetes.get(&format!("/openapi/v3{}", example.group_path())).await?,
-            ));
-            let resources = kubernetes.get(&example.group_path()).await?;
+            let (document, resources) = &groups[&example.group_path()];
             let status = format!("{}/status", example.resource());
             let has_status = items(&resources["resources"]).any(|resource| resource["name"] == *status);
 
@@ -91,7 +96,7 @@ impl Suite for Objects {
                 if is_served {
                     let object = example.object(operation);
                     let mutator =
-                        Mutator::new(&document, &vocabulary, object, operation == Operation::Status)?;
+                        Mutator::new(document, &vocabulary, object, operation == Operation::Status)?;
                     // Large kinds need more cases, but much of their size is the pod template that they share.
                     let weight = u32::try_from(mutator.field_count().isqrt())?;
                     weighted.push((weight, cases_of(example, operation, mutator)));

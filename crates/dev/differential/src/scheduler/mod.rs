@@ -195,7 +195,7 @@ async fn preempt(scene: &mut Scene<'_>, case: &Case, quiet: Duration) -> Result<
     probe["spec"]["priorityClassName"] = format!("priority-{PRIORITIES}").into();
     scene.create(&probe).await?.success()?;
     wait_for(scene, "Pod", "urgent", is_decided).await?;
-    while scene.next_change(quiet).await?.is_some() {}
+    while scene.next_change_unless_settled(quiet).await?.is_some() {}
 
     let probe = scene.get("Pod", "urgent").context("the probe was deleted")?;
     let victims: Vec<_> = scene.list("Pod").filter(|pod| is_deleting(pod)).map(name_of).collect();
