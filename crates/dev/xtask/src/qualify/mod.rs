@@ -1,4 +1,4 @@
-//! Runs the long test suites against a release binary, and writes the report that the documentation publishes.
+//! Runs the long test suites against a release binary, and writes the report that is attached to the release.
 //!
 //! A result is saved only if the checkout was clean and at the same commit before and after the step.
 
@@ -8,14 +8,13 @@ mod plan;
 mod state;
 
 use std::fs::{self, File, Permissions};
-use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use std::{env, thread};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -24,15 +23,14 @@ use coracle_hint::WithHint as _;
 use self::plan::outcome::{Counts, Record, Status};
 use self::plan::report;
 use self::plan::steps::{self, Step, Suite};
-use self::state::State;
+use self::state::{PreviousBinary, State};
 use crate::conformance::stdout;
 use crate::layers::metadata;
 use crate::test::{SLOW_TESTS, use_runner};
-use crate::{cargo_command, dist, time_limit};
+use crate::{cargo_command, differential, dist};
 
-const REPORT: &str = "docs/concepts/qualification.md";
-/// The time limit of one test. A sweep, or the soak, is a single test.
-const TEST_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+/// The time after which a step that runs Cargo tests is killed and fails, in the format of timeout(1).
+const STEP_TIMEOUT: &str = "2h";
 const LOG: &str = "output.log";
 /// The only `CORACLE_` variables that steps inherit. Others could narrow a sweep or select another binary.
 const INHERITED: [&str; 3] = ["CORACLE_NODE_MODULES", "CORACLE_PYTHON", "CORACLE_WHEELS"];
@@ -46,13 +44,16 @@ pub struct Qualify {
     /// Release binary to test
     #[arg(long, value_name = "PATH")]
     binary: PathBuf,
+    /// Binary of an earlier version with the previous data format, which the `upgrades/rolling` step requires
+    #[arg(long, value_name = "PATH")]
+    previous_binary: Option<PathBuf>,
     /// Release tarball of the arm64 agent-only binary, which the `arm64` steps require
     #[arg(long, value_name = "PATH")]
     arm64_agent: Option<PathBuf>,
     /// Print the steps and their saved results without running them
     #[arg(long)]
     list: bool,
-    /// Number of steps to run at once. Conformance steps always run one at a time
+    /// Number of steps to run at once. Differential and conformance steps always run one at a time
     #[arg(long, value_name = "N", default_value = "1")]
     jobs: NonZeroUsize,
 }
@@ -77,6 +78,15 @@ impl Qualify {
             }
             return Ok(());
         }
+
+        let mut previous_binary = None;
+        if selected.iter().any(|step| step.uses_previous_binary()) {
+            let binary = self
+                .previous_binary
+                .context("the rolling upgrade requires the binary of an earlier version")
+                .hint("pass it with `--previous-binary`, or select other steps")?;
+            previous_binary = Some(state.add_previous_binary(&binary)?);
+        }
         if selected.iter().any(|step| step.uses_arm64_agent()) {
             let tarball = self
                 .arm64_agent
@@ -92,6 +102,7 @@ impl Qualify {
             target,
             steps: &steps,
             state,
+            previous_binary,
             commit,
             machine: machine()?,
             report_lock: Mutex::new(()),
@@ -100,7 +111,7 @@ impl Qualify {
             selected.iter().partition(|step| step.is_exclusive());
         run.run_steps(&shared, self.jobs.get())?;
         run.run_steps(&exclusive, 1)?;
-        println!("{}\nWrote {REPORT}", run.write_report()?);
+        println!("{}\nWrote {}", run.write_report()?, run.state.report().display());
         let mut failed = Vec::new();
         for step in selected {
             failed.extend((run.state.load(step)?.status != Status::Passed).then_some(step.name.as_str()));
@@ -115,6 +126,8 @@ struct Run<'a> {
     target: PathBuf,
     steps: &'a [Step],
     state: State,
+    /// Present if a selected step uses it.
+    previous_binary: Option<PreviousBinary>,
     /// The commit of the checkout, and therefore of the tests.
     commit: String,
     machine: String,
@@ -138,17 +151,17 @@ impl Run<'_> {
     }
 
     fn run_step(&self, step: &Step) -> Result<()> {
-        let previous = self.state.load(step)?;
-        if previous.status == Status::Passed {
+        let saved = self.state.load(step)?;
+        let previous_binary = self.previous_binary(step).map(|binary| &binary.identity);
+        if saved.has_passed_with(previous_binary) {
             println!("{}: Already passed", step.name);
             return Ok(());
         }
         self.check_checkout()?;
-        if let Suite::Cargo { target, .. } = step.suite {
-            // Building is not part of the step's duration or result.
-            stdout(self.cargo_test(target).args(["--no-run", "--quiet"]))?;
-        }
-        let record = previous.next_attempt(&self.machine, &self.commit);
+        self.build(step)?;
+
+        let mut record = saved.next_attempt(&self.machine, &self.commit);
+        record.previous_binary = previous_binary.cloned();
         self.state.save(step, &record)?;
         let dir = self.state.attempt_dir(step, &record);
         dist::remove_dir(&dir)?;
@@ -169,6 +182,21 @@ impl Run<'_> {
         self.write_report().map(drop)
     }
 
+    fn previous_binary(&self, step: &Step) -> Option<&PreviousBinary> {
+        if step.uses_previous_binary() { self.previous_binary.as_ref() } else { None }
+    }
+
+    /// Builds a step's tests, which is not part of its duration or result.
+    fn build(&self, step: &Step) -> Result<()> {
+        match step.suite {
+            Suite::Cargo { target, .. } => {
+                stdout(self.cargo_test(target).args(["--no-run", "--quiet"])).map(drop)
+            }
+            Suite::Differential(_) => differential::build(self.root),
+            Suite::Conformance(_) | Suite::Wasm | Suite::Macos => Ok(()),
+        }
+    }
+
     /// Returns whether the suite exited successfully, and its test counts. Its files are saved in `dir`.
     fn run_suite(&self, step: &Step, dir: &Path) -> Result<(bool, Counts)> {
         match &step.suite {
@@ -186,10 +214,13 @@ impl Run<'_> {
                 command.env("CORACLE_SKIP_LOG", &skip_log).env("CORACLE_FULL_SOAK_DIR", soak_dir);
                 command.envs(variables.iter().map(|(name, value)| (name, value.to_string())));
                 command.envs(step.uses_binary().then(|| ("CORACLE_TEST_BINARY", self.state.binary())));
+                if let Some(previous) = self.previous_binary(step) {
+                    command.env("CORACLE_PREVIOUS_BINARY", &previous.path);
+                }
                 if step.uses_arm64_agent() {
                     command.envs(arm64::variables(&self.state.arm64_dir()));
                 }
-                let (is_success, output) = run_logged(&mut command, dir)?;
+                let (is_success, output) = run_logged(&mut with_time_limit(&command, STEP_TIMEOUT), dir)?;
                 Ok((is_success, Counts::of_cargo(&output, &fs::read_to_string(skip_log)?)))
             }
             Suite::Wasm => {
@@ -198,8 +229,15 @@ impl Run<'_> {
             }
             Suite::Macos => {
                 let (is_success, _) = run_logged(&mut macos::lint_command(self.root, dir)?, dir)?;
-                let passed = usize::from(is_success);
-                Ok((is_success, Counts { passed, failed: 1 - passed, skipped: 0 }))
+                Ok((is_success, Counts::of_command(is_success)))
+            }
+            Suite::Differential(cases) => {
+                let mut arguments = cases.arguments(&self.state.candidate.commit)?;
+                arguments.push(format!("--binary={}", self.state.binary().display()));
+                let mut command = differential::command(self.root, &arguments)?;
+                remove_variables(&mut command);
+                let (is_success, _) = run_logged(&mut command, dir)?;
+                Ok((is_success, Counts::of_command(is_success)))
             }
             Suite::Conformance(selection) => {
                 let reports = self.target.join("conformance");
@@ -221,11 +259,7 @@ impl Run<'_> {
 
     fn cargo(&self, arguments: &[&str]) -> Command {
         let mut command = cargo_command(self.root, arguments);
-        for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
-            if name.starts_with("CORACLE_") && !INHERITED.contains(&name.as_str()) {
-                command.env_remove(name);
-            }
-        }
+        remove_variables(&mut command);
         command
     }
 
@@ -239,27 +273,53 @@ impl Run<'_> {
         let _guard = self.report_lock.lock();
         let results = self.steps.iter().map(|step| Ok((step, self.state.load(step)?)));
         let results: Vec<(&Step, Record)> = results.collect::<Result<_>>()?;
-        fs::write(self.root.join(REPORT), report::render(&self.state.candidate, &results))
-            .with_context(|| format!("failed to write {REPORT}"))?;
+        let path = self.state.report();
+        fs::write(&path, report::render(&self.state.candidate, &results))
+            .with_context(|| format!("failed to write {}", path.display()))?;
         Ok(report::verdict(&results))
     }
 }
 
-/// Runs a command with a log file in `dir`. Returns whether it succeeded, and its output.
-fn run_logged(command: &mut Command, dir: &Path) -> Result<(bool, String)> {
-    let mut log = File::create(dir.join(LOG))?;
-    command.stdin(Stdio::null()).stderr(log.try_clone()?);
-    let outcome = time_limit::run(command, TEST_TIMEOUT, &mut log)?;
-    log.write_all(outcome.timeouts.as_bytes())?;
-    Ok((outcome.status.success(), String::from_utf8_lossy(&fs::read(dir.join(LOG))?).into_owned()))
+/// Removes the `CORACLE_` variables that are not [`INHERITED`].
+fn remove_variables(command: &mut Command) {
+    for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if name.starts_with("CORACLE_") && !INHERITED.contains(&name.as_str()) {
+            command.env_remove(name);
+        }
+    }
 }
 
-/// Returns the checked-out commit, or an error if any file but the report differs from it.
+/// Wraps a command so that its process group is terminated after `limit`.
+fn with_time_limit(command: &Command, limit: &str) -> Command {
+    // `timeout` starts a new process group, which Ctrl-C does not reach. It forwards the signal for its parent's exit.
+    let mut limited = Command::new("setpriv");
+    limited.args(["--pdeathsig=TERM", "timeout", "--verbose", "--kill-after=1m", limit]);
+    limited.arg(command.get_program()).args(command.get_args());
+
+    if let Some(dir) = command.get_current_dir() {
+        limited.current_dir(dir);
+    }
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => limited.env(name, value),
+            None => limited.env_remove(name),
+        };
+    }
+    limited
+}
+
+/// Runs a command with a log file in `dir`. Returns whether it succeeded, and its output.
+fn run_logged(command: &mut Command, dir: &Path) -> Result<(bool, String)> {
+    let log = File::create(dir.join(LOG))?;
+    command.stdin(Stdio::null()).stderr(log.try_clone()?).stdout(log);
+    let status =
+        command.status().with_context(|| format!("failed to run {}", command.get_program().display()))?;
+    Ok((status.success(), String::from_utf8_lossy(&fs::read(dir.join(LOG))?).into_owned()))
+}
+
+/// Returns the checked-out commit, or an error if any file differs from it.
 fn clean_commit(root: &Path) -> Result<String> {
-    let changes = dist::git(
-        root,
-        &["status", "--porcelain", "--untracked-files=normal", "--", &format!(":!{REPORT}")],
-    )?;
+    let changes = dist::git(root, &["status", "--porcelain", "--untracked-files=normal"])?;
     ensure!(changes.is_empty(), "the checkout has uncommitted changes:\n{changes}");
     dist::git(root, &["rev-parse", "HEAD"])
 }
@@ -305,6 +365,24 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn time_limit_fails_a_hung_command() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let run = |script: &str, limit: &str| {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]).current_dir("/").env("ADDED", "added").env_remove("HOME");
+            run_logged(&mut with_time_limit(&command, limit), dir.path())
+        };
+
+        let (is_success, output) = run("echo $(pwd) $ADDED; echo ${HOME-removed} >&2", STEP_TIMEOUT)?;
+        assert_eq!((is_success, output.as_str()), (true, "/ added\nremoved\n"));
+
+        let (is_success, output) = run("sleep 300; echo survived", "0.1s")?;
+        assert!(!is_success && !output.contains("survived"), "{output}");
+        Ok(())
+    }
+
+    #[test]
     fn accepts_an_older_binary_only_if_its_sources_are_unchanged() -> Result<()> {
         let repository = tempfile::tempdir()?;
         let root = repository.path();
@@ -323,9 +401,9 @@ mod tests {
         let mut built_from = commit("Cargo.toml")?;
         for (path, is_accepted) in [
             ("CHANGELOG.md", true),
-            ("docs/concepts/qualification.md", true),
+            ("docs/reference/known-issues.md", true),
             ("tests/tests/jobs.rs", true),
-            ("crates/cli/coracle/tests/processes/up.rs", true),
+            ("crates/cli/coracle/tests/e2e/up.rs", true),
             ("crates/dev/bench/src/page/text/http.md", true),
             ("crates/dev/differential/regressions/rules.jsonl", true),
             ("crates/cli/coracle/src/main.rs", false),

@@ -1,4 +1,4 @@
-//! The saved state of one qualification: a copy of the binary, and each step's result and logs.
+//! The saved state of one qualification: copies of the binaries, each step's result and logs, and the report.
 
 use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
@@ -12,6 +12,7 @@ use coracle_hint::WithHint as _;
 use tempfile::NamedTempFile;
 
 use super::plan::outcome::Record;
+use super::plan::previous::{self, Identity};
 use super::plan::report::Candidate;
 use super::plan::steps::Step;
 use crate::conformance::stdout;
@@ -20,6 +21,12 @@ use crate::conformance::stdout;
 pub struct State {
     pub candidate: Candidate,
     dir: PathBuf,
+}
+
+/// A copy of the binary from which the rolling upgrade starts.
+pub struct PreviousBinary {
+    pub identity: Identity,
+    pub path: PathBuf,
 }
 
 impl State {
@@ -31,20 +38,34 @@ impl State {
             .context("the binary was not built from the checked-out commit or one of its ancestors")
             .hint("build it with `cargo xtask dist` in a checkout without uncommitted changes")?;
         let copy = stage(parent, &content)?;
-        let printed = stdout(Command::new("sha256sum").stdin(File::open(&copy)?))?;
-        let sha256 = printed.split_once(' ').context("invalid output of sha256sum")?.0.to_owned();
+        let sha256 = sha256_of(copy.path())?;
         let dir = parent.join(format!("{commit}-{sha256}"));
         let state = Self { candidate: Candidate { commit, sha256 }, dir };
-        if !state.binary().exists() {
-            fs::create_dir_all(state.dir.join("bin"))?;
-            copy.as_file().set_permissions(Permissions::from_mode(0o755))?;
-            copy.persist(state.binary())?;
-        }
+        install(copy, &state.binary())?;
         Ok(state)
     }
 
     pub fn binary(&self) -> PathBuf {
         self.dir.join("bin/coracle")
+    }
+
+    /// Copies the binary from which the rolling upgrade starts, unless it is not an older version.
+    pub fn add_previous_binary(&self, binary: &Path) -> Result<PreviousBinary> {
+        let content = fs::read(binary).with_context(|| format!("failed to read {}", binary.display()))?;
+        let copy = stage(&self.dir, &content)?;
+        let sha256 = sha256_of(copy.path())?;
+        let path = self.dir.join(format!("bin/previous-{sha256}/coracle"));
+        install(copy, &path)?;
+
+        let identity = Identity { version: version_of(&path)?, sha256 };
+        let candidate =
+            Identity { version: version_of(&self.binary())?, sha256: self.candidate.sha256.clone() };
+        previous::check(&identity, &candidate)?;
+        Ok(PreviousBinary { identity, path })
+    }
+
+    pub fn report(&self) -> PathBuf {
+        self.dir.join("qualification.md")
     }
 
     /// The directory for the files of the arm64 virtual machine.
@@ -83,6 +104,28 @@ pub fn embedded_commit(binary: &[u8], history: &str) -> Option<String> {
     let hex_strings = binary.split(|byte| !byte.is_ascii_hexdigit()).filter(|digits| digits.len() >= length);
     let hashes: HashSet<&[u8]> = hex_strings.flat_map(|digits| digits.windows(length)).collect();
     history.lines().find(|commit| hashes.contains(commit.as_bytes())).map(str::to_owned)
+}
+
+fn sha256_of(path: &Path) -> Result<String> {
+    let printed = stdout(Command::new("sha256sum").stdin(File::open(path)?))?;
+    Ok(printed.split_once(' ').context("invalid output of sha256sum")?.0.to_owned())
+}
+
+fn version_of(binary: &Path) -> Result<String> {
+    let printed = stdout(Command::new(binary).arg("--version"))?;
+    let version = printed.trim().strip_prefix("coracle ");
+    let version = version.with_context(|| format!("invalid version {printed:?}: expected coracle X.Y.Z"))?;
+    Ok(version.to_owned())
+}
+
+/// Moves a staged binary to `path`, unless it is already there.
+fn install(copy: NamedTempFile, path: &Path) -> Result<()> {
+    if !path.exists() {
+        fs::create_dir_all(path.parent().context("invalid path of a binary")?)?;
+        copy.as_file().set_permissions(Permissions::from_mode(0o755))?;
+        copy.persist(path)?;
+    }
+    Ok(())
 }
 
 /// Writes and syncs a temporary file in `dir`.

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::previous::Identity;
+
 /// The latest attempt at a step. It is published, so it holds no paths or test output.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Record {
@@ -14,9 +16,16 @@ pub struct Record {
     pub machine: String,
     /// The commit that the tests came from.
     pub commit: String,
+    /// The binary that the step upgraded from, if any.
+    pub previous_binary: Option<Identity>,
 }
 
 impl Record {
+    /// Whether the step need not run again. An upgrade from another binary is another test.
+    pub fn has_passed_with(&self, previous_binary: Option<&Identity>) -> bool {
+        self.status == Status::Passed && self.previous_binary.as_ref() == previous_binary
+    }
+
     /// The record to save before the next attempt starts. It remains if that attempt is interrupted.
     pub fn next_attempt(&self, machine: &str, commit: &str) -> Self {
         Self {
@@ -65,6 +74,11 @@ pub struct Counts {
 }
 
 impl Counts {
+    /// Counts a command as one test.
+    pub fn of_command(is_success: bool) -> Self {
+        Self { passed: usize::from(is_success), failed: usize::from(!is_success), skipped: 0 }
+    }
+
     /// Reads the output of one Rust test binary, and the log of skipped tests, which the binary counts as passed.
     pub fn of_cargo(output: &str, skip_log: &str) -> Self {
         // Earlier summaries come from tests that run themselves in a child process.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::outcome::{Counts, Record, Status};
+use super::previous::Identity;
 use super::steps::{Step, Suite};
 
 /// What is being qualified.
@@ -19,22 +20,24 @@ pub fn render(candidate: &Candidate, results: &[(&Step, Record)]) -> String {
     let machines: BTreeSet<_> =
         started.map(|(_, record)| format!("- Machine: {}\n", record.machine)).collect();
     let machines = String::from_iter(machines);
+    let upgrades: String = results.iter().filter_map(|(step, record)| upgrade(step, record)).collect();
     let total = duration(results.iter().map(|(_, record)| record.seconds).sum());
     let rows: String = results.iter().map(|(step, record)| row(step, record)).collect();
     let verdict = verdict(results);
     format!(
         "# Qualification report
 
-[`cargo xtask qualify`](../contributing/testing.md#qualify-a-release) generates this page.
+`cargo xtask qualify` generated this report.
 
 **{verdict}**
 
 - Commit: `{commit}`
 - Binary SHA-256: `{sha256}`
-{machines}- Sum of step durations: {total}
+{upgrades}{machines}- Sum of step durations: {total}
 
 Steps marked \"In-process\" cannot use the binary, and test a debug build of the libraries instead. Conformance
-steps use [replacement images and the suite's Kubernetes version](conformance.md).
+steps use replacement images and the suite's Kubernetes version. New seeds of the differential tests fail only if
+Coracle accepts or stores what Kubernetes rejects, or if controllers settle differently.
 
 The counts are numbers of tests in a step's latest attempt, and a sweep counts as one test. A step fails if it skips a
 test or runs none. The last column shows the commit that the step's tests came from.
@@ -58,6 +61,11 @@ pub fn verdict(results: &[(&Step, Record)]) -> String {
     format!(
         "Not qualified: {passed} of {total} steps passed, {failed} failed, and {open} did not run or finish."
     )
+}
+
+fn upgrade(step: &Step, record: &Record) -> Option<String> {
+    let Identity { version, sha256 } = record.previous_binary.as_ref()?;
+    Some(format!("- Previous binary in `{}`: version {version}, SHA-256 `{sha256}`\n", step.name))
 }
 
 fn row(step: &Step, record: &Record) -> String {
