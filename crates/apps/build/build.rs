@@ -48,7 +48,7 @@ fn main() -> Result<()> {
     let mut resolve = Resolve::new();
     let package = resolve.push_file(IMPORTS)?;
     let world = resolve.select_world(&[package], None)?;
-    wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)?;
+    wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false)?;
 
     Ok(fs::write(output.join("send.wasm"), module)?)
 }

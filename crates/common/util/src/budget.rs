@@ -114,6 +114,12 @@ impl Budget {
         Some(self.counter(resource).limit.load(Ordering::Relaxed)).filter(|limit| *limit != UNLIMITED)
     }
 
+    /// The lowest limit of this budget and its ancestors, if any has one.
+    #[must_use]
+    pub fn lowest_limit(&self, resource: Resource) -> Option<u64> {
+        self.lineage().filter_map(|budget| budget.limit(resource)).min()
+    }
+
     /// The amount reserved from this budget and its descendants.
     #[must_use]
     pub fn used(&self, resource: Resource) -> u64 {

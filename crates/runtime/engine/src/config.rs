@@ -66,8 +66,9 @@ const SPARSE_IMAGES_BASE_BYTES: u64 = 256 << 10;
 const SPARSE_IMAGES_PER_BYTE: u64 = 8;
 /// Maximum size of one sparse image, in bytes.
 const SPARSE_IMAGE_BYTES_MAX: u64 = 16 << 20;
-/// Code cache version. Bump it whenever the code generated for a given module changes.
-pub(crate) const FORMAT: &str = "coracle-code-7";
+/// Code cache version. Bump it whenever the code generated for a given module changes, and with every update of
+/// wasmtime: agents accept code from any server that has the same format.
+pub(crate) const FORMAT: &str = "coracle-code-8";
 /// The part of a processor's name that marks an engine without the component model's async feature.
 const NO_ASYNC: &str = "noasync";
 
@@ -237,11 +238,11 @@ fn without_oversized_names(wasm: &[u8]) -> wasmparser::Result<Cow<'_, [u8]>> {
         // Like wasmtime, accept a malformed section and read it up to the error.
         let is_oversized = subsections.map_while(Result::ok).any(|subsection| {
             let Name::Function(names) = subsection else { return false };
-            names.into_iter().map_while(Result::ok).any(|naming| naming.name.len() > FUNCTION_NAME_BYTES_MAX)
+            names.map_while(Result::ok).any(|naming| naming.name.len() > FUNCTION_NAME_BYTES_MAX)
         });
         if is_oversized {
             // The section's own name directly precedes its data.
-            patched.to_mut()[section.data_offset() - 1] = b'_';
+            patched.to_mut()[section.data_offset() as usize - 1] = b'_';
         }
     }
     Ok(patched)

@@ -62,7 +62,7 @@ pub(crate) fn check_compile_cost(wasm: &[u8]) -> Result<usize, CostError> {
                 functions = section.into_iter().collect::<Result<_, _>>()?;
             }
             Payload::CodeSectionEntry(body) => {
-                code_bytes += body.range().len();
+                code_bytes += body.as_bytes().len();
                 let arity = |ty: u32| types.get(ty as usize).copied().unwrap_or_default();
                 let own_arity = functions.get(index).copied().map_or(0, arity);
                 let (cost, locals) = cost(&body, own_arity, arity)?;
@@ -92,7 +92,7 @@ fn cost(
         locals += u64::from(local?.0);
     }
     // A branch takes at least two bytes, so most functions are too small to need a scan.
-    if body.range().len() as u64 / 2 * (locals + BRANCH_COST) < EXPENSIVE {
+    if body.as_bytes().len() as u64 / 2 * (locals + BRANCH_COST) < EXPENSIVE {
         return Ok((0, locals));
     }
     let mut cost = 0_u64;

@@ -56,7 +56,10 @@ impl GoModule {
                         .extend(imports.filter(|import| matches!(import.ty, TypeRef::Func(_))).map(|_| 0..0));
                 }
                 Payload::ElementSection(segments) => elements = segments.into_iter().next(),
-                Payload::CodeSectionEntry(body) => functions.push(body.range()),
+                Payload::CodeSectionEntry(body) => {
+                    let range = body.range();
+                    functions.push(range.start as usize..range.end as usize);
+                }
                 Payload::DataSection(segments) => {
                     for segment in segments {
                         // The linker leaves out runs of zeros, but the table lies among the first data.

@@ -61,7 +61,7 @@ pub(crate) fn compiler() -> Option<&'static dyn RemoteCompiler> {
     COMPILER.get().map(|compiler| &**compiler)
 }
 
-/// The name of a target in requests, such as `coracle-code-7+aarch64.lse.fp16`. wasmtime checks its own
+/// The name of a target in requests, such as `coracle-code-8+aarch64.lse.fp16`. wasmtime checks its own
 /// version when loading the code.
 #[must_use]
 pub fn target_name(target: &CompilationTarget) -> String {

@@ -18,8 +18,8 @@ const HANDLE_BYTES: usize = 512;
 pub(crate) const BODY_CHUNK_BYTES: usize = 64 << 10;
 /// Bytes that a header costs besides its name and value.
 const HEADER_BYTES: usize = 128;
-/// Bytes that a descriptor, task, stream or future costs.
-const OTHER_BYTES: usize = 1024;
+/// Bytes that a core module's descriptor costs.
+const DESCRIPTOR_BYTES: usize = 1024;
 /// A large table is measured less often, to bound the average cost of a sample to this many handles.
 const HANDLES_PER_SAMPLE: usize = 1024;
 
@@ -37,14 +37,12 @@ impl Footprint {
         is_due
     }
 
-    /// Returns the size in bytes of `table`, and of `others`: a core module's descriptors, or a component's tasks,
-    /// streams and futures.
-    pub(crate) fn measure(&mut self, table: &mut ResourceTable, others: usize) -> u64 {
-        let (count, bytes) = table
-            .iter_mut()
-            .fold((0, 0), |(count, bytes), entry| (count + 1, bytes + HANDLE_BYTES + held_by(entry)));
-        self.samples_to_skip = (count + others) / HANDLES_PER_SAMPLE;
-        (bytes + others * OTHER_BYTES) as u64
+    /// Returns the size in bytes of `table`, and of a core module's `descriptors`.
+    pub(crate) fn measure(&mut self, table: &mut ResourceTable, descriptors: usize) -> u64 {
+        self.samples_to_skip = (table.len() + descriptors) / HANDLES_PER_SAMPLE;
+        let handle_bytes: usize =
+            table.iter_mut().map(|(_, slot)| HANDLE_BYTES + held_by(slot.entry())).sum();
+        (handle_bytes + descriptors * DESCRIPTOR_BYTES) as u64
     }
 }
 

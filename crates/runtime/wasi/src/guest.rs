@@ -10,8 +10,11 @@ use coracle_host_interfaces::{CapabilitiesView, Context, Grants, View};
 use coracle_pod_network::PodNet;
 use coracle_telemetry::Scope;
 use coracle_util::budget::{Budget, Exhausted};
-use wasmtime::component::{GuestTaskId, Linker, ResourceTable};
-use wasmtime::{CallHook, CallHookHandler, Engine, Store, StoreContextMut, UpdateDeadline, WasmBacktrace};
+use wasmtime::component::{Linker, ResourceTable, ResourceTableError};
+use wasmtime::{
+    AsContextMut as _, CallHook, CallHookHandler, Engine, Store, StoreHookState, UpdateDeadline,
+    WasmBacktrace,
+};
 use wasmtime_wasi::cli::{WasiCli, WasiCliCtxView, WasiCliView};
 use wasmtime_wasi::clocks::{WasiClocksCtxView, WasiClocksView};
 use wasmtime_wasi::random::WasiRandom;
@@ -29,7 +32,8 @@ use crate::process::{MemoryLimiter, Overhead, Process};
 use crate::sockets::{self, Sockets};
 use crate::spawn::{self, ProcessView, Spawner};
 use crate::stacks::{self, Stacks};
-use crate::telemetry::{CALL_DEPTH_MAX, TaskScopes};
+use crate::store_limits::{self, Allowance};
+use crate::telemetry::TaskScopes;
 use crate::{p3, preview1};
 
 /// Handles (files, sockets, streams, pollables …) that a guest may hold at a time. The
@@ -37,13 +41,8 @@ use crate::{p3, preview1};
 const HANDLES_MAX: usize = 16_384;
 /// An instance that keeps more handles between requests is taken to leak them.
 const IDLE_HANDLES_MAX: usize = 1024;
-/// Tasks, streams and futures that a component may have at a time. A stream counts three times. The next one traps.
-const CONCURRENT_ITEMS_MAX: usize = 65_536;
 /// Bytes of header names and values that one message may carry.
 const HEADER_BYTES_MAX: usize = 128 << 10;
-/// Bytes that the arguments of a host call may have beyond the size of the caller's memory. The limit stops lists
-/// whose elements all refer to the same data. Larger calls trap.
-const ARGUMENT_SLACK_BYTES: usize = 1 << 20;
 /// Host calls between two checks of the handles and the time. One call adds at most 128 KiB behind a handle.
 const CALLS_PER_CHECK: u32 = 8;
 /// How long a guest may call the host without yielding.
@@ -58,7 +57,7 @@ pub(crate) struct Guest {
     memory: MemoryLimiter,
     footprint: Footprint,
     stacks: Stacks,
-    task_scopes: TaskScopes,
+    allowance: Allowance,
     host_calls: u32,
     /// When [`HostCallMeter`] last yielded.
     yielded_at: Instant,
@@ -71,8 +70,8 @@ pub(crate) struct Guest {
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        if !self.has_finished {
-            http::abort_bodies(&mut self.table);
+        if self.has_finished {
+            http::finish_bodies(&mut self.table);
         }
     }
 }
@@ -94,15 +93,15 @@ pub(crate) struct Capabilities {
     pub(crate) spawner: Option<Spawner>,
 }
 
-/// Bounds the arguments of every host call and charges for handles, whichever interface they belong to. Also yields,
-/// since code that only returns and calls the host never checks the epoch.
+/// Charges for stacks and handles, whichever interface they belong to. Also yields, since code that only returns and
+/// calls the host never checks the epoch.
 struct HostCallMeter;
 
 #[async_trait]
 impl CallHookHandler<Guest> for HostCallMeter {
     async fn handle_call_event(
         &self,
-        mut store: StoreContextMut<'_, Guest>,
+        mut store: StoreHookState<'_, Guest>,
         hook: CallHook,
     ) -> wasmtime::Result<()> {
         let guest = store.data_mut();
@@ -110,20 +109,14 @@ impl CallHookHandler<Guest> for HostCallMeter {
             CallHook::CallingWasm => {
                 return Ok(guest.memory.use_stacks(guest.stacks.enter(stacks::current_address()))?);
             }
-            CallHook::ReturningFromWasm => guest.stacks.leave(stacks::current_address()),
+            CallHook::ReturningFromWasm => {
+                guest.stacks.leave(stacks::current_address());
+                return Ok(());
+            }
             CallHook::CallingHost => {}
             CallHook::ReturningFromHost => return Ok(()),
         }
 
-        // This also bounds the results of an export.
-        let size = usize::try_from(store.data().memory.size()).unwrap_or(usize::MAX);
-        store.set_hostcall_fuel(size.saturating_add(ARGUMENT_SLACK_BYTES));
-        if !matches!(hook, CallHook::CallingHost) {
-            return Ok(());
-        }
-
-        enter_callers_scope(&mut store)?;
-        let guest = store.data_mut();
         guest.host_calls = guest.host_calls.wrapping_add(1);
         if !guest.host_calls.is_multiple_of(CALLS_PER_CHECK) {
             return Ok(());
@@ -131,29 +124,16 @@ impl CallHookHandler<Guest> for HostCallMeter {
 
         // Handles are charged after they are created, since wasmtime's own host functions do not use the budget.
         if guest.footprint.is_due() {
-            let items = store.concurrent_resource_table().map_or(0, |table| table.iter_mut().count());
-            let guest = store.data_mut();
-            let bytes = guest.footprint.measure(&mut guest.table, items + guest.preview1.descriptor_count());
+            let bytes = guest.footprint.measure(&mut guest.table, guest.preview1.descriptor_count());
             guest.memory.set_handle_bytes(bytes)?;
         }
 
-        let guest = store.data_mut();
         if guest.yielded_at.elapsed() > YIELD_INTERVAL && has_used_time_slice() {
             yield_time_slice().await;
             guest.yielded_at = Instant::now();
         }
         Ok(())
     }
-}
-
-/// Attributes a host call of a WASI 0.3 instance to the request whose task makes it.
-fn enter_callers_scope(store: &mut StoreContextMut<'_, Guest>) -> wasmtime::Result<()> {
-    if !store.data().task_scopes.is_empty() {
-        let root = store.async_call_stack()?.take(CALL_DEPTH_MAX).last();
-        let guest = store.data();
-        guest.enter_scope(root.and_then(|task| guest.task_scopes.get(task)));
-    }
-    Ok(())
 }
 
 /// Ends the guest's time slice. The CPU scheduler would take Tokio's deferred wake-up for a guest that blocks.
@@ -199,7 +179,7 @@ impl Guest {
             table,
             memory,
             stacks: Stacks::default(),
-            task_scopes: TaskScopes::default(),
+            allowance: Allowance::new(Arc::clone(&capabilities.process.account), overhead.is_concurrent),
             footprint: Footprint::default(),
             host_calls: 0,
             yielded_at: Instant::now(),
@@ -221,9 +201,7 @@ impl Guest {
         });
 
         store.call_hook_async(HostCallMeter);
-        if let Some(table) = store.concurrent_resource_table() {
-            table.set_max_capacity(CONCURRENT_ITEMS_MAX);
-        }
+        store_limits::renew(store.as_context_mut())?;
         Ok(store)
     }
 
@@ -249,7 +227,7 @@ impl Guest {
             Err("left an HTTP body unfinished")
         } else if self.sqlite_locks.holds_any() {
             Err("left a SQLite transaction or cursor open")
-        } else if self.table.iter_mut().count() > IDLE_HANDLES_MAX {
+        } else if self.table.len() > IDLE_HANDLES_MAX {
             Err("left too many handles open")
         } else {
             Ok(())
@@ -263,11 +241,22 @@ impl Guest {
         }
     }
 
-    /// Attributes the host calls of a new task to a request, or to none.
-    pub(crate) fn set_task_scope(&mut self, task: GuestTaskId, scope: Option<Scope>) {
-        self.task_scopes.set(task, scope, self.capabilities.budget());
-        // The next host call does not select a scope if this has removed the last one.
-        self.enter_scope(None);
+    /// Returns a hook that attributes host calls to the requests of a WASI 0.3 instance, if the node exports traces.
+    pub(crate) fn new_task_scopes(&self) -> Option<TaskScopes> {
+        let tracer = self.capabilities.outgoing.tracer.clone()?;
+        Some(TaskScopes::new(tracer, self.capabilities.budget().clone()))
+    }
+
+    /// Whether a call has failed with `error` because of the container's memory limit.
+    pub(crate) fn is_out_of_memory(&self, error: &wasmtime::Error) -> bool {
+        // The table of handles reports the same error.
+        let has_too_many_items =
+            matches!(error.downcast_ref(), Some(ResourceTableError::Full)) && self.table.len() < HANDLES_MAX;
+        self.memory.was_denied_memory() || (has_too_many_items && self.allowance.is_limited_by_memory())
+    }
+
+    pub(crate) fn allowance_and_memory(&mut self) -> (&mut Allowance, &MemoryLimiter) {
+        (&mut self.allowance, &self.memory)
     }
 
     /// The instance's charge against the container's memory limit.
@@ -386,6 +375,7 @@ fn component_linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
     wasmtime_wasi::p2::add_to_linker_proxy_interfaces_async(&mut linker)?;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
     http::bound_stored_data(&mut linker)?;
+    http::detach_request_headers(&mut linker)?;
     add_command_interfaces(&mut linker)?;
     files::add_to_linker(&mut linker, Guest::files)?;
     sockets::add_to_linker(&mut linker, Guest::sockets)?;

@@ -4,7 +4,6 @@ use wasmtime::Store;
 use wasmtime::component::{
     ComponentExportIndex, ComponentType, Instance, InstancePre, Lift, Lower, Resource, TypedFunc,
 };
-use wasmtime_wasi_http::handler::Proxy;
 use wasmtime_wasi_http::p2::bindings::http::types::{IncomingRequest, ResponseOutparam};
 use wasmtime_wasi_http::p3::bindings::{Service, ServicePre};
 
@@ -62,7 +61,7 @@ pub(crate) enum HandlerExport {
 
 /// The handler of an instance.
 pub(crate) enum HandlerFunction {
-    P3(Proxy),
+    P3(Service),
     P2(TypedFunc<(Resource<IncomingRequest>, Resource<ResponseOutparam>), ()>),
     Spin1(spin1::Function),
     Mqtt(EventFunction<(Vec<u8>, MqttMetadata)>),
@@ -111,7 +110,7 @@ impl HandlerExport {
     ) -> wasmtime::Result<(Instance, HandlerFunction)> {
         let instance = self.linked().instantiate_async(&mut *store).await?;
         let function = match self {
-            Self::P3(_) => HandlerFunction::P3(Proxy::P3(Service::new(store, &instance)?)),
+            Self::P3(_) => HandlerFunction::P3(Service::new(store, &instance)?),
             Self::P2(_, index) => HandlerFunction::P2(instance.get_typed_func(store, index)?),
             Self::Spin1(_, index) => HandlerFunction::Spin1(instance.get_typed_func(store, index)?),
             Self::Mqtt(_, index) => HandlerFunction::Mqtt(instance.get_typed_func(store, index)?),

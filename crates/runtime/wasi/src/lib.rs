@@ -14,8 +14,8 @@
 //! # Other modules
 //!
 //! - [`process`] tracks a container's processes, [`exec`] starts additional ones, and [`profile`] samples their stacks.
-//! - [`cpu`] schedules guests, and [`account`] tracks their usage and limits. `footprint` and `stacks` measure what
-//!   wasmtime holds for an instance.
+//! - [`cpu`] schedules guests, and [`account`] tracks their usage and limits. `footprint`, `stacks` and
+//!   `store_limits` measure and bound what wasmtime holds for an instance.
 //! - [`inspection`] examines a module without running it.
 //! - [`BuildTool`] runs a command outside of pods.
 //!
@@ -66,6 +66,7 @@ pub mod spin;
 mod stacks;
 mod static_check;
 pub mod stdio;
+mod store_limits;
 mod telemetry;
 mod thread_usage;
 mod trigger_status;

@@ -17,6 +17,7 @@ use crate::handler::{CRON_FUNCTION, HandlerExport, MQTT_FUNCTION};
 use crate::imports;
 use crate::preview1;
 use crate::process::Overhead;
+use crate::store_limits;
 
 /// The function that starts a module.
 const START: &str = "_start";
@@ -89,9 +90,10 @@ impl Command {
         let (linked, start) = match self {
             Self::P3(component) => {
                 let command = component.instantiate_async(&mut *store).await?;
-                return store
-                    .run_concurrent(async |store| command.wasi_cli_run().call_run(store).await)
-                    .await?;
+                let run = store.run_concurrent(async |accessor| {
+                    store_limits::renew_each_turn(accessor, command.wasi_cli_run().call_run(accessor)).await
+                });
+                return run.await?;
             }
             Self::P2(component) => {
                 let command = component.instantiate_async(&mut *store).await?;

@@ -1,36 +1,55 @@
-//! Finds the request that a host call belongs to, so that its span gets the right parent.
+//! Finds the request that a host call of a WASI 0.3 instance belongs to, so that its span gets the right parent.
+//!
+//! wasmtime puts the task that handles a request, and the tasks that it starts in composed components, in one group,
+//! and reports each switch between groups.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
-use coracle_telemetry::Scope;
+use coracle_telemetry::{InstanceTracer, Scope};
 use coracle_util::budget::{Budget, Reservation, Resource};
-use wasmtime::component::GuestTaskId;
+use parking_lot::Mutex;
+use wasmtime::component::{TaskGroupHook, TaskGroupId};
 
-/// How many calls between composed components are followed back to their request.
-pub(crate) const CALL_DEPTH_MAX: usize = 64;
-
-/// The requests of a WASI 0.3 instance, by the task that handles them.
-///
-/// A task can continue after its response, and wasmtime does not report its exit. An entry therefore remains until
-/// the ID is reused.
-#[derive(Default)]
-pub(crate) struct TaskScopes(HashMap<GuestTaskId, (Scope, Reservation)>);
+/// The traced requests of one instance, by task group. A group can continue after its response. Clones share the
+/// requests.
+#[derive(Clone)]
+pub(crate) struct TaskScopes {
+    tracer: InstanceTracer,
+    budget: Budget,
+    scopes: Arc<Mutex<HashMap<TaskGroupId, (Scope, Reservation)>>>,
+}
 
 impl TaskScopes {
-    /// Records the request of a new task. If `budget` has no memory for that, its host calls are not traced.
-    pub(crate) fn set(&mut self, task: GuestTaskId, scope: Option<Scope>, budget: &Budget) {
-        let Some(scope) = scope else { return drop(self.0.remove(&task)) };
-        match budget.reserve(Resource::Memory, scope.bytes_max() as u64) {
-            Ok(memory) => self.0.insert(task, (scope, memory)),
-            Err(_) => self.0.remove(&task),
-        };
+    pub(crate) fn new(tracer: InstanceTracer, budget: Budget) -> Self {
+        Self { tracer, budget, scopes: Arc::default() }
     }
 
-    pub(crate) fn get(&self, task: GuestTaskId) -> Option<&Scope> {
-        self.0.get(&task).map(|(scope, _)| scope)
+    /// Records the request of a new group. If the budget has no memory for that, its host calls are not traced.
+    pub(crate) fn insert(&self, group: TaskGroupId, scope: Scope) {
+        if let Ok(memory) = self.budget.reserve(Resource::Memory, scope.bytes_max() as u64) {
+            self.scopes.lock().insert(group, (scope, memory));
+        }
+    }
+}
+
+impl TaskGroupHook for TaskScopes {
+    fn handle_start(&mut self, _: TaskGroupId) -> wasmtime::Result<()> {
+        Ok(())
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    fn handle_enter(&mut self, group: TaskGroupId) -> wasmtime::Result<()> {
+        self.tracer.enter(self.scopes.lock().get(&group).map(|(scope, _)| scope));
+        Ok(())
+    }
+
+    fn handle_exit(&mut self, _: TaskGroupId) -> wasmtime::Result<()> {
+        self.tracer.enter(None);
+        Ok(())
+    }
+
+    fn handle_finish(&mut self, group: TaskGroupId) -> wasmtime::Result<()> {
+        self.scopes.lock().remove(&group);
+        Ok(())
     }
 }

@@ -51,8 +51,9 @@ fn hello_with_a_large_image() -> Vec<u8> {
     });
     let mut wasm = HELLO.to_vec();
     // The section holds a count, flags and the number of pages.
-    assert_eq!(section.as_ref().map(ExactSizeIterator::len), Some(3));
-    wasm[section.unwrap().end - 1] = 127;
+    let section = section.unwrap();
+    assert_eq!(section.end - section.start, 3);
+    wasm[section.end as usize - 1] = 127;
     wasm
 }
 

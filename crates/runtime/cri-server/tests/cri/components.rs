@@ -6,7 +6,7 @@ use crate::serving::P3;
 use crate::support::{Node, container, with_memory_limit};
 
 /// Runs a module as a command. Returns its status and log.
-async fn run(wasm: &[u8], config: ContainerConfig) -> (ContainerStatus, Vec<String>) {
+pub(crate) async fn run(wasm: &[u8], config: ContainerConfig) -> (ContainerStatus, Vec<String>) {
     let node = Node::start().await;
     node.store.load(wasm, "coracle.local/samples/app:latest").unwrap();
     let pod = node.annotated("p", &[("runtime.coracle.dev/entry", "command")]).await;

@@ -518,6 +518,7 @@ fn module() {
             max_memories: 0,
             gc_enabled: false,
             exceptions_enabled: false,
+            compact_imports_enabled: false,
             ..Config::default()
         };
         if let Ok(module) = Module::new(config, &mut Unstructured::new(data)) {

@@ -23,6 +23,7 @@ mod serving;
 mod shell;
 mod soak;
 mod sockets;
+mod store_limits;
 mod support;
 mod toolchains;
 #[cfg(target_os = "linux")]

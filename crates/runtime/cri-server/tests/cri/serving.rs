@@ -264,6 +264,48 @@ async fn only_a_gateway_can_set_the_scheme() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn request_can_be_dropped_before_its_headers() {
+    let guest = wat::parse_str(
+        r#"(component
+          (import "wasi:http/types@0.2.0" (instance $types
+            (export "incoming-request" (type $request (sub resource)))
+            (export "response-outparam" (type (sub resource)))
+            (export "fields" (type $fields (sub resource)))
+            (export "[method]incoming-request.headers" (func (param "self" (borrow $request)) (result (own $fields))))))
+          (alias export $types "incoming-request" (type $request))
+          (alias export $types "response-outparam" (type $outparam))
+          (core func $headers (canon lower (func $types "[method]incoming-request.headers")))
+          (core func $drop (canon resource.drop $request))
+          (core module $m
+            (import "" "headers" (func $headers (param i32) (result i32)))
+            (import "" "drop" (func $drop (param i32)))
+            (func (export "handle") (param $request i32) (param i32)
+              (drop (call $headers (local.get $request)))
+              (call $drop (local.get $request))
+              unreachable))
+          (core instance $i (instantiate $m (with "" (instance (export "headers" (func $headers)) (export "drop" (func $drop))))))
+          (func $handle (param "request" (own $request)) (param "response-out" (own $outparam))
+            (canon lift (core func $i "handle")))
+          (instance $handler (export "handle" (func $handle)))
+          (export "wasi:http/incoming-handler@0.2.0" (instance $handler)))"#,
+    );
+    with_guests(&[&guest.unwrap()], &[], 0, async |pod, _| {
+        read_until(&mut send(pod.dial(8080).await, "/", "").await, "HTTP/1.1 500").await;
+        // The guest reaches its last instruction only if the drop succeeds.
+        logged(pod, "unreachable").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unusual_host_header_does_not_fail_a_shared_instance() {
+    with_guests(&[P3], &[], 0, async |pod, _| {
+        read_until(&mut send(pod.dial(8080).await, "/", "Host: q\r\n").await, "request 1").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failures_are_logged() {
     with_guests(&[P2, P3], &[], 0, async |pod, _| {
         for (path, status, reason) in

@@ -31,7 +31,7 @@ pub(super) fn componentize(source: Bytes) -> Result<Bytes, String> {
             let mut resolve = Resolve::default();
             let package = resolve.push_str("spin1.wit", include_str!("../../wit/spin1.wit"))?;
             let world = resolve.select_world(&[package], None)?;
-            embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)?;
+            embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false)?;
         }
         ComponentEncoder::default().validate(true).module(&module)?.adapter(ADAPTER_NAME, ADAPTER)?.encode()
     };

@@ -13,7 +13,7 @@ mod threads;
 mod usage;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use coracle_cri::runtime::v1::LinuxContainerResources;
 use coracle_util::budget::{Budget, Resource};
@@ -40,6 +40,7 @@ pub struct Account {
     pod: Arc<PodAccount>,
     requests: RequestStats,
     instances: AtomicU64,
+    lent_items: AtomicUsize,
     cold_starts: AtomicU64,
     warm_starts: AtomicU64,
 }
@@ -56,6 +57,7 @@ impl Account {
             pod,
             requests: RequestStats::default(),
             instances: AtomicU64::new(0),
+            lent_items: AtomicUsize::new(0),
             cold_starts: AtomicU64::new(0),
             warm_starts: AtomicU64::new(0),
         };
@@ -114,6 +116,11 @@ impl Account {
         self.instances.fetch_add(1, Ordering::Relaxed);
         self.cold_starts.fetch_add(1, Ordering::Relaxed);
         self.pod.instance_starts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The sum of what the instances have borrowed for their [allowances](crate::store_limits::Allowance).
+    pub(crate) fn lent_items(&self) -> &AtomicUsize {
+        &self.lent_items
     }
 
     /// Number of instances ever created.

@@ -7,7 +7,7 @@ use wasmtime_wasi_http::p2::bindings::http::types::{HostOutgoingRequest, Method,
 use wasmtime_wasi_http::p3::bindings::http::types as p3;
 
 /// The interface in the version that wasmtime defines.
-const INTERFACE: &str = "wasi:http/types@0.2.12";
+pub(super) const INTERFACE: &str = "wasi:http/types@0.2.12";
 /// Maximum length of a method or an authority, in bytes. A longer one is rejected as invalid.
 const TEXT_BYTES_MAX: usize = 1024;
 

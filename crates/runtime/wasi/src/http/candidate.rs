@@ -19,6 +19,8 @@ use wasmtime_wasi_http::p2::bindings::http::types::{
 };
 use wasmtime_wasi_http::{WasiHttpCtxView as View, WasiHttpView};
 
+use super::request_headers::detached_headers;
+
 /// The suffix of the interfaces' names.
 pub(crate) const VERSION: &str = "@0.2.0-rc-2023-10-18";
 
@@ -120,7 +122,7 @@ pub(crate) fn define_function<T: WasiHttpView + 'static>(
         "[method]incoming-request.path-with-query"(request) => (view.path_with_query(request)?,),
         "[method]incoming-request.scheme"(request) => (view.scheme(request)?,),
         "[method]incoming-request.authority"(request) => (view.authority(request)?,),
-        "[method]incoming-request.headers"(request) => (HostIncomingRequest::headers(view, request)?,),
+        "[method]incoming-request.headers"(request) => (detached_headers(view, request)?,),
         "[method]incoming-request.consume"(request) => (view.consume(request)?,),
         "[method]incoming-body.stream"(body) => (view.stream(body)?,),
         "[static]incoming-body.finish"(body) => (HostIncomingBody::finish(view, body)?,),
@@ -137,7 +139,8 @@ pub(crate) fn new_fields(
     view: &mut View<'_>,
     mut entries: Vec<(String, Vec<u8>)>,
 ) -> Result<Resource<Fields>> {
-    entries.retain(|(name, _)| !name.parse().is_ok_and(|name| view.hooks.is_forbidden_header(&name)));
+    let is_forbidden = view.hooks.forbidden_header_filter();
+    entries.retain(|(name, _)| !name.parse().is_ok_and(|name| is_forbidden(&name)));
     view.from_list(entries).map_err(|error| format_err!("invalid headers: {error}"))
 }
 

@@ -4,6 +4,7 @@ mod bounds;
 pub(crate) mod candidate;
 mod connector;
 mod outgoing;
+mod request_headers;
 mod spin;
 pub(crate) mod spin1;
 mod trust;
@@ -11,10 +12,11 @@ mod unfinished;
 
 pub(crate) use bounds::{bound_stored_data, bound_stored_data_p3};
 pub(crate) use outgoing::{HttpClient, OutgoingHttp};
+pub(crate) use request_headers::detach_request_headers;
 pub(crate) use spin::{LocalService, SpinEgress};
 pub use trust::NODE_CERTIFICATES;
 pub(crate) use trust::TrustStore;
-pub(crate) use unfinished::{abort_bodies, has_open_body, take_unused_outparam};
+pub(crate) use unfinished::{finish_bodies, has_open_body, take_unused_outparam};
 
 /// Records a response in `span`, which then lasts until the body is dropped.
 pub(crate) fn traced(

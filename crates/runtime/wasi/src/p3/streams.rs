@@ -152,7 +152,7 @@ impl<D, E: Payload> StreamProducer<D> for ByteProducer<E> {
         finish: bool,
     ) -> Polled {
         let this = self.get_mut();
-        let size = destination.remaining(store).unwrap_or(CHUNK_BYTES);
+        let size = destination.remaining(store)?.unwrap_or(CHUNK_BYTES);
         match this.input.poll(cx, |input| input.read(size.min(CHUNK_BYTES))) {
             Poll::Pending => pending(finish),
             Poll::Ready(Ok(bytes)) if bytes.is_empty() && size > 0 => retry(cx, finish),
@@ -217,7 +217,7 @@ impl<D, E: Payload> StreamConsumer<D> for ByteConsumer<E> {
         let this = self.get_mut();
         let mut source = source.as_direct(store);
         if !this.is_flushing {
-            let bytes = source.remaining();
+            let bytes = source.remaining()?;
             let written = this.output.poll(cx, |output| {
                 let count = output.check_write()?.min(bytes.len());
                 output.write(Bytes::copy_from_slice(&bytes[..count])).map(|()| count)

@@ -75,6 +75,8 @@ struct Usage {
     touched: u64,
     /// What the host holds behind its handles.
     handles: u64,
+    /// A component's tasks, streams and futures.
+    items: u64,
     /// Additional stacks, and wasmtime's own data if it is large.
     overhead: u64,
 }
@@ -83,6 +85,7 @@ impl Usage {
     fn total(self) -> u64 {
         self.touched.clamp(self.private, self.private + self.image).max(INSTANCE_BYTES_MIN)
             + self.handles
+            + self.items
             + self.overhead
     }
 }
@@ -186,6 +189,14 @@ impl MemoryLimiter {
     /// If the budget does not allow it.
     pub(crate) fn set_handle_bytes(&self, bytes: u64) -> Result<(), Exhausted> {
         self.ledger.lock().update(|usage| usage.handles = bytes)
+    }
+
+    /// Sets the memory of the instance's tasks, streams and futures, in bytes.
+    ///
+    /// # Errors
+    /// If the budget does not allow it.
+    pub(crate) fn set_item_bytes(&self, bytes: u64) -> Result<(), Exhausted> {
+        self.ledger.lock().update(|usage| usage.items = bytes)
     }
 
     /// The size of the instance's memories and tables, in bytes.
@@ -300,8 +311,8 @@ impl ResourceLimiter for MemoryLimiter {
     }
 
     fn table_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
-        // Nothing was charged: the new size overflowed, so `table_growing` was not called. The only other
-        // cause is the table's maximum, which `table_growing` enforces itself.
+        // If the new size overflowed, `table_growing` was not called, so nothing was charged. It enforces the table's
+        // maximum itself. If the host failed to allocate, the charge remains, which errs on the safe side.
         Ok(())
     }
 

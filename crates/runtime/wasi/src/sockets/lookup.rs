@@ -87,7 +87,7 @@ impl HostResolveAddressStream for Sockets<'_> {
         wasmtime_wasi::p2::subscribe(self.table, retag::<_, Lookup>(&this))
     }
 
-    fn drop(&mut self, this: Resource<ResolveAddressStream>) -> wasmtime::Result<()> {
+    async fn drop(&mut self, this: Resource<ResolveAddressStream>) -> wasmtime::Result<()> {
         self.table.delete(retag_owned::<_, Lookup>(&this))?;
         Ok(())
     }

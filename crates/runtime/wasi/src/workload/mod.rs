@@ -520,8 +520,13 @@ impl Workload {
         // fails.
         let (exit, was_denied) = match self.store_for(call) {
             Ok(mut store) => {
-                let exit = Exit::from_result(command.run(&mut store, sockets).await);
-                let was_denied = exit.code != 0 && store.data().memory_limiter().was_denied_memory();
+                let result = command.run(&mut store, sockets).await;
+                let is_out_of_memory = match &result {
+                    Ok(_) => store.data().memory_limiter().was_denied_memory(),
+                    Err(error) => store.data().is_out_of_memory(error),
+                };
+                let exit = Exit::from_result(result);
+                let was_denied = exit.code != 0 && is_out_of_memory;
                 (exit, was_denied)
             }
             Err(error) => (Exit::from_result(Err(error.into())), error == Exhausted(Resource::Memory)),

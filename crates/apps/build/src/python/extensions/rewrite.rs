@@ -53,7 +53,8 @@ fn without_tag_section(wasm: &[u8]) -> Result<Vec<u8>, Error> {
         if let Some((id, range)) = payload.as_section()
             && !matches!(payload, Payload::TagSection(_))
         {
-            module.section(&wasm_encoder::RawSection { id, data: &wasm[range] });
+            let data = &wasm[range.start as usize..range.end as usize];
+            module.section(&wasm_encoder::RawSection { id, data });
         }
     }
     Ok(module.finish())

@@ -27,6 +27,7 @@ pub(crate) fn typed_module(wat: &str, wit: &str) -> Vec<u8> {
         &resolve,
         world,
         wit_component::StringEncoding::UTF8,
+        false,
     )
     .unwrap();
     module

@@ -1,7 +1,7 @@
 //! Generates the arguments of a host call from its WIT types, following the canonical ABI.
 
 use wit_parser::abi::{FlatTypes, WasmType};
-use wit_parser::{Handle, Resolve, SizeAlign, Type, TypeDefKind};
+use wit_parser::{Handle, Resolve, SizeAlign, Type, TypeDefKind, WorldId};
 
 /// The address of the data that all strings and byte lists share. See `guest.wat` for the memory layout.
 const TEXT: usize = 0x1_0000;
@@ -58,6 +58,7 @@ pub(super) struct List {
 
 pub(super) struct Generator<'a> {
     pub(super) resolve: &'a Resolve,
+    pub(super) world: WorldId,
     pub(super) layout: &'a SizeAlign,
     pub(super) sizes: Sizes,
 }
@@ -95,7 +96,7 @@ impl Generator<'_> {
             payload.iter().for_each(|ty| self.lower(ty, out));
             let mut storage = [WasmType::I32; Resolve::MAX_FLAT_PARAMS];
             let mut flat = FlatTypes::new(&mut storage);
-            assert!(self.resolve.push_flat(ty, &mut flat));
+            assert!(self.resolve.push_flat(self.world, ty, &mut flat));
             out.values.resize_with(start + flat.to_vec().len(), || number(0));
         }
     }

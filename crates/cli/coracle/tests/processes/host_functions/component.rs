@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::abi::{AbiVariant, WasmSignature, WasmType};
-use wit_parser::{Function, Resolve, SizeAlign};
+use wit_parser::{Function, Resolve, SizeAlign, WorldId};
 
 use super::arguments::{Arguments, Generator, SIZES, Value};
 use super::interfaces;
@@ -29,7 +29,7 @@ pub(super) struct Case {
 pub(super) fn generate(time: Duration) -> Result<(Vec<u8>, Vec<Case>)> {
     let (resolve, world) = interfaces::world()?;
     let mut layout = SizeAlign::default();
-    layout.fill(&resolve);
+    layout.fill(&resolve, world)?;
     let setup = |name: &str| Case {
         name: name.to_owned(),
         is_setup: true,
@@ -46,9 +46,9 @@ pub(super) fn generate(time: Duration) -> Result<(Vec<u8>, Vec<Case>)> {
             None => {}
             Some(name) => {
                 for function in interface.functions.values() {
-                    let import = Import::new(&resolve, name, function)?;
+                    let import = Import::new(&resolve, world, name, function)?;
                     text.push_str(&import.declaration(&module));
-                    cases.extend(import.cases(&resolve, &layout, time)?);
+                    cases.extend(import.cases(&resolve, world, &layout, time)?);
                 }
             }
         }
@@ -60,7 +60,7 @@ pub(super) fn generate(time: Duration) -> Result<(Vec<u8>, Vec<Case>)> {
     let functions: Vec<_> = (0..cases.len()).map(|index| format!("$case{index}")).collect();
     let mut module =
         wat::parse_str(format!("(module {text} (table funcref (elem {})))", functions.join(" ")))?;
-    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)?;
+    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false)?;
     Ok((ComponentEncoder::default().module(&module)?.validate(true).encode()?, cases))
 }
 
@@ -83,13 +83,13 @@ struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    fn new(resolve: &Resolve, interface: &str, function: &'a Function) -> Result<Self> {
+    fn new(resolve: &Resolve, world: WorldId, interface: &str, function: &'a Function) -> Result<Self> {
         let name = match function.name.split_once(']') {
             Some(("[constructor", resource)) => format!("{resource}.new"),
             Some((_, method)) => method.to_owned(),
             None => format!("{interface}.{}", function.name),
         };
-        let signature = resolve.wasm_signature(AbiVariant::GuestImport, function);
+        let signature = resolve.wasm_signature(world, AbiVariant::GuestImport, function);
         ensure!(!signature.indirect_params, "{name} has too many parameters");
         Ok(Self { name, function, signature })
     }
@@ -104,11 +104,17 @@ impl<'a> Import<'a> {
     }
 
     /// One case for each distinct size, each implementation of the first handle, and each use of that handle.
-    fn cases(&self, resolve: &Resolve, layout: &SizeAlign, time: Duration) -> Result<Vec<Case>> {
+    fn cases(
+        &self,
+        resolve: &Resolve,
+        world: WorldId,
+        layout: &SizeAlign,
+        time: Duration,
+    ) -> Result<Vec<Case>> {
         let mut cases = Vec::new();
         let mut seen = Vec::new();
         for sizes in SIZES {
-            let generator = Generator { resolve, layout, sizes };
+            let generator = Generator { resolve, world, layout, sizes };
             let mut arguments = Arguments::default();
             self.function.params.iter().for_each(|param| generator.lower(&param.ty, &mut arguments));
             let description = format!("{arguments:?}");

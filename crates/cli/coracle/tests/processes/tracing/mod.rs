@@ -194,7 +194,7 @@ fn otel_guest() -> Result<Vec<u8>> {
     let package = resolve.push_str("world.wit", WORLD)?;
     let world = resolve.select_world(&[package], None)?;
     let mut module = wat::parse_str(include_str!("guest.wat"))?;
-    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)?;
+    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false)?;
     ComponentEncoder::default().module(&module)?.validate(true).encode()
 }
 

@@ -277,7 +277,7 @@ impl HostIncomingDatagramStream for Sockets<'_> {
         wasmtime_wasi::p2::subscribe(self.table, retag::<_, Incoming>(&this))
     }
 
-    fn drop(&mut self, this: Resource<IncomingDatagramStream>) -> wasmtime::Result<()> {
+    async fn drop(&mut self, this: Resource<IncomingDatagramStream>) -> wasmtime::Result<()> {
         self.table.delete(retag_owned::<_, Incoming>(&this))?;
         Ok(())
     }

@@ -276,7 +276,7 @@ pub(super) async fn metered<T>(
 }
 
 pub(super) fn classify(store: &Store<Guest>, error: &wasmtime::Error) -> Failure {
-    let kind = if store.data().memory_limiter().was_denied_memory() {
+    let kind = if store.data().is_out_of_memory(error) {
         Kind::OutOfMemory
     } else if error.is::<Exhausted>() {
         Kind::Overloaded

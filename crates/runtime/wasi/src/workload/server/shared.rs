@@ -17,15 +17,18 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use wasmtime::AsContextMut as _;
 use wasmtime::component::Accessor;
-use wasmtime_wasi_http::WasiHttpView;
-use wasmtime_wasi_http::handler::{Prepared, Proxy, Request, Response};
+use wasmtime_wasi_http::handler::{Request, Response};
+use wasmtime_wasi_http::p3::bindings::Service;
 use wasmtime_wasi_http::p3::bindings::http::types::ErrorCode;
+use wasmtime_wasi_http::{WasiHttpView, p3};
 
 use super::bodies::Progress;
 use super::failure::{Failure, Kind};
 use super::instance::{Call, Factory, Handler, IDLE_TIMEOUT, Instance, classify, metered};
 use crate::guest::Guest;
 use crate::handler::HandlerFunction;
+use crate::store_limits;
+use crate::telemetry::TaskScopes;
 
 /// The default of `requests-per-instance`, as in `wasmtime serve`.
 const REQUESTS_DEFAULT: u32 = 128;
@@ -217,40 +220,73 @@ async fn run(
     mut queue: mpsc::UnboundedReceiver<Job>,
     closed: &CancellationToken,
 ) -> Result<(), Failure> {
-    let Instance { store, function: HandlerFunction::P3(proxy), meter, .. } = instance else {
+    let Instance { store, function: HandlerFunction::P3(service), meter, .. } = instance else {
         unreachable!("the component uses WASI 0.3")
     };
+    let scopes = store.data().new_task_scopes();
+    if let Some(scopes) = &scopes {
+        store.task_group_hook(scopes.clone());
+    }
+
     let serve = store.run_concurrent(async |accessor| {
-        let mut calls = FuturesUnordered::new();
-        loop {
-            tokio::select! {
-                biased;
-                Some(result) = calls.next() => result?,
-                Some(job) = queue.recv() => calls.push(call(accessor, proxy, job)),
-                () = closed.cancelled(), if calls.is_empty() => break,
+        let dispatch = async {
+            let mut calls = FuturesUnordered::new();
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(result) = calls.next() => result?,
+                    Some(job) = queue.recv() => calls.push(call(accessor, service, scopes.as_ref(), job)),
+                    () = closed.cancelled(), if calls.is_empty() => break,
+                }
             }
-        }
-        poll_fn(|cx| accessor.poll_no_interesting_tasks(cx)).await;
-        Ok(())
+            poll_fn(|cx| accessor.poll_no_interesting_tasks(cx)).await;
+            wasmtime::error::Ok(())
+        };
+        store_limits::renew_each_turn(accessor, dispatch).await
     });
     let result = metered(meter.as_ref(), async { serve.await? }).await;
     result.map_err(|error| classify(store, &error))
 }
 
+/// Calls the handler, and sends its response or error to the request.
+///
+/// wasmtime's own `handler::Prepared` would replace the scheme with `http`, and fail the whole instance for one invalid
+/// `Host` header.
 async fn call(
     accessor: &Accessor<Guest>,
-    proxy: &Proxy,
+    service: &Service,
+    scopes: Option<&TaskScopes>,
     (request, scope, reply): Job,
 ) -> wasmtime::Result<()> {
-    let prepared = accessor.with(|mut store| {
-        let prepared = Prepared::new(store.as_context_mut(), proxy, request, Guest::http, reply)?;
-        // `Prepared::task` is private.
-        if let Prepared::P3 { call, .. } = &prepared {
-            store.data_mut().set_task_scope(call.task(), scope);
-        }
-        wasmtime::Result::<_>::Ok(prepared)
+    let handle = service.wasi_http_handler().func_handle();
+    let (call, body_result) = accessor.with(|mut store| {
+        // Any number of requests can start within one turn of the event loop.
+        store_limits::renew(store.as_context_mut())?;
+
+        let http = store.data_mut().http();
+        let (mut request, body_result) = p3::Request::from_http(http.hooks, request);
+        // A guest can forward a request or a response, whose extensions apply only to the connection that it came from.
+        request.extensions.clear();
+        let request = http.table.push(request)?;
+        let call = handle.start_call_concurrent(store.as_context_mut(), (request,))?;
+        wasmtime::error::Ok((call, body_result))
     })?;
-    prepared.run(accessor, pending()).await.map(drop)
+    if let Some((scopes, scope)) = scopes.zip(scope) {
+        scopes.insert(call.group(), scope);
+    }
+
+    let respond = async {
+        let (response,) = handle.finish_call_concurrent(accessor, call).await?;
+        let response = response?;
+        accessor.with(|mut store| {
+            let mut response = store.data_mut().http().table.delete(response)?;
+            response.extensions.clear();
+            response.into_http(store.as_context_mut(), body_result)
+        })
+    };
+    // The client may have disconnected.
+    let _ = reply.send(respond.await);
+    Ok(())
 }
 
 /// Closes an instance once it is retired and has no requests. Returns when the grace period for its remaining tasks has

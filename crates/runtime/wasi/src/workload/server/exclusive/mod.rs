@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use http::uri::Scheme;
 use http::{Request, Response};
 use http_body::Body as _;
+use wasmtime::AsContextMut as _;
 use wasmtime_wasi_http::p2::bindings::http::types;
 use wasmtime_wasi_http::p2::types::HostResponseOutparam;
 use wasmtime_wasi_http::{WasiBody, WasiHttpView};
@@ -22,6 +23,7 @@ use super::failure::Failure;
 use super::instance::{Call, Factory, Handler, Instance, classify, metered};
 use crate::handler::HandlerFunction;
 use crate::http::{spin1, take_unused_outparam};
+use crate::store_limits;
 
 /// Reuse ends if this many reused instances trap before any has responded.
 const REUSE_TRAPS_MAX: u32 = 3;
@@ -138,6 +140,7 @@ async fn call_handler(
     store.data_mut().mark_call_started();
     let scheme = if *scheme == Scheme::HTTPS { types::Scheme::Https } else { types::Scheme::Http };
     let handled = async {
+        store_limits::renew(store.as_context_mut())?;
         let function = match function {
             HandlerFunction::P2(function) => function,
             HandlerFunction::Spin1(function) => {
