@@ -307,12 +307,45 @@ jobs:
           CORACLE_ARM64_AGENT=$(realpath target/files/coracle-*-aarch64-unknown-linux-gnu-agent.tar.gz)
           export CORACLE_ARM64_AGENT CORACLE_ARM64_SYSTEM=$PWD/target/arm64 CORACLE_TEST_BINARY=$PWD/target/server/coracle
           export CORACLE_WHEELS=$PWD/target/wheels CORACLE_SKIP_LOG=$PWD/target/skipped PATH=$PWD/target/venv/bin:$PATH
-          cargo test --locked -p coracle --test processes -- arm64:: --test-threads 1
+          cargo test --locked -p coracle --test e2e -- arm64:: --test-threads 1
           test ! -s "$CORACLE_SKIP_LOG"
+
+  differential:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: rust:1.100-bookworm
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+
+      - uses: actions/download-artifact@v8
+        with:
+          name: binary-x86_64-unknown-linux-gnu
+          path: target/binary
+
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+
+      - name: Install etcd and Kubernetes
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends etcd-server
+          micromamba create -q -y -p "$PWD/target/kubernetes" -c conda-forge kubernetes-server=1.34
+          echo "$PWD/target/kubernetes/bin" >> "$GITHUB_PATH"
+
+      - name: Compare the binary with Kubernetes on the regression tests and the recorded seed
+        run: |
+          chmod +x target/binary/coracle
+          cargo run --locked -p coracle-differential -- --binary target/binary/coracle --replay
+          cargo run --locked -p coracle-differential -- --binary target/binary/coracle --seed 1
 
   publish:
     if: github.event_name == 'push'
-    needs: [install, virtual-machine]
+    needs: [install, virtual-machine, differential]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
