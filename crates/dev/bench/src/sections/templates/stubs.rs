@@ -86,7 +86,7 @@ fn print(component: &[u8]) -> Result<String> {
         .collect())
 }
 
-/// In a type, wasmprinter 0.254 prints an export's identifier before its name, where parsers reject it.
+/// In a type, wasmprinter 0.264 prints an export's identifier before its name, where parsers reject it.
 fn move_export_id(line: &str) -> Option<String> {
     let words: Vec<_> = line.trim_start().strip_prefix("(export $#")?.splitn(5, ' ').collect();
     let [id, _index, name, kind @ ("(type" | "(func"), rest] = words[..] else { return None };
