@@ -5,14 +5,12 @@ updates:
     schedule:
       interval: weekly
     groups:
+      # These must have matching versions.
+      wasmtime:
+        patterns: ["wasmtime*", "cranelift-*"]
       cargo:
         update-types: [minor, patch]
     ignore:
-      # Coracle follows wasmtime's LTS releases.
-      - dependency-name: "wasmtime*"
-        update-types: ["version-update:semver-major"]
-      - dependency-name: cranelift-codegen
-        update-types: ["version-update:semver-major", "version-update:semver-minor"]
       # These only select features of the versions that wasmtime uses.
       - dependency-name: foldhash
         update-types: ["version-update:semver-major", "version-update:semver-minor"]
@@ -33,6 +31,10 @@ updates:
     directories: [/sdk/go, /crates/control-plane/api-semantics/tests/go]
     schedule:
       interval: monthly
+    ignore:
+      # These match the Kubernetes version that Coracle implements.
+      - dependency-name: "k8s.io/*"
+        update-types: ["version-update:semver-minor"]
 
   - package-ecosystem: pip
     directory: /packaging
@@ -40,6 +42,6 @@ updates:
       interval: monthly
 
   - package-ecosystem: github-actions
-    directory: /
+    directories: [/, /sdk/ci/*]
     schedule:
       interval: monthly
