@@ -87,8 +87,7 @@ fn compile(root: &Path, target: &str, profile: &str, features: &[&str]) -> Resul
 
 /// Returns the variables that embed the commit and its date, unless the sources differ from that commit.
 fn commit_variables(git: impl Fn(&[&str]) -> Result<String>) -> Result<[(&'static str, String); 2]> {
-    // Qualification leaves an uncommitted report in `docs`.
-    let changes = git(&["status", "--porcelain", "--untracked-files=normal", "--", ":!docs"])?;
+    let changes = git(&["status", "--porcelain", "--untracked-files=normal"])?;
     ensure!(changes.is_empty(), "the checkout has uncommitted changes");
     let date = git(&["log", "-1", "--no-show-signature", "--date=format-local:%FT%TZ", "--format=%cd"])?;
     Ok([(COMMIT_VARIABLE, git(&["rev-parse", "HEAD"])?), ("CORACLE_BUILD_DATE", date)])

@@ -11,7 +11,7 @@ use coracle_hint::Message;
 const INPUT_SECONDS_MAX: u64 = 10;
 /// How much longer an input may take without optimization.
 const DEV_SLOWDOWN: u64 = 6;
-/// The size limit of the process, which detects leaks. `fuzz/src/lib.rs` limits the memory of each input.
+/// The size limit of the process, which detects leaks. `fuzz/harness/src/lib.rs` limits the memory of each input.
 const PROCESS_MIB_MAX: u64 = 1024;
 /// The size limit of generated inputs, in bytes.
 const INPUT_BYTES_MAX: u64 = 16 << 10;

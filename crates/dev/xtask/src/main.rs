@@ -6,25 +6,23 @@ mod compiler;
 mod conformance;
 mod differential;
 mod dist;
-mod failures;
 mod features;
 mod fuzz;
 mod kubernetes;
 mod layers;
 mod lint;
 mod modules;
+mod nextest;
 mod purity;
 mod qualify;
 mod release;
 mod test;
-mod test_queue;
 mod tidy;
-mod time_limit;
 mod ui;
 mod verify;
 mod wasm;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -105,7 +103,7 @@ fn main() -> ExitCode {
 fn run_task() -> Result<()> {
     let root = root()?;
     match Cli::parse().task {
-        Task::Test(tests) => test::run(&root, &test::build(&root)?, &tests),
+        Task::Test(tests) => test::run(&root, &[], &tests),
         Task::Verify(verify) => verify.run(&root),
         Task::Lint(lint) => lint.run(&root),
         Task::Fix => fix(&root),
@@ -141,8 +139,15 @@ fn cargo_program() -> OsString {
 }
 
 fn cargo_command(root: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(cargo_program());
-    command.args(arguments).current_dir(root);
+    let mut command = tool_command(root, &cargo_program());
+    command.args(arguments);
+    command
+}
+
+/// Returns a command for Cargo, or for a program that runs it.
+fn tool_command(root: &Path, program: &OsStr) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(root);
     // Remove the variables that Cargo set for xtask. Build scripts (ring's) track them, so half the tree
     // would be rebuilt after each manual build.
     let variables = std::env::vars_os().map(|(name, _)| name);

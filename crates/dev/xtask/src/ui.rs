@@ -1,5 +1,5 @@
 //! Builds and tests the web console in `ui/`, for the browser tests and for the license list of a release.
-//! `crates/apps/console/build.rs` builds the copy that the binary embeds.
+//! `crates/control-plane/console/build.rs` builds the copy that the binary embeds.
 
 use std::fs;
 use std::path::Path;

@@ -1,23 +1,26 @@
 //! `cargo xtask verify`: the repository checks, the lints and the tests.
 //!
-//! Clippy runs alongside the other steps at the lowest priority, and uses the time in which they wait. It holds
-//! Cargo's lock on the build directory, so everything else is built before it starts.
+//! Clippy is the compiler that builds the tests. A separate run would check every crate and dependency again.
 
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 
 use crate::{
-    cargo, cargo_command, differential, features, installed, kubernetes, layers, lint, modules, test, tidy,
-    ui, wasm,
+    cargo, differential, features, installed, kubernetes, layers, lint, modules, test, tidy, ui, wasm,
 };
 
-/// What Clippy checks: everything, and then the agent-only binary. The second run also selects the whole workspace, so
-/// that the dependencies keep their features and only the binary's crate is checked again.
-const CLIPPY_TARGETS: [&[&str]; 2] = [&["--all-targets"], &["--bin=coracle", "--no-default-features"]];
+/// The options with which Cargo compiles the workspace's crates with Clippy, and fails on a warning.
+const WITH_CLIPPY: [&str; 2] =
+    [r#"--config=build.rustc-workspace-wrapper="clippy-driver""#, r#"--config=build.warnings="deny""#];
+
+/// The programs of the differential tests. Selecting a test gives the dependencies the features of the later builds.
+const PROGRAMS: [&str; 3] = ["--bin=coracle", "--bin=coracle-differential", "--test=e2e"];
+const ALL_TARGETS: [&str; 1] = ["--all-targets"];
+/// The agent-only binary. Its dependencies keep the features that the workspace selects, so they are not compiled again.
+const AGENT_ONLY: [&str; 3] = ["--bin=coracle", "--test=store", "--no-default-features"];
 
 /// The options of `cargo xtask verify`.
 #[derive(clap::Args)]
@@ -45,35 +48,46 @@ impl Verify {
     /// # Errors
     /// Reports every step that failed.
     pub fn run(&self, root: &Path) -> Result<()> {
-        let deny_skips = std::env::args_os().any(|argument| argument == "--deny-skips");
         let mut steps = vec![
             Step::run("Repository checks", &|| check_repository(root)),
-            Step::run("Lints", &|| lint::check(root, deny_skips)),
+            Step::run("Lints", &|| lint::check(root, self.tests.deny_skips)),
+            // The browser tests need the console's build.
+            Step::run("Console", &|| check_console(root)),
         ];
         if self.no_tests {
-            steps.push(Step::run("Clippy", &|| clippy(root, &[])));
-            steps.push(Step::run("Console", &|| check_console(root)));
+            steps.push(Step::run("Clippy", &|| {
+                compile(root, "check", &ALL_TARGETS)?;
+                compile(root, "check", &AGENT_ONLY)
+            }));
             return report(&steps);
         }
 
-        let binaries = test::build(root)?;
+        let programs = Step::run("Build the programs, with Clippy", &|| compile(root, "build", &PROGRAMS));
+        let is_built = programs.result.is_ok();
+        steps.push(programs);
+        if is_built {
+            steps.extend(self.build_tests_and_compare(root)?);
+            steps.push(Step::run("Build the agent-only binary", &|| compile(root, "build", &AGENT_ONLY)));
+            steps.push(Step::run("Tests", &|| test::run(root, &WITH_CLIPPY, &self.tests)));
+        }
+        report(&steps)
+    }
+
+    /// The comparison mostly waits for controllers to settle, so the build runs alongside it.
+    fn build_tests_and_compare(&self, root: &Path) -> Result<Vec<Step>> {
         thread::scope(|scope| {
-            let lints =
-                scope.spawn(|| Step::run("Clippy, in the background", &|| clippy(root, idle_launcher())));
+            let build = || compile(root, "build", &ALL_TARGETS);
+            let build = scope.spawn(move || Step::run("Build the tests, with Clippy", &build));
 
-            // The browser tests need the console's build.
-            steps.push(Step::run("Console", &|| check_console(root)));
+            let mut steps = Vec::new();
             if self.differential {
-                // It infers from silence that controllers have settled, so it must not compete with the tests.
                 let arguments = ["--seed=1".to_owned()];
-                steps.push(Step::run("Comparison with Kubernetes", &|| {
-                    differential::compare(root, &arguments)
-                }));
+                let compare = || differential::compare(root, &arguments);
+                steps.push(Step::run("Comparison with Kubernetes, during that build", &compare));
             }
-            steps.push(Step::run("Tests", &|| test::run(root, &binaries, &self.tests)));
 
-            steps.push(lints.join().map_err(|_| anyhow!("the thread that runs Clippy panicked"))?);
-            report(&steps)
+            steps.insert(0, build.join().map_err(|_| anyhow!("the thread that builds the tests panicked"))?);
+            Ok(steps)
         })
     }
 }
@@ -130,64 +144,15 @@ fn check_console(root: &Path) -> Result<()> {
     ui::test(root)
 }
 
-/// Runs Clippy through `launcher`, which may be empty. Its messages become the error, so that they stay together.
-fn clippy(root: &Path, launcher: &[&str]) -> Result<()> {
-    for targets in CLIPPY_TARGETS {
-        let common: &[&str] = &["clippy", "--workspace", "--locked", "--keep-going", "--quiet"];
-        let lints: &[&str] = &["--", "-D", "warnings"];
-        let arguments = [common, targets, lints].concat();
-        println!("$ cargo {}", arguments.join(" "));
-
-        let mut command = launched_by(launcher, cargo_command(root, &arguments));
-        let output = command.output().context("failed to run cargo")?;
-        let messages = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "cargo {} failed:\n{messages}", arguments.join(" "));
-    }
-    Ok(())
-}
-
-/// Returns the command that runs another at the lowest priority. With Linux's idle policy, Clippy also yields to
-/// Coracle's compilation jobs, which lower their own priority.
-fn idle_launcher() -> &'static [&'static str] {
-    let probe = Command::new("chrt").args(["--idle", "0", "true"]).output();
-    if probe.is_ok_and(|output| output.status.success()) {
-        &["chrt", "--idle", "0"]
-    } else {
-        &["nice", "-n", "19"]
-    }
-}
-
-fn launched_by(launcher: &[&str], command: Command) -> Command {
-    let Some((program, arguments)) = launcher.split_first() else { return command };
-    let mut launched = Command::new(program);
-    launched.args(arguments).arg(command.get_program()).args(command.get_args());
-
-    if let Some(directory) = command.get_current_dir() {
-        launched.current_dir(directory);
-    }
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => launched.env(name, value),
-            None => launched.env_remove(name),
-        };
-    }
-    launched
+/// Runs `cargo build` or `cargo check` with Clippy.
+fn compile(root: &Path, subcommand: &str, targets: &[&str]) -> Result<()> {
+    let common: &[&str] = &[subcommand, "--workspace", "--locked", "--keep-going"];
+    cargo(root, &[common, targets, &WITH_CLIPPY].concat())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn idle_commands_keep_their_arguments_directory_and_variables() -> Result<()> {
-        let mut command = Command::new("/bin/sh");
-        command.args(["-c", "echo $(pwd) $ADDED ${HOME-removed}"]).current_dir("/");
-        command.env("ADDED", "added").env_remove("HOME");
-
-        let output = launched_by(idle_launcher(), command).output()?;
-        assert_eq!(String::from_utf8(output.stdout)?, "/ added removed\n");
-        Ok(())
-    }
 
     #[test]
     fn a_failed_step_fails_the_report() {
