@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 ROOT = Path(__file__).resolve().parent.parent
-FIXTURES = ROOT / "crates/cli/coracle/tests/processes/formats/fixtures"
+FIXTURES = ROOT / "crates/cli/coracle/tests/e2e/formats/fixtures"
 # An HTTP handler that executes the action in its query string.
 GUEST = ROOT / "crates/runtime/host-interfaces/tests/guest/guest-p2.wasm"
 SENSOR = ROOT / "wasm-samples/tutorial/sensor.wasm"

@@ -402,7 +402,7 @@ mod tests {
         for (path, is_accepted) in [
             ("CHANGELOG.md", true),
             ("docs/reference/known-issues.md", true),
-            ("tests/tests/jobs.rs", true),
+            ("tests/support/src/lib.rs", true),
             ("crates/cli/coracle/tests/e2e/up.rs", true),
             ("crates/dev/bench/src/page/text/http.md", true),
             ("crates/dev/differential/regressions/rules.jsonl", true),

@@ -1,4 +1,4 @@
-//! The worker process of the `cri` and `e2e` tests, whose own `main` belongs to the test harness.
+//! The worker process of the `cri` tests, whose own `main` belongs to the test harness.
 
 use std::panic;
 use std::process::{self, ExitCode};
