@@ -360,6 +360,9 @@ pub struct ImageGcArgs {
     /// Disk usage at which image garbage collection stops.
     #[arg(long, value_name = "PERCENT", default_value_t = 80, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub image_gc_low_threshold: u8,
+    /// Minimum age of an unused image before it is garbage collected. Tests shorten it.
+    #[arg(long, value_name = "SECONDS", hide = true)]
+    pub minimum_image_ttl_seconds: Option<u32>,
 }
 
 impl ImageGcArgs {
@@ -367,6 +370,7 @@ impl ImageGcArgs {
         image_gc::Policy {
             high_percent: self.image_gc_high_threshold.unwrap_or(defaults.high_percent),
             low_percent: self.image_gc_low_threshold,
+            min_age_s: self.minimum_image_ttl_seconds.map_or(defaults.min_age_s, i64::from),
             ..defaults
         }
     }
