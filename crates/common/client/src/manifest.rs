@@ -191,7 +191,7 @@ fn object_error(file: &Path, number: usize, field: &'static str, problem: &str) 
     Error::Object { file: file.to_owned(), number, field, problem: problem.to_owned() }
 }
 
-/// Applies one document and returns the object as stored.
+/// Applies one document, by default in the client's namespace, and returns the object as stored.
 ///
 /// # Errors
 /// [`Error::Refused`] with the server's message.
@@ -241,7 +241,8 @@ fn api_of(
     match scope {
         Scope::Cluster => Api::all_with(client.clone(), resource),
         Scope::Namespaced => {
-            let namespace = document.object.metadata.namespace.as_deref().unwrap_or("default");
+            let namespace =
+                document.object.metadata.namespace.as_deref().unwrap_or(client.default_namespace());
             Api::namespaced_with(client.clone(), namespace, resource)
         }
     }
