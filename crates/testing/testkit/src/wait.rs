@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// Long enough for all but the slowest machines.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// Polls `check` until it returns `Ok`, and returns that value.
 ///
@@ -30,8 +30,9 @@ where
         if started_at.elapsed() > TIMEOUT {
             bail!("waited {TIMEOUT:?} for {what}; last: {error:#}");
         }
-        // An expensive check, such as one that runs kubectl, must leave CPU time to the cluster.
-        tokio::time::sleep(checked_at.elapsed().clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
+        // A long wait, or an expensive check such as one that runs kubectl, must leave CPU time to the cluster.
+        let pause = checked_at.elapsed().max(started_at.elapsed() / 10);
+        tokio::time::sleep(pause.clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
     }
 }
 
