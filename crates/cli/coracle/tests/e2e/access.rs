@@ -11,8 +11,8 @@ const JSON: &str = "-H 'Content-Type: application/json'";
 async fn tokens_have_only_their_role() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
-    cluster.run("kubectl create secret generic billing --from-literal KEY=private");
-    cluster.run("coracle deploy cli.wasm --name other --type job");
+    cluster.sh("kubectl create secret generic billing --from-literal KEY=private");
+    cluster.sh("coracle deploy cli.wasm --name other --type job");
 
     // A token for one application can create that application, and no other.
     let shop = cluster.rest("shop --role deploy --app shop");
@@ -59,7 +59,7 @@ async fn tokens_have_only_their_role() {
     }
     shop.expect(403, "DELETE apps/shop", "");
 
-    let listed = cluster.run("coracle admin token list");
+    let listed = cluster.sh("coracle admin token list");
     assert!(listed.contains("application shop") && !listed.contains(&shop.token), "{listed}");
     let error =
         expect_exit(1, &mut cluster.script("coracle admin token create long --role view --expires-in 3650d"))
@@ -67,7 +67,7 @@ async fn tokens_have_only_their_role() {
     assert!(error.contains("10m to 365d"), "{error}");
 
     // A second login keeps the first, and a newer token of the same user replaces its predecessor.
-    let logins = cluster.run(
+    let logins = cluster.sh(
         r#"field() { kubectl config view --raw --flatten --minify -o "jsonpath={.clusters[0].cluster.$1}"; }
         field certificate-authority-data | base64 -d > ca.crt
         login() { coracle login "$(field server)" --certificate-authority ca.crt --kubeconfig laptop >&2; }
@@ -87,7 +87,7 @@ async fn tokens_have_only_their_role() {
     let follow = format!("exec {}", shop.curl("GET apps/shop/logs?follow=true", "-N"));
     let mut follower = Process::spawn(&mut cluster.script(&follow));
     follower.wait_for_output("logged").unwrap();
-    cluster.run("coracle admin token revoke shop; coracle admin token revoke token-4");
+    cluster.sh("coracle admin token revoke shop; coracle admin token revoke token-4");
     assert!(follower.wait().success());
     shop.expect(401, "GET apps/shop", "");
     cluster.rest("token-4 --role view --app shop").expect(403, "GET apps/other", "");
@@ -99,20 +99,20 @@ async fn tokens_have_only_their_role() {
 fn secret_variables_are_copied_only_by_those_who_may_change_their_app() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
-    cluster.run("coracle app secret set -a shop KEY=a OLD=b");
+    cluster.sh("coracle app secret set -a shop KEY=a OLD=b");
 
     let copy = "PATCH apps/worker?type=job&arg=env&copySecretsFrom=shop&wait=true";
     let deployer = cluster.rest("ci --role deploy");
     deployer.expect(201, copy, "-T cli.wasm");
     cluster.rest("worker --role deploy --app worker").expect(403, copy, "");
-    cluster.run("coracle app secret unset -a shop OLD");
+    cluster.sh("coracle app secret unset -a shop OLD");
     deployer.expect(200, copy, "");
 
     // The copy outlives its original.
-    cluster.run("kubectl delete app shop");
-    cluster.run("kubectl wait secret -l apps.coracle.dev/app=shop --for delete");
+    cluster.sh("kubectl delete app shop");
+    cluster.sh("kubectl wait secret -l apps.coracle.dev/app=shop --for delete");
     deployer.expect(200, "PATCH apps/worker?env=MODE=live&wait=true", "");
-    let printed = cluster.run("coracle run -a worker");
+    let printed = cluster.sh("coracle run -a worker");
     assert!(printed.contains("KEY=a") && !printed.contains("OLD"), "{printed}");
 }
 
@@ -120,13 +120,13 @@ fn secret_variables_are_copied_only_by_those_who_may_change_their_app() {
 async fn previews_are_isolated_copies() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
-    cluster.run("kubectl create secret generic billing --from-literal BILLING=private");
-    cluster.run(
+    cluster.sh("kubectl create secret generic billing --from-literal BILLING=private");
+    cluster.sh(
         "coracle deploy cli.wasm --name shop --type job --secret billing --volume 1Mi -e MODE=live -- env",
     );
     cluster.write(".env", "# Production\nexport PASSWORD='p$w d'\n");
-    cluster.run("coracle app secret import -a shop .env; coracle app kv set -a shop key value");
-    cluster.run("coracle run -a shop -- write:/data/file=real");
+    cluster.sh("coracle app secret import -a shop .env; coracle app kv set -a shop key value");
+    cluster.sh("coracle run -a shop -- write:/data/file=real");
 
     let api = cluster.rest("ci --role deploy --app shop");
     let run = |query: &str| api.expect(201, &format!("POST apps/shop--pr/runs?wait=true&{query}"), "");
@@ -149,13 +149,13 @@ async fn previews_are_isolated_copies() {
     api.expect(403, "PUT apps/other/previews/pr", "");
 
     api.expect(200, "PUT apps/shop--pr/keyvalue/default/key", "-d preview");
-    assert!(cluster.run("coracle app previews shop").contains("shop--pr"));
+    assert!(cluster.sh("coracle app previews shop").contains("shop--pr"));
     api.send("PUT apps/shop/previews/pr?expiresIn=1s", "");
     cluster.until("echo \"<$(kubectl get apps,pvc -o name | grep shop--pr)>\"", "<>").await;
-    cluster.run("coracle deploy cli.wasm --name shop --preview pr");
+    cluster.sh("coracle deploy cli.wasm --name shop --preview pr");
     api.expect(404, "GET apps/shop--pr/keyvalue/default/key", "");
     api.expect(200, "DELETE apps/shop--pr", "");
-    assert_eq!(cluster.run("coracle app kv get -a shop key"), "value");
+    assert_eq!(cluster.sh("coracle app kv get -a shop key"), "value");
 }
 
 const DEPLOY: &str = "coracle deploy coracle.local/samples/hello --name shop";
@@ -170,66 +170,64 @@ fn visit(app: &str, path: &str, flags: &str) -> String {
 async fn password_protects_previews_and_retained_data() {
     const LOGIN: &str = "-u ann:s3cret";
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    cluster.run("echo s3cret | coracle app password set ann -a shop");
-    cluster.run(&format!(
+    cluster.sh("echo s3cret | coracle app password set ann -a shop");
+    cluster.sh(&format!(
         "{DEPLOY} -e A=1; {DEPLOY} --replace; coracle app rollback shop; {DEPLOY} --preview pr"
     ));
     for app in ["shop", "shop--pr"] {
-        assert_eq!(cluster.run(&visit(app, "/", "")), "401");
+        assert_eq!(cluster.sh(&visit(app, "/", "")), "401");
         cluster.until(&visit(app, "/", LOGIN), "200").await;
     }
-    let visible = cluster.run("kubectl get apps,releases,ingresses -o yaml; coracle app status shop -o json");
+    let visible = cluster.sh("kubectl get apps,releases,ingresses -o yaml; coracle app status shop -o json");
     assert!(!visible.contains("s3cret") && !visible.contains("$2b$"), "{visible}");
 
-    cluster.run(&format!("{DEPLOY} --allowed-address 192.0.2.0/24"));
+    cluster.sh(&format!("{DEPLOY} --allowed-address 192.0.2.0/24"));
     cluster.until(&visit("shop--pr", "/", LOGIN), "403").await;
     let unset_address = format!("{DEPLOY} --preview pr --unset allowed-address");
     for removal in ["coracle app password unset -a shop--pr", unset_address.as_str()] {
-        let error = cluster.try_run(removal).unwrap_err().to_string();
+        let error = cluster.try_sh(removal).unwrap_err().to_string();
         assert!(error.contains("of its original, shop") && error.contains("hint: remove the"), "{error}");
     }
-    cluster.run(&format!("coracle app delete shop; {DEPLOY}"));
+    cluster.sh(&format!("coracle app delete shop; {DEPLOY}"));
     for app in ["shop", "shop--pr"] {
-        assert_eq!(cluster.run(&visit(app, "/", LOGIN)), "403");
+        assert_eq!(cluster.sh(&visit(app, "/", LOGIN)), "403");
     }
 
-    cluster.run(&format!("{DEPLOY} --unset allowed-address"));
+    cluster.sh(&format!("{DEPLOY} --unset allowed-address"));
     cluster.until(&visit("shop", "/", ""), "401").await;
-    cluster.run("coracle app password unset -a shop");
+    cluster.sh("coracle app password unset -a shop");
     cluster.until(&visit("shop--pr", "/", ""), "200").await;
 
-    cluster.run("echo other | coracle app password set bob -a shop");
+    cluster.sh("echo other | coracle app password set bob -a shop");
     cluster.until(&visit("shop--pr", "/", ""), "401").await;
-    cluster.run(&format!("coracle app delete shop --delete-data; {DEPLOY}"));
-    assert_eq!(cluster.run(&visit("shop--pr", "/", "")), "401");
+    cluster.sh(&format!("coracle app delete shop --delete-data; {DEPLOY}"));
+    assert_eq!(cluster.sh(&visit("shop--pr", "/", "")), "401");
 
-    cluster.run(&format!("coracle app delete shop--pr; coracle app delete shop --delete-data; {DEPLOY}"));
+    cluster.sh(&format!("coracle app delete shop--pr; coracle app delete shop --delete-data; {DEPLOY}"));
     cluster.until(&visit("shop", "/", ""), "200").await;
 }
 
 #[tokio::test]
 async fn scheduled_paths_annotations_and_certificates_protect_an_application() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    cluster.run(&format!("{DEPLOY} --schedule '@every 2s /cleanup'; {DEPLOY} --preview pr"));
+    cluster.sh(&format!("{DEPLOY} --schedule '@every 2s /cleanup'; {DEPLOY} --preview pr"));
     for (app, path) in [("shop", "/cleanup"), ("shop", "//a/../%43leanup/;b?c"), ("shop--pr", "/cleanup")] {
-        assert_eq!(cluster.run(&visit(app, path, "")), "403", "{app} {path}");
+        assert_eq!(cluster.sh(&visit(app, path, "")), "403", "{app} {path}");
     }
-    assert_eq!(cluster.run(&visit("shop", "/", "")), "200");
+    assert_eq!(cluster.sh(&visit("shop", "/", "")), "200");
     cluster
         .until("kubectl get app shop -o 'jsonpath={.status.schedules[0].lastRun.result}'", "Succeeded")
         .await;
-    cluster.run(&format!("{DEPLOY} --schedule '@every 2s /cleanup public'"));
+    cluster.sh(&format!("{DEPLOY} --schedule '@every 2s /cleanup public'"));
     cluster.until(&visit("shop", "/cleanup", ""), "200").await;
 
-    cluster.run(
-        "kubectl create secret generic users --from-literal 'auth=ann:{PLAIN}secret'
+    cluster.sh("kubectl create secret generic users --from-literal 'auth=ann:{PLAIN}secret'
          kubectl annotate ingress shop nginx.ingress.kubernetes.io/auth-type=basic \
-           nginx.ingress.kubernetes.io/auth-secret=users",
-    );
+           nginx.ingress.kubernetes.io/auth-secret=users");
     cluster.until(&visit("shop--pr", "/", ""), "401").await;
 
-    cluster.run(&format!("{DEPLOY} --issuer cluster --unset schedule"));
+    cluster.sh(&format!("{DEPLOY} --issuer cluster --unset schedule"));
     cluster.until(&visit("shop", "/", ""), "308").await;
-    assert_eq!(cluster.run(&visit("shop", "/", "-X OPTIONS -H 'Max-Forwards: 0'")), "308");
-    assert_eq!(cluster.run(&visit("shop", "/", "-kL")), "401");
+    assert_eq!(cluster.sh(&visit("shop", "/", "-X OPTIONS -H 'Max-Forwards: 0'")), "308");
+    assert_eq!(cluster.sh(&visit("shop", "/", "-kL")), "401");
 }

@@ -15,19 +15,19 @@ async fn workers_and_jobs() {
     let [run_module, deploy_worker, inspect_worker, job_steps @ ..] = steps;
     let [deploy_job, run_job, detach, schedule, inspect_job, clean_up] = job_steps;
 
-    assert_eq!(cluster.run(&run_module), "some input");
+    assert_eq!(cluster.sh(&run_module), "some input");
 
-    cluster.run(&deploy_worker);
+    cluster.sh(&deploy_worker);
     assert!(cluster.until(&inspect_worker, "working").await.contains("Running"));
-    assert_eq!(cluster.run("kubectl get ingresses -o name"), "");
+    assert_eq!(cluster.sh("kubectl get ingresses -o name"), "");
 
-    cluster.run(&deploy_job);
-    assert_eq!(cluster.run("kubectl get jobs -l apps.coracle.dev/app -o name"), "");
-    assert!(cluster.run(&run_job).contains("report sent"));
-    assert!(cluster.run(&detach).starts_with("second report\nNAME"));
-    cluster.run(&schedule);
-    assert!(cluster.run(&inspect_job).contains("0 3 * * *"));
-    cluster.run(&clean_up);
+    cluster.sh(&deploy_job);
+    assert_eq!(cluster.sh("kubectl get jobs -l apps.coracle.dev/app -o name"), "");
+    assert!(cluster.sh(&run_job).contains("report sent"));
+    assert!(cluster.sh(&detach).starts_with("second report\nNAME"));
+    cluster.sh(&schedule);
+    assert!(cluster.sh(&inspect_job).contains("0 3 * * *"));
+    cluster.sh(&clean_up);
 }
 
 #[test]
@@ -43,17 +43,17 @@ fn kubectl_and_helm() {
         (scale, "condition met"),
         (conditions, "Released=True"),
     ] {
-        let printed = cluster.run(&step);
+        let printed = cluster.sh(&step);
         assert!(printed.contains(expected), "{step}: {printed}");
     }
     assert_eq!(field(&cluster, "app/hello", ".status.release"), "2");
 
     if tool("helm").is_some() {
-        cluster.run(&install);
-        cluster.run(&uninstall);
+        cluster.sh(&install);
+        cluster.sh(&uninstall);
     }
-    cluster.run(&clean_up);
-    assert_eq!(cluster.run("kubectl get apps -o name"), "");
+    cluster.sh(&clean_up);
+    assert_eq!(cluster.sh("kubectl get apps -o name"), "");
 }
 
 #[test]
@@ -62,18 +62,18 @@ fn token_for_one_application() {
     let steps: [String; 4] = guide("guides/applications/permissions.md").try_into().unwrap();
     let [create, operate, add_secret, revoke] = steps;
 
-    cluster.run("kubectl create secret generic billing --from-literal KEY=private");
-    cluster.run(&create);
+    cluster.sh("kubectl create secret generic billing --from-literal KEY=private");
+    cluster.sh(&create);
     let operate = operate
-        .replace("https://127.0.0.1:6443", &url_of(&cluster.data))
-        .replace("~/.local/share/coracle", cluster.data.to_str().unwrap());
-    assert!(cluster.run(&operate).contains("system:serviceaccount:default:access-token-ci"));
+        .replace("https://127.0.0.1:6443", &url_of(cluster.data_dir()))
+        .replace("~/.local/share/coracle", cluster.data_dir().to_str().unwrap());
+    assert!(cluster.sh(&operate).contains("system:serviceaccount:default:access-token-ci"));
 
     let (_, error) = expect_exit(1, &mut cluster.script(&add_secret));
     assert!(error.contains("billing"), "{error}");
     assert_eq!(field(&cluster, "app/shop", ".spec.secrets"), "");
 
-    assert!(cluster.run(&revoke).contains("application shop"));
+    assert!(cluster.sh(&revoke).contains("application shop"));
 }
 
 #[test]
@@ -81,26 +81,26 @@ fn release_command_and_preview() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     std::fs::write(cluster.path("app.wasm"), EITHER).unwrap();
 
-    cluster.run(&section("releases.md", "Release command").next());
-    assert!(cluster.run("coracle app runs list --app app").contains("ReleaseCommand   Succeeded"));
+    cluster.sh(&section("releases.md", "Release command").next());
+    assert!(cluster.sh("coracle app runs list --app app").contains("ReleaseCommand   Succeeded"));
 
-    let printed = cluster.run(&section("deploy.md", "Deploy a preview").next());
+    let printed = cluster.sh(&section("deploy.md", "Deploy a preview").next());
     assert!(printed.contains("http://app--pr-7.localhost:"), "{printed}");
-    cluster.run(&section("deploy.md", "Clean up").next());
+    cluster.sh(&section("deploy.md", "Clean up").next());
 }
 
 #[test]
 fn release_settings() {
     let Some(cluster) = cluster_with_module() else { return };
     for heading in ["Restart unhealthy pods", "Graceful shutdown", "Scheduled requests"] {
-        cluster.run(&section("releases.md", heading).next());
+        cluster.sh(&section("releases.md", heading).next());
     }
     let pod = |path: &str| field(&cluster, "deployment/app", &format!(".spec.template.spec{path}"));
     assert_eq!(pod(".containers[0].livenessProbe.httpGet.path"), "/healthz");
     assert_eq!(pod(".terminationGracePeriodSeconds"), "120");
     assert_eq!(field(&cluster, "app/app", ".status.schedules[0].path"), "/cleanup");
 
-    cluster.run(&section("scale-to-zero.md", "Scale an application to zero").next());
+    cluster.sh(&section("scale-to-zero.md", "Scale an application to zero").next());
     assert_eq!(field(&cluster, "app/app", ".spec.maxReplicas"), "4");
     // Schedules and scaling start no release.
     assert_eq!(field(&cluster, "app/app", ".status.release"), "2");
@@ -109,12 +109,12 @@ fn release_settings() {
 #[test]
 fn exclusive_and_shared_volumes() {
     let Some(cluster) = cluster_with_module() else { return };
-    cluster.run(&section("volumes.md", "Give an application a volume").next());
+    cluster.sh(&section("volumes.md", "Give an application a volume").next());
     assert_eq!(field(&cluster, "app/app", ".status.volumeClaim"), "app-data");
     assert_eq!(field(&cluster, "deployment/app", ".spec.strategy.type"), "Recreate");
 
-    cluster.run(&section("volumes.md", "Releases with a volume").next());
-    cluster.run("coracle app env set --app app MODE=live");
+    cluster.sh(&section("volumes.md", "Releases with a volume").next());
+    cluster.sh("coracle app env set --app app MODE=live");
     assert_eq!(field(&cluster, "deployment/app", ".spec.strategy.type"), "RollingUpdate");
 }
 
@@ -122,8 +122,8 @@ fn exclusive_and_shared_volumes() {
 fn certificate_for_each_host() {
     let Some(cluster) = cluster_with_module() else { return };
     let mut steps = section("certificates.md", "Certificates for an application");
-    cluster.run(&steps.next());
-    let printed = cluster.run(&steps.next());
+    cluster.sh(&steps.next());
+    let printed = cluster.sh(&steps.next());
     let ready = printed.lines().filter(|line| line.contains(" shop-tls-") && line.ends_with(" True"));
     assert_eq!(ready.count(), 2, "{printed}");
 }
@@ -140,5 +140,5 @@ fn section(page: &str, heading: &str) -> Steps {
 }
 
 fn field(cluster: &Cluster, object: &str, path: &str) -> String {
-    cluster.run(&format!("kubectl get {object} -o jsonpath='{{{path}}}'"))
+    cluster.sh(&format!("kubectl get {object} -o jsonpath='{{{path}}}'"))
 }

@@ -15,14 +15,14 @@ fn upload_and_rollback_keep_settings_secrets_and_data() {
     let api = cluster.rest("ci --role deploy --app shop");
     let upload = |query: &str| api.expect(200, &format!("PUT apps/shop?wait=true&{query}"), "-T shop.wasm");
     let set = |kind: &str, pair: &str| {
-        cluster.run(&format!(
+        cluster.sh(&format!(
             "kubectl create {kind} shop --from-literal {pair} --dry-run=client -o yaml | kubectl apply -f -"
         ))
     };
 
     set("secret generic", "PASSWORD=leaked");
     set("configmap", "COLOR=red");
-    cluster.run("coracle app secret set -a shop KEY=leaked");
+    cluster.sh("coracle app secret set -a shop KEY=leaked");
     let url = cluster.deploy(
         "coracle deploy shop.wasm --secret shop --config-map shop -e MODE=live -e TOKEN=leaked --host shop.localhost \
          --drain-timeout 1s",
@@ -44,12 +44,12 @@ fn upload_and_rollback_keep_settings_secrets_and_data() {
     assert!(refused["message"].as_str().unwrap().contains("the application is a service"), "{refused}");
 
     set("secret generic", "PASSWORD=rotated");
-    cluster.run("coracle app secret set -a shop KEY=rotated TOKEN=rotated; coracle app rollback shop");
+    cluster.sh("coracle app secret set -a shop KEY=rotated TOKEN=rotated; coracle app rollback shop");
     assert_eq!(variables(&["KEY", "PASSWORD", "TOKEN", "COLOR"]), ["rotated", "rotated", "rotated", "red"]);
     assert_eq!(api.expect(200, "GET apps/shop", "")["options"]["env"], json!({"MODE": "live"}));
     assert_eq!(add_row(), "2");
 
-    cluster.run("coracle app rollback shop --release 1 --restore-secrets");
+    cluster.sh("coracle app rollback shop --release 1 --restore-secrets");
     assert_eq!(variables(&["KEY", "PASSWORD", "TOKEN"]), ["leaked"; 3]);
 
     let reset = |query: &str| {
@@ -66,10 +66,10 @@ fn default_name_belongs_to_one_project() {
     let Some(cluster) = Cluster::local(&["--agents", "0"], &[]) else { return };
     // A job is released without a node.
     let script = |source: &str| format!("coracle deploy {source} --type job");
-    let deploy = |source: &str| cluster.run(&script(source)).split(' ').next().unwrap().to_owned();
+    let deploy = |source: &str| cluster.sh(&script(source)).split(' ').next().unwrap().to_owned();
     let refusal = |source: &str| expect_exit(1, &mut cluster.script(&script(source))).1;
     std::fs::write(cluster.path("app.wasm"), wat::parse_str(COMMAND).unwrap()).unwrap();
-    cluster.run(
+    cluster.sh(
         "for project in a/shop b/shop blog docs; do
              mkdir -p $project/dist
              echo $project > $project/dist/index.html
@@ -98,7 +98,7 @@ fn default_name_belongs_to_one_project() {
     assert_eq!(deploy("docs/dist --name dist"), "dist");
     assert_eq!(deploy("docs/dist"), "dist");
 
-    let apps: Value = serde_json::from_str(&cluster.run("coracle app list -o json")).unwrap();
+    let apps: Value = serde_json::from_str(&cluster.sh("coracle app list -o json")).unwrap();
     let names: Vec<_> = apps["items"].as_array().unwrap().iter().map(|app| &app["name"]).collect();
     assert_eq!(json!(names), json!(["app", "blog", "dist", "shop", "staging"]));
 }

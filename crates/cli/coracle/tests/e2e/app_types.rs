@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::harness::{Cluster, Shell, Testbed, expect_exit, ready_condition};
+use crate::harness::{Cluster, Shell, expect_exit, ready_condition};
 
 const HELLO: &str = "coracle.local/samples/hello";
 /// Pauses for a second, and starts over.
@@ -29,7 +29,7 @@ fn write_task(cluster: &Cluster, then: &str) {
 
 /// The output of `coracle app status`, with single spaces.
 fn status(cluster: &Cluster, name: &str) -> String {
-    cluster.run(&format!("coracle app status {name}")).split_whitespace().collect::<Vec<_>>().join(" ")
+    cluster.sh(&format!("coracle app status {name}")).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]
@@ -43,10 +43,8 @@ fn assert_contains(text: &str, expected: &[&str]) {
 async fn job_runs_on_request_and_on_a_schedule() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     write_task(&cluster, "");
-    cluster.run(
-        "mkdir -p project/data project/sql/init; cp task.wasm project; cd project
-        echo seed > data/seed.txt; echo 'SELECT 1' > sql/init/up.sql",
-    );
+    cluster.sh("mkdir -p project/data project/sql/init; cp task.wasm project; cd project
+        echo seed > data/seed.txt; echo 'SELECT 1' > sql/init/up.sql");
     for (flags, expected) in [
         ("--file data --volume 1Gi", "would hide the uploaded files"),
         ("--migrations sql", "subdirectories"),
@@ -54,28 +52,28 @@ async fn job_runs_on_request_and_on_a_schedule() {
         let mut deploy = cluster.script(&format!("cd project; coracle deploy task.wasm --type job {flags}"));
         assert_contains(&expect_exit(1, &mut deploy).1, &[expected]);
     }
-    let printed = cluster.run("coracle deploy task.wasm --type job");
+    let printed = cluster.sh("coracle deploy task.wasm --type job");
     assert_eq!(printed, "task is deployed as a job that runs on request");
-    assert_eq!(cluster.run("kubectl get pods,services,ingresses -l apps.coracle.dev/app -o name"), "");
+    assert_eq!(cluster.sh("kubectl get pods,services,ingresses -l apps.coracle.dev/app -o name"), "");
 
-    assert_eq!(cluster.run("coracle run -a task"), "working");
-    let run = cluster.run("coracle run -a task --detach");
-    assert_eq!(cluster.run(&format!("coracle app runs show -a task {run}")), "working");
-    assert_contains(&cluster.run("coracle app runs list -a task"), &[&run, "Succeeded"]);
-    assert_eq!(cluster.run("coracle app exec -a task task"), "working");
+    assert_eq!(cluster.sh("coracle run -a task"), "working");
+    let run = cluster.sh("coracle run -a task --detach");
+    assert_eq!(cluster.sh(&format!("coracle app runs show -a task {run}")), "working");
+    assert_contains(&cluster.sh("coracle app runs list -a task"), &[&run, "Succeeded"]);
+    assert_eq!(cluster.sh("coracle app exec -a task task"), "working");
 
     write_task(&cluster, FAIL);
-    cluster.run("coracle deploy task.wasm");
+    cluster.sh("coracle deploy task.wasm");
     assert_eq!(expect_exit(3, &mut cluster.script("coracle run -a task")).0, "working\n");
     expect_exit(3, &mut cluster.script("coracle app exec -a task task"));
 
-    cluster.run("coracle deploy task.wasm --schedule '@every 2s'");
+    cluster.sh("coracle deploy task.wasm --schedule '@every 2s'");
     cluster.until("coracle app status task", "@every 2s: Failed").await;
     assert_contains(&status(&cluster, "task"), &["Type: Job", "Serving release: 2", "Last run: "]);
 
     let error = expect_exit(1, &mut cluster.script("coracle app scale task --replicas 2")).1;
     assert_contains(&error, &[r#"invalid --replicas "2": expected no value"#]);
-    cluster.run("coracle app stop task");
+    cluster.sh("coracle app stop task");
     assert_contains(&expect_exit(1, &mut cluster.script("coracle run -a task")).1, &["is stopped"]);
 }
 
@@ -83,9 +81,9 @@ async fn job_runs_on_request_and_on_a_schedule() {
 async fn worker_is_inferred_and_must_keep_running() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     write_task(&cluster, REPEAT);
-    let printed = cluster.run("coracle deploy task.wasm --drain-timeout 1s");
+    let printed = cluster.sh("coracle deploy task.wasm --drain-timeout 1s");
     assert_eq!(printed, "task is running as a worker in 1 pod");
-    assert_eq!(cluster.run("kubectl get services,ingresses -l apps.coracle.dev/app -o name"), "");
+    assert_eq!(cluster.sh("kubectl get services,ingresses -l apps.coracle.dev/app -o name"), "");
     assert_contains(&status(&cluster, "task"), &["Type: Worker", "(Running)", "Ready pods: 1/1"]);
     assert_contains(&expect_exit(1, &mut cluster.script("coracle run -a task")).1, &["is not a job"]);
 
@@ -94,8 +92,8 @@ async fn worker_is_inferred_and_must_keep_running() {
     assert_contains(&error, &["] working\n", "set the type to job", "release 1 is still serving"]);
 
     write_task(&cluster, REPEAT);
-    cluster.run("kubectl label nodes --all role=sensor");
-    let printed = cluster.run("coracle deploy task.wasm --each-node role=sensor");
+    cluster.sh("kubectl label nodes --all role=sensor");
+    let printed = cluster.sh("coracle deploy task.wasm --each-node role=sensor");
     assert_eq!(printed, "task is running as a worker\nup to date on 1 node");
     assert_contains(&status(&cluster, "task"), &["Nodes: 1 updated, 0 pending, 0 failed, 0 offline"]);
 
@@ -104,22 +102,22 @@ async fn worker_is_inferred_and_must_keep_running() {
     assert_contains(&error, &["] working\n", "release 4 failed: on node ", "release 3 is still serving"]);
     cluster.until("coracle app status task", "1 failed").await;
 
-    assert_eq!(cluster.run("coracle app stop task"), "task is stopped");
+    assert_eq!(cluster.sh("coracle app stop task"), "task is stopped");
     assert_contains(&status(&cluster, "task"), &["Latest release: 4 (Stopped) Message: on node "]);
 }
 
 #[tokio::test]
 async fn release_waits_for_an_offline_device() -> Result<()> {
     const NODE: &str = "/api/v1/nodes/edge-1";
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
-    let token = testbed.device_token(&["--node-label=role=sensor"]);
-    let start = || testbed.start_agent("edge-1", 1, &token, &["--autonomous"]);
-    let shell = Shell::new(&testbed.data(""), &testbed.data("server").join("kubeconfig"));
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let token = cluster.device_token(&["--node-label=role=sensor"]);
+    let start = || cluster.launch_agent("edge-1", &token, &["--autonomous"]);
+    let shell = Shell::new(&cluster.path(""), &cluster.data("server-1").join("kubeconfig"));
     let agent = start();
-    testbed.ready(NODE).await?;
+    cluster.ready(NODE).await?;
     ensure!(agent.stop().success());
-    testbed.until(NODE, |node| ready_condition(node)["status"] != "True").await?;
+    cluster.until_object(NODE, |node| ready_condition(node)["status"] != "True").await?;
 
     let run = format!("coracle deploy {HELLO} --type worker --each-node role=sensor");
     let error = expect_exit(1, &mut shell.script(&format!("{run} --timeout 10s"))).1;
@@ -127,10 +125,10 @@ async fn release_waits_for_an_offline_device() -> Result<()> {
         &error,
         &["timed out: waiting for 1 offline", "release 1 continues when a node reconnects"],
     );
-    assert_contains(&shell.run("coracle app status hello"), &["0 updated, 0 pending, 0 failed, 1 offline"]);
+    assert_contains(&shell.sh("coracle app status hello"), &["0 updated, 0 pending, 0 failed, 1 offline"]);
 
     let _agent = start();
-    assert_eq!(shell.run(&run), "hello is running as a worker\nup to date on 1 node");
+    assert_eq!(shell.sh(&run), "hello is running as a worker\nup to date on 1 node");
     Ok(())
 }
 
@@ -139,34 +137,34 @@ fn restart_stop_and_start_create_no_release() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     let url = cluster.deploy(&format!("coracle deploy {HELLO} --name web"));
     let first = cluster.get(&url);
-    assert_contains(&cluster.run("coracle app restart web"), &["web is available at"]);
+    assert_contains(&cluster.sh("coracle app restart web"), &["web is available at"]);
     let second = cluster.get(&url);
     assert!(second.starts_with("Hello from web-") && second != first, "{first} {second}");
 
-    assert_eq!(cluster.run("coracle app stop web"), "web is stopped");
+    assert_eq!(cluster.sh("coracle app stop web"), "web is stopped");
     assert_contains(&status(&cluster, "web"), &["(Stopped)", "Ready pods: 0/0"]);
-    assert_eq!(cluster.run("coracle app scale web --replicas 2"), "web is stopped");
-    assert_contains(&cluster.run("coracle app start web"), &["web is available at"]);
+    assert_eq!(cluster.sh("coracle app scale web --replicas 2"), "web is stopped");
+    assert_contains(&cluster.sh("coracle app start web"), &["web is available at"]);
     assert_contains(&cluster.get(&url), &["Hello from web-"]);
 
-    cluster.run("coracle app host add -a web other.localhost");
+    cluster.sh("coracle app host add -a web other.localhost");
     let expected =
         ["Latest release: 1 (Serving)", "Ready pods: 2/2", "Restarts: 0", "other.localhost (Ready)"];
     assert_contains(&status(&cluster, "web"), &expected);
-    cluster.run("coracle app scale web --target-cpu 250m --max-replicas 3");
-    assert_eq!(cluster.run("kubectl get hpa web -o jsonpath={.spec.maxReplicas}"), "3");
+    cluster.sh("coracle app scale web --target-cpu 250m --max-replicas 3");
+    assert_eq!(cluster.sh("kubectl get hpa web -o jsonpath={.spec.maxReplicas}"), "3");
 
     // A release waits until the application is started.
-    cluster.run("coracle app stop web");
-    assert_eq!(cluster.run("coracle app env set -a web MODE=live"), "web is stopped");
-    cluster.run("coracle app start web");
+    cluster.sh("coracle app stop web");
+    assert_eq!(cluster.sh("coracle app env set -a web MODE=live"), "web is stopped");
+    cluster.sh("coracle app start web");
     assert_contains(&status(&cluster, "web"), &["Latest release: 2 (Serving)"]);
 }
 
 #[test]
 fn broken_host_is_reported_and_blocks_nothing() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
-    cluster.run(&format!("coracle deploy {HELLO} --name web"));
+    cluster.sh(&format!("coracle deploy {HELLO} --name web"));
     let run = format!("coracle deploy {HELLO} --name other --host other.localhost --host web.localhost");
     let (output, warnings) = expect_exit(0, &mut cluster.script(&run));
     assert!(output.contains("//other.localhost:") && !output.contains("//web.localhost:"), "{output}");
@@ -184,16 +182,15 @@ fn broken_host_is_reported_and_blocks_nothing() {
     );
     std::fs::write(cluster.path("gateway.yaml"), gateway).unwrap();
     cluster
-        .run("kubectl wait --for create gatewayclass/coracle --timeout 2m && kubectl create -f gateway.yaml");
-    cluster
-        .run(r#"kubectl patch app other --type merge --patch '{"spec": {"hosts": ["routed.localhost"]}}'"#);
+        .sh("kubectl wait --for create gatewayclass/coracle --timeout 2m && kubectl create -f gateway.yaml");
+    cluster.sh(r#"kubectl patch app other --type merge --patch '{"spec": {"hosts": ["routed.localhost"]}}'"#);
     let wait_for = |reason: &str| {
-        cluster.run(&format!(
+        cluster.sh(&format!(
             "kubectl wait app/other --timeout 2m --for jsonpath='{{.status.hosts[0].conditions[0].reason}}'={reason}"
         ))
     };
     wait_for("HostConflict");
-    cluster.run("kubectl delete -f gateway.yaml");
+    cluster.sh("kubectl delete -f gateway.yaml");
     wait_for("Ready");
 
     // No ACME server is configured.

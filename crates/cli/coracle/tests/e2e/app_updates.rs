@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{Shell, Steps, Testbed, expect_exit, ready_condition};
+use crate::harness::{Cluster, Shell, Steps, expect_exit, ready_condition};
 
 const GUIDE: &str = "../guides/edge/application-updates.md";
 const GRACEFUL: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/graceful.wasm");
@@ -39,9 +39,9 @@ fn pods(list: &Value) -> impl Iterator<Item = &Value> {
     list["items"].as_array().into_iter().flatten()
 }
 
-async fn wait_for_version(testbed: &Testbed, name: &str) -> Result<()> {
+async fn wait_for_version(cluster: &Cluster, name: &str) -> Result<()> {
     eventually(name, || async {
-        let mut stream = TcpStream::connect((testbed.ip(1), 18080)).await?;
+        let mut stream = TcpStream::connect((cluster.ip("edge"), 18080)).await?;
         stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
         let mut response = String::new();
         stream.read_to_string(&mut response).await?;
@@ -53,44 +53,47 @@ async fn wait_for_version(testbed: &Testbed, name: &str) -> Result<()> {
 
 #[tokio::test]
 async fn device_rolls_back_offline_and_reports_it_later() -> Result<()> {
-    let testbed = Testbed::new();
-    let server = testbed.start_server();
-    let token = testbed.device_token(&[]);
-    let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", "--shutdown-grace-period=5s"]);
+    let cluster = Cluster::machines();
+    let server = cluster.launch_server(&[]);
+    let token = cluster.device_token(&[]);
+    let start = || cluster.launch_agent("edge", &token, &["--autonomous", "--shutdown-grace-period=5s"]);
     let agent = start();
-    testbed.apply(&version("web-first", "8080", "60")).await?;
-    wait_for_version(&testbed, "web-first").await?;
-    testbed.apply(&version("web-unready", "1", "4")).await?;
-    wait_for_version(&testbed, "web-unready").await?;
+    cluster.apply_eventually(&version("web-first", "8080", "60")).await?;
+    wait_for_version(&cluster, "web-first").await?;
+    cluster.apply_eventually(&version("web-unready", "1", "4")).await?;
+    wait_for_version(&cluster, "web-unready").await?;
 
     drop((agent, server));
     let agent = start();
-    wait_for_version(&testbed, "web-first").await?;
+    wait_for_version(&cluster, "web-first").await?;
 
-    let server = testbed.start_server();
-    let list =
-        testbed.until(PODS, |list| pods(list).any(|pod| pod["status"]["reason"] == "UpdateFailed")).await?;
+    let server = cluster.launch_server(&[]);
+    let list = cluster
+        .until_object(PODS, |list| pods(list).any(|pod| pod["status"]["reason"] == "UpdateFailed"))
+        .await?;
     ensure!(pods(&list).count() == 2, "{list}");
-    testbed.apply(&version("web-fixed", "8080", "60")).await?;
-    testbed.until(PODS, |list| pods(list).all(|pod| pod["spec"]["hostname"] == "web-fixed")).await?;
+    cluster.apply_eventually(&version("web-fixed", "8080", "60")).await?;
+    cluster.until_object(PODS, |list| pods(list).all(|pod| pod["spec"]["hostname"] == "web-fixed")).await?;
     if coracle_test_support::tool("kubectl").is_some() {
-        follow_guide(&testbed);
+        follow_guide(&cluster);
     }
 
     // A graceful shutdown must leave the device something to run offline.
     ensure!(agent.stop().success());
-    testbed.until(PODS, |list| pods(list).any(|pod| ready_condition(pod)["status"] == "False")).await?;
+    cluster
+        .until_object(PODS, |list| pods(list).any(|pod| ready_condition(pod)["status"] == "False"))
+        .await?;
     drop(server);
     let _agent = start();
-    wait_for_version(&testbed, "web-fixed").await
+    wait_for_version(&cluster, "web-fixed").await
 }
 
 #[tokio::test]
 async fn device_reports_crashes_but_not_reboots() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
-    let token = testbed.device_token(&[]);
-    let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", "--shutdown-grace-period=5s"]);
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let token = cluster.device_token(&[]);
+    let start = || cluster.launch_agent("edge", &token, &["--autonomous", "--shutdown-grace-period=5s"]);
     let has_crashed = |pod: &Value| {
         let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
         conditions.any(|condition| condition["type"] == "coracle.dev/Crashed")
@@ -103,19 +106,19 @@ async fn device_reports_crashes_but_not_reboots() -> Result<()> {
     };
     let agent = start();
     let good = version("web", "8080", "60");
-    testbed.apply(&good).await?;
-    testbed.until(PODS, |list| is_ready_after(list, 0)).await?;
+    cluster.apply_eventually(&good).await?;
+    cluster.until_object(PODS, |list| is_ready_after(list, 0)).await?;
 
     ensure!(agent.stop().success());
     let agent = start();
-    testbed.until(PODS, |list| is_ready_after(list, 1)).await?;
+    cluster.until_object(PODS, |list| is_ready_after(list, 1)).await?;
     drop(agent);
     let _agent = start();
-    let list = testbed.until(PODS, |list| is_ready_after(list, 2)).await?;
+    let list = cluster.until_object(PODS, |list| is_ready_after(list, 2)).await?;
     ensure!(!pods(&list).any(has_crashed), "{list}");
 
-    testbed.apply(&good.replace("samples/hello", "samples/crash")).await?;
-    let list = testbed.until(PODS, |list| pods(list).any(has_crashed)).await?;
+    cluster.apply_eventually(&good.replace("samples/hello", "samples/crash")).await?;
+    let list = cluster.until_object(PODS, |list| pods(list).any(has_crashed)).await?;
     ensure!(pods(&list).filter(|pod| has_crashed(pod)).count() == 1, "{list}");
     Ok(())
 }
@@ -123,23 +126,23 @@ async fn device_reports_crashes_but_not_reboots() -> Result<()> {
 #[tokio::test]
 async fn fleet_guide_deploys_a_worker_and_rejects_a_bad_release() -> Result<()> {
     let Some(_) = coracle_test_support::tool("kubectl") else { return Ok(()) };
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
     let flags = ["--autonomous", "--allow-host-path", "--device=serial=/dev/zero"];
-    let _agent = testbed.start_agent("edge-1", 1, &testbed.device_token(&[]), &flags);
-    testbed.ready("/api/v1/nodes/edge-1").await?;
-    let shell = Shell::new(&testbed.data(""), &testbed.data("server").join("kubeconfig"));
+    let _agent = cluster.launch_agent("edge-1", &cluster.device_token(&[]), &flags);
+    cluster.ready("/api/v1/nodes/edge-1").await?;
+    let shell = Shell::new(&cluster.path(""), &cluster.data("server-1").join("kubeconfig"));
 
     std::fs::write(shell.path("reader.wasm"), GRACEFUL)?;
     let mut steps = Steps::read(GUIDE, "Deploy to a fleet");
-    shell.run(&steps.next());
-    shell.run(&steps.next());
-    assert!(shell.run(&steps.next()).contains("1 updated"));
+    shell.sh(&steps.next());
+    shell.sh(&steps.next());
+    assert!(shell.sh(&steps.next()).contains("1 updated"));
     let update = steps.next();
 
-    let directory = testbed.data("readings");
+    let directory = cluster.path("readings");
     let with_data = Steps::read(GUIDE, "Devices and node-local data").next();
-    shell.run(&with_data.replace("/var/lib/reader", directory.to_str().unwrap()));
+    shell.sh(&with_data.replace("/var/lib/reader", directory.to_str().unwrap()));
     assert!(directory.is_dir());
 
     std::fs::write(shell.path("reader.wasm"), CRASH)?;
@@ -151,17 +154,17 @@ async fn fleet_guide_deploys_a_worker_and_rejects_a_bad_release() -> Result<()> 
 }
 
 /// Releases a version that crashes, and withdraws it.
-fn follow_guide(testbed: &Testbed) {
-    let data = testbed.data("server");
+fn follow_guide(cluster: &Cluster) {
+    let data = cluster.data("server-1");
     let shell = Shell::new(&data, &data.join("kubeconfig"));
     let mut steps = Steps::read(GUIDE, "Update a DaemonSet");
     let blocks = [steps.next(), steps.next(), steps.next(), Steps::read(GUIDE, "Automatic rollback").next()];
     let [update, status, undo, set_deadline] = blocks.map(|block| block.replace("NAME", "web"));
     let status = format!("{status} --timeout=1m");
-    shell.run(&set_deadline.replace("300", "1"));
-    shell.run(&update.replace("CONTAINER=IMAGE", "c=coracle.local/samples/crash"));
+    shell.sh(&set_deadline.replace("300", "1"));
+    shell.sh(&update.replace("CONTAINER=IMAGE", "c=coracle.local/samples/crash"));
     let (table, _) = expect_exit(1, &mut shell.script(&status));
     assert!(table.contains("Returned to the previous version"), "{table}");
-    shell.run(&undo);
-    assert!(shell.run(&status).contains("1 updated"));
+    shell.sh(&undo);
+    assert!(shell.sh(&status).contains("1 updated"));
 }

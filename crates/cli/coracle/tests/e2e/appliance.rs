@@ -12,7 +12,7 @@ use coracle_testkit::eventually;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use crate::harness::{Process, Testbed, coracle, get_web, send_json, try_stdout};
+use crate::harness::{Cluster, Process, coracle, get_web, send_json, try_stdout};
 
 pub(crate) const NAMESPACE: &str = "/api/v1/namespaces/default";
 const HTTP_PORT: u16 = 18080;
@@ -60,7 +60,7 @@ spec:
 ";
 
 pub(crate) struct Appliance {
-    pub(crate) testbed: Testbed,
+    pub(crate) cluster: Cluster,
     /// The CA of the Ingress certificate.
     shop_ca_pem: String,
 }
@@ -68,14 +68,14 @@ pub(crate) struct Appliance {
 impl Appliance {
     /// Returns the appliance with its running server and agent, once the workload works.
     pub(crate) async fn set_up() -> Result<(Self, Process, Process)> {
-        let testbed = Testbed::with_cold_caches();
+        let cluster = Cluster::machines().with_cold_caches();
         let shop_ca = Pki::load_or_create(None)?;
-        let appliance = Self { testbed, shop_ca_pem: shop_ca.ca_pem().to_owned() };
-        let testbed = &appliance.testbed;
-        let server = Process::try_start(&mut testbed.server_command())?;
-        let join = ["--server", &testbed.url(), "--token", &testbed.device_token(&[])];
+        let appliance = Self { cluster, shop_ca_pem: shop_ca.ca_pem().to_owned() };
+        let cluster = &appliance.cluster;
+        let server = Process::try_start(&mut cluster.server_command("server-1", &[]))?;
+        let join = ["--server", &cluster.url(), "--token", &cluster.device_token(&[])];
         let agent = Process::try_start(appliance.agent_command().args(join))?;
-        testbed.untaint("edge").await?;
+        cluster.untaint("edge").await?;
         let label =
             json!({"metadata": {"labels": {"node-restriction.kubernetes.io/gateway-certificates": "true"}}});
         appliance.patch("/api/v1/nodes/edge", &label).await?;
@@ -90,13 +90,13 @@ impl Appliance {
         let data = json!({"tls.crt": shop.cert_pem, "tls.key": shop.key_pem});
         let secret =
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "shop"}, "stringData": data});
-        testbed.apply(&format!("{secret}\n---{WORKLOAD}")).await?;
+        cluster.apply_eventually(&format!("{secret}\n---{WORKLOAD}")).await?;
         appliance.wait_until_working().await.with_context(|| agent.output())?;
         for pod in ["web", "reader"] {
-            testbed.ready(&format!("{NAMESPACE}/pods/{pod}")).await?;
+            cluster.ready(&format!("{NAMESPACE}/pods/{pod}")).await?;
         }
         eventually("the routes to be checkpointed", || async {
-            let saved = fs::read_to_string(testbed.data("edge").join("edge/gateway.json"))?;
+            let saved = fs::read_to_string(cluster.data("edge").join("edge/gateway.json"))?;
             ensure!(saved.contains("tls.key") && saved.contains(r#""app":"web""#), "{saved}");
             Ok(())
         })
@@ -106,7 +106,7 @@ impl Appliance {
 
     /// The agent, which has neither a token nor the address of a server on its command line.
     pub(crate) fn agent_command(&self) -> Command {
-        let mut command = self.testbed.agent_command("edge", 1);
+        let mut command = self.cluster.agent_command("edge", &[]);
         command.arg("--autonomous");
         command
             .args([format!("--gateway-http-port={HTTP_PORT}"), format!("--gateway-https-port={HTTPS_PORT}")]);
@@ -114,7 +114,7 @@ impl Appliance {
     }
 
     pub(crate) async fn patch(&self, path: &str, patch: &Value) -> Result<()> {
-        let (code, body) = send_json(&self.testbed.admin().await, "PATCH", path, patch).await?;
+        let (code, body) = send_json(&self.cluster.client(), "PATCH", path, patch).await?;
         ensure!(code == 200, "{body}");
         Ok(())
     }
@@ -125,8 +125,8 @@ impl Appliance {
     }
 
     fn workstation(&self, arguments: &[&str]) -> Command {
-        let mut command = coracle(&self.testbed.data("workstation"), arguments);
-        command.env("KUBECONFIG", self.testbed.data("server").join("kubeconfig"));
+        let mut command = coracle(&self.cluster.path("workstation"), arguments);
+        command.env("KUBECONFIG", self.cluster.data("server-1").join("kubeconfig"));
         command
     }
 
@@ -149,7 +149,7 @@ impl Appliance {
             [layer, config, manifest]
                 .map(|blob| (format!("blobs/sha256/{}", Digest::of(&blob).to_hex()), blob)),
         );
-        let archive = self.testbed.data("reader.tar");
+        let archive = self.cluster.path("reader.tar");
         fs::write(&archive, tar_of(&files)?)?;
         try_stdout(self.workstation(&["image", "load"]).arg(archive).arg("reader:1"))?;
         self.push(Path::new("reader:1"), "default/reader:1")
@@ -157,7 +157,7 @@ impl Appliance {
 
     /// Removes the container logs of a stopped agent, so that later checks see only the next run.
     pub(crate) fn clear_logs(&self) -> Result<()> {
-        let logs = self.testbed.data("edge").join("edge/logs");
+        let logs = self.cluster.data("edge").join("edge/logs");
         for file in files_below(&logs) {
             fs::remove_file(logs.join(file))?;
         }
@@ -166,7 +166,7 @@ impl Appliance {
 
     /// What the containers of a pod have printed.
     pub(crate) fn log(&self, pod: &str) -> String {
-        let logs = self.testbed.data("edge").join("edge/logs");
+        let logs = self.cluster.data("edge").join("edge/logs");
         let prefix = format!("default_{pod}_");
         let files = files_below(&logs).into_iter().filter(|file| file.to_string_lossy().starts_with(&prefix));
         let text: String = files.filter_map(|file| fs::read_to_string(logs.join(file)).ok()).collect();
@@ -191,7 +191,7 @@ impl Appliance {
 
     /// Checks that `web` responds at its node port, and through the gateway with and without TLS.
     pub(crate) async fn check_routes(&self) -> Result<()> {
-        let connect = |port| TcpStream::connect((self.testbed.ip(1), port));
+        let connect = |port| TcpStream::connect((self.cluster.ip("edge"), port));
         get_web(connect(NODE_PORT).await?, "other.test").await.context("node port")?;
         get_web(connect(HTTP_PORT).await?, "other.test").await.context("HTTP")?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(tls::client(None, &self.shop_ca_pem)?));

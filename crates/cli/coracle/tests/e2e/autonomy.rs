@@ -11,7 +11,7 @@ use coracle_testkit::eventually;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::harness::{Testbed, output, send_json};
+use crate::harness::{Cluster, output, send_json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const STARTS: &str = "/api/v1/events?fieldSelector=involvedObject.name=reader,reason=Started";
@@ -95,8 +95,8 @@ async fn has_sandbox(node_dir: &Path, uid: &str) -> Result<bool> {
 }
 
 /// Has the pod at this host port fetch the Service `web` by name, and returns the response.
-async fn fetch_via_pod(testbed: &Testbed, port: u16) -> Result<String> {
-    let mut stream = tokio::net::TcpStream::connect((testbed.ip(1), port)).await?;
+async fn fetch_via_pod(cluster: &Cluster, port: u16) -> Result<String> {
+    let mut stream = tokio::net::TcpStream::connect((cluster.ip("edge"), port)).await?;
     stream.write_all(b"GET /?url=http://web/ HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
@@ -111,15 +111,15 @@ fn has_expected_output(log: &str) -> bool {
 }
 
 /// Waits until the shop works in container attempt `run`.
-async fn wait_for_shop(testbed: &Testbed, reader: &Value, run: u32) -> Result<()> {
+async fn wait_for_shop(cluster: &Cluster, reader: &Value, run: u32) -> Result<()> {
     let uid = reader["metadata"]["uid"].as_str().context("no uid")?;
-    let log = testbed.data("edge").join(format!("edge/logs/default_reader_{uid}/c/{run}.log"));
+    let log = cluster.data("edge").join(format!("edge/logs/default_reader_{uid}/c/{run}.log"));
     eventually("the shop to work", || async {
         let output = fs::read_to_string(&log)?;
         ensure!(has_expected_output(&output), "{output}");
-        let friend = fetch_via_pod(testbed, 18081).await?;
+        let friend = fetch_via_pod(cluster, 18081).await?;
         ensure!(friend.starts_with("HTTP/1.1 200") && friend.contains("web"), "{friend}");
-        let stranger = fetch_via_pod(testbed, 18082).await?;
+        let stranger = fetch_via_pod(cluster, 18082).await?;
         ensure!(stranger.contains("failed to fetch"), "{stranger}");
         Ok(())
     })
@@ -128,31 +128,31 @@ async fn wait_for_shop(testbed: &Testbed, reader: &Value, run: u32) -> Result<()
 
 #[tokio::test]
 async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
-    let testbed = Testbed::new();
-    let server = testbed.start_server();
-    let token = testbed.device_token(&[]);
-    let start = || testbed.start_agent("edge", 1, &token, &["--autonomous"]);
+    let cluster = Cluster::machines();
+    let server = cluster.launch_server(&[]);
+    let token = cluster.device_token(&[]);
+    let start = || cluster.launch_agent("edge", &token, &["--autonomous"]);
     let agent = start();
-    testbed.untaint("edge").await?;
-    let node = testbed.ready("/api/v1/nodes/edge").await?;
+    cluster.untaint("edge").await?;
+    let node = cluster.ready("/api/v1/nodes/edge").await?;
     let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../wasm-samples/prebuilt/hello.wasm");
-    output(&testbed.data("server"), &["image", "push", hello, "default/web:latest"]);
-    testbed.apply(SHOP).await?;
-    testbed.apply(WRITER).await?;
-    testbed.apply(ORPHAN).await?;
-    let reader = testbed.ready(&format!("{PODS}/reader")).await?;
-    wait_for_shop(&testbed, &reader, 0).await?;
+    output(&cluster.data("server-1"), &["image", "push", hello, "default/web:latest"]);
+    cluster.apply_eventually(SHOP).await?;
+    cluster.apply_eventually(WRITER).await?;
+    cluster.apply_eventually(ORPHAN).await?;
+    let reader = cluster.ready(&format!("{PODS}/reader")).await?;
+    wait_for_shop(&cluster, &reader, 0).await?;
     for pod in ["web", "friend", "stranger"] {
-        testbed.ready(&format!("{PODS}/{pod}")).await?;
+        cluster.ready(&format!("{PODS}/{pod}")).await?;
     }
-    testbed.until(STARTS, |list| list["items"][0].is_object()).await?;
-    let writer = testbed.ready(&format!("{PODS}/writer")).await?;
+    cluster.until_object(STARTS, |list| list["items"][0].is_object()).await?;
+    let writer = cluster.ready(&format!("{PODS}/writer")).await?;
     let uid = writer["metadata"]["uid"].as_str().context("no uid")?;
-    let node_dir = testbed.data("edge").join("edge");
+    let node_dir = cluster.data("edge").join("edge");
     let file = node_dir.join(format!("kubelet/pods/{uid}/kubernetes.io~empty-dir~scratch/file"));
     eventually("the writer to create its file", || async { Ok(fs::remove_file(&file)?) }).await?;
     fs::create_dir(&file)?;
-    let orphan = testbed.ready(&format!("{PODS}/orphan")).await?;
+    let orphan = cluster.ready(&format!("{PODS}/orphan")).await?;
     let orphan_uid = orphan["metadata"]["uid"].as_str().context("no uid")?;
     let checkpoint = node_dir.join(format!("kubelet/pods/{orphan_uid}/pod.json"));
     eventually("the orphan's checkpoint", || async { Ok(fs::metadata(&checkpoint)?) }).await?;
@@ -161,15 +161,15 @@ async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
     drop(server);
     ensure!(agent.stop().success());
     fs::remove_file(&checkpoint)?;
-    testbed.expire_certificates("edge", &node["metadata"]["uid"])?;
+    cluster.expire_certificates("edge", &node["metadata"]["uid"])?;
     let agent = start();
-    wait_for_shop(&testbed, &reader, 1).await?;
+    wait_for_shop(&cluster, &reader, 1).await?;
     // Attempt 1 follows the init container and crashes. Attempt 2 follows the back-off.
     let log = node_dir.join(format!("logs/default_writer_{uid}/c/2.log"));
     eventually("the writer to be restarted offline", || async { Ok(fs::metadata(&log)?) }).await?;
     // The kubelet follows exits only after a relist, so it has seen the unknown sandbox.
     ensure!(has_sandbox(&node_dir, orphan_uid).await?, "the sandbox was removed without a server");
-    let spool = testbed.data("edge").join("edge/kubelet/events.jsonl");
+    let spool = cluster.data("edge").join("edge/kubelet/events.jsonl");
     eventually("events to be persisted", || async {
         let kept = fs::read_to_string(&spool)?;
         ensure!(kept.lines().any(|line| line.contains("reader") && line.contains("Started")), "{kept}");
@@ -178,22 +178,22 @@ async fn offline_device_reboots_and_renews_expired_certificate() -> Result<()> {
     .await?;
     drop(agent);
 
-    let _server = testbed.start_server();
+    let _server = cluster.launch_server(&[]);
     let returned = k8s_openapi::jiff::Timestamp::now();
     let _agent = start();
     let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"] == 2;
-    testbed.until(&format!("{PODS}/reader"), restarts).await?;
-    ensure!(tls::validity(&testbed.credential("edge").cert_pem)?.1 > returned.as_second());
+    cluster.until_object(&format!("{PODS}/reader"), restarts).await?;
+    ensure!(tls::validity(&cluster.credential("edge").cert_pem)?.1 > returned.as_second());
     // The event from the offline start has been delivered, along with the other two.
-    testbed
-        .until(STARTS, |list| {
+    cluster
+        .until_object(STARTS, |list| {
             let counts =
                 list["items"].as_array().into_iter().flatten().filter_map(|event| event["count"].as_u64());
             counts.sum::<u64>() >= 3
         })
         .await?;
     // Reading logs also needs the renewed serving certificate.
-    let admin = testbed.admin().await;
+    let admin = cluster.client();
     eventually("the log of the offline run", || async {
         let (_, log) =
             send_json(&admin, "GET", &format!("{PODS}/reader/log?previous=true"), &Value::Null).await?;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use coracle_test_support::tool;
 
-use crate::harness::{Machines, Process, SERVERS, Steps};
+use crate::harness::{Cluster, Process, SERVERS, Steps};
 
 const PAGE: &str = "backup-and-restore.md";
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/hello.wasm");
@@ -19,79 +19,79 @@ fn has_pod(name: &str) -> String {
 }
 
 /// Runs a pod that increments a counter in its default key-value store, and waits for it to print `count`.
-async fn count_run(machines: &Machines, name: &str, count: u32) {
+async fn count_run(machines: &Cluster, name: &str, count: u32) {
     let flags = "--image coracle.local/samples/counter --labels app=counter --restart Never";
-    machines.run("server-1", &format!("kubectl run {name} {flags}"));
+    machines.sh_on("server-1", &format!("kubectl run {name} {flags}"));
     machines.retry("server-1", &format!("kubectl logs {name} | grep ' {count}$'")).await;
 }
 
 #[tokio::test]
 async fn restores_a_cluster_that_lost_every_server() {
-    let Some(mut machines) = Machines::cluster().await else { return };
-    machines.run("server-1", &format!("{CREATE_SECRET}; coracle image push {HELLO} default/app:v1"));
+    let Some(mut machines) = Cluster::highly_available() else { return };
+    machines.sh_on("server-1", &format!("{CREATE_SECRET}; coracle image push {HELLO} default/app:v1"));
     for pod in ["kept", "deleted-later"] {
-        machines.retry("server-1", &Machines::run_pod(pod, "coracle.local/samples/hello", "agent-1")).await;
+        machines.retry("server-1", &Cluster::run_pod(pod, "coracle.local/samples/hello", "agent-1")).await;
     }
     count_run(&machines, "before-backup", 1).await;
     let mut steps = Steps::read(PAGE, "Create a backup");
-    machines.run("server-1", &steps.next());
-    assert!(machines.run("server-1", &steps.next()).contains("backup.tar is intact"));
+    machines.sh_on("server-1", &steps.next());
+    assert!(machines.sh_on("server-1", &steps.next()).contains("backup.tar is intact"));
     let archive = machines.home("server-1").join("backup.tar");
     assert_eq!(archive.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let archive = fs::read(archive).unwrap();
 
     count_run(&machines, "after-backup", 2).await;
-    machines.run("server-1", "kubectl delete pod deleted-later");
+    machines.sh_on("server-1", "kubectl delete pod deleted-later");
     machines
-        .retry("server-1", &Machines::run_pod("created-later", "coracle.local/samples/hello", "agent-1"))
+        .retry("server-1", &Cluster::run_pod("created-later", "coracle.local/samples/hello", "agent-1"))
         .await;
-    machines.run("agent-1", &has_pod("created-later"));
+    machines.sh_on("agent-1", &has_pod("created-later"));
     SERVERS.iter().for_each(|server| machines.destroy(server));
 
     fs::write(machines.home("server-1").join("backup.tar"), archive).unwrap();
     let mut steps = Steps::read(PAGE, "Restore a backup");
-    machines.run("server-1", &steps.next());
-    machines.start("server-1", &steps.next());
-    machines.run("server-1", &steps.next());
-    let token = machines.run("server-1", &steps.next());
+    machines.sh_on("server-1", &steps.next());
+    machines.start_command("server-1", &steps.next());
+    machines.sh_on("server-1", &steps.next());
+    let token = machines.sh_on("server-1", &steps.next());
     let join = steps.next().replace("TOKEN", &token);
-    machines.start("server-2", &join);
-    machines.start("server-3", &join.replace("192.0.2.2", "192.0.2.3"));
+    machines.start_command("server-2", &join);
+    machines.start_command("server-3", &join.replace("192.0.2.2", "192.0.2.3"));
 
-    assert_eq!(machines.run("server-3", READ_SECRET), "b");
+    assert_eq!(machines.sh_on("server-3", READ_SECRET), "b");
     machines.retry("server-3", "kubectl logs kept && kubectl logs deleted-later").await;
     machines.retry("agent-1", &format!("! {}", has_pod("created-later"))).await;
-    machines.retry("server-2", &Machines::run_pod("pushed", "coracle.local/default/app:v1", "agent-2")).await;
+    machines.retry("server-2", &Cluster::run_pod("pushed", "coracle.local/default/app:v1", "agent-2")).await;
     count_run(&machines, "after-restore", 2).await;
     let restarts = "kubectl get pod kept -o jsonpath={.status.containerStatuses[0].restartCount}";
-    assert_eq!(machines.run("server-1", restarts), "0");
+    assert_eq!(machines.sh_on("server-1", restarts), "0");
 }
 
 #[tokio::test]
 async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
-    let Some(mut machines) = Machines::new() else { return };
+    let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
     machines.start_server("server-1", "");
-    let token = machines.run("server-1", "coracle join-token create");
+    let token = machines.sh_on("server-1", "coracle join-token create");
     machines.start_server("server-2", &format!("--join https://192.0.2.1:6443 --token {token}"));
-    machines.run("server-2", CREATE_SECRET);
-    machines.run(
+    machines.sh_on("server-2", CREATE_SECRET);
+    machines.sh_on(
         "server-2",
         "coracle admin token create ci --role view; coracle admin token create old --role view",
     );
-    machines.run("server-2", "coracle admin token revoke old");
+    machines.sh_on("server-2", "coracle admin token revoke old");
     machines.destroy("server-1");
-    let online = machines.run("server-2", "coracle backup create --output online.tar 2>&1");
+    let online = machines.sh_on("server-2", "coracle backup create --output online.tar 2>&1");
     assert!(online.contains("no quorum"), "{online}");
     machines.kill("server-2");
     let again = "coracle backup create --output online.tar";
     assert!(machines.failure("server-2", again).contains("online.tar already exists"));
-    machines.run("server-2", &format!("{again} --overwrite"));
+    machines.sh_on("server-2", &format!("{again} --overwrite"));
 
     let checksums = "sha256sum .local/share/coracle/store/*";
-    let before = machines.run("server-2", checksums);
-    let archive = machines.run("server-2", "coracle backup create");
-    assert_eq!(machines.run("server-2", checksums), before);
-    assert!(machines.run("server-2", "coracle backup list").contains(&archive));
+    let before = machines.sh_on("server-2", checksums);
+    let archive = machines.sh_on("server-2", "coracle backup create");
+    assert_eq!(machines.sh_on("server-2", checksums), before);
+    assert!(machines.sh_on("server-2", "coracle backup list").contains(&archive));
 
     let corrupt_key =
         "cp -a .local/share/coracle copy; : > copy/pki/sa.key; coracle backup create --data-dir copy";
@@ -99,72 +99,72 @@ async fn backs_up_a_killed_server_without_quorum_and_without_modifying_it() {
 
     let restore = |archive: &str| format!("coracle backup restore {archive}");
     assert!(machines.failure("server-2", &restore(&archive)).contains("pass --force"));
-    machines.run("server-2", &format!("head -c -600 {archive} > truncated.tar"));
+    machines.sh_on("server-2", &format!("head -c -600 {archive} > truncated.tar"));
     assert!(machines.failure("server-2", &restore("truncated.tar --force")).contains("truncated"));
-    assert_eq!(machines.run("server-2", checksums), before);
+    assert_eq!(machines.sh_on("server-2", checksums), before);
 
-    let printed = machines.run("server-2", &restore(&format!("{archive} --force")));
+    let printed = machines.sh_on("server-2", &restore(&format!("{archive} --force")));
     assert!(printed.contains("access token ci in namespace default"), "{printed}");
     assert!(printed.contains("join token ") && !printed.contains("token old"), "{printed}");
     machines.start_server("server-2", "");
-    assert_eq!(machines.run("server-2", READ_SECRET), "b");
+    assert_eq!(machines.sh_on("server-2", READ_SECRET), "b");
     assert!(machines.failure("server-2", &restore(&format!("{archive} --force"))).contains("in use"));
 }
 
 #[tokio::test]
 async fn every_server_serves_scheduled_and_manual_volume_backups() {
-    let Some(mut machines) = Machines::new() else { return };
+    let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
     machines.start_server("server-1", "--backup-interval 2s");
-    let token = machines.run("server-1", "coracle join-token create");
+    let token = machines.sh_on("server-1", "coracle join-token create");
     machines.start_server(
         "server-2",
         &format!("--join https://192.0.2.1:6443 --token {token} --backup-interval 0s"),
     );
     let join = machines.agent_join_flags();
     machines.start_agent("agent-1", &join);
-    machines.run("server-1", &format!("coracle deploy {HELLO} --name web --volume 1Mi"));
+    machines.sh_on("server-1", &format!("coracle deploy {HELLO} --name web --volume 1Mi"));
     let annotate = Steps::read("volume-backups.md", "Scheduled backups").next();
-    machines.run("server-1", &annotate.replace("pvc data", "--overwrite pvc web-data"));
+    machines.sh_on("server-1", &annotate.replace("pvc data", "--overwrite pvc web-data"));
     machines.retry("server-1", "kubectl get pvc web-data -o yaml | grep last-backup").await;
-    machines.run("server-1", "coracle backup list --volumes | grep web-data");
+    machines.sh_on("server-1", "coracle backup list --volumes | grep web-data");
 
     let mut steps = Steps::read("volume-backups.md", "Back up an application");
     let create = steps.next();
     let list = steps.next();
     let download = steps.next();
     let corrupt = "cd .local/share/coracle/*/kubelet/local-path/* && mkdir -p .coracle-db && seq 999 > .coracle-db/a.sqlite";
-    machines.run("agent-1", corrupt);
-    let name = machines.run("server-2", &create);
+    machines.sh_on("agent-1", corrupt);
+    let name = machines.sh_on("server-2", &create);
     machines.retry("server-1", "kubectl events --for pvc/web-data | grep CorruptDatabase").await;
     machines.kill("agent-1");
     machines.retry("server-1", &format!("{list} | grep {name}")).await;
     machines.retry("server-2", &format!("{list} | grep scheduled-server-1")).await;
-    machines.run("server-1", &format!("{download} {name} && tar tzf web.tar.gz"));
+    machines.sh_on("server-1", &format!("{download} {name} && tar tzf web.tar.gz"));
     machines.retry("server-1", "kubectl events --for pvc/web-data | grep BackupFailed").await;
 }
 
 #[tokio::test]
 async fn servers_copy_volume_backups_instead_of_reading_the_node_again() {
-    let (Some(mut machines), Some(_)) = (Machines::new(), tool("age")) else { return };
-    let key = machines.run("server-1", "age-keygen 2>/dev/null | age-keygen -y");
+    let (Some(mut machines), Some(_)) = (Cluster::machines_with_kubectl(), tool("age")) else { return };
+    let key = machines.sh_on("server-1", "age-keygen 2>/dev/null | age-keygen -y");
     let flags = format!("--backup-destination backups --backup-recipient {key}");
     machines.start_server("server-1", &format!("{flags} --backup-interval 0s"));
     let join = machines.agent_join_flags();
     machines.start_agent("agent-1", &join);
-    machines.run("server-1", &format!("coracle deploy {HELLO} --name web --sqlite default"));
-    machines.run("server-1", "coracle app sql -a web 'CREATE TABLE t (a)'");
+    machines.sh_on("server-1", &format!("coracle deploy {HELLO} --name web --sqlite default"));
+    machines.sh_on("server-1", "coracle app sql -a web 'CREATE TABLE t (a)'");
 
     // Encryption is randomized, so only a copy has the digest of an earlier file.
     let create = "coracle app backup create -a web >/dev/null";
     let digest = "grep -o 'fileDigest.:.[0-9a-f]*' backups/volumes/*/*/*/latest-server-1.json";
     let back_up = format!("{create} && {digest}");
-    let first = machines.run("server-1", &back_up);
-    assert_eq!(machines.run("server-1", &back_up), first, "an unchanged volume was transferred");
-    machines.run("server-1", "coracle app sql -a web 'INSERT INTO t VALUES (1)'");
-    assert_ne!(machines.run("server-1", &back_up), first);
+    let first = machines.sh_on("server-1", &back_up);
+    assert_eq!(machines.sh_on("server-1", &back_up), first, "an unchanged volume was transferred");
+    machines.sh_on("server-1", "coracle app sql -a web 'INSERT INTO t VALUES (1)'");
+    assert_ne!(machines.sh_on("server-1", &back_up), first);
 
     // A copy from another server has the time of its original.
-    let token = machines.run("server-1", "coracle join-token create");
+    let token = machines.sh_on("server-1", "coracle join-token create");
     let join = format!("--join https://192.0.2.1:6443 --token {token}");
     machines.start_server("server-2", &format!("{join} {flags} --backup-interval 3s"));
     let times = "coracle app backup list -a web | grep -o 'T[0-9.]*Z-'";
@@ -186,7 +186,7 @@ impl Drop for SeaweedFs {
 }
 
 /// Starts SeaweedFS with the bucket `backups` on `server-4`, and configures all machines to use it.
-async fn start_s3(machines: &mut Machines) -> Option<SeaweedFs> {
+async fn start_s3(machines: &mut Cluster) -> Option<SeaweedFs> {
     let weed = tool("weed")?;
     let ip = machines.ip("server-4");
     let dir = machines.home("server-4");
@@ -211,19 +211,23 @@ async fn start_s3(machines: &mut Machines) -> Option<SeaweedFs> {
 
 #[tokio::test]
 async fn restores_a_scheduled_backup_from_s3_with_only_the_private_key() {
-    let (Some(mut machines), Some(_), Some(_)) = (Machines::new(), tool("age"), tool("curl")) else { return };
+    let (Some(mut machines), Some(_), Some(_)) =
+        (Cluster::machines_with_kubectl(), tool("age"), tool("curl"))
+    else {
+        return;
+    };
     let Some(_s3) = start_s3(&mut machines).await else { return };
     let unencrypted = machines.failure("server-1", "coracle server --backup-destination s3://backups/prod");
     assert!(unencrypted.contains("--backup-recipient"), "{unencrypted}");
 
     let mut steps = Steps::read(PAGE, "Store encrypted backups in S3");
-    let key = machines.run("server-2", &steps.next());
+    let key = machines.sh_on("server-2", &steps.next());
     let server = steps.next().replace("PUBLIC_KEY", &key);
-    machines.start("server-1", &format!("{server} --backup-interval 2s --backup-retention 2"));
-    machines.run("server-1", CREATE_SECRET);
+    machines.start_command("server-1", &format!("{server} --backup-interval 2s --backup-retention 2"));
+    machines.sh_on("server-1", CREATE_SECRET);
     let manual = machines.retry("server-1", &steps.next().replace("PUBLIC_KEY", &key)).await;
     let manual = manual.lines().next().unwrap();
-    machines.run("server-2", &steps.next().replace("ARCHIVE_URL", manual));
+    machines.sh_on("server-2", &steps.next().replace("ARCHIVE_URL", manual));
     assert!(machines.failure("server-2", &format!("coracle backup verify {manual}")).contains("--identity"));
 
     // Once the backups that exist now have expired, the remaining ones contain the Secret.
@@ -236,42 +240,42 @@ async fn restores_a_scheduled_backup_from_s3_with_only_the_private_key() {
 
     // The standard tools can read an archive.
     let local =
-        machines.run("server-1", &format!("coracle backup create --destination /$PWD --recipient {key}"));
-    let entries = machines.run("server-2", &format!("age -d -i backup-key.txt {local} | tar t"));
+        machines.sh_on("server-1", &format!("coracle backup create --destination /$PWD --recipient {key}"));
+    let entries = machines.sh_on("server-2", &format!("age -d -i backup-key.txt {local} | tar t"));
     assert!(entries.contains("pki/ca.key\n") && entries.contains("store.snapshot\n"), "{entries}");
 
     machines.destroy("server-1");
-    machines.run("server-2", &format!("coracle backup verify {manual} -i backup-key.txt"));
-    machines.run("server-2", &format!("coracle backup restore $({scheduled} | tail -1) -i backup-key.txt"));
+    machines.sh_on("server-2", &format!("coracle backup verify {manual} -i backup-key.txt"));
+    machines.sh_on("server-2", &format!("coracle backup restore $({scheduled} | tail -1) -i backup-key.txt"));
     let flags =
         format!("--backup-interval 0s --backup-destination s3://backups/prod --backup-recipient {key}");
     machines.start_server("server-2", &flags);
-    assert_eq!(machines.run("server-2", READ_SECRET), "b");
+    assert_eq!(machines.sh_on("server-2", READ_SECRET), "b");
     restore_an_encrypted_volume(&mut machines).await;
 }
 
 /// Requires `server-2` to store encrypted backups in S3, and to have the private key.
-async fn restore_an_encrypted_volume(machines: &mut Machines) {
-    let token = machines.run("server-2", "coracle join-token create --agent");
+async fn restore_an_encrypted_volume(machines: &mut Cluster) {
+    let token = machines.sh_on("server-2", "coracle join-token create --agent");
     machines.start_agent("agent-1", &format!("--server https://192.0.2.2:6443 --token {token}"));
     let sql = |sql: &str| format!("coracle app sql -a web '{sql}'");
     machines.retry("server-2", "kubectl wait --for condition=Ready node/agent-1").await;
-    machines.run("server-2", &format!("coracle deploy {HELLO} --name web --sqlite default"));
-    machines.run("server-2", &sql("CREATE TABLE t AS SELECT 42 AS a"));
-    let name = machines.run("server-2", "coracle app backup create -a web");
-    machines.run(
+    machines.sh_on("server-2", &format!("coracle deploy {HELLO} --name web --sqlite default"));
+    machines.sh_on("server-2", &sql("CREATE TABLE t AS SELECT 42 AS a"));
+    let name = machines.sh_on("server-2", "coracle app backup create -a web");
+    machines.sh_on(
         "server-2",
         &format!("coracle backup list --volumes --destination s3://backups/prod | grep {name}"),
     );
-    machines.run("server-2", &sql("DROP TABLE t"));
+    machines.sh_on("server-2", &sql("DROP TABLE t"));
 
     assert!(machines.failure("server-2", "coracle app restore -a web").contains("--identity"));
     let restore = "coracle app restore -a web --identity backup-key.txt";
-    machines.run("server-2", restore);
-    assert!(machines.run("server-2", &sql("SELECT a FROM t")).contains("42"));
+    machines.sh_on("server-2", restore);
+    assert!(machines.sh_on("server-2", &sql("SELECT a FROM t")).contains("42"));
 
     // The claim records a newer backup than the available one, as it does while a server is down.
-    machines.run(
+    machines.sh_on(
         "server-2",
         "kubectl annotate --overwrite pvc web-data backup.coracle.dev/last-backup=2100-01-01T00:00:00Z",
     );
@@ -285,11 +289,11 @@ async fn restore_an_encrypted_volume(machines: &mut Machines) {
 
 #[tokio::test]
 async fn reports_scheduled_backups_across_failures_and_restarts() {
-    let Some(mut machines) = Machines::new() else { return };
+    let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
     let metric =
         |name: &str| format!("kubectl get --raw /metrics | sed -n 's/^coracle_backup_{name} //p' | grep .");
     let last_success = metric("last_success_timestamp_seconds");
-    machines.run("server-1", "touch not-a-directory");
+    machines.sh_on("server-1", "touch not-a-directory");
     machines.start_server("server-1", "--backup-interval 1s --backup-destination not-a-directory");
     machines
         .retry(
@@ -298,28 +302,28 @@ async fn reports_scheduled_backups_across_failures_and_restarts() {
         )
         .await;
     machines.retry("server-1", &metric("last_failure_timestamp_seconds")).await;
-    assert_ne!(machines.run("server-1", &metric("attempts_total{result=\"failure\"}")), "0");
+    assert_ne!(machines.sh_on("server-1", &metric("attempts_total{result=\"failure\"}")), "0");
     machines.failure("server-1", &last_success);
     let status: serde_json::Value =
-        serde_json::from_str(&machines.run("server-1", "kubectl get --raw /coracle/v1/server")).unwrap();
+        serde_json::from_str(&machines.sh_on("server-1", "kubectl get --raw /coracle/v1/server")).unwrap();
     let message = status["backups"]["lastFailure"]["message"].to_string();
     assert!(message.contains("not-a-directory"), "{status}");
 
-    machines.run("server-1", "rm not-a-directory");
+    machines.sh_on("server-1", "rm not-a-directory");
     let before: u64 = machines.retry("server-1", &last_success).await.parse().unwrap();
-    machines.stop("server-1");
+    machines.stop_machine("server-1");
     machines.start_server("server-1", "--backup-interval 24h --backup-destination not-a-directory");
     let after: u64 = machines.retry("server-1", &last_success).await.parse().unwrap();
     let next: u64 = machines.retry("server-1", &metric("next_timestamp_seconds")).await.parse().unwrap();
     assert!(after >= before && next > after + 86_000, "{before} {after} {next}");
-    assert_eq!(machines.run("server-1", &metric("attempts_total{result=\"success\"}")), "0");
+    assert_eq!(machines.sh_on("server-1", &metric("attempts_total{result=\"success\"}")), "0");
 }
 
 #[tokio::test]
 async fn read_access_to_everything_does_not_permit_backups() {
-    let Some(mut machines) = Machines::new() else { return };
+    let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
     machines.start_server("server-1", "");
-    machines.run(
+    machines.sh_on(
         "server-1",
         "kubectl create clusterrole reader --verb get,list,watch --resource '*.*'
          kubectl create clusterrolebinding reader --clusterrole reader --user reader",
@@ -332,10 +336,10 @@ async fn read_access_to_everything_does_not_permit_backups() {
 
 #[tokio::test]
 async fn backs_up_keys_of_a_server_with_an_external_etcd() {
-    let (Some(mut machines), Some(_)) = (Machines::new(), tool("etcd")) else { return };
+    let (Some(mut machines), Some(_)) = (Cluster::machines_with_kubectl(), tool("etcd")) else { return };
     let etcd = "exec etcd --listen-client-urls http://192.0.2.4:2379 --advertise-client-urls http://192.0.2.4:2379 \
                 --listen-peer-urls http://192.0.2.4:2380 2>/dev/null";
-    let _etcd = Process::spawn(&mut machines.shell("server-4", etcd));
+    let _etcd = Process::spawn(&mut machines.script_on("server-4", etcd));
     machines.retry("server-4", "curl -fsS http://192.0.2.4:2379/health | grep true").await;
     let keys = serde_json::json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
@@ -347,17 +351,17 @@ async fn backs_up_keys_of_a_server_with_an_external_etcd() {
     fs::write(machines.home("server-1").join("keys.json"), keys.to_string()).unwrap();
     let datastore = "--datastore-endpoints http://192.0.2.4:2379";
     machines.start_server("server-1", &format!("{datastore} --encryption-provider-config keys.json"));
-    machines.run("server-1", CREATE_SECRET);
+    machines.sh_on("server-1", CREATE_SECRET);
     let archive = machines.home("server-2").join("backup.tar");
     let create = format!("coracle backup create --output {} 2>&1", archive.display());
-    assert!(machines.run("server-1", &create).contains("external etcd"));
-    machines.stop("server-1");
+    assert!(machines.sh_on("server-1", &create).contains("external etcd"));
+    machines.stop_machine("server-1");
     fs::remove_file(&archive).unwrap();
-    assert!(machines.run("server-1", &create).contains("external etcd"));
+    assert!(machines.sh_on("server-1", &create).contains("external etcd"));
 
     fs::remove_dir_all(machines.home("server-1")).unwrap();
-    let printed = machines.run("server-2", "coracle backup restore backup.tar 2>&1");
+    let printed = machines.sh_on("server-2", "coracle backup restore backup.tar 2>&1");
     let (_, flag) = printed.split_once("hint: start the server with ").unwrap();
     machines.start_server("server-2", &format!("{datastore} {flag}"));
-    assert_eq!(machines.run("server-2", READ_SECRET), "b");
+    assert_eq!(machines.sh_on("server-2", READ_SECRET), "b");
 }

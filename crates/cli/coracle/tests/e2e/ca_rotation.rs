@@ -5,19 +5,19 @@ use std::fs;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use serde_json::json;
 
-use crate::harness::{Machines, Process, SERVERS, Steps, send_json};
+use crate::harness::{Cluster, Process, SERVERS, Steps, send_json};
 
 const PAGE: &str = "key-rotation.md";
 
-fn restart(machines: &mut Machines, servers: &[&str]) {
+fn restart(machines: &mut Cluster, servers: &[&str]) {
     for server in servers {
-        machines.stop(server);
+        machines.stop_machine(server);
         machines.start_server(server, "");
     }
 }
 
 /// Waits until the status contains `line`.
-async fn wait_for_status(machines: &Machines, line: &str) {
+async fn wait_for_status(machines: &Cluster, line: &str) {
     machines.retry("server-1", &format!("coracle admin pki rotate-ca status | grep -xE '{line}'")).await;
 }
 
@@ -28,35 +28,36 @@ fn reaches(node: &str) -> String {
 
 #[tokio::test]
 async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
-    let Some(mut machines) = Machines::cluster().await else { return };
-    machines.retry("server-1", &Machines::run_pod("web", "coracle.local/samples/hello", "agent-1")).await;
-    machines.run("server-1", "kubectl expose pod web --port 8080; coracle admin kubeconfig > old.kubeconfig");
+    let Some(mut machines) = Cluster::highly_available() else { return };
+    machines.retry("server-1", &Cluster::run_pod("web", "coracle.local/samples/hello", "agent-1")).await;
+    machines
+        .sh_on("server-1", "kubectl expose pod web --port 8080; coracle admin kubeconfig > old.kubeconfig");
     machines.retry("server-1", "kubectl get node agent-2 -o yaml | grep client-key-sha256").await;
     let old_pki = Pki::load_or_create(Some(&machines.data("server-1").join("pki"))).unwrap();
     let client_key = "cat .local/share/coracle/agent-1/pki/client.key";
-    let old_client_key = machines.run("agent-1", client_key);
+    let old_client_key = machines.sh_on("agent-1", client_key);
     machines.kill("agent-2");
     machines.kill("server-3");
 
     let mut steps = Steps::read(PAGE, "Rotate the CAs");
     let start = steps.next();
     machines.retry("server-1", "coracle admin pki rotate-ca status").await;
-    machines.run("server-1", &start);
+    machines.sh_on("server-1", &start);
     assert!(machines.failure("server-1", &start).contains("already in progress"));
     let force = Steps::read(PAGE, "Devices that are offline").next();
     assert!(machines.failure("server-1", &force).contains("server-3"));
     machines.start_server("server-3", "");
     restart(&mut machines, &SERVERS[..2]);
     wait_for_status(&machines, "pending nodes: +agent-2").await;
-    assert!(machines.run("server-2", &steps.next()).contains("pending servers: none"));
+    assert!(machines.sh_on("server-2", &steps.next()).contains("pending servers: none"));
     machines.retry("server-1", "kubectl --kubeconfig old.kubeconfig logs web").await;
-    assert!(machines.run("agent-1", client_key) == old_client_key, "earlier backups record this key");
-    machines.run("server-1", &steps.next());
+    assert!(machines.sh_on("agent-1", client_key) == old_client_key, "earlier backups record this key");
+    machines.sh_on("server-1", &steps.next());
 
     assert!(machines.failure("server-1", &steps.next()).contains("still use the old CA: agent-2"));
-    machines.run("server-1", &force);
+    machines.sh_on("server-1", &force);
     restart(&mut machines, &SERVERS);
-    machines.run("server-1", &steps.next());
+    machines.sh_on("server-1", &steps.next());
     machines.retry("server-1", "kubectl --kubeconfig admin.kubeconfig logs web").await;
     machines.failure("server-1", "kubectl --kubeconfig old.kubeconfig get nodes");
     assert_old_ca_cannot_impersonate(&machines, &old_pki, "agent-2").await;
@@ -90,27 +91,27 @@ async fn rotates_cas_with_a_server_down_and_a_device_offline_throughout() {
     // The device returns without a token, and opens a tunnel to the agent that was never restarted.
     machines.start_agent("agent-2", "");
     wait_for_status(&machines, "pending nodes: +none").await;
-    let client = Machines::run_pod("client", "busybox", "agent-2").replace("\n", " -- sleep 600\n");
+    let client = Cluster::run_pod("client", "busybox", "agent-2").replace("\n", " -- sleep 600\n");
     machines.retry("server-1", &client).await;
     machines.retry("server-1", "kubectl exec client -- wget -qO- web:8080").await;
     let restarts = "kubectl get pod web -o jsonpath={.status.containerStatuses[0].restartCount}";
-    assert_eq!(machines.run("server-1", restarts), "0");
+    assert_eq!(machines.sh_on("server-1", restarts), "0");
 
     // New machines can join.
-    let token = machines.run("server-1", "coracle join-token create");
+    let token = machines.sh_on("server-1", "coracle join-token create");
     machines.start_server("server-4", &format!("--join https://192.0.2.1:6443 --token {token}"));
-    let token = machines.run("server-4", "coracle join-token create --agent");
+    let token = machines.sh_on("server-4", "coracle join-token create --agent");
     machines.start_agent("agent-3", &format!("--server https://192.0.2.4:6443 --token {token}"));
     machines.retry("server-4", &reaches("agent-3")).await;
 }
 
 /// Asserts that a certificate forged with a retired CA's key is not renewed.
-async fn assert_old_ca_cannot_impersonate(machines: &Machines, old_pki: &Pki, node: &str) {
-    let uid = machines.run("server-1", &format!("kubectl get node {node} -o jsonpath={{.metadata.uid}}"));
+async fn assert_old_ca_cannot_impersonate(machines: &Cluster, old_pki: &Pki, node: &str) {
+    let uid = machines.sh_on("server-1", &format!("kubectl get node {node} -o jsonpath={{.metadata.uid}}"));
     let (request, _) =
         CertRequest::client(&format!("system:node:{node}"), Some("system:nodes")).to_pkcs10().unwrap();
     let forged = old_pki.sign_with_uid(&request, Usage::Client, 3600, Some(&uid)).unwrap();
-    let servers = coracle_client::ApiServers::new(&[machines.bed.url()]).unwrap();
+    let servers = coracle_client::ApiServers::new(&[machines.url()]).unwrap();
     let tls = coracle_pki::tls::client(None, old_pki.ca_pem()).unwrap();
     let anonymous = coracle_client::remote_with_tls(&servers, tls, None, "test").unwrap();
     let body = json!({"certificate": forged, "request": request});
@@ -121,30 +122,30 @@ async fn assert_old_ca_cannot_impersonate(machines: &Machines, old_pki: &Pki, no
 
 #[tokio::test]
 async fn new_token_lets_a_device_rejoin_a_cluster_with_an_unrelated_ca() {
-    let Some(mut machines) = Machines::new() else { return };
+    let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
     machines.start_server("server-1", "");
     machines.start_agent("agent-1", &machines.agent_join_flags());
     machines.retry("server-1", "kubectl get node agent-1 -o yaml | grep client-key-sha256").await;
     machines.kill("agent-1");
-    machines.stop("server-1");
+    machines.stop_machine("server-1");
     let (cert, key) = Pki::load_or_create(None).unwrap().export_keys().ca;
     fs::write(machines.data("server-1").join("pki/ca.crt"), cert).unwrap();
     fs::write(machines.data("server-1").join("pki/ca.key"), key).unwrap();
     machines.start_server("server-1", "");
 
-    let token = machines.run("server-1", "coracle join-token create --agent");
+    let token = machines.sh_on("server-1", "coracle join-token create --agent");
     machines.start_agent("agent-1", &format!("--token {token}"));
     machines.retry("server-1", &reaches("agent-1")).await;
 }
 
 #[tokio::test]
 async fn rotates_cas_of_a_cluster_in_one_process() {
-    let Some(machines) = Machines::new() else { return };
+    let Some(machines) = Cluster::machines_with_kubectl() else { return };
     let up = |then: &str| {
         let mut command =
-            machines.shell("server-1", "exec coracle up --bind-address 192.0.2.1 --node-ip 192.0.2.1");
+            machines.script_on("server-1", "exec coracle up --bind-address 192.0.2.1 --node-ip 192.0.2.1");
         let _cluster = Process::start(&mut command);
-        machines.run("server-1", then)
+        machines.sh_on("server-1", then)
     };
     up("coracle admin pki rotate-ca start");
     up("coracle admin pki rotate-ca finish");

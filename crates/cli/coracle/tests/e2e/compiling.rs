@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use crate::harness::{
-    IGNORE_DISK_USAGE, Process, TIMEOUT, Testbed, agent_token, children_of, client_of, cold, coracle_binary,
+    Cluster, IGNORE_DISK_USAGE, Process, TIMEOUT, agent_token, children_of, client_of, cold, coracle_binary,
     create_pod, exponential_component, output, stdout, url_of, wait_for_pod,
 };
 
@@ -116,14 +116,14 @@ fn large_module_does_not_block_other_pods() {
 
 #[tokio::test]
 async fn device_that_runs_out_of_memory_suggests_a_server() -> anyhow::Result<()> {
-    let testbed = Testbed::with_cold_caches();
-    let _server = testbed.start_server();
-    let file = testbed.data("large.wasm");
+    let cluster = Cluster::machines().with_cold_caches();
+    let _server = cluster.launch_server(&[]);
+    let file = cluster.path("large.wasm");
     std::fs::write(&file, large_module())?;
-    output(&testbed.data("edge"), &["image", "load", file.to_str().unwrap(), "large:v1"]);
-    let agent = testbed.start_agent("edge", 1, &testbed.token(), &[]);
+    output(&cluster.data("edge"), &["image", "load", file.to_str().unwrap(), "large:v1"]);
+    let agent = cluster.launch_agent("edge", &cluster.token(), &[]);
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: large}, spec: {containers: [{name: c, image: 'large:v1'}]}}";
-    testbed.apply(pod).await?;
+    cluster.apply_eventually(pod).await?;
 
     let kill_compilers = || {
         for pid in children_of(&agent, "coracle-compiler\0compilation").into_iter().filter_map(Pid::from_raw)
@@ -137,7 +137,7 @@ async fn device_that_runs_out_of_memory_suggests_a_server() -> anyhow::Result<()
         let status = pod["status"].to_string();
         status.contains("not enough memory") && status.contains("--compile-on-server")
     };
-    testbed.until("/api/v1/namespaces/default/pods/large", names_the_flag).await.map(drop)
+    cluster.until_object("/api/v1/namespaces/default/pods/large", names_the_flag).await.map(drop)
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn up(dir: &Path, arguments: &[&str]) -> (Cluster, PathBuf) {
         command.env("XDG_CACHE_HOME", dir);
         command
     });
-    let data = cluster.data.clone();
+    let data = cluster.data_dir().to_owned();
     (cluster, data)
 }
 

@@ -113,7 +113,7 @@ async fn agent_recovers(appliance: &Appliance) -> Result<Process> {
     appliance.clear_logs()?;
     let agent = Process::try_start(&mut appliance.agent_command())?;
     appliance.wait_until_working().await.with_context(|| agent.output())?;
-    let admin = appliance.testbed.admin().await;
+    let admin = appliance.cluster.client();
     eventually("the server to reach the kubelet", || async {
         let (code, body) = send_json(&admin, "GET", "/api/v1/nodes/edge/proxy/healthz", &Value::Null).await?;
         ensure!(code == 200, "{body}");
@@ -142,7 +142,7 @@ async fn device_drops_revoked_certificates_whether_running_or_off() -> Result<()
 
 async fn until_key_is_saved(appliance: &Appliance, expected: bool) -> Result<()> {
     eventually("the saved private key to follow the label", || async {
-        let saved = std::fs::read_to_string(appliance.testbed.data("edge").join("edge/gateway.json"))?;
+        let saved = std::fs::read_to_string(appliance.cluster.data("edge").join("edge/gateway.json"))?;
         ensure!(saved.contains("tls.key") == expected);
         Ok(())
     })
@@ -153,7 +153,7 @@ async fn until_key_is_saved(appliance: &Appliance, expected: bool) -> Result<()>
 async fn device_repairs_every_emptied_file_at_once() -> Result<()> {
     let (appliance, _server, agent) = Appliance::set_up().await?;
     agent.stop();
-    let image = DiskImage::take(appliance.testbed.data("edge"))?;
+    let image = DiskImage::take(appliance.cluster.data("edge"))?;
     for file in image.owned_files().iter().filter(|file| !file.ends_with("credentials.bak")) {
         Damage::Empty.apply(&image.data.join(file))?;
     }
@@ -162,11 +162,11 @@ async fn device_repairs_every_emptied_file_at_once() -> Result<()> {
         let files = ["edge/VERSION", "client.key", "index.json", "routing.json", "tunnel.port", "pod.json"];
         files.iter().all(|file| events.to_string().contains(&format!("{file} is corrupt")))
     };
-    appliance.testbed.until("/api/v1/events?fieldSelector=reason=CorruptFile", is_reported).await?;
+    appliance.cluster.until_object("/api/v1/events?fieldSelector=reason=CorruptFile", is_reported).await?;
     drop(agent);
 
     for file in ["client.key", "credentials.bak"] {
-        Damage::Empty.apply(&appliance.testbed.key_file("edge", file))?;
+        Damage::Empty.apply(&appliance.cluster.key_file("edge", file))?;
     }
     let output = Process::spawn(&mut appliance.agent_command()).final_output()?;
     ensure!(
@@ -182,7 +182,7 @@ async fn offline_agent_rebuilds_images_from_their_layers() -> Result<()> {
     drop(server);
     agent.stop();
     appliance.clear_logs()?;
-    for dir in ["edge/images/roots", "edge/images/images"].map(|dir| appliance.testbed.data(dir)) {
+    for dir in ["images/roots", "images/images"].map(|dir| appliance.cluster.data("edge").join(dir)) {
         ensure!(!files_below(&dir).is_empty());
         files_below(&dir).iter().try_for_each(|file| Damage::FlipBit.apply(&dir.join(file)))?;
     }
@@ -194,7 +194,7 @@ async fn offline_agent_rebuilds_images_from_their_layers() -> Result<()> {
 async fn agent_with_a_server_recovers_from_any_corrupt_file() -> Result<()> {
     let (appliance, _server, agent) = Appliance::set_up().await?;
     agent.stop();
-    let image = DiskImage::take(appliance.testbed.data("edge"))?;
+    let image = DiskImage::take(appliance.cluster.data("edge"))?;
     sweep(&image, async |_, _| agent_recovers(&appliance).await.map(|_| "recovered")).await
 }
 
@@ -204,7 +204,7 @@ async fn offline_agent_recovers_or_names_the_corrupt_file() -> Result<()> {
     drop(server);
     agent.stop();
     appliance.clear_logs()?;
-    let image = DiskImage::take(appliance.testbed.data("edge"))?;
+    let image = DiskImage::take(appliance.cluster.data("edge"))?;
     sweep(&image, async |path, damage| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let checkpoints = ["pod.json", "environment-", "routing.json", "gateway.json"];
@@ -236,7 +236,7 @@ async fn server_recovers_or_names_the_corrupt_file() -> Result<()> {
     agent.stop();
     let expected = stored_objects(&appliance).await?;
     server.stop();
-    let image = DiskImage::take(appliance.testbed.data("server"))?;
+    let image = DiskImage::take(appliance.cluster.data("server-1"))?;
     let keys = || {
         files_below(&image.data.join("pki"))
             .into_iter()
@@ -248,7 +248,7 @@ async fn server_recovers_or_names_the_corrupt_file() -> Result<()> {
             return Ok("not applicable");
         }
         let keys_before: Vec<_> = keys().collect();
-        let server = Process::spawn(&mut appliance.testbed.server_command());
+        let server = Process::spawn(&mut appliance.cluster.server_command("server-1", &[]));
         let has_started = server.has_started()?;
         ensure!(keys().eq(keys_before), "the keys have changed");
         if !has_started {
@@ -265,7 +265,7 @@ async fn server_recovers_or_names_the_corrupt_file() -> Result<()> {
 
 /// The identity and data of the workload's objects.
 async fn stored_objects(appliance: &Appliance) -> Result<Vec<Value>> {
-    let admin = appliance.testbed.admin().await;
+    let admin = appliance.cluster.client();
     let mut objects = Vec::new();
     for kind in ["configmaps", "secrets", "services", "pods"] {
         let (code, body) = send_json(&admin, "GET", &format!("{NAMESPACE}/{kind}"), &Value::Null).await?;
@@ -284,7 +284,7 @@ async fn check_blobs(
     damaged: &Path,
     server: &Process,
 ) -> Result<&'static str> {
-    let admin = appliance.testbed.admin().await;
+    let admin = appliance.cluster.client();
     let mut outcome = "recovered";
     for hex in files_below(&image.copy.join("registry/blobs/sha256")) {
         let mut is_served = false;

@@ -21,7 +21,7 @@ fn backups_during_writes_are_consistent_and_complete() {
     let sql = |sql: &str| {
         fs::write(machine.path("request.json"), json!({ "sql": sql }).to_string()).unwrap();
         let printed =
-            machine.run("kubectl create --raw /coracle/v1/namespaces/default/apps/web/sql -f request.json");
+            machine.sh("kubectl create --raw /coracle/v1/namespaces/default/apps/web/sql -f request.json");
         serde_json::from_str::<Value>(&printed).unwrap()
     };
     assert_eq!(sql(SEED)["rowsAffected"], 500);
@@ -32,7 +32,7 @@ fn backups_during_writes_are_consistent_and_complete() {
     let back_up = move || {
         let before = committed.load(Ordering::SeqCst);
         let files =
-            shell.run("coracle backup volume create web-data data.tgz --overwrite >&2; tar xzf data.tgz; ls .coracle-db");
+            shell.sh("coracle backup volume create web-data data.tgz --overwrite >&2; tar xzf data.tgz; ls .coracle-db");
         assert_eq!(files, "default.db.sqlite");
         let copy = rusqlite::Connection::open(shell.path(".coracle-db/default.db.sqlite")).unwrap();
         let check: String = copy.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
@@ -47,7 +47,7 @@ fn backups_during_writes_are_consistent_and_complete() {
         }
     });
 
-    machine.run("coracle app stop web");
+    machine.sh("coracle app stop web");
     back_up();
     assert_eq!(sql("SELECT count(*) FROM visits")["rows"], json!([[committed.load(Ordering::SeqCst)]]));
 }

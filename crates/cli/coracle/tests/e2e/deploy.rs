@@ -97,21 +97,21 @@ fn reports_module_that_cannot_serve() {
 fn changes_settings_that_kubectl_has_written() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     let run =
-        |rest: &str| cluster.run(&format!("coracle deploy coracle.local/samples/hello --name web {rest}"));
+        |rest: &str| cluster.sh(&format!("coracle deploy coracle.local/samples/hello --name web {rest}"));
     run(
         "-e OLD=1 --memory 64Mi --issuer cluster --schedule '0 3 1 1 * /' --dry-run=client | kubectl apply -f -",
     );
-    cluster.run("kubectl wait app/web --for condition=Ready --timeout 120s");
+    cluster.sh("kubectl wait app/web --for condition=Ready --timeout 120s");
     run("--replace --port 81 --health-path / --requests-per-instance 5");
-    let specs = cluster.run("kubectl get deployment,ingress,cronjob -o 'jsonpath={.items[*].spec}'");
+    let specs = cluster.sh("kubectl get deployment,ingress,cronjob -o 'jsonpath={.items[*].spec}'");
     for removed in ["OLD", "64Mi", "8080", "tcpSocket", "web-tls", "jobTemplate"] {
         assert!(!specs.contains(removed), "{removed}: {specs}");
     }
-    let annotations = || cluster.run("kubectl get deployment web -o 'jsonpath={.spec.template.metadata}'");
+    let annotations = || cluster.sh("kubectl get deployment web -o 'jsonpath={.spec.template.metadata}'");
     assert!(annotations().contains(r#""http.coracle.dev/requests-per-instance":"5""#));
-    cluster.run("kubectl patch app web --type merge -p 'spec: {env: {CUSTOM: kept}}'");
+    cluster.sh("kubectl patch app web --type merge -p 'spec: {env: {CUSTOM: kept}}'");
     run("--unset health-path --unset requests-per-instance");
-    assert_eq!(cluster.run("coracle app env list -a web"), "CUSTOM=kept");
+    assert_eq!(cluster.sh("coracle app env list -a web"), "CUSTOM=kept");
     assert!(!annotations().contains("requests-per-instance"));
 }
 
@@ -122,9 +122,9 @@ fn deploys_with_curl_and_token() {
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
     let script = guide("guides/applications/rest-api.md")
         .join("\n")
-        .replace("https://127.0.0.1:6443", &url_of(&cluster.data))
-        .replace("~/.local/share/coracle", cluster.data.to_str().unwrap());
-    let printed: String = cluster.run(&script).split_whitespace().collect();
+        .replace("https://127.0.0.1:6443", &url_of(cluster.data_dir()))
+        .replace("~/.local/share/coracle", cluster.data_dir().to_str().unwrap());
+    let printed: String = cluster.sh(&script).split_whitespace().collect();
     for expected in [
         "Hellofromhello-",
         r#""readyReplicas":2"#,
@@ -187,7 +187,7 @@ fn serves_static_site() {
     let blocks = include_str!("../../../../../docs/guides/applications/files.md").split("```sh\n").skip(1);
     let guide: String = blocks.map(|block| block.split_once("```").unwrap().0).collect();
     let files = "mkdir -p dist/docs; touch dist/.env dist/docs/index.html; seq 1000 > dist/a.css";
-    let printed = cluster.run(&guide.replace("mkdir dist", files));
+    let printed = cluster.sh(&guide.replace("mkdir dist", files));
     let line = printed.lines().find(|line| line.starts_with("site is available at ")).unwrap();
     let url = line.rsplit(' ').next().unwrap().trim_end_matches('/');
     let get = |path: &str, header: &str| {
@@ -197,8 +197,8 @@ fn serves_static_site() {
         String::from_utf8_lossy(&output.unwrap().stdout).to_lowercase()
     };
     // No connection reaches this pod, but it must still get past `listen`.
-    cluster.try_run("coracle app env set -a site PORT=9001").unwrap_err();
-    assert!(cluster.run("coracle app logs site").contains("listening on port 9001"));
+    cluster.try_sh("coracle app env set -a site PORT=9001").unwrap_err();
+    assert!(cluster.sh("coracle app logs site").contains("listening on port 9001"));
     let first = get("/a.css", "Accept:");
     let etag = first.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
     let cached = format!("If-None-Match: {etag}");
@@ -228,7 +228,7 @@ fn serves_static_site() {
         })
     };
     wait_for("\r\nage: ");
-    cluster.run("echo second > dist/a.css; coracle deploy ./dist --name site");
+    cluster.sh("echo second > dist/a.css; coracle deploy ./dist --name site");
     assert!(get("/a.css", "Accept:").ends_with("second\n"));
 
     for (range, expected) in [("192.0.2.0/24", " 502 "), ("127.0.0.0/8", "\r\nage: ")] {
@@ -238,7 +238,7 @@ fn serves_static_site() {
             "metadata": {"name": "p"},
             "spec": {"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": range}}]}]},
         });
-        cluster.run(&format!("echo '{policy}' | kubectl apply -f -"));
+        cluster.sh(&format!("echo '{policy}' | kubectl apply -f -"));
         wait_for(expected);
     }
 }

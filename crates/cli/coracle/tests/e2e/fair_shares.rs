@@ -4,31 +4,33 @@ use anyhow::Result;
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::harness::{Process, Testbed, get_ok};
+use crate::harness::{Cluster, Process, get_ok};
 
 /// The agent's open file limit.
 const FILES: u16 = 480;
 
 #[tokio::test]
 async fn one_namespace_cannot_use_up_ports_or_connections() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
-    let _agent = Process::try_start(&mut testbed.limited_agent_command("node", 2, &format!("-n {FILES}")))?;
-    let flooded = testbed.serve_hello("default").await?;
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let _agent = Process::try_start(&mut cluster.limited_agent_command("node", &format!("-n {FILES}")))?;
+    let flooded = cluster.serve_hello("node", "default").await?;
 
     let ports: Vec<_> =
         (12_000..12_000 + FILES).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
     let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports});
-    testbed
-        .apply(
+    cluster
+        .apply_eventually(
             &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "many"}, "spec": spec})
                 .to_string(),
         )
         .await?;
-    testbed
-        .until("/api/v1/namespaces/default/events", |events| events.to_string().contains("used up its share"))
+    cluster
+        .until_object("/api/v1/namespaces/default/events", |events| {
+            events.to_string().contains("used up its share")
+        })
         .await?;
-    let other = testbed.serve_hello("kube-public").await?;
+    let other = cluster.serve_hello("node", "kube-public").await?;
 
     let mut silent = Vec::new();
     for _ in 0..FILES {

@@ -72,12 +72,12 @@ fn server_service_is_hardened_and_protects_backup_credentials() {
     let root = root.path();
     let shell = Shell::new(root, Path::new(""));
     let mut steps = Steps::read("production.md", "Store backups off-site");
-    let key = shell.run(&steps.next());
+    let key = shell.sh(&steps.next());
     // Without a domain, the command sends no DNS queries.
     let install =
         steps.next().replace("sudo ", "").replace("--domain example.com --acme-email you@example.com", "");
     let flags = format!("--system --root . --program {}", coracle_binary());
-    shell.run(&format!("KEY_ID=id SECRET_KEY=hunter2 PUBLIC_KEY={key}; {install} {flags}"));
+    shell.sh(&format!("KEY_ID=id SECRET_KEY=hunter2 PUBLIC_KEY={key}; {install} {flags}"));
 
     let unit = root.join("etc/systemd/system/coracle-server.service");
     analyze(root, &["verify"], unit.to_str().unwrap());
@@ -89,9 +89,9 @@ fn server_service_is_hardened_and_protects_backup_credentials() {
     assert!(std::fs::read_to_string(&secrets).unwrap().contains("hunter2"));
     assert_eq!(secrets.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
-    shell.run(&format!("coracle up install {flags} --backup-destination /mnt/backups"));
+    shell.sh(&format!("coracle up install {flags} --backup-destination /mnt/backups"));
     assert!(std::fs::read_to_string(unit).unwrap().contains("BindPaths=-/mnt/backups\n"));
-    assert!(shell.try_run(&format!("coracle up install {flags} --ephemeral")).is_err());
+    assert!(shell.try_sh(&format!("coracle up install {flags} --ephemeral")).is_err());
 }
 
 #[test]

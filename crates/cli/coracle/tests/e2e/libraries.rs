@@ -1,13 +1,19 @@
 //! Tests the Rust and Go test libraries against the freshly built binary.
 
 use coracle_test_support::{Go, cache_variables};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::{Builder, Cluster, eventually};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use crate::harness::{coracle_binary, get_ok, testkit_cluster};
+use crate::harness::{coracle_binary, get_ok};
 
 const ROOT: &str = env!("CORACLE_ROOT");
+
+/// Returns the library's builder for the binary under test.
+fn testkit_cluster() -> Builder {
+    let builder = Cluster::start().program(coracle_binary());
+    cache_variables().into_iter().fold(builder, |builder, (name, value)| builder.env(name, value))
+}
 
 /// Starts a cluster and waits until a loaded image responds on a node port that all such clusters use.
 async fn serving() -> Cluster {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use coracle_testkit::eventually;
 use tokio::net::TcpStream;
 
-use crate::harness::{Testbed, get_web};
+use crate::harness::{Cluster, get_web};
 
 const NODE_PORT: u16 = 30080;
 const GATEWAY_PORT: u16 = 18080;
@@ -39,19 +39,19 @@ spec:
 
 #[tokio::test]
 async fn endpoints_follow_readiness_after_an_offline_restart() -> Result<()> {
-    let testbed = Testbed::new();
-    let server = testbed.start_server();
-    let token = testbed.device_token(&[]);
+    let cluster = Cluster::machines();
+    let server = cluster.launch_server(&[]);
+    let token = cluster.device_token(&[]);
     let gateway = format!("--gateway-http-port={GATEWAY_PORT}");
-    let start = || testbed.start_agent("edge", 1, &token, &["--autonomous", &gateway]);
+    let start = || cluster.launch_agent("edge", &token, &["--autonomous", &gateway]);
     let agent = start();
-    testbed.untaint("edge").await?;
-    let node = testbed.ready("/api/v1/nodes/edge").await?;
-    testbed.apply(WORKLOAD).await?;
-    let pod = testbed
-        .until("/api/v1/namespaces/default/pods/web", |pod| pod["status"]["phase"] == "Running")
+    cluster.untaint("edge").await?;
+    let node = cluster.ready("/api/v1/nodes/edge").await?;
+    cluster.apply_eventually(WORKLOAD).await?;
+    let pod = cluster
+        .until_object("/api/v1/namespaces/default/pods/web", |pod| pod["status"]["phase"] == "Running")
         .await?;
-    let node_dir = testbed.data("edge").join("edge");
+    let node_dir = cluster.data("edge").join("edge");
     let pod_dir = node_dir.join("kubelet/pods").join(pod["metadata"]["uid"].as_str().context("no uid")?);
     eventually("the checkpoints", || async {
         for file in [node_dir.join("routing.json"), node_dir.join("gateway.json"), pod_dir.join("pod.json")] {
@@ -66,20 +66,21 @@ async fn endpoints_follow_readiness_after_an_offline_restart() -> Result<()> {
     let gate = pod_dir.join("kubernetes.io~empty-dir~gate/open");
     fs::write(&gate, "")?;
     let _agent = start();
-    wait_for_routes(&testbed, true).await?;
+    wait_for_routes(&cluster, true).await?;
     fs::remove_file(&gate)?;
-    wait_for_routes(&testbed, false).await?;
+    wait_for_routes(&cluster, false).await?;
 
     let tunnel = node["metadata"]["annotations"]["network.coracle.dev/tunnel-address"].as_str();
     TcpStream::connect(tunnel.context("no tunnel address")?).await.context("the tunnel port has changed")?;
     Ok(())
 }
 
-async fn wait_for_routes(testbed: &Testbed, is_ready: bool) -> Result<()> {
+async fn wait_for_routes(cluster: &Cluster, is_ready: bool) -> Result<()> {
     eventually("the node port and the gateway to follow readiness", || async {
         for port in [NODE_PORT, GATEWAY_PORT] {
             let result =
-                async { get_web(TcpStream::connect((testbed.ip(1), port)).await?, "a.test").await }.await;
+                async { get_web(TcpStream::connect((cluster.ip("edge"), port)).await?, "a.test").await }
+                    .await;
             ensure!(result.is_ok() == is_ready, "port {port}: {result:?}");
         }
         Ok(())

@@ -8,7 +8,7 @@ use k8s_openapi::api::apps::v1::DaemonSet;
 use kube::api::DeleteParams;
 use tokio::net::TcpStream;
 
-use crate::harness::{Testbed, get_web};
+use crate::harness::{Cluster, get_web};
 
 const POD: &str = r"
 apiVersion: v1
@@ -51,14 +51,14 @@ spec:
 
 #[tokio::test]
 async fn device_loads_services_on_first_use() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
     let flags =
         ["--autonomous", "--heartbeat-interval=5m", "--gateway-http-port=18080", "--gateway-https-port=0"];
-    let _agent = testbed.start_agent("edge", 1, &testbed.device_token(&[]), &flags);
-    testbed.untaint("edge").await?;
-    testbed.apply(POD).await?;
-    let pod = testbed.ready("/api/v1/namespaces/default/pods/web").await?;
+    let _agent = cluster.launch_agent("edge", &cluster.device_token(&[]), &flags);
+    cluster.untaint("edge").await?;
+    cluster.apply_eventually(POD).await?;
+    let pod = cluster.ready("/api/v1/namespaces/default/pods/web").await?;
     let service = SERVICE.replace("ADDRESS", pod["status"]["podIP"].as_str().unwrap_or_default());
     for (name, spec) in [
         ("numbered", "clusterIP: 10.47.0.77, ports: [{port: 80}]"),
@@ -70,18 +70,18 @@ async fn device_loads_services_on_first_use() -> Result<()> {
         ("idle", "type: NodePort, ports: [{port: 80, nodePort: 30071}]"),
         ("busy", "type: NodePort, ports: [{port: 80, nodePort: 30072}]"),
     ] {
-        testbed.apply(&service.replace("NAME", name).replace("SPEC", spec)).await?;
+        cluster.apply_eventually(&service.replace("NAME", name).replace("SPEC", spec)).await?;
     }
-    testbed.apply(&format!("{ROUTES}---{CLIENT}")).await?;
+    cluster.apply_eventually(&format!("{ROUTES}---{CLIENT}")).await?;
 
     // Each first use succeeds without a retry.
-    let client = testbed
-        .until("/api/v1/namespaces/default/pods/client", |pod| {
+    let client = cluster
+        .until_object("/api/v1/namespaces/default/pods/client", |pod| {
             matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
         })
         .await?;
     ensure!(client["status"]["phase"] == "Succeeded", "{client}");
-    let dir = testbed.data("edge").join("edge");
+    let dir = cluster.data("edge").join("edge");
     eventually("the gateway's route", || async {
         ensure!(fs::read_to_string(dir.join("gateway.json"))?.contains("routed"));
         Ok(())
@@ -89,7 +89,8 @@ async fn device_loads_services_on_first_use() -> Result<()> {
     .await?;
     for port in [30072, 18080] {
         let stream =
-            eventually("the port", || async { Ok(TcpStream::connect((testbed.ip(1), port)).await?) }).await?;
+            eventually("the port", || async { Ok(TcpStream::connect((cluster.ip("edge"), port)).await?) })
+                .await?;
         get_web(stream, "web.test").await?;
     }
 
@@ -132,18 +133,18 @@ endpoints: [{addresses: [10.200.0.2], hostname: fleet-host, conditions: {ready: 
 
 #[tokio::test]
 async fn device_loads_the_endpoints_of_a_daemon_set_only_without_a_local_pod() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
     let flags = ["--autonomous", "--disable-gateway"];
-    let _edge = testbed.start_agent("edge", 1, &testbed.device_token(&[]), &flags);
-    testbed.untaint("edge").await?;
-    testbed.apply(FLEET).await?;
+    let _edge = cluster.launch_agent("edge", &cluster.device_token(&[]), &flags);
+    cluster.untaint("edge").await?;
+    cluster.apply_eventually(FLEET).await?;
     eventually("the local pod to respond", || async {
-        get_web(TcpStream::connect((testbed.ip(1), 30073)).await?, "web.test").await
+        get_web(TcpStream::connect((cluster.ip("edge"), 30073)).await?, "web.test").await
     })
     .await?;
 
-    let dir = testbed.data("edge").join("edge");
+    let dir = cluster.data("edge").join("edge");
     eventually("the remote endpoints to be absent", || async {
         let routes = fs::read_to_string(dir.join("routing.json"))?;
         ensure!(routes.contains("30073") && !routes.contains("fleet-host"), "{routes}");
@@ -151,10 +152,10 @@ async fn device_loads_the_endpoints_of_a_daemon_set_only_without_a_local_pod() -
     })
     .await?;
 
-    let daemon_sets = kube::Api::<DaemonSet>::namespaced(testbed.admin().await, "default");
+    let daemon_sets = kube::Api::<DaemonSet>::namespaced(cluster.client(), "default");
     daemon_sets.delete("web", &DeleteParams::default()).await?;
     eventually("a client to load the remote endpoints", || async {
-        drop(TcpStream::connect((testbed.ip(1), 30073)).await?);
+        drop(TcpStream::connect((cluster.ip("edge"), 30073)).await?);
         ensure!(fs::read_to_string(dir.join("routing.json"))?.contains("fleet-host"));
         Ok(())
     })

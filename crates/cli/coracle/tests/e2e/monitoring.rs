@@ -10,7 +10,7 @@ use coracle_test_support::{skip, tool};
 use coracle_testkit::eventually;
 use serde_json::Value;
 
-use crate::harness::{AGENTS, Machines, Process, SERVERS, Shell, Steps, try_stdout};
+use crate::harness::{AGENTS, Cluster, Process, SERVERS, Shell, Steps, try_stdout};
 
 /// The machine that runs kubectl and Prometheus. Its server is never stopped.
 const HOME: &str = SERVERS[0];
@@ -59,7 +59,7 @@ async fn alerts_fire_and_clear_in_a_real_prometheus() {
 
     // Prometheus prefers server-3, so from here on, discovery and scrapes of nodes and pods need to fail over.
     let on_device = r#"--overrides '{"spec": {"nodeName": "agent-1"}}'"#;
-    machines.run(HOME, &format!("kubectl run crash --image crash:v1 {on_device}"));
+    machines.sh_on(HOME, &format!("kubectl run crash --image crash:v1 {on_device}"));
     machines.retry(HOME, "rm -rf backups && touch backups && test -f backups").await;
     machines.kill("server-3");
     machines.kill("agent-2");
@@ -82,7 +82,7 @@ async fn alerts_fire_and_clear_in_a_real_prometheus() {
     check_endpoints(&machines).await;
     prometheus.check_dashboard();
     machines.retry(HOME, "kubectl delete pod crash --ignore-not-found --wait=false").await;
-    machines.run(HOME, "rm backups && mkdir -p backups");
+    machines.sh_on(HOME, "rm backups && mkdir -p backups");
 
     // The server cannot have this token in its cache of verified ones.
     let unused_token = machines.retry(HOME, "kubectl create token -n kube-system prometheus").await;
@@ -92,7 +92,7 @@ async fn alerts_fire_and_clear_in_a_real_prometheus() {
 
     machines.start_server("server-2", "");
     machines.start_server("server-3", "");
-    machines.start("agent-2", "coracle agent");
+    machines.start_command("agent-2", "coracle agent");
     let names = alerts.map(|(name, _)| name).join("|");
     let cleared = format!(r#"absent(ALERTS{{alertname=~"{names}|CoracleQuorumLost"}})"#);
     // An alert also clears if its metrics can no longer be scraped.
@@ -100,7 +100,7 @@ async fn alerts_fire_and_clear_in_a_real_prometheus() {
 }
 
 /// Starts three servers and two agents. As behind NAT, the agents accept no connections.
-async fn start_cluster() -> Option<Machines> {
+async fn start_cluster() -> Option<Cluster> {
     tool("prometheus")?;
     tool("promtool")?;
     let unshare = tool("unshare")?;
@@ -108,22 +108,22 @@ async fn start_cluster() -> Option<Machines> {
         skip("unshare", "this user cannot create mount namespaces");
         return None;
     }
-    let mut machines = Machines::new()?;
+    let mut machines = Cluster::machines_with_kubectl()?;
     // The nginx image needs the toolbox. With a cold cache, compiling both can take longer than any wait below.
     for sample in ["toolbox", "nginx"] {
         machines
-            .run(HOME, &format!("coracle image compile --data-dir images coracle.local/samples/{sample}"));
+            .sh_on(HOME, &format!("coracle image compile --data-dir images coracle.local/samples/{sample}"));
     }
     machines.start_servers("--backup-interval 10s --backup-retention 1 --backup-destination $PWD/backups");
     let join = machines.agent_join_flags();
     for agent in AGENTS {
-        machines.start(agent, &format!("coracle agent {join}"));
+        machines.start_command(agent, &format!("coracle agent {join}"));
     }
     machines.retry(HOME, "kubectl wait --for condition=Ready node/agent-1 node/agent-2").await;
     std::fs::write(machines.home(HOME).join("manifest.yaml"), MANIFEST).unwrap();
     machines.retry(HOME, "kubectl apply --validate=false -f manifest.yaml").await;
     machines
-        .run(HOME, r#"kubectl patch pod fake --subresource status -p '{"status": {"phase": "Running"}}'"#);
+        .sh_on(HOME, r#"kubectl patch pod fake --subresource status -p '{"status": {"phase": "Running"}}'"#);
     load_crash_image(&machines);
     let is_ready = "kubectl wait --for condition=Ready pod/web";
     machines.retry(HOME, &format!("{is_ready} 2>/dev/null || {{ {POD_SUMMARY} >&2; false; }}")).await;
@@ -132,23 +132,23 @@ async fn start_cluster() -> Option<Machines> {
 
 /// Loads a module that traps. It is unique, because the compiler's metrics exist only after a cache miss. It is
 /// tiny, because the compiler has a low priority and gets little CPU time while other tests run.
-fn load_crash_image(machines: &Machines) {
+fn load_crash_image(machines: &Cluster) {
     let nonce: i64 = rand::random();
     let start = format!(r#"(func (export "_start") (drop (i64.const {nonce})) unreachable)"#);
     let module = wat::parse_str(format!(r#"(module (memory (export "memory") 1) {start})"#)).unwrap();
     std::fs::write(machines.home("agent-1").join("crash.wasm"), module).unwrap();
-    machines.run("agent-1", "coracle image load crash.wasm crash:v1");
+    machines.sh_on("agent-1", "coracle image load crash.wasm crash:v1");
 }
 
 /// Lints the output of every endpoint, and checks that the reference lists its metrics.
-async fn check_endpoints(machines: &Machines) {
+async fn check_endpoints(machines: &Cluster) {
     let reference =
         std::fs::read_to_string(concat!(env!("CORACLE_ROOT"), "docs/reference/metrics.md")).unwrap();
     let node = ["", "/cadvisor", "/resource", "/probes"]
         .map(|path| format!("/api/v1/nodes/agent-1/proxy/metrics{path}"));
     for path in node.iter().map(String::as_str).chain(["/metrics", "/metrics/objects"]) {
         let text = machines.retry(HOME, &format!("{} | tee scrape.txt", fetch("$(cat token)", path))).await;
-        machines.try_run(HOME, "promtool check metrics < scrape.txt").expect(path);
+        machines.try_sh_on(HOME, "promtool check metrics < scrape.txt").expect(path);
         assert!(text.contains("# TYPE "), "{path} has no metrics");
         for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
             assert!(
@@ -178,7 +178,7 @@ struct Prometheus {
 
 impl Prometheus {
     /// Follows the guide, and waits until every server and node has been scraped.
-    async fn set_up(machines: &Machines) -> Self {
+    async fn set_up(machines: &Cluster) -> Self {
         for file in ["rbac.yaml", "prometheus.yml", "alerts.yml"] {
             std::fs::copy(shipped(file), machines.home(HOME).join(file)).unwrap();
         }
@@ -186,9 +186,9 @@ impl Prometheus {
         for _ in 0..3 {
             machines.retry(HOME, &steps.next()).await;
         }
-        machines.run(HOME, &steps.next().replace("sudo tee -a /etc/hosts", "tac > hosts"));
-        machines.run(HOME, "promtool check config prometheus.yml && promtool check rules alerts.yml");
-        machines.run(
+        machines.sh_on(HOME, &steps.next().replace("sudo tee -a /etc/hosts", "tac > hosts"));
+        machines.sh_on(HOME, "promtool check config prometheus.yml && promtool check rules alerts.yml");
+        machines.sh_on(
             HOME,
             r"sed -i -E 's/(_interval|for): .*/\1: 5s/; s/\[5m\]/[20s]/' prometheus.yml alerts.yml",
         );
@@ -199,12 +199,12 @@ impl Prometheus {
         let script = format!(
             "exec unshare -Urm sh -c 'mount --bind hosts /etc/hosts && exec {start} --log.level warn'"
         );
-        let process = Process::spawn(&mut machines.shell(HOME, &script));
+        let process = Process::spawn(&mut machines.script_on(HOME, &script));
         let shell = Shell::new(&machines.home(HOME), &machines.data(HOME).join("kubeconfig"));
         let prometheus = Self { url: format!("http://{address}"), shell, _process: process };
         // Four jobs for each server, five for each node, and the object metrics.
         prometheus.expect("sum(max_over_time(up[1h])) == 4 * 3 + 5 * 2 + 1").await;
-        let jobs = machines.run(HOME, &steps.next().replace("127.0.0.1:9090", &address));
+        let jobs = machines.sh_on(HOME, &steps.next().replace("127.0.0.1:9090", &address));
         assert!(jobs.contains(r#"{job="kube-apiserver"} => "#), "{jobs}");
         prometheus
     }
@@ -235,7 +235,7 @@ impl Prometheus {
         if let Err(error) = outcome.await {
             // CI can truncate the message, so the likely causes come first.
             let [pods, targets, series] =
-                [self.shell.try_run(POD_SUMMARY), self.target_summary(), self.query("ALERTS or up")]
+                [self.shell.try_sh(POD_SUMMARY), self.target_summary(), self.query("ALERTS or up")]
                     .map(|result| result.unwrap_or_else(|error| format!("{error:#}")));
             panic!("{error}; pods: {pods}\ntargets: {targets}\n{series}");
         }
@@ -244,7 +244,7 @@ impl Prometheus {
     /// Describes the pod targets and then the other unhealthy ones on one line, with one error per instance.
     fn target_summary(&self) -> Result<String> {
         let flags = format!("--kubeconfig /dev/null --server {} --request-timeout 5s", self.url);
-        let response = self.shell.try_run(&format!("kubectl {flags} get --raw /api/v1/targets"))?;
+        let response = self.shell.try_sh(&format!("kubectl {flags} get --raw /api/v1/targets"))?;
         let response: Value = serde_json::from_str(&response)?;
         let mut pods = BTreeMap::new();
         let mut unhealthy = BTreeMap::new();

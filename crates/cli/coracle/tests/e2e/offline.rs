@@ -8,7 +8,7 @@ use coracle_test_support::{skip, tool};
 use coracle_testkit::eventually;
 use tokio::net::TcpStream;
 
-use crate::harness::{Process, Testbed, coracle_binary, get_web};
+use crate::harness::{Cluster, Process, coracle_binary, get_web};
 
 const DISK_BYTES: usize = 64 << 20;
 /// The pod needs its volume, its init container and its old address to answer at the node port.
@@ -40,25 +40,25 @@ async fn offline_device_restarts_evicted_pod_when_the_disk_has_space_again() -> 
         skip("unshare", "this user cannot create mount namespaces");
         return Ok(());
     }
-    let testbed = Testbed::new();
-    let server = testbed.start_server();
-    let data = testbed.data("edge");
+    let cluster = Cluster::machines();
+    let server = cluster.launch_server(&[]);
+    let data = cluster.data("edge");
     fs::create_dir(&data)?;
     let mut command = Command::new(unshare);
     let mount =
         format!(r#"mount -t tmpfs -o size={DISK_BYTES},mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#);
     command.args(["-Urm", "sh", "-c", &mount, "sh", coracle_binary(), "agent", "--autonomous"]);
-    command.args(["--node-name", "edge", "--node-ip", &testbed.ip(1), "--server", &testbed.url()]);
-    command.args(["--token", &testbed.device_token(&[]), "--eviction-hard=nodefs.available<50%"]);
+    command.args(["--node-name", "edge", "--node-ip", &cluster.ip("edge"), "--server", &cluster.url()]);
+    command.args(["--token", &cluster.device_token(&[]), "--eviction-hard=nodefs.available<50%"]);
     command.arg("--eviction-pressure-transition-period=1s").env("CORACLE_DATA_DIR", &data);
     let agent = Process::try_start(command.stderr(Stdio::piped()))?;
     let disk = format!("/proc/{}/root{}", agent.pid().as_raw_nonzero(), data.display());
-    testbed.untaint("edge").await?;
-    testbed.apply(WORKLOAD).await?;
-    let pod = testbed.ready("/api/v1/namespaces/default/pods/web").await?;
+    cluster.untaint("edge").await?;
+    cluster.apply_eventually(WORKLOAD).await?;
+    let pod = cluster.ready("/api/v1/namespaces/default/pods/web").await?;
     let uid = pod["metadata"]["uid"].as_str().unwrap();
     let prepared = format!("{disk}/edge/kubelet/pods/{uid}/kubernetes.io~empty-dir~scratch/prepared");
-    let responds = || async { get_web(TcpStream::connect((testbed.ip(1), 30080)).await?, "web").await };
+    let responds = || async { get_web(TcpStream::connect((cluster.ip("edge"), 30080)).await?, "web").await };
     eventually("the pod to respond", responds).await?;
 
     drop(server);
@@ -74,9 +74,9 @@ async fn offline_device_restarts_evicted_pod_when_the_disk_has_space_again() -> 
     eventually("the pod to respond again", responds).await?;
     ensure!(fs::read_to_string(prepared)?.trim() == "once");
 
-    let _server = testbed.start_server();
+    let _server = cluster.launch_server(&[]);
     let is_restarted = |pod: &serde_json::Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1;
-    let pod = testbed.until("/api/v1/namespaces/default/pods/web", is_restarted).await?;
+    let pod = cluster.until_object("/api/v1/namespaces/default/pods/web", is_restarted).await?;
     ensure!(pod["status"]["phase"] == "Running", "{pod}");
     Ok(())
 }

@@ -20,16 +20,16 @@ fn operates_an_application_without_kubectl() {
     std::fs::write(cluster.path("app.wasm"), GUEST_P2).unwrap();
     let mut steps = guide("guides/applications/operate.md").into_iter();
     let mut step = |expected: &str| {
-        let printed = cluster.run(&steps.next().unwrap());
+        let printed = cluster.sh(&steps.next().unwrap());
         assert!(printed.contains(expected), "{expected}: {printed}");
     };
     let app = |line: &str| -> Value {
-        serde_json::from_str(&cluster.run(&format!("coracle app {line} -o json"))).unwrap()
+        serde_json::from_str(&cluster.sh(&format!("coracle app {line} -o json"))).unwrap()
     };
     let stderr = |code: i32, script: &str| expect_exit(code, &mut cluster.script(script)).1;
 
-    assert!(cluster.run("coracle app secret set -a shop EARLY=1 UNUSED=2").contains("first release"));
-    cluster.run("coracle app secret unset -a shop UNUSED");
+    assert!(cluster.sh("coracle app secret set -a shop EARLY=1 UNUSED=2").contains("first release"));
+    cluster.sh("coracle app secret unset -a shop UNUSED");
     assert_eq!(app("secret list -a shop")["items"], json!(["EARLY"]));
     step("shop is available at");
     assert_eq!(cluster.get(&format!("{}?env,EARLY", app("status")["url"].as_str().unwrap())), "1");
@@ -48,18 +48,18 @@ fn operates_an_application_without_kubectl() {
     assert_eq!(app("list")["items"][0]["options"]["memory"], Value::Null);
 
     step("\ngreeting\nhello");
-    cluster.run(r"printf '\377' | coracle app kv set 'a/b c'");
+    cluster.sh(r"printf '\377' | coracle app kv set 'a/b c'");
     assert_eq!(app("kv get 'a/b c'")["value"], json!({"base64": "/w=="}));
     assert_eq!(app("kv list")["items"], json!(["a/b c"]));
     step("1       teapot");
 
-    cluster.run("mkdir sql; echo 'DELETE FROM items;' > sql/1.sql");
+    cluster.sh("mkdir sql; echo 'DELETE FROM items;' > sql/1.sql");
     let printed = stderr(0, "coracle deploy app.wasm --migrations sql");
     assert!(printed.contains("not in coracle.toml: host:store.localhost, env:MODE"), "{printed}");
     assert_eq!(app("sql 'SELECT * FROM items'")["rows"], json!([]));
     assert!(stderr(0, "coracle app rollback shop").contains("Roll back to release "));
     let reverted = app("sql --revert-migration");
-    assert!(cluster.run("coracle app backup list").contains(reverted["details"]["name"].as_str().unwrap()));
+    assert!(cluster.sh("coracle app backup list").contains(reverted["details"]["name"].as_str().unwrap()));
     assert_eq!(app("sql 'SELECT * FROM items'")["rows"], json!([["teapot"]]));
 
     let status = app("status");
@@ -73,16 +73,16 @@ fn operates_an_application_without_kubectl() {
     let url = app("status")["url"].as_str().unwrap().to_owned();
     assert!(url.starts_with("http://shop.localhost:"), "{url}");
     assert_eq!(cluster.get(&format!("{url}?env,API_KEY")), "example");
-    let logs = cluster.run("coracle app logs -o json");
+    let logs = cluster.sh("coracle app logs -o json");
     let mut records = logs.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     assert!(records.any(|record| record["message"] == "broken" && record["time"].is_string()), "{logs}");
 
     std::fs::write(cluster.path("app.wasm"), EITHER).unwrap();
-    cluster.run("coracle deploy --replace --replicas 1");
+    cluster.sh("coracle deploy --replace --replicas 1");
     step("run as a command");
-    cluster.run("coracle app scale --scale-to-zero 1h; kubectl scale deployment shop --replicas 0");
-    assert_eq!(cluster.run("coracle app exec either --flag"), "run as a command");
-    assert_eq!(cluster.run("kubectl get pods | grep shop-run | grep Running || true"), "");
+    cluster.sh("coracle app scale --scale-to-zero 1h; kubectl scale deployment shop --replicas 0");
+    assert_eq!(cluster.sh("coracle app exec either --flag"), "run as a command");
+    assert_eq!(cluster.sh("kubectl get pods | grep shop-run | grep Running || true"), "");
 
     step("deleted shop");
     step("deleted shop and its data");

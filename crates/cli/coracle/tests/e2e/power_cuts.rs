@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 
 use crate::appliance::{Appliance, NAMESPACE, files_below};
 use crate::harness::{
-    GUEST_P2, Machine, Process, Testbed, WITHOUT_WORKERS, coracle, cut_power, is_full_sweep, send_json,
+    Cluster, GUEST_P2, Machine, Process, WITHOUT_WORKERS, coracle, cut_power, is_full_sweep, send_json,
     try_stdout,
 };
 
@@ -102,9 +102,9 @@ async fn server_and_agent_survive_power_cuts_under_load() -> Result<()> {
 impl Sweep {
     async fn run(seed: u64, cuts: u64) -> Result<()> {
         let (appliance, server, agent) = Appliance::set_up().await?;
-        appliance.testbed.apply(WRITERS).await?;
+        appliance.cluster.apply_eventually(WRITERS).await?;
         let started_at = Instant::now();
-        while let Err(error) = appliance.testbed.ready(&format!("{NAMESPACE}/pods/syncer")).await {
+        while let Err(error) = appliance.cluster.ready(&format!("{NAMESPACE}/pods/syncer")).await {
             // The error contains the pod's last state.
             let is_compiling = error.to_string().contains(r#""reason":"Compiling""#);
             ensure!(is_compiling && started_at.elapsed() < COMPILE_TIMEOUT, "{error:#}");
@@ -142,13 +142,13 @@ impl Sweep {
         self.appliance.clear_logs()?;
         let mut command = self.appliance.agent_command();
         command.arg(WITHOUT_WORKERS);
-        Machine::boot(&self.appliance.testbed.data("edge"), command, syncs_max)
+        Machine::boot(&self.appliance.cluster.data("edge"), command, syncs_max)
     }
 
     fn boot_server(&self, syncs_max: u64) -> Result<Machine> {
         Machine::boot(
-            &self.appliance.testbed.data("server"),
-            self.appliance.testbed.server_command(),
+            &self.appliance.cluster.data("server-1"),
+            self.appliance.cluster.server_command("server-1", &[]),
             syncs_max,
         )
     }
@@ -166,24 +166,24 @@ impl Sweep {
 
         let server = self.boot_server(u64::MAX)?;
         ensure!(server.process.has_started()?, "{}", server.process.output());
-        let testbed = &self.appliance.testbed;
-        let settings = testbed.until(&format!("{NAMESPACE}/configmaps/settings"), |_| true).await?;
+        let cluster = &self.appliance.cluster;
+        let settings = cluster.until_object(&format!("{NAMESPACE}/configmaps/settings"), |_| true).await?;
         let stored: u64 = settings["data"]["version"].as_str().context("no version")?.parse()?;
         ensure!(
             (self.acknowledged_version..=self.sent_version).contains(&stored),
             "the server has version {stored}"
         );
-        testbed
-            .until(&format!("{NAMESPACE}/secrets/password"), |secret| secret["data"]["a"].is_string())
+        cluster
+            .until_object(&format!("{NAMESPACE}/secrets/password"), |secret| secret["data"]["a"].is_string())
             .await?;
 
         // A new pod shows that the agent is connected, and that the last image is intact.
         let image = self.pushed_tag.take().map_or("coracle.local/samples/cli".to_owned(), tiny_image);
         let name = eventually("a pod to be created", || self.create_pod(&image)).await?;
-        let succeeded = testbed.until(&name, |pod| pod["status"]["phase"] == "Succeeded");
+        let succeeded = cluster.until_object(&name, |pod| pod["status"]["phase"] == "Succeeded");
         succeeded.await.with_context(|| agent.process.output())?;
         let churn = format!("{NAMESPACE}/pods?labelSelector=role=churn");
-        send_json(&testbed.admin().await, "DELETE", &churn, &Value::Null).await?;
+        send_json(&cluster.client(), "DELETE", &churn, &Value::Null).await?;
         Ok([agent, server])
     }
 
@@ -201,7 +201,7 @@ impl Sweep {
         let disks = machines.map(Machine::halt);
         let saved = ["counter", "syncer"].map(|pod| self.last_saved(pod));
         disks.into_iter().try_for_each(|disk| cut_power(disk, rng))?;
-        let volumes = self.appliance.testbed.data("edge/edge/kubelet/local-path");
+        let volumes = self.appliance.cluster.data("edge").join("edge/kubelet/local-path");
         for (name, saved) in ["runs%2Fso%20far", "n"].into_iter().zip(saved) {
             let file = files_below(&volumes).into_iter().find(|file| file.ends_with(name)).context(name)?;
             let stored: u64 = fs::read_to_string(volumes.join(file))?.trim().parse().context(name)?;
@@ -226,7 +226,7 @@ impl Sweep {
         let edit = json!({"metadata": {"annotations": {"version": version.to_string()}}});
         appliance.patch(&format!("{NAMESPACE}/pods/reader"), &edit).await?;
         if version.is_multiple_of(8) {
-            let module = appliance.testbed.data("tiny.wasm");
+            let module = appliance.cluster.path("tiny.wasm");
             // A custom section makes the module unique.
             fs::write(&module, [TINY_MODULE, b"\0\x0a\x01v", &version.to_le_bytes()].concat())?;
             appliance.push(&module, &tiny_image(version))?;
@@ -241,8 +241,7 @@ impl Sweep {
         let pod = json!({"metadata": {"generateName": "churn-", "labels": {"role": "churn"}},
             "spec": {"nodeName": "edge", "restartPolicy": "OnFailure", "containers": [{"name": "c", "image": image}]}});
         let (code, body) =
-            send_json(&self.appliance.testbed.admin().await, "POST", &format!("{NAMESPACE}/pods"), &pod)
-                .await?;
+            send_json(&self.appliance.cluster.client(), "POST", &format!("{NAMESPACE}/pods"), &pod).await?;
         ensure!(code == 201, "{body}");
         let created: Value = serde_json::from_str(&body)?;
         Ok(format!("{NAMESPACE}/pods/{}", created["metadata"]["name"].as_str().context("no name")?))
@@ -271,7 +270,7 @@ async fn pod_has_its_updated_config_map_after_a_power_cut() -> Result<()> {
     let (appliance, server, agent) = Appliance::set_up().await?;
     agent.stop();
     appliance.clear_logs()?;
-    let data = appliance.testbed.data("edge");
+    let data = appliance.cluster.data("edge");
     let agent = Machine::boot(&data, appliance.agent_command(), u64::MAX)?;
     appliance.wait_until_working().await?;
     appliance.patch(&format!("{NAMESPACE}/configmaps/settings"), &json!({"data": {"version": "1"}})).await?;
@@ -295,36 +294,37 @@ async fn pod_has_its_updated_config_map_after_a_power_cut() -> Result<()> {
 
 #[tokio::test]
 async fn acknowledged_keys_and_blobs_survive_power_cuts() -> Result<()> {
-    let testbed = Testbed::with_cold_caches();
+    let cluster = Cluster::machines().with_cold_caches();
     let call = async |query: &str| -> Result<String> {
-        let mut stream = TcpStream::connect((testbed.ip(1), 30080)).await?;
+        let mut stream = TcpStream::connect((cluster.ip("edge"), 30080)).await?;
         let mut response = String::new();
         stream.write_all(format!("GET /?{query} HTTP/1.0\r\nhost: web\r\n\r\n").as_bytes()).await?;
         stream.read_to_string(&mut response).await?;
         Ok(response.split_once("\r\n\r\n").context("no response")?.1.to_owned())
     };
     for round in 1..=2 {
-        let server = Machine::boot(&testbed.data("server"), testbed.server_command(), u64::MAX)?;
+        let server =
+            Machine::boot(&cluster.data("server-1"), cluster.server_command("server-1", &[]), u64::MAX)?;
         ensure!(server.process.has_started()?, "{}", server.process.output());
-        let mut join = testbed.agent_command("edge", 1);
+        let mut join = cluster.agent_command("edge", &[]);
         join.arg(WITHOUT_WORKERS);
         if round == 1 {
-            join.args(["--server", &testbed.url(), "--token", &testbed.token()]);
-            let module = testbed.data("web.wasm");
+            join.args(["--server", &cluster.url(), "--token", &cluster.token()]);
+            let module = cluster.path("web.wasm");
             fs::write(&module, GUEST_P2)?;
             try_stdout(
-                coracle(&testbed.data("server"), &["image", "push"]).arg(module).arg("default/web:v1"),
+                coracle(&cluster.data("server-1"), &["image", "push"]).arg(module).arg("default/web:v1"),
             )?;
-            testbed.apply(STATEFUL_APPLICATION).await?;
+            cluster.apply_eventually(STATEFUL_APPLICATION).await?;
         }
-        let agent = Machine::boot(&testbed.data("edge"), join, u64::MAX)?;
+        let agent = Machine::boot(&cluster.data("edge"), join, u64::MAX)?;
         eventually("the application to serve", || call("get,default,n")).await?;
         let content = round.to_string();
         assert_eq!(call(&format!("blob,name,{content}")).await?, content);
         assert_eq!(call("increment,default,n").await?, content);
         [server, agent].map(Machine::halt).into_iter().try_for_each(|disk| disk.cut_power(&mut || false))?;
 
-        let volumes = testbed.data("edge/edge/kubelet/local-path");
+        let volumes = cluster.data("edge").join("edge/kubelet/local-path");
         let blob = files_below(&volumes).into_iter().find(|file| file.ends_with("blobs/photos/name"));
         assert_eq!(fs::read_to_string(volumes.join(blob.context("the blob is missing")?))?, content);
     }
@@ -333,30 +333,30 @@ async fn acknowledged_keys_and_blobs_survive_power_cuts() -> Result<()> {
 
 #[tokio::test]
 async fn first_start_survives_a_power_cut_at_any_sync() -> Result<()> {
-    let testbed = Testbed::with_cold_caches();
+    let cluster = Cluster::machines().with_cold_caches();
     let mut rng = StdRng::seed_from_u64(0);
     for syncs_max in (0..FIRST_START_SYNCS)
         .skip(if is_full_sweep() { 0 } else { 9 })
         .step_by(if is_full_sweep() { 1 } else { 16 })
     {
         let mut interrupt = |name: &str, command: Command| {
-            let machine = Machine::boot(&testbed.data(name), command, syncs_max)?;
+            let machine = Machine::boot(&cluster.data(name), command, syncs_max)?;
             machine.process.has_started()?;
             cut_power(machine.halt(), &mut rng)
         };
-        interrupt("server", testbed.server_command())?;
-        let server = Process::try_start(&mut testbed.server_command()).context(syncs_max)?;
-        let token = testbed.token();
+        interrupt("server-1", cluster.server_command("server-1", &[]))?;
+        let server = Process::try_start(&mut cluster.server_command("server-1", &[])).context(syncs_max)?;
+        let token = cluster.token();
         let join = || {
-            let mut command = testbed.agent_command("edge", 1);
-            command.args(["--server", &testbed.url(), "--token", &token]);
+            let mut command = cluster.agent_command("edge", &[]);
+            command.args(["--server", &cluster.url(), "--token", &token]);
             command
         };
         interrupt("edge", join())?;
         let agent = Process::try_start(&mut join()).context(syncs_max)?;
-        testbed.until("/api/v1/nodes/edge", |_| true).await.with_context(|| agent.output())?;
+        cluster.until_object("/api/v1/nodes/edge", |_| true).await.with_context(|| agent.output())?;
         drop((server, agent));
-        ["server", "edge"].into_iter().try_for_each(|name| fs::remove_dir_all(testbed.data(name)))?;
+        ["server-1", "edge"].into_iter().try_for_each(|name| fs::remove_dir_all(cluster.data(name)))?;
     }
     Ok(())
 }
@@ -364,12 +364,12 @@ async fn first_start_survives_a_power_cut_at_any_sync() -> Result<()> {
 #[tokio::test]
 async fn ca_renewal_survives_a_power_cut() -> Result<()> {
     let Some(openssl) = coracle_test_support::tool("openssl") else { return Ok(()) };
-    let testbed = Testbed::with_cold_caches();
-    let data = testbed.data("server");
+    let cluster = Cluster::machines().with_cold_caches();
+    let data = cluster.data("server-1");
     let files = ["ca", "peer-ca", "front-proxy-ca"].map(|name| data.join(format!("pki/{name}.crt")));
     // The first cut lands about when the store has been written, and the second between two certificate files.
     for syncs_max in [14, 22] {
-        testbed.start_server().stop();
+        cluster.launch_server(&[]).stop();
         let mut expiring = Vec::new();
         for file in &files {
             let mut shorten = Command::new(&openssl);
@@ -378,11 +378,11 @@ async fn ca_renewal_survives_a_power_cut() -> Result<()> {
             fs::write(file, &pem)?;
             expiring.push(pem);
         }
-        let machine = Machine::boot(&data, testbed.server_command(), syncs_max)?;
+        let machine = Machine::boot(&data, cluster.server_command("server-1", &[]), syncs_max)?;
         ensure!(!machine.process.has_started()?, "the server started within {syncs_max} syncs");
         machine.halt().cut_power(&mut || false)?;
 
-        let server = Process::try_start(&mut testbed.server_command()).context(syncs_max)?;
+        let server = Process::try_start(&mut cluster.server_command("server-1", &[])).context(syncs_max)?;
         for (file, old) in files.iter().zip(&expiring) {
             let new = fs::read_to_string(file)?;
             assert_eq!(tls::fingerprint(&new)?, tls::fingerprint(old)?);

@@ -2,7 +2,7 @@
 
 use coracle_test_support::Go;
 
-use crate::harness::{AGENTS, Machines, SERVERS, Steps};
+use crate::harness::{AGENTS, Cluster, SERVERS, Steps};
 
 const GUIDE: &str = "../guides/applications/profiling.md";
 const SERVER: &str = SERVERS[0];
@@ -24,18 +24,18 @@ const CREATE_DEVELOPER: &str = "
 
 #[tokio::test]
 async fn profile_names_the_hot_function_and_requires_exec_permission() {
-    let (Some(go), Some(mut machines)) = (Go::find(), Machines::new()) else { return };
+    let (Some(go), Some(mut machines)) = (Go::find(), Cluster::machines_with_kubectl()) else { return };
     // `go tool pprof` compiles the tool on first use, so it needs the shared build cache.
     machines.environment.extend(go.environment);
     machines.start_server(SERVER, "");
     machines.start_agent(AGENTS[0], &machines.agent_join_flags());
     std::fs::write(machines.home(SERVER).join("shop.wasm"), wat::parse_str(MODULE).unwrap()).unwrap();
-    machines.run(SERVER, "coracle image push shop.wasm default/shop:v1");
-    machines.retry(SERVER, &Machines::run_pod("shop", "coracle.local/default/shop:v1", AGENTS[0])).await;
+    machines.sh_on(SERVER, "coracle image push shop.wasm default/shop:v1");
+    machines.retry(SERVER, &Cluster::run_pod("shop", "coracle.local/default/shop:v1", AGENTS[0])).await;
 
     let mut steps = Steps::read(GUIDE, "Record a profile");
     assert_eq!(machines.retry(SERVER, &steps.next()).await, "wrote shop.pb.gz");
-    let top = machines.run(SERVER, &steps.next());
+    let top = machines.sh_on(SERVER, &steps.next());
     let hottest = top.lines().skip_while(|line| !line.contains("flat%")).nth(1).unwrap_or_default();
     assert!(top.contains("Type: cpu") && hottest.ends_with(" shop::checkout"), "{top}");
 
@@ -49,17 +49,17 @@ async fn profile_names_the_hot_function_and_requires_exec_permission() {
     assert!(
         error("coracle debug profile shop -c other -o missing/file").contains("failed to write missing/file")
     );
-    machines.run(SERVER, "gzip --test shop.pb.gz");
+    machines.sh_on(SERVER, "gzip --test shop.pb.gz");
 
-    machines.run(SERVER, CREATE_DEVELOPER);
+    machines.sh_on(SERVER, CREATE_DEVELOPER);
     machines.retry(SERVER, "kubectl --kubeconfig developer.kubeconfig logs shop").await;
     let as_developer = "coracle debug profile shop --duration 200ms --kubeconfig developer.kubeconfig";
     let denied = error(as_developer);
     assert!(denied.contains(r#"cannot create resource "pods/exec""#), "{denied}");
     // Without the reader role, the developer has only the permission that the guide grants.
-    machines.run(SERVER, "kubectl delete rolebinding reader");
-    machines.run(SERVER, &Steps::read(GUIDE, "Allow profiling").next());
+    machines.sh_on(SERVER, "kubectl delete rolebinding reader");
+    machines.sh_on(SERVER, &Steps::read(GUIDE, "Allow profiling").next());
     machines.retry(SERVER, as_developer).await;
     let restarts = "kubectl get pod shop -o 'jsonpath={.status.containerStatuses[0].restartCount}'";
-    assert_eq!(machines.run(SERVER, restarts), "0");
+    assert_eq!(machines.sh_on(SERVER, restarts), "0");
 }

@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{AGENTS, GUEST_P2, Machines, SERVERS, is_full_sweep, send, try_client_of};
+use crate::harness::{AGENTS, Cluster, GUEST_P2, SERVERS, is_full_sweep, send, try_client_of};
 
 const HELLO: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/hello.wasm");
 const CRASH: &[u8] = include_bytes!("../../../../../wasm-samples/prebuilt/crash.wasm");
@@ -124,7 +124,7 @@ async fn only_healthy_releases_respond() -> Result<()> {
         Err(_) => 1..=if is_full_sweep() { 5 } else { 1 },
     };
     for seed in seeds {
-        let Some(machines) = Machines::new() else { return Ok(()) };
+        let Some(machines) = Cluster::machines_with_kubectl() else { return Ok(()) };
         run(machines, StdRng::seed_from_u64(seed))
             .await
             .with_context(|| format!("CORACLE_SIM_SEED={seed}"))?;
@@ -132,7 +132,7 @@ async fn only_healthy_releases_respond() -> Result<()> {
     Ok(())
 }
 
-async fn run(machines: Machines, mut random: StdRng) -> Result<()> {
+async fn run(machines: Cluster, mut random: StdRng) -> Result<()> {
     let mut site = Site::start(machines).await?;
     let mut actions = ACTIONS;
     actions.shuffle(&mut random);
@@ -155,7 +155,7 @@ async fn run(machines: Machines, mut random: StdRng) -> Result<()> {
 
 /// A cluster that runs the subjects.
 struct Site {
-    machines: Machines,
+    machines: Cluster,
     gateway: String,
     /// The index of the server that receives requests.
     server: usize,
@@ -164,13 +164,13 @@ struct Site {
 }
 
 impl Site {
-    async fn start(mut machines: Machines) -> Result<Self> {
+    async fn start(mut machines: Cluster) -> Result<Self> {
         machines.start_servers("");
         machines.start_agent(AGENTS[0], &format!("{} --gateway-http-port 8080", machines.agent_join_flags()));
         machines.retry(SERVERS[0], "kubectl wait --for condition=Ready node/agent-1").await;
-        machines.run(SERVERS[0], "kubectl label node agent-1 site=a");
-        machines.run(SERVERS[0], "kubectl create secret generic keys --from-literal KEY=0");
-        machines.run(SERVERS[0], HOLD_POLICY);
+        machines.sh_on(SERVERS[0], "kubectl label node agent-1 site=a");
+        machines.sh_on(SERVERS[0], "kubectl create secret generic keys --from-literal KEY=0");
+        machines.sh_on(SERVERS[0], HOLD_POLICY);
         let gateway = format!("{}:8080", machines.ip(AGENTS[0]));
         let mut site = Self { machines, gateway, server: 0, served: vec![0] };
 

@@ -18,7 +18,7 @@ fn follows_http_conventions() {
     let patch = json!({"options": {"env": {"A": null, "C": "3"}, "args": ["y", "z"], "memory": null}});
     let patched = api.expect(200, "PATCH apps/a?wait=true", &format!("{MERGE} {if_match} -d '{patch}'"));
     assert_eq!(patched["options"], json!({"type": "Job", "env": {"B": "2", "C": "3"}, "args": ["y", "z"]}));
-    let header = cluster.run(&api.curl("GET apps/a", "-o /dev/null -w '%header{etag}'"));
+    let header = cluster.sh(&api.curl("GET apps/a", "-o /dev/null -w '%header{etag}'"));
     assert_eq!(header, patched["etag"]);
 
     for request in ["PATCH apps/a?env=D=4", "POST apps/a/rollback", "POST apps/a/stop", "DELETE apps/a"] {

@@ -8,7 +8,7 @@ use std::fs;
 use coracle_test_support::tool;
 use coracle_util::datadir::{self, FORMAT};
 
-use crate::harness::{AGENTS, GUEST_P2, GUEST_P3, Machines, SERVERS};
+use crate::harness::{AGENTS, Cluster, GUEST_P2, GUEST_P3, SERVERS};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/prebuilt/hello.wasm");
 const GATEWAY: &str = "--gateway-http-port 18080 --gateway-https-port 18443";
@@ -16,7 +16,7 @@ const ETCD: &str = "http://192.0.2.1:2379";
 const SET_PASSWORD: &str = "echo secret | coracle app password set ann --app shop";
 
 /// Asserts that every server accepts writes and image pushes, reads the others' writes, and reaches the pod.
-async fn assert_works(machines: &Machines, step: &str) {
+async fn assert_works(machines: &Cluster, step: &str) {
     for (writer, reader) in SERVERS.iter().zip(SERVERS.iter().cycle().skip(1)) {
         let name = format!("{step}-{writer}");
         let secret =
@@ -28,7 +28,7 @@ async fn assert_works(machines: &Machines, step: &str) {
             )
             .await;
         assert_eq!(
-            machines.run(reader, &format!("kubectl get secret {name} -o jsonpath={{.data.a}}")),
+            machines.sh_on(reader, &format!("kubectl get secret {name} -o jsonpath={{.data.a}}")),
             "Yg=="
         );
         machines.retry(reader, "kubectl logs web").await;
@@ -37,7 +37,7 @@ async fn assert_works(machines: &Machines, step: &str) {
 
 #[tokio::test]
 async fn cluster_keeps_working_while_its_binaries_are_replaced() {
-    let (Some(mut machines), Some(_)) = (Machines::new(), tool("etcdctl")) else { return };
+    let (Some(mut machines), Some(_)) = (Cluster::machines_with_kubectl(), tool("etcdctl")) else { return };
     let previous = std::env::var("CORACLE_PREVIOUS_BINARY").ok();
     for (machine, previous) in
         SERVERS.iter().chain(&AGENTS).filter_map(|name| Some((name, previous.as_ref()?)))
@@ -49,12 +49,12 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     let join = format!("{} {GATEWAY}", machines.agent_join_flags());
     AGENTS.iter().for_each(|agent| machines.start_agent(agent, &join));
     machines.retry("server-1", "kubectl wait --for condition=Ready node/agent-1 node/agent-2").await;
-    machines.run("server-1", &format!("coracle image push {HELLO} default/app:v1"));
-    machines.retry("server-1", &Machines::run_pod("web", "coracle.local/default/app:v1", "agent-1")).await;
+    machines.sh_on("server-1", &format!("coracle image push {HELLO} default/app:v1"));
+    machines.retry("server-1", &Cluster::run_pod("web", "coracle.local/default/app:v1", "agent-1")).await;
 
     fs::write(machines.home("server-1").join("old.wasm"), GUEST_P2).unwrap();
     fs::write(machines.home("server-1").join("app.wasm"), GUEST_P3).unwrap();
-    machines.run(
+    machines.sh_on(
         "server-1",
         "coracle app secret set -a shop KEY=secret
          coracle deploy old.wasm --name shop --volume 10Mi --host shop.test --drain-timeout 1s
@@ -64,21 +64,21 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     let get = |query: &str| format!("curl -fsS -m 30 -H 'Host: shop.test' 'http://{gateway}:18080/?{query}'");
     // This inserts a row and returns the number of rows.
     assert_eq!(machines.retry("server-1", &get("sqlite,default")).await, "1");
-    machines.run("server-1", &format!("etcdctl --endpoints {ETCD} del /coracle/format"));
+    machines.sh_on("server-1", &format!("etcdctl --endpoints {ETCD} del /coracle/format"));
 
-    let format_of = |machines: &Machines, machine: &str| datadir::format(&machines.data(machine)).unwrap();
+    let format_of = |machines: &Cluster, machine: &str| datadir::format(&machines.data(machine)).unwrap();
     // Nodes may not be ahead of the servers, but one that is must not commit before them.
     for machine in ["server-1", "server-2", "agent-1", "server-3", "agent-2"] {
         if machine == "server-3" {
             let error = machines.failure("server-2", SET_PASSWORD);
             assert!(error.contains("a password until the cluster's upgrade is complete"), "{error}");
             machines.retry("server-2", "coracle upgrade 2>&1 | grep 'these servers: server-3$'").await;
-            machines.run("server-2", "coracle app secret set -a shop OTHER=secret");
+            machines.sh_on("server-2", "coracle app secret set -a shop OTHER=secret");
             for upgraded in ["server-1", "server-2", "agent-1"] {
                 assert_eq!(format_of(&machines, upgraded), FORMAT - 1, "{upgraded}");
             }
         }
-        machines.stop(machine);
+        machines.stop_machine(machine);
         match previous {
             Some(_) => fs::remove_dir_all(machines.bin_dir(machine)).unwrap(),
             None => datadir::set_format(&machines.data(machine), FORMAT - 1).unwrap(),
@@ -93,19 +93,19 @@ async fn cluster_keeps_working_while_its_binaries_are_replaced() {
     for machine in SERVERS.iter().chain(&AGENTS) {
         machines.retry(machine, &format!("grep -x format={FORMAT} .local/share/coracle/VERSION")).await;
     }
-    machines.retry("server-2", &Machines::run_pod("new", "coracle.local/default/app:v1", "agent-2")).await;
+    machines.retry("server-2", &Cluster::run_pod("new", "coracle.local/default/app:v1", "agent-2")).await;
     machines.retry("server-3", "kubectl wait --for condition=Ready pod/web && kubectl logs web").await;
-    machines.run("server-3", "coracle backup verify $(coracle backup create)");
+    machines.sh_on("server-3", "coracle backup verify $(coracle backup create)");
 
     // The command of the production guide.
-    machines.run(
+    machines.sh_on(
         "server-1",
         r#"curl -fsS --cacert .local/share/coracle/pki/ca.crt -T app.wasm -H "Authorization: Bearer $(cat token)" \
              'https://192.0.2.1:6443/coracle/v1/namespaces/default/apps/shop?wait=true'"#,
     );
     assert_eq!(machines.retry("server-1", &get("env,KEY")).await, "secret");
     assert_eq!(machines.retry("server-1", &get("sqlite,default")).await, "2");
-    machines.run("server-2", SET_PASSWORD);
+    machines.sh_on("server-2", SET_PASSWORD);
 
     let request = r#"{"name": "old", "peerAddress": "192.0.2.4:2380"}"#;
     let error = machines

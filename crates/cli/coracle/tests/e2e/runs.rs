@@ -32,7 +32,7 @@ async fn modules_run_to_completion() {
     assert_eq!(copied["stderr"], "note\n");
     assert!(copied["stdout"].is_null() && copied["stdoutBase64"].is_string(), "{copied}");
     let stdout = api.curl(&format!("GET runs/{}/stdout", copied["name"].as_str().unwrap()), "");
-    cluster.run(&format!("{stdout} | cmp - input"));
+    cluster.sh(&format!("{stdout} | cmp - input"));
 
     let variables = run("arg=env&env=A=$(B)", "-T cli.wasm");
     assert!(variables["stdout"].as_str().unwrap().starts_with("A=$(B)\n"), "{variables}");
@@ -45,7 +45,7 @@ async fn modules_run_to_completion() {
     assert_eq!(outcome(&run("timeLimit=1s", "-T spin.wasm")), json!(["Failed", "Timeout", 137]));
     assert_eq!(outcome(&run("memory=16Mi", "-T grow.wasm")), json!(["Failed", "OutOfMemory", 137]));
 
-    let events = cluster.run(&api.curl("POST runs?stream=true&arg=echo:one&arg=exit:2", "-T cli.wasm"));
+    let events = cluster.sh(&api.curl("POST runs?stream=true&arg=echo:one&arg=exit:2", "-T cli.wasm"));
     let events: Vec<Value> = events.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(events[1], json!({"stdout": "one\n"}));
     assert_eq!(events[2]["run"]["exitCode"], 2);
@@ -53,19 +53,19 @@ async fn modules_run_to_completion() {
     // The cluster's DNS name resolves, and its port is reachable, only with `network`.
     let connect =
         format!("coracle run {TOOLBOX} $FLAG -- sh -c 'nslookup kubernetes.default.svc.cluster.local'");
-    cluster.run(&format!("FLAG=--network; {connect}"));
-    cluster.run(&format!("if {connect}; then exit 1; fi"));
+    cluster.sh(&format!("FLAG=--network; {connect}"));
+    cluster.sh(&format!("if {connect}; then exit 1; fi"));
 
     // The CLI pipes more than a request or a log could hold.
     std::fs::write(cluster.path("large"), bytes.repeat(120)).unwrap();
-    cluster.run("coracle run cli.wasm -- stdin < large > copy; cmp large copy");
+    cluster.sh("coracle run cli.wasm -- stdin < large > copy; cmp large copy");
     let (stdout, stderr) = expect_exit(7, &mut cluster.script("coracle run cli.wasm -- echo:a err:b exit:7"));
     assert_eq!(stdout, "a\n");
     assert!(stderr.ends_with("b\n"), "{stderr}");
     assert!(expect_exit(139, &mut cluster.script("coracle run trap.wasm")).1.contains("trapped"));
 
     // A quota rejects the request itself.
-    cluster.run("kubectl create quota small --hard limits.memory=32Mi");
+    cluster.sh("kubectl create quota small --hard limits.memory=32Mi");
     cluster.until("kubectl get quota small -o jsonpath='{.status.hard}'", "32Mi").await;
     api.expect(403, "POST runs", "-T trap.wasm");
 }
@@ -74,7 +74,7 @@ async fn modules_run_to_completion() {
 async fn jobs_run_with_the_run_role() {
     let Some(cluster) = Cluster::local(&[], &[]) else { return };
     std::fs::write(cluster.path("cli.wasm"), CLI).unwrap();
-    cluster.run("coracle deploy cli.wasm --name echo --type job -- stdin");
+    cluster.sh("coracle deploy cli.wasm --name echo --type job -- stdin");
     let api = cluster.rest("caller --role run --app echo");
 
     let run = api.expect(201, "POST apps/echo/runs?wait=true", "-d hello");
@@ -98,7 +98,7 @@ async fn jobs_run_with_the_run_role() {
     assert_eq!(keyed(422, "second")["reason"], "IdempotencyKeyReused");
     assert_eq!(api.expect(200, "GET apps/echo/runs", "")["items"].as_array().unwrap().len(), 2);
 
-    cluster.run("coracle deploy cli.wasm --name echo --run-overrides");
+    cluster.sh("coracle deploy cli.wasm --name echo --run-overrides");
     api.expect(403, "POST apps/echo/runs?command=cli", "");
     let slow = api.expect(202, "POST apps/echo/runs?arg=echo:started&arg=sleep:600000&retention=10s", "");
     let path = format!("apps/echo/runs/{}", slow["name"].as_str().unwrap());
@@ -111,9 +111,9 @@ async fn jobs_run_with_the_run_role() {
     cluster.until(&api.curl(&format!("GET {path}"), ""), "NotFound").await;
 
     // Runs that no node can take accumulate only up to a limit.
-    cluster.run("kubectl cordon -l kubernetes.io/hostname");
+    cluster.sh("kubectl cordon -l kubernetes.io/hostname");
     let start = api.curl("POST apps/echo/runs", "-o /dev/null -w '%{http_code}\\n'");
-    let codes = cluster.run(&format!("for i in $(seq 65); do {start}; done | uniq"));
+    let codes = cluster.sh(&format!("for i in $(seq 65); do {start}; done | uniq"));
     assert_eq!(codes, "202\n429");
 }
 
@@ -127,8 +127,8 @@ async fn commands_and_release_commands() {
             "coracle deploy {TOOLBOX} {flags} --release-command \"sh -c '{release_command}'\" -- {worker}"
         )
     };
-    cluster.run(&deploy("echo migrate >> /data/log"));
-    let log = || cluster.run("coracle app exec -a app -- cat /data/log");
+    cluster.sh(&deploy("echo migrate >> /data/log"));
+    let log = || cluster.sh("coracle app exec -a app -- cat /data/log");
     assert_eq!(log(), "migrate\nstart\nstart");
 
     // A client that is killed leaves no running pod.
@@ -144,7 +144,7 @@ async fn commands_and_release_commands() {
     assert_eq!(cluster.rest("viewer --role view").expect(200, "GET apps/app/runs", "")["items"], json!([]));
     let request = "POST apps/app/runs?wait=true&command=echo&command=running";
     assert_eq!(cluster.rest("deployer --role deploy").expect(201, request, "")["stdout"], "running\n");
-    assert!(!cluster.run("coracle app logs app").contains("running"));
+    assert!(!cluster.sh("coracle app logs app").contains("running"));
 
     // A release stops a command that uses its volume, and fails with its own command.
     let mut client = Process::spawn(&mut cluster.script(script));

@@ -4,17 +4,17 @@ use std::fs::File;
 
 use rustix::process::Signal;
 
-use crate::harness::{AGENTS, Machines, Process, SERVERS, Steps, coracle};
+use crate::harness::{AGENTS, Cluster, Process, SERVERS, Steps, coracle};
 
 #[tokio::test]
 async fn runbook_removes_a_hostile_namespace() {
-    let Some(mut machines) = Machines::new() else { return };
+    let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
     let server = SERVERS[0];
     let agent = AGENTS[0];
     machines.start_server(server, "");
     let join = machines.agent_join_flags();
     machines.start_agent(agent, &join);
-    machines.run(
+    machines.sh_on(
         server,
         r#"kubectl create namespace tenant
            kubectl -n tenant create deployment web --image coracle.local/samples/hello
@@ -22,20 +22,20 @@ async fn runbook_removes_a_hostile_namespace() {
            kubectl -n tenant patch ingress web --type merge -p '{"metadata":{"finalizers":["example.com/keep"]}}'"#,
     );
     machines.retry(server, "kubectl -n tenant wait --for condition=Ready pod -l app=web").await;
-    machines.retry(server, &Machines::run_pod("single", "coracle.local/samples/hello", agent)).await;
+    machines.retry(server, &Cluster::run_pod("single", "coracle.local/samples/hello", agent)).await;
     machines.kill(agent);
     machines.kill(server);
 
     let mut steps = Steps::read("safe-mode.md", "Delete the cause");
-    machines.start(server, &steps.next());
-    assert!(machines.run(server, &steps.next()).contains("tenant"));
-    machines.run(server, "kubectl create deployment idle --image coracle.local/samples/hello");
-    machines.run(server, &steps.next().replace("NAMESPACE", "default").replace("POD", "single"));
-    machines.run(server, &steps.next());
-    assert_eq!(machines.run(server, "kubectl get pods,replicasets,ingresses -A -o name"), "");
-    machines.stop(server);
+    machines.start_command(server, &steps.next());
+    assert!(machines.sh_on(server, &steps.next()).contains("tenant"));
+    machines.sh_on(server, "kubectl create deployment idle --image coracle.local/samples/hello");
+    machines.sh_on(server, &steps.next().replace("NAMESPACE", "default").replace("POD", "single"));
+    machines.sh_on(server, &steps.next());
+    assert_eq!(machines.sh_on(server, "kubectl get pods,replicasets,ingresses -A -o name"), "");
+    machines.stop_machine(server);
 
-    machines.start(server, &steps.next());
+    machines.start_command(server, &steps.next());
     machines.start_agent(agent, &join);
     machines.retry(server, "kubectl wait --for condition=Available deployment/idle").await;
     machines.retry(server, "test -z \"$(kubectl get namespace tenant --ignore-not-found)\"").await;

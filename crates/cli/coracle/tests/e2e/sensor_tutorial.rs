@@ -12,14 +12,16 @@ use coracle_test_support::tool;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::harness::{Machines, Process, guide};
+use crate::harness::{Cluster, Process, guide};
 
 const SERVER: &str = "server-1";
 const DEVICE: &str = "agent-1";
 
 #[tokio::test]
 async fn accepted_readings_survive_an_outage_a_power_cut_and_an_update() -> Result<()> {
-    let Some(mut machines) = tool("mosquitto").and(tool("mosquitto_sub")).and(Machines::new()) else {
+    let Some(mut machines) =
+        tool("mosquitto").and(tool("mosquitto_sub")).and(Cluster::machines_with_kubectl())
+    else {
         return Ok(());
     };
     let sensor = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?);
@@ -41,15 +43,15 @@ async fn accepted_readings_survive_an_outage_a_power_cut_and_an_update() -> Resu
             .replace("wasm-samples", concat!(env!("CORACLE_ROOT"), "/wasm-samples"))
             .replace("--server https://SERVER_IP:6443 --token TOKEN", &join)
     });
-    let mut mosquitto = machines.shell(DEVICE, &mosquitto);
+    let mut mosquitto = machines.script_on(DEVICE, &mosquitto);
     let broker = Process::spawn(mosquitto.stderr(Stdio::piped()));
     // This exits once the subscription exists.
     machines.retry(DEVICE, &format!("{subscribe} -E")).await;
-    let subscriber = Process::spawn(&mut machines.shell(DEVICE, &subscribe));
-    machines.run(DEVICE, &stty);
-    machines.start(DEVICE, &agent);
-    machines.run(SERVER, &push);
-    machines.run(SERVER, &deploy);
+    let subscriber = Process::spawn(&mut machines.script_on(DEVICE, &subscribe));
+    machines.sh_on(DEVICE, &stty);
+    machines.start_command(DEVICE, &agent);
+    machines.sh_on(SERVER, &push);
+    machines.sh_on(SERVER, &deploy);
     send(&machines, &sensor, "20.1").await?;
     subscriber.wait_for_output("20.1")?;
 
@@ -57,10 +59,10 @@ async fn accepted_readings_survive_an_outage_a_power_cut_and_an_update() -> Resu
     machines.kill(SERVER);
     send(&machines, &sensor, "20.2").await?;
     machines.kill(DEVICE);
-    machines.start(DEVICE, &agent);
+    machines.start_command(DEVICE, &agent);
     send(&machines, &sensor, "20.3").await?;
     machines.start_server(SERVER, "");
-    machines.run(SERVER, &update);
+    machines.sh_on(SERVER, &update);
     send(&machines, &sensor, "20.4").await?;
 
     let _broker = Process::spawn(&mut mosquitto);
@@ -70,12 +72,12 @@ async fn accepted_readings_survive_an_outage_a_power_cut_and_an_update() -> Resu
         output.lines().filter_map(|line| line.strip_prefix("sensors/agent-1")).collect();
     received.dedup();
     assert_eq!(received, [" 20.1", " 20.2", " 20.3", "/celsius 20.4"]);
-    machines.run(SERVER, &clean_up);
+    machines.sh_on(SERVER, &clean_up);
     Ok(())
 }
 
 /// Sends a reading, and waits until the application has accepted it.
-async fn send(machines: &Machines, mut sensor: &File, reading: &str) -> Result<()> {
+async fn send(machines: &Cluster, mut sensor: &File, reading: &str) -> Result<()> {
     writeln!(sensor, "{reading}")?;
     machines.retry(DEVICE, &format!("grep -rqF --include '*.log' 'accepted {reading}' .")).await;
     Ok(())

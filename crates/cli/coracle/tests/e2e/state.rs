@@ -11,7 +11,7 @@ use anyhow::ensure;
 use coracle_test_support::tool;
 use coracle_testkit::eventually;
 
-use crate::harness::{AGENTS, Cluster, GUEST_P2, Machines, Process, SERVERS, guide};
+use crate::harness::{AGENTS, Cluster, GUEST_P2, Process, SERVERS, guide};
 
 #[test]
 fn tutorial_keeps_links_across_replicas_and_restarts() {
@@ -22,11 +22,11 @@ fn tutorial_keeps_links_across_replicas_and_restarts() {
     let url = machine.deploy(&steps[0]);
     let printed: Vec<_> = steps[1..]
         .iter()
-        .map(|step| machine.run(&step.replace("http://shortener.localhost:8080", &url)))
+        .map(|step| machine.sh(&step.replace("http://shortener.localhost:8080", &url)))
         .collect();
     assert_eq!(printed[..2], ["/1", &["https://kubernetes.io/docs/"; 5].join("\n")]);
     assert_eq!(printed[3], "5");
-    assert!(machine.run("kubectl get --raw /coracle/v1/keyvalue/default").contains(r#""applications":[]"#));
+    assert!(machine.sh("kubectl get --raw /coracle/v1/keyvalue/default").contains(r#""applications":[]"#));
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn default_store_is_private_and_bounded() {
 
     // A namespace with the same name does not inherit the data.
     assert_eq!(call(&other_namespace, "set,default,key,old"), "old");
-    machine.run("kubectl delete namespace team");
+    machine.sh("kubectl delete namespace team");
     assert_eq!(call(&machine.deploy(in_team), "get,default,key"), "none");
 
     for store in ["default", "/tmp/store"] {
@@ -68,8 +68,8 @@ fn default_store_is_private_and_bounded() {
     assert!(rejected.as_ref().is_some_and(|error| error.contains("write rate quota")), "{rejected:?}");
 
     let steps = guide("guides/applications/key-value.md");
-    assert!(machine.run(&steps[0]).contains(r#""name":"web""#));
-    machine.run(&format!("if {} --as nobody; then exit 1; fi; {}", steps[1], steps[1]));
+    assert!(machine.sh(&steps[0]).contains(r#""name":"web""#));
+    machine.sh(&format!("if {} --as nobody; then exit 1; fi; {}", steps[1], steps[1]));
     assert_eq!(call(&web, "get,default,key"), "none");
 }
 
@@ -93,7 +93,7 @@ fn configuration_selects_redis_and_volumes() {
     let url = machine.deploy("coracle deploy web.wasm --env SPIN_VARIABLE_COLOR=red");
     let call = |query: &str| machine.get(&format!("{url}/?{query}"));
     assert!(call("sqlite,default").contains("/data"));
-    machine.run(&guide("guides/applications/key-value.md")[2]);
+    machine.sh(&guide("guides/applications/key-value.md")[2]);
 
     let queries = [
         "increment,default,visits",
@@ -103,11 +103,11 @@ fn configuration_selects_redis_and_volumes() {
         "sqlite,default",
     ];
     assert_eq!(queries.map(call), ["1", "2", "3", "1", "1"]);
-    machine.run("coracle app restart web");
+    machine.sh("coracle app restart web");
     machine.wait_for_rollout("web");
     assert_eq!(queries.map(call), ["4", "5", "6", "2", "2"]);
     assert_eq!(["blob,cat.txt,meow", "variable,color", "log,careful"].map(call), ["meow", "red", "logged"]);
-    assert!(machine.run("kubectl logs deployment/web").contains("WARN guest: careful"));
+    assert!(machine.sh("kubectl logs deployment/web").contains("WARN guest: careful"));
     drop(server);
     assert!(call("get,default,visits").starts_with("error: "));
 }
@@ -119,11 +119,11 @@ fn only_stores_that_the_application_uses_can_be_edited() {
     machine
         .write("runtime-config.toml", "key_value_store.default = { type = 'volume', path = '/tmp/values' }");
     let url = machine.deploy("coracle deploy web.wasm --file runtime-config.toml");
-    let error_of = |command: &str| format!("{:#}", machine.try_run(command).unwrap_err());
+    let error_of = |command: &str| format!("{:#}", machine.try_sh(command).unwrap_err());
 
     let error = error_of("coracle app kv set -a web key value");
     assert!(error.contains("assigns it to Redis or a volume"), "{error}");
-    machine.run("coracle app kv set -a web --store other key value");
+    machine.sh("coracle app kv set -a web --store other key value");
     assert_eq!(machine.get(&format!("{url}/?get,other,key")), "value");
 
     machine.write(
@@ -134,7 +134,7 @@ fn only_stores_that_the_application_uses_can_be_edited() {
          component.c = {source = 'web.wasm', key_value_stores = ['listed']}",
     );
     machine.deploy("coracle deploy spin.toml");
-    machine.run("coracle app kv set -a spin --store listed key value");
+    machine.sh("coracle app kv set -a spin --store listed key value");
     let error = error_of("coracle app kv set -a spin key value");
     assert!(error.contains("key_value_stores"), "{error}");
 }
@@ -161,11 +161,11 @@ spec: {type: NodePort, selector: {app: counter}, ports: [{port: 8080, nodePort: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_increments_survive_the_loss_of_the_leader() {
-    let (Some(_), Some(mut machines)) = (tool("curl"), Machines::cluster().await) else { return };
+    let (Some(_), Some(mut machines)) = (tool("curl"), Cluster::highly_available()) else { return };
     fs::write(machines.home(SERVERS[0]).join("counter.wasm"), GUEST_P2).unwrap();
     fs::write(machines.home(SERVERS[0]).join("counter.yaml"), COUNTER).unwrap();
     machines.retry(SERVERS[0], "coracle image push counter.wasm counter:v1").await;
-    machines.run(
+    machines.sh_on(
         SERVERS[0],
         "kubectl apply -f counter.yaml; kubectl rollout status deployment counter --timeout 120s",
     );
@@ -188,7 +188,7 @@ async fn acknowledged_increments_survive_the_loss_of_the_leader() {
         });
         tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(progress))
     };
-    let members = machines.run(SERVERS[0], "coracle admin store member list");
+    let members = machines.sh_on(SERVERS[0], "coracle admin store member list");
     let leader =
         members.lines().find(|row| row.contains(" leader ")).unwrap().split_whitespace().nth(2).unwrap();
     std::thread::scope(|scope| {
@@ -221,20 +221,20 @@ async fn acknowledged_increments_survive_the_loss_of_the_leader() {
 }
 
 /// Sends a read for one pod with the credentials of its node, of the other node, and of an administrator.
-fn only_the_node_of_a_pod_reaches_its_stores(machines: &Machines) {
+fn only_the_node_of_a_pod_reaches_its_stores(machines: &Cluster) {
     let query = "kubectl get pods --field-selector spec.nodeName=agent-1 \
                  -o 'jsonpath={.items[0].metadata.name}/{.items[0].metadata.uid}'";
-    let path = format!("/coracle/v1/keyvalue/default/{}", machines.run(SERVERS[0], query));
+    let path = format!("/coracle/v1/keyvalue/default/{}", machines.sh_on(SERVERS[0], query));
     let request = r"printf '\n\7default\22\1n\32\0'";
     let statuses = AGENTS.map(|agent| {
         let pki = machines.data(agent).join(agent).join("pki").display().to_string();
         // A request is rejected before its body is read. Over HTTP/2, the server then resets the stream with
         // NO_ERROR (RFC 9113, section 8.1), which curl 7 can report as a failure.
         let curl = format!("curl -sSk --http1.1 --noproxy '*' -o /dev/null -w '%{{http_code}}' --cert {pki}/client.crt --key {pki}/client.key");
-        machines.run(agent, &format!("{request} | {curl} --data-binary @- https://192.0.2.1:6443{path}"))
+        machines.sh_on(agent, &format!("{request} | {curl} --data-binary @- https://192.0.2.1:6443{path}"))
     });
     assert_eq!(statuses, ["200", "404"]);
     let error =
-        machines.try_run(SERVERS[0], &format!("{request} | kubectl create --raw {path} -f -")).unwrap_err();
+        machines.try_sh_on(SERVERS[0], &format!("{request} | kubectl create --raw {path} -f -")).unwrap_err();
     assert!(error.to_string().contains("only nodes may"), "{error}");
 }

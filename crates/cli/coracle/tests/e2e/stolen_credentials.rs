@@ -8,7 +8,7 @@ use coracle_testkit::eventually;
 use http::Request;
 use serde_json::{Value, json};
 
-use crate::harness::{Process, TIMEOUT, Testbed, send, send_json};
+use crate::harness::{Cluster, Process, TIMEOUT, send, send_json};
 
 const NODE: &str = "/api/v1/nodes/edge";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -45,14 +45,14 @@ spec:
 ";
 
 /// Sets up a site whose device `edge` was stolen. Also returns the server, the join token and the Node's UID.
-async fn testbed_with_stolen_device() -> Result<(Testbed, Process, String, Value)> {
-    let testbed = Testbed::new();
-    let server = testbed.start_server();
-    let token = testbed.device_token(&["--namespaces=default"]);
-    let agent = testbed.start_agent("edge", 1, &token, &["--autonomous"]);
-    let node = testbed.ready(NODE).await?;
+async fn cluster_with_stolen_device() -> Result<(Cluster, Process, String, Value)> {
+    let cluster = Cluster::machines();
+    let server = cluster.launch_server(&[]);
+    let token = cluster.device_token(&["--namespaces=default"]);
+    let agent = cluster.launch_agent("edge", &token, &["--autonomous"]);
+    let node = cluster.ready(NODE).await?;
     drop(agent);
-    Ok((testbed, server, token, node["metadata"]["uid"].clone()))
+    Ok((cluster, server, token, node["metadata"]["uid"].clone()))
 }
 
 async fn code(client: &kube::Client, path: &str) -> Result<u16> {
@@ -78,18 +78,18 @@ fn mirror_pod(node_uid: &Value) -> Value {
 
 #[tokio::test]
 async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
-    let (testbed, _server, _, uid) = testbed_with_stolen_device().await?;
-    testbed.apply(OBJECTS).await?;
-    let admin = testbed.admin().await;
-    let key = testbed.credential("edge");
-    let node = testbed.client(Some(&key), None);
-    let proxy = testbed.client(Some(&key), PROXY);
+    let (cluster, _server, _, uid) = cluster_with_stolen_device().await?;
+    cluster.apply_eventually(OBJECTS).await?;
+    let admin = cluster.client();
+    let key = cluster.credential("edge");
+    let node = cluster.client_with(Some(&key), None);
+    let proxy = cluster.client_with(Some(&key), PROXY);
     let blob = |repository: &str| format!("/v2/default/{repository}/blobs/{}", Digest::of(b"1"));
     for repository in ["own", "other"] {
         let upload = format!("/v2/default/{repository}/blobs/uploads/?digest={}", Digest::of(b"1"));
         ensure!(send_json(&admin, "POST", &upload, &json!(1)).await?.0 == 201);
     }
-    testbed.until(GATEWAY_SECRETS, |list| list["items"][0].is_object()).await?;
+    cluster.until_object(GATEWAY_SECRETS, |list| list["items"][0].is_object()).await?;
     until_code(&node, "/api/v1/namespaces/default/secrets/own", 200).await?;
     until_code(&node, &blob("own"), 200).await?;
 
@@ -119,7 +119,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
         ("PATCH", NODE, grant.clone()),
         ("PATCH", NODE, json!({"spec": {"podCIDR": "10.200.0.0/24", "podCIDRs": ["10.200.0.0/24"]}})),
         ("PATCH", NODE, json!({"metadata": {"finalizers": ["example.com/stay"]}})),
-        ("PATCH", "/apis/upgrade.coracle.dev/v1alpha1/machineupgrades/server-m/status", json!({})),
+        ("PATCH", "/apis/upgrade.coracle.dev/v1alpha1/machineupgrades/server-server-1/status", json!({})),
     ];
     for (method, path, body) in &attempts {
         for client in [&node, &proxy] {
@@ -127,7 +127,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
             ensure!(code == 403, "{method} {path}: {code} {answer}");
         }
     }
-    ensure!(code(&testbed.client(Some(&key), Some("system:node:other")), "/version").await? == 403);
+    ensure!(code(&cluster.client_with(Some(&key), Some("system:node:other")), "/version").await? == 403);
 
     sees_only_labels_of_others(&proxy).await?;
     ensure!(send_json(&admin, "PATCH", NODE, &grant).await?.0 == 200);
@@ -177,15 +177,15 @@ async fn sees_only_labels_of_others(proxy: &kube::Client) -> Result<()> {
 }
 
 /// Requests a renewal with an old certificate's key and returns the status code.
-async fn renew_by_key(testbed: &Testbed, old: &Credential) -> Result<u16> {
+async fn renew_by_key(cluster: &Cluster, old: &Credential) -> Result<u16> {
     let request =
         CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10_with(&old.key_pem)?;
     let body = json!({"certificate": old.cert_pem, "request": request});
-    Ok(send_json(&testbed.client(None, None), "POST", "/coracle/v1/node-certificates", &body).await?.0)
+    Ok(send_json(&cluster.client_with(None, None), "POST", "/coracle/v1/node-certificates", &body).await?.0)
 }
 
 /// Obtains a certificate for the attacker's own key through a normal renewal.
-async fn spare_key(testbed: &Testbed, node: &kube::Client) -> Result<Credential> {
+async fn spare_key(cluster: &Cluster, node: &kube::Client) -> Result<Credential> {
     let base64 = base64::engine::general_purpose::STANDARD;
     let (request, key_pem) = CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10()?;
     let spec = json!({"signerName": "kubernetes.io/kube-apiserver-client-kubelet", "request": base64.encode(request),
@@ -194,8 +194,8 @@ async fn spare_key(testbed: &Testbed, node: &kube::Client) -> Result<Credential>
         send_json(node, "POST", REQUESTS, &json!({"metadata": {"name": "spare"}, "spec": spec})).await?.0
             == 201
     );
-    let signed = testbed
-        .until(&format!("{REQUESTS}/spare"), |request| request["status"]["certificate"].is_string())
+    let signed = cluster
+        .until_object(&format!("{REQUESTS}/spare"), |request| request["status"]["certificate"].is_string())
         .await?;
     let cert_pem = base64.decode(signed["status"]["certificate"].as_str().context("no certificate")?)?;
     Ok(Credential { cert_pem: String::from_utf8(cert_pem)?, key_pem })
@@ -203,19 +203,21 @@ async fn spare_key(testbed: &Testbed, node: &kube::Client) -> Result<Credential>
 
 #[tokio::test]
 async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> Result<()> {
-    let (testbed, _server, token, uid) = testbed_with_stolen_device().await?;
-    let key = testbed.credential("edge");
-    let node = testbed.client(Some(&key), None);
-    let proxy = testbed.client(Some(&key), PROXY);
-    let spare = testbed.client(Some(&spare_key(&testbed, &node).await?), None);
-    ensure!(code(&spare, NODE).await? == 200 && renew_by_key(&testbed, &key).await? == 201);
+    let (cluster, _server, token, uid) = cluster_with_stolen_device().await?;
+    let key = cluster.credential("edge");
+    let node = cluster.client_with(Some(&key), None);
+    let proxy = cluster.client_with(Some(&key), PROXY);
+    let spare = cluster.client_with(Some(&spare_key(&cluster, &node).await?), None);
+    ensure!(code(&spare, NODE).await? == 200 && renew_by_key(&cluster, &key).await? == 201);
     let watch = Request::get("/api/v1/services?watch=true").body(Vec::new().into())?;
     let watch = proxy.send(watch).await?;
 
-    ensure!(send_json(&testbed.admin().await, "DELETE", NODE, &Value::Null).await?.0 == 200);
+    ensure!(send_json(&cluster.client(), "DELETE", NODE, &Value::Null).await?.0 == 200);
     until_code(&node, "/version", 401).await?;
-    testbed
-        .apply("{apiVersion: v1, kind: Service, metadata: {name: later}, spec: {ports: [{port: 80}]}}")
+    cluster
+        .apply_eventually(
+            "{apiVersion: v1, kind: Service, metadata: {name: later}, spec: {ports: [{port: 80}]}}",
+        )
         .await?;
     let seen = tokio::time::timeout(TIMEOUT, watch.into_body().collect_bytes()).await??;
     ensure!(!String::from_utf8_lossy(&seen).contains("later"));
@@ -226,16 +228,16 @@ async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> R
         ensure!(
             send_json(&node, "POST", "/api/v1/nodes", &json!({"metadata": {"name": "edge"}})).await?.0 == 401
         );
-        ensure!(renew_by_key(&testbed, &key).await? == 401);
+        ensure!(renew_by_key(&cluster, &key).await? == 401);
         Ok(())
     };
     is_denied().await?;
 
     // The device must not reuse the token on its command line; a join would have finished by now.
-    drop(testbed.start_agent("edge", 1, &token, &[]));
-    ensure!(code(&testbed.admin().await, NODE).await? == 404);
-    testbed.expire_certificates("edge", &uid)?;
-    let _agent = testbed.start_agent("edge", 1, &testbed.token(), &[]);
-    testbed.ready(NODE).await?;
+    drop(cluster.launch_agent("edge", &token, &[]));
+    ensure!(code(&cluster.client(), NODE).await? == 404);
+    cluster.expire_certificates("edge", &uid)?;
+    let _agent = cluster.launch_agent("edge", &cluster.token(), &[]);
+    cluster.ready(NODE).await?;
     is_denied().await
 }

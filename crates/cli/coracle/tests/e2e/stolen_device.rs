@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::harness::{
-    Process, Testbed, client_of, coracle, device_token, expect_exit, output, ready_condition, send_json,
+    Cluster, Process, client_of, coracle, device_token, expect_exit, output, ready_condition, send_json,
     url_of,
 };
 
@@ -255,10 +255,10 @@ async fn until(client: &kube::Client, path: &str, condition: impl Fn(&Value) -> 
 
 #[tokio::test]
 async fn a_stolen_device_harms_only_itself() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
-    let _agent = testbed.start_agent("cloud", 1, &testbed.token(), &NO_GATEWAY_PORTS);
-    let device = StolenDevice::steal(&testbed.data("server")).await?;
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let _agent = cluster.launch_agent("cloud", &cluster.token(), &NO_GATEWAY_PORTS);
+    let device = StolenDevice::steal(&cluster.data("server-1")).await?;
     device.attack().await?;
 
     let published = json!({"metadata": {"annotations": {"coracle.dev/public-address": "192.0.2.9"}}});
@@ -277,11 +277,11 @@ const POLICY: &str = "
 
 #[tokio::test]
 async fn static_pods_do_not_pass_the_policies_of_their_namespace() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
-    let _agent = testbed.start_agent("cloud", 1, &testbed.token(), &[]);
-    testbed.apply(POLICY).await?;
-    let web = testbed.ready(&path("default", "pods/web")).await?;
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let _agent = cluster.launch_agent("cloud", &cluster.token(), &[]);
+    cluster.apply_eventually(POLICY).await?;
+    let web = cluster.ready(&path("default", "pods/web")).await?;
     let address = web["status"]["podIP"].as_str().context("no pod IP")?;
     let client = |name: &str| {
         let script =
@@ -291,19 +291,19 @@ async fn static_pods_do_not_pass_the_policies_of_their_namespace() -> Result<()>
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": [container]}})
     };
 
-    let manifests = testbed.data("static");
+    let manifests = cluster.path("static");
     fs::create_dir(&manifests)?;
     fs::write(manifests.join("forged.json"), client("forged").to_string())?;
     let flags = ["--autonomous", "--pod-manifest-path", manifests.to_str().context("invalid path")?];
-    let _device = testbed.start_agent("edge", 2, &testbed.device_token(&[]), &flags);
+    let _device = cluster.launch_agent("edge", &cluster.device_token(&[]), &flags);
     let mut assigned = client("assigned");
     assigned["spec"]["nodeName"] = "edge".into();
     assigned["spec"]["tolerations"] = json!([{"key": "coracle.dev/device", "operator": "Exists"}]);
-    testbed.apply(&assigned.to_string()).await?;
+    cluster.apply_eventually(&assigned.to_string()).await?;
 
     let log_with = async |pod: &str, text: &str, count: usize| {
         eventually(pod, || async {
-            let log = coracle(&testbed.data("edge"), &["device", "logs", pod]).output()?.stdout;
+            let log = coracle(&cluster.data("edge"), &["device", "logs", pod]).output()?.stdout;
             let log = String::from_utf8(log)?;
             ensure!(log.matches(text).count() >= count, "{log}");
             Ok(log)
@@ -315,38 +315,36 @@ async fn static_pods_do_not_pass_the_policies_of_their_namespace() -> Result<()>
     let log = log_with("forged-edge", "denied", denials + 2).await?;
     ensure!(!log.contains("Hello"), "{log}");
     // Without a mirror pod, the other node denies the traffic even if the device is modified to send it.
-    expect(404, &testbed.admin().await, "GET", &path("default", "pods/forged-edge"), Value::Null)
-        .await
-        .map(drop)
+    expect(404, &cluster.client(), "GET", &path("default", "pods/forged-edge"), Value::Null).await.map(drop)
 }
 
 #[tokio::test]
 async fn the_token_determines_what_a_node_becomes() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
-    let admin = testbed.admin().await;
-    let server_data = testbed.data("server");
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let admin = cluster.client();
+    let server_data = cluster.data("server-1");
     let agent_token = output(&server_data, &["join-token", "create", "--agent", "--node-label=tier=cloud"]);
-    let device_token = testbed.device_token(&["--node-label=site=a", "--namespaces=a,b", "--max-nodes=1"]);
+    let device_token = cluster.device_token(&["--node-label=site=a", "--namespaces=a,b", "--max-nodes=1"]);
     ensure!(
         output(&server_data, &["join-token", "list"])
             .contains("device labels:site=a namespaces:a,b max-nodes:1")
     );
     let fails = |token: &str, flag: &str| {
-        let mut agent = testbed.agent_command("n", 1);
-        expect_exit(1, agent.args(["--server", &testbed.url(), "--token", token, flag])).1
+        let mut agent = cluster.agent_command("n", &[]);
+        expect_exit(1, agent.args(["--server", &cluster.url(), "--token", token, flag])).1
     };
 
     ensure!(fails(&agent_token, "--autonomous").contains("hint: run `coracle join-token create --device`"));
     ensure!(fails(&device_token, "--node-label=site=b").contains("cannot set the label site"));
     expect(404, &admin, "GET", "/api/v1/nodes/n", Value::Null).await?;
 
-    let agent = testbed.start_agent("n", 1, &agent_token, &["--node-label=own=choice"]);
-    let node = testbed.ready("/api/v1/nodes/n").await?;
+    let agent = cluster.launch_agent("n", &agent_token, &["--node-label=own=choice"]);
+    let node = cluster.ready("/api/v1/nodes/n").await?;
     let labels = &node["metadata"]["labels"];
     ensure!(labels["tier"] == "cloud" && labels["own"] == "choice", "{node}");
     drop(agent);
-    let own = testbed.client(Some(&testbed.credential("n")), None);
+    let own = cluster.client_with(Some(&cluster.credential("n")), None);
     for label in ["coracle.dev/autonomous", "coracle.dev/device"] {
         expect(403, &own, "PATCH", "/api/v1/nodes/n", json!({"metadata": {"labels": {label: "true"}}}))
             .await?;
@@ -354,14 +352,14 @@ async fn the_token_determines_what_a_node_becomes() -> Result<()> {
     ensure!(fails(&agent_token, "--autonomous").contains("cannot be autonomous"));
 
     // A label that differs from the token's does not keep a device from starting later.
-    drop(testbed.start_agent("edge", 2, &device_token, &["--node-label=site=a"]));
-    let _device = testbed.start_agent("edge", 2, &agent_token, &["--node-label=site=b", "--autonomous"]);
+    drop(cluster.launch_agent("edge", &device_token, &["--node-label=site=a"]));
+    let _device = cluster.launch_agent("edge", &agent_token, &["--node-label=site=b", "--autonomous"]);
     let is_autonomous = |node: &Value| node["metadata"]["labels"]["coracle.dev/autonomous"] == "true";
-    let node = testbed.until("/api/v1/nodes/edge", is_autonomous).await?;
+    let node = cluster.until_object("/api/v1/nodes/edge", is_autonomous).await?;
     ensure!(node["metadata"]["labels"]["site"] == "a", "{node}");
 
-    let mut second = testbed.agent_command("second", 3);
-    let (_, stderr) = expect_exit(1, second.args(["--server", &testbed.url(), "--token", &device_token]));
+    let mut second = cluster.agent_command("second", &[]);
+    let (_, stderr) = expect_exit(1, second.args(["--server", &cluster.url(), "--token", &device_token]));
     ensure!(stderr.contains("reached its limit of 1 nodes"), "{stderr}");
     Ok(())
 }

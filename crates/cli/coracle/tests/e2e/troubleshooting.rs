@@ -8,7 +8,7 @@ use bytes::Bytes;
 use coracle_testkit::eventually;
 use tokio::net::TcpListener;
 
-use crate::harness::{Process, Steps, Testbed, coracle, failure, output, try_stdout};
+use crate::harness::{Cluster, Process, Steps, coracle, failure, output, try_stdout};
 
 const PODS: &str = "
 apiVersion: v1
@@ -29,18 +29,18 @@ spec: {nodeName: edge, containers: [{name: counter, image: coracle.local/samples
 
 #[tokio::test]
 async fn offline_device_is_operated_locally_and_exports_its_logs_later() -> Result<()> {
-    let testbed = Testbed::new();
-    let server = testbed.start_server();
-    let data = testbed.data("edge");
-    let collector = format!("{}:4318", testbed.ip(0));
-    let mut command = testbed.agent_command("edge", 1);
-    command.args(["--autonomous", "--server", &testbed.url(), "--token", &testbed.device_token(&[])]);
+    let cluster = Cluster::machines();
+    let server = cluster.launch_server(&[]);
+    let data = cluster.data("edge");
+    let collector = format!("{}:4318", cluster.ip("server-1"));
+    let mut command = cluster.agent_command("edge", &[]);
+    command.args(["--autonomous", "--server", &cluster.url(), "--token", &cluster.device_token(&[])]);
     command
         .env("OTEL_LOGS_EXPORTER", "otlp")
         .env("OTEL_EXPORTER_OTLP_LOGS_ENDPOINT", format!("http://{collector}"));
     let agent = Process::start(&mut command);
-    testbed.untaint("edge").await?;
-    testbed.apply(PODS).await?;
+    cluster.untaint("edge").await?;
+    cluster.apply_eventually(PODS).await?;
     let prints = async |line: &str, expected: &str| {
         eventually(line, || async {
             let printed = coracle(&data, &line.split(' ').collect::<Vec<_>>()).output()?;

@@ -3,18 +3,18 @@
 use anyhow::Result;
 use coracle_test_support::tool;
 
-use crate::harness::{IGNORE_DISK_USAGE, Process, Shell, Testbed, expect_exit, guide, ready_condition};
+use crate::harness::{Cluster, IGNORE_DISK_USAGE, Process, Shell, expect_exit, guide, ready_condition};
 
 const SITE: &str = "http://guestbook.localhost:8080";
 
 #[tokio::test]
 async fn site_survives_a_bad_release_and_a_lost_disk() -> Result<()> {
     let Some(_) = tool("curl") else { return Ok(()) };
-    let bed = Testbed::new();
-    let shell = Shell::new(&bed.data(""), &bed.data("unselected"));
+    let bed = Cluster::machines();
+    let shell = Shell::new(&bed.path(""), &bed.path("unselected"));
     // As in the tutorial, the second node takes over the address of the first.
-    let server_ip = bed.ip(0);
-    let node_ip = bed.ip(1);
+    let server_ip = bed.ip("server-1");
+    let node_ip = bed.ip("edge");
     shell.write(".curlrc", &format!("noproxy = \"*\"\nconnect-to = \"::{node_ip}:18080\"\n"));
     let mut steps = guide("getting-started/deploy-and-recover.md").into_iter();
     let mut next = || {
@@ -32,13 +32,13 @@ async fn site_survives_a_bad_release_and_a_lost_disk() -> Result<()> {
         |step: &str| Process::start(&mut shell.script(&format!("{select}\nexec {step} {flags}")));
     let in_project = |step: &str| format!("{select}\ncd guestbook\n{step}");
     let run = |step: &str, expected: &str| {
-        let printed = shell.run(&in_project(step));
+        let printed = shell.sh(&in_project(step));
         assert!(printed.contains(expected), "{step}: expected {expected:?} in: {printed}");
         printed
     };
     let node = start_node(&next());
 
-    shell.run(&format!("cd '{}'\n{}", env!("CORACLE_ROOT"), next()));
+    shell.sh(&format!("cd '{}'\n{}", env!("CORACLE_ROOT"), next()));
     run(&next(), "guestbook is available at");
     run(&format!("curl -fsS {SITE}"), "<h1>Guestbook</h1>");
     run(&next(), "guestbook is available at");
@@ -55,10 +55,10 @@ async fn site_survives_a_bad_release_and_a_lost_disk() -> Result<()> {
 
     let backup = run(&next(), ".tar.gz");
     drop(node);
-    shell.run(&next());
-    assert!(!bed.data("node-1").exists());
+    shell.sh(&next());
+    assert!(!bed.path("node-1").exists());
     let _node = start_node(&next());
-    bed.until("/api/v1/nodes/node-2", |node| {
+    bed.until_object("/api/v1/nodes/node-2", |node| {
         ready_condition(node)["status"] == "True" && node["spec"]["taints"][0].is_null()
     })
     .await?;

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::harness::{
-    AGENTS, Cluster, GUEST_P2, Machines, Process, SERVERS, Steps, Testbed, children_of, get_ok, send_json,
-    spawn_until_line, stat_field, worker_of,
+    AGENTS, Cluster, GUEST_P2, Process, SERVERS, Steps, children_of, get_ok, send_json, spawn_until_line,
+    stat_field, worker_of,
 };
 
 /// Less than the node waits for a ping, so that a request fails if a hung worker blocks it.
@@ -48,13 +48,13 @@ spec:
 
 #[tokio::test]
 async fn worker_faults_affect_only_their_namespace() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
-    let join = ["--server", &testbed.url(), "--token", &testbed.token()];
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    let join = ["--server", &cluster.url(), "--token", &cluster.token()];
     let agent =
-        Process::try_start(testbed.agent_command("node", 2).args(join).env("CORACLE_TEST_FAULTS", "1"))?;
-    let application = testbed.serve_hello("default").await?;
-    let admin = testbed.admin().await;
+        Process::try_start(cluster.agent_command("node", &[]).args(join).env("CORACLE_TEST_FAULTS", "1"))?;
+    let application = cluster.serve_hello("node", "default").await?;
+    let admin = cluster.client();
     let worker = worker_of(&agent, "default")?;
 
     let check = || async {
@@ -72,12 +72,12 @@ async fn worker_faults_affect_only_their_namespace() -> Result<()> {
     };
     let faults = async {
         tokio::try_join!(
-            restarts_after(&testbed, "abort", "WorkerCrashed"),
-            restarts_after(&testbed, "allocate", "OOMKilled"),
-            restarts_after(&testbed, "garbage", "WorkerProtocolError"),
-            restarts_after(&testbed, "hang", "WorkerUnresponsive"),
-            is_deleted_during(&testbed, &agent, "spin"),
-            is_deleted_during(&testbed, &agent, "hang"),
+            restarts_after(&cluster, "abort", "WorkerCrashed"),
+            restarts_after(&cluster, "allocate", "OOMKilled"),
+            restarts_after(&cluster, "garbage", "WorkerProtocolError"),
+            restarts_after(&cluster, "hang", "WorkerUnresponsive"),
+            is_deleted_during(&cluster, &agent, "spin"),
+            is_deleted_during(&cluster, &agent, "hang"),
         )
     };
     let outcome: Result<()> = tokio::select! {
@@ -92,13 +92,13 @@ async fn worker_faults_affect_only_their_namespace() -> Result<()> {
 #[tokio::test]
 async fn workers_are_confined_start_on_demand_and_exit_with_the_node() -> Result<()> {
     let Some(cluster) = Cluster::local(&[], &[("NODE_SECRET", "hunter2")]) else { return Ok(()) };
-    let node = &cluster.process;
-    cluster.run("for name in running stopped unused; do kubectl create namespace $name; done");
+    let node = cluster.process();
+    cluster.sh("for name in running stopped unused; do kubectl create namespace $name; done");
     ensure!(children_of(node, "coracle-worker").is_empty(), "a node without pods has a worker");
     for pod in ["a -n running", "b -n running", "a -n stopped", "a -n unused"] {
         cluster.until(&format!("kubectl run {pod} --image coracle.local/samples/hello"), "created").await;
     }
-    cluster.run("kubectl wait --for condition=Ready pods --all -A --timeout 120s");
+    cluster.sh("kubectl wait --for condition=Ready pods --all -A --timeout 120s");
     let running = worker_of(node, "running")?;
     let stopped = worker_of(node, "stopped")?;
     let unused = worker_of(node, "unused")?;
@@ -113,7 +113,7 @@ async fn workers_are_confined_start_on_demand_and_exit_with_the_node() -> Result
     assert!(oom_score(running) > oom_score(node.pid().as_raw_pid()));
     assert!(!read(running, "environ").contains("hunter2"));
 
-    cluster.run("kubectl delete pod a -n unused; kubectl delete pod b -n running");
+    cluster.sh("kubectl delete pod a -n unused; kubectl delete pod b -n running");
     wait_for_exit(unused).await?;
     assert_eq!(worker_of(node, "running")?, running);
 
@@ -129,14 +129,14 @@ async fn state_and_streams_work_after_a_worker_is_killed() -> Result<()> {
     let Some(cluster) = Cluster::local(&[], &[]) else { return Ok(()) };
     fs::write(cluster.path("web.wasm"), GUEST_P2)?;
     let url = cluster.deploy("coracle deploy web.wasm --volume 10Mi");
-    cluster.apply(PREPARED_POD);
+    cluster.kubectl_apply(PREPARED_POD);
     let count = |url: &str| {
         ["sqlite,default", "increment,default,n"].map(|call| cluster.get(&format!("{url}/?{call}")))
     };
     assert_eq!(count(&url), ["1", "1"]);
     cluster.until("kubectl logs prepared", "found memory disk").await;
 
-    signal(worker_of(&cluster.process, "default")?, Signal::KILL);
+    signal(worker_of(cluster.process(), "default")?, Signal::KILL);
     // The memory volume is lost with the worker, so the init container runs again.
     cluster.until("kubectl logs prepared", "found memory disk disk").await;
     let restarts =
@@ -147,16 +147,16 @@ async fn state_and_streams_work_after_a_worker_is_killed() -> Result<()> {
     assert_eq!(count(&format!("http://{}", line.trim_end_matches(" -> 8080"))), ["2", "2"]);
 
     // The input exceeds the buffers between the node and the worker.
-    cluster.run("seq 200000 > input; kubectl exec -i prepared -- cat < input | cmp - input");
+    cluster.sh("seq 200000 > input; kubectl exec -i prepared -- cat < input | cmp - input");
     let failing = "kubectl exec prepared -c c -- sh -c 'echo oops >&2; exit 3' 2>&1 >/dev/null || true";
-    assert_eq!(cluster.run(failing), "oops\ncommand terminated with exit code 3");
-    assert!(cluster.run("echo typed | kubectl attach -i prepared").ends_with("read typed"));
+    assert_eq!(cluster.sh(failing), "oops\ncommand terminated with exit code 3");
+    assert!(cluster.sh("echo typed | kubectl attach -i prepared").ends_with("read typed"));
     Ok(())
 }
 
 #[tokio::test]
 async fn guide_checks_requires_and_turns_off_isolation() {
-    let Some(mut machines) = Machines::new() else { return };
+    let Some(mut machines) = Cluster::machines_with_kubectl() else { return };
     let server = SERVERS[0];
     let agent = AGENTS[0];
     let level = Support::detect().level();
@@ -166,35 +166,35 @@ async fn guide_checks_requires_and_turns_off_isolation() {
 
     let require = format!("{} {flags}", section("Require full confinement").next());
     if level == Level::Full {
-        machines.start(agent, &require);
+        machines.start_command(agent, &require);
     } else {
         let error = machines.failure(agent, &format!("{require} --node-name {agent}"));
         assert!(error.contains("full confinement of workloads is required"), "{error}");
-        machines.start(agent, &format!("coracle agent {flags}"));
+        machines.start_command(agent, &format!("coracle agent {flags}"));
     }
     let mut check = section("Check the confinement level");
     let levels = check.next();
     machines.retry(server, &format!("{levels} | grep {level:?}")).await;
     // Unrelated findings, such as a full disk, also fail the command.
-    assert!(machines.run(server, &format!("{} || true", check.next())).contains("confinement"));
+    assert!(machines.sh_on(server, &format!("{} || true", check.next())).contains("confinement"));
 
-    machines.stop(agent);
-    machines.start(agent, &format!("{} {flags}", section("Turn off isolation").next()));
+    machines.stop_machine(agent);
+    machines.start_command(agent, &format!("{} {flags}", section("Turn off isolation").next()));
     machines.retry(server, &format!("{levels} | grep InProcess")).await;
-    machines.run(server, &section("Diagnose a worker exit").next());
+    machines.sh_on(server, &section("Diagnose a worker exit").next());
 }
 
 /// Checks that a fault is reported with `reason`, and that the container restarts.
-async fn restarts_after(testbed: &Testbed, fault: &str, reason: &str) -> Result<()> {
-    let pods = start_victim(testbed, fault).await?;
+async fn restarts_after(cluster: &Cluster, fault: &str, reason: &str) -> Result<()> {
+    let pods = start_victim(cluster, fault).await?;
     let _exec = trigger(&pods, fault).await;
     let namespace = format!("/api/v1/namespaces/{fault}");
     let events = format!("{namespace}/events?fieldSelector=involvedObject.name=victim,reason={reason}");
-    testbed.until(&events, |list| list["items"][0]["type"] == "Warning").await?;
+    cluster.until_object(&events, |list| list["items"][0]["type"] == "Warning").await?;
 
     let status = |pod: &Value| pod["status"]["containerStatuses"][0].clone();
     let has_restarted = |pod: &Value| status(pod)["restartCount"] == 1 && status(pod)["ready"] == true;
-    let pod = testbed.until(&format!("{namespace}/pods/victim"), has_restarted).await?;
+    let pod = cluster.until_object(&format!("{namespace}/pods/victim"), has_restarted).await?;
     let exit = status(&pod)["lastState"]["terminated"].take();
     let names_worker = exit["message"].as_str().is_some_and(|text| text.starts_with("the worker process "));
     ensure!(exit["reason"] == reason && exit["exitCode"] != 0 && names_worker, "{fault}: {exit}");
@@ -204,9 +204,9 @@ async fn restarts_after(testbed: &Testbed, fault: &str, reason: &str) -> Result<
 }
 
 /// Checks that deleting the pod also stops a worker that spins or hangs.
-async fn is_deleted_during(testbed: &Testbed, agent: &Process, fault: &str) -> Result<()> {
+async fn is_deleted_during(cluster: &Cluster, agent: &Process, fault: &str) -> Result<()> {
     let namespace = format!("{fault}-deleted");
-    let pods = start_victim(testbed, &namespace).await?;
+    let pods = start_victim(cluster, &namespace).await?;
     let worker = worker_of(agent, &namespace)?;
     let user_ticks = || stat_field::<u64>(worker, 14).context("the worker has exited");
     let ticks_before = user_ticks()?;
@@ -224,7 +224,7 @@ async fn is_deleted_during(testbed: &Testbed, agent: &Process, fault: &str) -> R
 }
 
 /// Starts the pod `victim` in a new namespace.
-async fn start_victim(testbed: &Testbed, namespace: &str) -> Result<Api<Pod>> {
+async fn start_victim(cluster: &Cluster, namespace: &str) -> Result<Api<Pod>> {
     let container = json!({
         "name": "c", "image": "coracle.local/samples/toolbox", "command": ["sleep", "infinity"],
         "resources": {"limits": {"memory": "32Mi"}},
@@ -233,11 +233,13 @@ async fn start_victim(testbed: &Testbed, namespace: &str) -> Result<Api<Pod>> {
         "apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": namespace, "name": "victim"},
         "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]},
     });
-    testbed.apply(&format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}")).await?;
-    testbed.apply(&pod.to_string()).await?;
-    testbed.ready(&format!("/api/v1/namespaces/{namespace}/pods/victim")).await?;
+    cluster
+        .apply_eventually(&format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}"))
+        .await?;
+    cluster.apply_eventually(&pod.to_string()).await?;
+    cluster.ready(&format!("/api/v1/namespaces/{namespace}/pods/victim")).await?;
     // Exec needs HTTP/1.1, which is what kube's own client uses.
-    let kubeconfig = kube::config::Kubeconfig::read_from(testbed.data("server").join("kubeconfig"))?;
+    let kubeconfig = kube::config::Kubeconfig::read_from(cluster.data("server-1").join("kubeconfig"))?;
     let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?;
     config.proxy_url = None;
     let pods = Api::namespaced(kube::Client::try_from(config)?, namespace);

@@ -10,7 +10,7 @@ const ECDSA: &str = "privateKey: {algorithm: ECDSA}";
 
 /// Applies a Certificate whose Secret has the same name.
 fn certificate(cluster: &Cluster, name: &str, fields: &str) {
-    cluster.apply(&format!(
+    cluster.kubectl_apply(&format!(
         "{{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {{name: {name}}}, \
          spec: {{secretName: {name}, {fields}}}}}"
     ));
@@ -22,7 +22,7 @@ async fn issued(cluster: &Cluster, name: &str, revision: u32) {
         "kubectl get cert {name} -o jsonpath='{{.status.conditions[0].status}} {{.status.revision}}'"
     );
     cluster.until(&status, &format!("True {revision}")).await;
-    cluster.run(&format!(
+    cluster.sh(&format!(
         r#"for key in tls.crt tls.key ca.crt; do
              kubectl get secret {name} -o go-template="{{{{index .data \"$key\" | base64decode}}}}" > {name}.$key
            done
@@ -35,7 +35,7 @@ async fn issues_and_reissues_certificates_through_a_ca_chain() {
     let Some(cluster) = start(&["--cert-manager", "--agents=0"], &["openssl"]) else { return };
     let issuer = |name: &str| {
         let spec = format!("{{ca: {{secretName: {name}}}}}");
-        cluster.apply(&format!(
+        cluster.kubectl_apply(&format!(
             "{{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {{name: {name}}}, spec: {spec}}}"
         ));
     };
@@ -52,37 +52,36 @@ async fn issues_and_reissues_certificates_through_a_ca_chain() {
     );
     issuer("root");
     certificate(&cluster, "root", &format!("{BY_SELF}, commonName: root, isCA: true"));
-    cluster.apply(SELF_SIGNED);
+    cluster.kubectl_apply(SELF_SIGNED);
     issued(&cluster, "root", 1).await;
     issued(&cluster, "middle", 1).await;
     issued(&cluster, "leaf", 1).await;
     let verify = "openssl verify -purpose sslserver -CAfile leaf.ca.crt -untrusted leaf.tls.crt";
-    cluster.run(&format!(
+    cluster.sh(&format!(
         "cmp leaf.ca.crt root.tls.crt; {verify} -verify_hostname a.test -verify_ip 192.0.2.1 leaf.tls.crt"
     ));
     cluster
-        .run("grep 'RSA PRIVATE' root.tls.key; grep 'EC PRIVATE' middle.tls.key; cp leaf.tls.key first.key");
-    assert_eq!(
-        cluster.run("kubectl get secrets -l team=a -o jsonpath={.items[*].type}"),
-        "kubernetes.io/tls"
-    );
-    cluster.run("kubectl wait issuers,clusterissuers --all --for condition=Ready --timeout 60s");
+        .sh("grep 'RSA PRIVATE' root.tls.key; grep 'EC PRIVATE' middle.tls.key; cp leaf.tls.key first.key");
+    assert_eq!(cluster.sh("kubectl get secrets -l team=a -o jsonpath={.items[*].type}"), "kubernetes.io/tls");
+    cluster.sh("kubectl wait issuers,clusterissuers --all --for condition=Ready --timeout 60s");
 
     certificate(&cluster, "leaf", &format!("{leaf}, dnsNames: [b.test]"));
     issued(&cluster, "leaf", 2).await;
-    cluster.run(&format!("{verify} -verify_hostname b.test leaf.tls.crt; cmp leaf.tls.key first.key"));
-    cluster.run(r#"kubectl patch secret leaf -p '{"stringData": {"tls.crt": "x"}}'"#);
+    cluster.sh(&format!("{verify} -verify_hostname b.test leaf.tls.crt; cmp leaf.tls.key first.key"));
+    cluster.sh(r#"kubectl patch secret leaf -p '{"stringData": {"tls.crt": "x"}}'"#);
     issued(&cluster, "leaf", 3).await;
-    cluster.run("kubectl delete secret leaf");
+    cluster.sh("kubectl delete secret leaf");
     issued(&cluster, "leaf", 4).await;
 
     certificate(&cluster, "store", &format!("{BY_SELF}, commonName: a, keystores: {{}}"));
     cluster.until("kubectl get cert store -o wide", "does not support the field `keystores`").await;
-    cluster.apply("{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: acme}, spec: {acme: {}}}");
+    cluster.kubectl_apply(
+        "{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: acme}, spec: {acme: {}}}",
+    );
     cluster.until("kubectl get issuer acme -o wide", "does not support the field `acme`").await;
     issuer("leaf");
     cluster.until("kubectl get issuer leaf -o wide", "is not a CA").await;
-    cluster.run(&format!(
+    cluster.sh(&format!(
         "kubectl create -f - <<E\n---\n{{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {{name: rival}}, \
          spec: {{secretName: leaf, commonName: a, {BY_SELF}}}}}\nE"
     ));
@@ -138,16 +137,16 @@ spec:
 async fn injects_the_current_ca_after_the_definitions_are_replaced() {
     let Some(cluster) = start(&["--cert-manager", "--agents=0"], &["openssl"]) else { return };
     cluster.write("definition.yaml", DEFINITION);
-    cluster.run("kubectl apply --server-side -f definition.yaml");
-    cluster.apply(SELF_SIGNED);
+    cluster.sh("kubectl apply --server-side -f definition.yaml");
+    cluster.kubectl_apply(SELF_SIGNED);
     certificate(&cluster, "serving", &format!("{BY_SELF}, dnsNames: [a.test], {ECDSA}"));
     issued(&cluster, "serving", 1).await;
-    cluster.apply(TARGETS);
+    cluster.kubectl_apply(TARGETS);
     cluster.until("kubectl events", "lacks the annotation").await;
     let template = "secretTemplate: {annotations: {cert-manager.io/allow-direct-injection: 'true'}}";
     certificate(&cluster, "serving", &format!("{BY_SELF}, dnsNames: [a.test], {ECDSA}, {template}"));
     issued(&cluster, "serving", 2).await;
-    let ca = cluster.run("openssl base64 -A -in serving.ca.crt");
+    let ca = cluster.sh("openssl base64 -A -in serving.ca.crt");
     for (object, parent) in [
         ("validatingwebhookconfiguration hook", "webhooks[1].clientConfig"),
         ("mutatingwebhookconfiguration hook", "webhooks[0].clientConfig"),

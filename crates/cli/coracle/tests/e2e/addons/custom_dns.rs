@@ -32,7 +32,7 @@ spec:
 #[tokio::test]
 async fn custom_names_take_effect_without_a_restart() {
     let Some(cluster) = start(&["--agents=2"], &[]) else { return };
-    cluster.apply(MANIFEST);
+    cluster.kubectl_apply(MANIFEST);
     for (command, expected) in [
         ("nslookup sso.default.svc.cluster.local.", "10.47.0.1\n"),
         ("nslookup db.static.test", "192.0.2.7"),
@@ -45,7 +45,7 @@ async fn custom_names_take_effect_without_a_restart() {
     let events = "kubectl -n kube-system events --for configmap/coredns-custom";
     cluster.until(events, "a.override line 6 (forward)").await;
 
-    cluster.run("kubectl -n kube-system delete configmap coredns-custom");
+    cluster.sh("kubectl -n kube-system delete configmap coredns-custom");
     cluster
         .until("kubectl exec client -- nslookup sso.default.svc.cluster.local. 2>&1 || true", "NXDOMAIN")
         .await;

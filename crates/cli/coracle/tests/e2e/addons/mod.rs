@@ -16,7 +16,7 @@ fn start(flags: &[&str], tools: &[&str]) -> Option<Cluster> {
     let mut cluster = Cluster::start(&|home| ephemeral_cluster(home, flags));
     cluster.shell.inherits_environment = false;
     for (name, field) in [("PROXY", "proxy"), ("SERVER", "server")] {
-        cluster.shell.export(name, cluster.ready[field].as_str().unwrap_or_default());
+        cluster.shell.export(name, cluster.ready_json[field].as_str().unwrap_or_default());
     }
     Some(cluster)
 }

@@ -27,11 +27,11 @@ const PROTOCOLS: [&str; 3] = ["-x $PROXY", "-x $PROXY --proxytunnel", "-x socks5
 #[tokio::test]
 async fn proxy_reaches_names_cluster_ips_and_pod_ips() {
     let Some(cluster) = start(&["--proxy-port=0", "--agents=2"], &["curl", "python3"]) else { return };
-    cluster.apply(WEB);
+    cluster.kubectl_apply(WEB);
     cluster.until("curl -sSf -x $PROXY http://web.default.svc/", "Hello from web").await;
     let field =
-        |kind: &str, path: &str| cluster.run(&format!("kubectl get {kind} web -o jsonpath={{{path}}}"));
-    let node_ip = cluster.ready["nodeIPs"][0].as_str().unwrap();
+        |kind: &str, path: &str| cluster.sh(&format!("kubectl get {kind} web -o jsonpath={{{path}}}"));
+    let node_ip = cluster.ready_json["nodeIPs"][0].as_str().unwrap();
     let hosts = [
         "web".to_owned(),
         "web.default.svc.cluster.local".to_owned(),
@@ -46,27 +46,27 @@ async fn proxy_reaches_names_cluster_ips_and_pod_ips() {
     }
     // Some clients ignore NO_PROXY.
     for server in ["$SERVER", "https://kubernetes.default.svc"] {
-        assert_eq!(cluster.run(&format!("curl -sSfk -x $PROXY {server}/readyz")), "ok");
+        assert_eq!(cluster.sh(&format!("curl -sSfk -x $PROXY {server}/readyz")), "ok");
     }
     // kubebuilder's metrics test searches this output for "200 OK", which a denied request must not print.
-    let denied = cluster.run("curl -sSvk --http1.1 -x $PROXY https://kubernetes.default.svc/metrics 2>&1");
+    let denied = cluster.sh("curl -sSvk --http1.1 -x $PROXY https://kubernetes.default.svc/metrics 2>&1");
     assert!(denied.contains("< HTTP/1.1 200 Connection established"), "{denied}");
     assert!(denied.contains("< HTTP/1.1 40") && !denied.contains("200 OK"), "{denied}");
-    assert!(cluster.run("curl -sS -x $PROXY http://web:81/").contains("connection refused"));
+    assert!(cluster.sh("curl -sS -x $PROXY http://web:81/").contains("connection refused"));
 
-    let url: ProxyUrl = cluster.ready["proxy"].as_str().unwrap().parse().unwrap();
+    let url: ProxyUrl = cluster.ready_json["proxy"].as_str().unwrap().parse().unwrap();
     let variables: Vec<_> =
         url.environment(None).iter().map(|(name, value)| format!("{name}={value}")).collect();
     let python = "import urllib.request as r; print(r.urlopen('http://web.default', b'x' * 1000).read())";
-    let output = cluster.run(&format!("env {} python3 -c \"{python}\"", variables.join(" ")));
+    let output = cluster.sh(&format!("env {} python3 -c \"{python}\"", variables.join(" ")));
     assert!(output.contains("Hello from web"), "{output}");
-    cluster.run(&format!(
+    cluster.sh(&format!(
         "env {} sh -ec 'kubectl get nodes; coracle cluster fault node-down node-1'",
         variables.join(" ")
     ));
     cluster.until("curl -sSf -x $PROXY http://web/", "Hello from web").await;
 
-    cluster.apply(
+    cluster.kubectl_apply(
         "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny}, spec: {podSelector: {}}}",
     );
     cluster.until("curl -sS -x $PROXY http://web/", "connection refused").await;
@@ -75,13 +75,12 @@ async fn proxy_reaches_names_cluster_ips_and_pod_ips() {
 #[test]
 fn proxy_requires_its_password_and_does_not_reach_the_host() {
     let Some(cluster) = start(&["--proxy-port=0"], &["curl"]) else { return };
-    let url = cluster.ready["proxy"].as_str().unwrap();
+    let url = cluster.ready_json["proxy"].as_str().unwrap();
     let address = url.split_once('@').unwrap().1;
     assert!(address.starts_with("127.0.0.1:"));
     for credentials in ["", "coracle:wrong@", "coracle:@"] {
-        let curl = |options: &str| {
-            cluster.run(&format!("curl -sSk {options}://{credentials}{address} 2>&1 || true"))
-        };
+        let curl =
+            |options: &str| cluster.sh(&format!("curl -sSk {options}://{credentials}{address} 2>&1 || true"));
         assert_eq!(curl("-o /dev/null -w %{http_code} http://kubernetes -x http"), "407");
         assert!(curl("https://kubernetes/readyz -x http").contains("407"));
         assert!(curl("https://kubernetes/readyz -x socks5h").contains("curl: (97)"));
@@ -92,7 +91,7 @@ fn proxy_requires_its_password_and_does_not_reach_the_host() {
     for protocol in PROTOCOLS {
         for host in ["127.0.0.1", "0.0.0.0", "[::ffff:127.0.0.1]", "localhost.", "host.coracle.internal"] {
             let script = format!("curl -sSf --max-time 60 {protocol} 'http://{host}:{port}/'");
-            assert!(cluster.try_run(&script).is_err(), "{script}");
+            assert!(cluster.try_sh(&script).is_err(), "{script}");
         }
     }
     service.set_nonblocking(true).unwrap();

@@ -27,21 +27,21 @@ const APPLICATIONS: [(&str, &str, &str); 3] = [
 fn applications_run_in_confined_workers_across_an_upgrade() -> Result<()> {
     let Some(mut site) = Site::new().and_then(with_go).and_then(with_python) else { return Ok(()) };
     site.join("--compile-on-server")?;
-    let node = site.shell.try_run(
+    let node = site.shell.try_sh(
         r"kubectl get node device -o \
           'jsonpath={.status.nodeInfo.architecture} {.metadata.annotations.coracle\.dev/workload-confinement}'",
     )?;
     ensure!(node == "arm64 Full", "{node}");
 
     std::fs::write(site.shell.path("hello.wasm"), HELLO)?;
-    site.shell.try_run("coracle new go --language go && coracle new python --language python")?;
+    site.shell.try_sh("coracle new go --language go && coracle new python --language python")?;
     for (name, source, _) in APPLICATIONS {
-        site.shell.try_run(&format!("{DEPLOY} {name} {source}"))?;
+        site.shell.try_sh(&format!("{DEPLOY} {name} {source}"))?;
     }
     check_applications(&site)?;
 
     site.write_release(1)?;
-    site.shell.try_run(UPGRADE)?;
+    site.shell.try_sh(UPGRADE)?;
     site.wait_for_confirmation();
     site.wait_for_build("coracle-worker", 1)?;
     check_applications(&site)
@@ -56,10 +56,10 @@ fn forbidden_system_call_fails_in_a_worker() -> Result<()> {
 
     let Some(mut site) = Site::new().and_then(with_go) else { return Ok(()) };
     site.shell.write("inject.go", include_str!("inject.go"));
-    site.shell.try_run("GOARCH=arm64 go build -o \"$DEVICE_FILES/inject\" inject.go")?;
+    site.shell.try_sh("GOARCH=arm64 go build -o \"$DEVICE_FILES/inject\" inject.go")?;
     site.join("")?;
     std::fs::write(site.shell.path("hello.wasm"), HELLO)?;
-    site.shell.try_run(&format!("{DEPLOY} rust hello.wasm"))?;
+    site.shell.try_sh(&format!("{DEPLOY} rust hello.wasm"))?;
 
     let worker = site.machine.run("pidof coracle-worker")?;
     let agent = site.machine.run(&format!("awk '/^PPid:/ {{ print $2 }}' /proc/{worker}/status"))?;
@@ -77,7 +77,7 @@ fn lack_of_memory_to_compile_names_the_remedy() -> Result<()> {
     site.join("")?;
     // Under emulation, an application of realistic size would take too long to exhaust the memory.
     std::fs::write(site.shell.path("large.wasm"), exponential_component())?;
-    site.shell.try_run(
+    site.shell.try_sh(
         r#"coracle image push large.wasm default/large:v1
            kubectl run large --image coracle.local/default/large:v1 --overrides \
              '{"spec": {"nodeName": "device", "tolerations": [{"key": "coracle.dev/device", "operator": "Exists"}]}}'"#,

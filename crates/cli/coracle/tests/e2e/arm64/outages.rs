@@ -120,7 +120,7 @@ impl Sweep {
             &format!("[mqtt_outbox]\npath = '/data/outbox'\naddress = '{url}'\n"),
         );
         std::fs::write(site.shell.path("sensor.wasm"), SENSOR)?;
-        site.shell.try_run(&format!(
+        site.shell.try_sh(&format!(
             "kubectl create secret generic outbox --from-file runtime-config.toml
              {DEPLOY} sensor sensor.wasm --type worker --device serial --host-path /disk/sensor \
                --runtime-config outbox --env MQTT_ADDRESS={url} --env MQTT_TOPIC=readings"
@@ -157,7 +157,7 @@ impl Sweep {
                 // A cut during the trial rolls the upgrade back, and the command may not wait for an offline device.
                 command.child.wait()?;
                 self.check_device()?;
-                self.site.shell.try_run(UPGRADE)?;
+                self.site.shell.try_sh(UPGRADE)?;
                 self.site.wait_for_confirmation();
                 self.site.wait_for_build("coracle-worker", round)?;
             }

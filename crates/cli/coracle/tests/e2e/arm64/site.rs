@@ -45,7 +45,7 @@ impl Site {
         for (name, value) in cache_variables() {
             shell.export(name, value);
         }
-        shell.run("minisign -G -W -p \"$DEVICE_FILES/data/release.pub\" -s release.key");
+        shell.sh("minisign -G -W -p \"$DEVICE_FILES/data/release.pub\" -s release.key");
         Some(Self { machine, shell, join_flags, _server: server, _home: home })
     }
 
@@ -62,7 +62,7 @@ impl Site {
     /// Repeats a script on the host until it succeeds and prints `expected`.
     pub(super) fn until(&self, script: &str, expected: &str) {
         retry_within(STEP_TIMEOUT, Duration::from_secs(1), script, &mut || {
-            let printed = self.shell.try_run(script)?;
+            let printed = self.shell.try_sh(script)?;
             ensure!(printed.contains(expected), "expected {expected:?} in: {printed}");
             Ok(())
         });
@@ -79,7 +79,7 @@ impl Site {
     /// size of its tarball in bytes.
     pub(super) fn write_release(&self, build: u64) -> Result<u64> {
         let stem = format!("coracle-{}-aarch64-unknown-linux-gnu-agent", env!("CARGO_PKG_VERSION"));
-        let size = self.shell.try_run(&format!(
+        let size = self.shell.try_sh(&format!(
             "rm -rf release
              mkdir -p release/{stem}
              cd release

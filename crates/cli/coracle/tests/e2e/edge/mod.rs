@@ -277,8 +277,8 @@ fn device_reconnects_after_an_hour_offline() {
         up.arg("--node-ip=127.0.0.1").env("TMPDIR", dir);
         up
     });
-    let kubeconfig = cluster.data.join("kubeconfig").display().to_string();
-    let kubectl = Kubectl(cluster.data.clone());
+    let kubeconfig = cluster.data_dir().join("kubeconfig").display().to_string();
+    let kubectl = Kubectl(cluster.data_dir().to_owned());
     let token = device_token(&kubectl.0, &[]);
     let mut agent = device(&home, &cluster.home, "a", ("https://192.0.2.1:6443", &token));
     agent.arg("--autonomous");

@@ -104,7 +104,7 @@ impl Site {
     pub(super) fn restore(&self, backup: &str) -> Result<()> {
         coracle_util::fs::remove_tree(&self.data(SERVER))?;
         io::copy(&mut self.open(backup)?, &mut File::create(self.shell.path("backup.tar"))?)?;
-        self.shell.try_run("coracle backup restore backup.tar").map(drop)
+        self.shell.try_sh("coracle backup restore backup.tar").map(drop)
     }
 
     pub(super) fn data(&self, machine: &str) -> PathBuf {
@@ -133,7 +133,7 @@ impl Site {
         let mut broker = Mosquitto::new(&self.shell.home).context("mosquitto is missing")?;
         broker.address = (Ipv4Addr::LOCALHOST, 1883).into();
         broker.start("allow_anonymous true").await;
-        self.shell.try_run(&format!("{SUBSCRIBE} -E"))?;
+        self.shell.try_sh(&format!("{SUBSCRIBE} -E"))?;
         Ok(broker)
     }
 

@@ -1,18 +1,43 @@
-//! API clients and requests, and waits for nodes and pods. A cluster is identified by a server's data directory.
+//! API clients and requests.
 
+use std::collections::HashMap;
 use std::path::Path;
+use std::sync::Mutex;
 
-use anyhow::{Result, ensure};
-use coracle_testkit::eventually;
+use anyhow::{Context as _, Result};
+use futures::FutureExt as _;
 use http::Request;
-use k8s_openapi::api::core::v1::{Node, Pod};
-use k8s_openapi::jiff::Timestamp;
-use kube::Api;
-use serde_json::{Value, json};
+use http::header::USER_AGENT;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use serde_json::Value;
+use tokio::runtime::{self, Handle};
 
-use super::{TIMEOUT, retry};
+/// Reuses clients, and with them their connections. A client is valid only in the runtime that created it, and until a
+/// server rewrites the kubeconfig.
+#[derive(Default)]
+pub(super) struct Clients(Mutex<HashMap<(runtime::Id, String), kube::Client>>);
 
-/// Returns a client for the file `kubeconfig` in `data`.
+impl Clients {
+    pub(super) fn get(&self, kubeconfig: &Path) -> kube::Client {
+        let key = (Handle::current().id(), std::fs::read_to_string(kubeconfig).unwrap());
+        let mut clients = self.0.lock().unwrap();
+        clients.entry(key).or_insert_with_key(|(_, text)| connect(text).unwrap()).clone()
+    }
+}
+
+/// Uses kube's own stack. The pings of Coracle's client would time out on a busy machine.
+fn connect(kubeconfig: &str) -> Result<kube::Client> {
+    let options = KubeConfigOptions::default();
+    let loading = kube::Config::from_custom_kubeconfig(Kubeconfig::from_yaml(kubeconfig)?, &options);
+    let mut config = loading.now_or_never().context("loading the kubeconfig would block")??;
+
+    config.proxy_url = None;
+    config.default_retry = false;
+    config.headers.push((USER_AGENT, "test".parse()?));
+    Ok(kube::Client::try_from(config)?)
+}
+
+/// Returns Coracle's own client for the file `kubeconfig` in `data`. It detects dead connections.
 pub(crate) async fn client_of(data: &Path) -> kube::Client {
     try_client_of(data).await.unwrap()
 }
@@ -22,43 +47,11 @@ pub(crate) async fn try_client_of(data: &Path) -> Result<kube::Client> {
     Ok(coracle_client::remote(&data.join("kubeconfig"), "test").await?)
 }
 
-/// Creates a pod in the default namespace.
-pub(crate) async fn create_pod(data: &Path, pod: Value) {
-    let api = Api::<Pod>::default_namespaced(client_of(data).await);
-    api.create(&Default::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
-}
-
-/// Waits until a pod of the default namespace is Ready.
-pub(crate) async fn wait_for_pod(data: &Path, name: &str) {
-    let pods: Api<Pod> = Api::default_namespaced(client_of(data).await);
-    eventually(&format!("{name} to be Ready"), || async {
-        let pod = pods.get(name).await?;
-        ensure!(coracle_testkit::pod_is_ready(&pod), "{:?}", pod.status);
-        Ok(())
-    })
-    .await
-    .unwrap();
-}
-
-/// Waits until the node `edge` has reported Ready at or after `since`, to the second.
-pub(crate) fn wait_until_ready(server_dir: &Path, since: Timestamp) {
-    wait_for_node(server_dir, &|node| {
-        let ready = ready_condition(node);
-        let heartbeat = ready["lastHeartbeatTime"].as_str().map(|time| time.parse::<Timestamp>().unwrap());
-        ready["status"] == "True" && heartbeat.is_some_and(|time| time.as_second() >= since.as_second())
-    });
-}
-
-/// Blocks until the Node `edge` satisfies `condition`, and returns it. A failed request fails the test.
-pub(crate) fn wait_for_node(server_dir: &Path, condition: &dyn Fn(&Value) -> bool) -> Value {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let nodes = Api::<Node>::all(runtime.block_on(client_of(server_dir)));
-    retry("the Node", || {
-        let response = runtime.block_on(async { tokio::time::timeout(TIMEOUT, nodes.get_opt("edge")).await });
-        let node = json!(response?.unwrap());
-        ensure!(condition(&node), "{node}");
-        Ok(node)
-    })
+/// Returns the URL of the server whose data directory is `data`.
+pub(crate) fn url_of(data: &Path) -> String {
+    let kubeconfig = std::fs::read_to_string(data.join("kubeconfig")).unwrap();
+    let url = kubeconfig.lines().find_map(|line| line.trim().strip_prefix("server: ")).unwrap();
+    url.trim_matches('"').to_owned()
 }
 
 /// The Ready condition of a Node or a pod, or null.

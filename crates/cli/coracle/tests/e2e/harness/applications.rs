@@ -1,23 +1,23 @@
-//! Deploys and calls applications on a [`Cluster::local`].
+//! Deploys and calls applications on a [`Cluster`].
 
 use super::Cluster;
 
 impl Cluster {
     /// Runs a `coracle deploy` command, and returns the application's HTTP URL.
     pub(crate) fn deploy(&self, command: &str) -> String {
-        let printed = self.run(command);
+        let printed = self.sh(command);
         printed.split(' ').find(|word| word.starts_with("http://")).unwrap().trim_end_matches('/').to_owned()
     }
 
     /// Waits until only pods of the current template remain.
     pub(crate) fn wait_for_rollout(&self, name: &str) {
-        self.run(&format!(
+        self.sh(&format!(
             "kubectl rollout status deployment {name} --timeout 120s
-             while kubectl get pods | grep -q Terminating; do sleep 0.1; done"
+             while kubectl get pods | grep -q Terminating; do sleep 0.3; done"
         ));
     }
 
     pub(crate) fn get(&self, url: &str) -> String {
-        self.run(&format!("curl -sg --path-as-is -m 120 '{url}'"))
+        self.sh(&format!("curl -sg --path-as-is -m 120 '{url}'"))
     }
 }

@@ -34,6 +34,33 @@ pub(crate) fn cold(mut command: Command) -> Command {
     command
 }
 
+/// Returns a command that runs `command` through `wrapper`, a program that executes its remaining arguments.
+pub(crate) fn wrap(wrapper: &[&str], command: &Command) -> Command {
+    let mut wrapped = isolated(wrapper[0]);
+    wrapped.args(&wrapper[1..]).arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => wrapped.env(name, value),
+            None => wrapped.env_remove(name),
+        };
+    }
+    if let Some(dir) = command.get_current_dir() {
+        wrapped.current_dir(dir);
+    }
+    wrapped
+}
+
+/// Returns `flags`, preceded by the `defaults` that they do not set. Each default has the form `--name=value`.
+pub(super) fn with_defaults(mut defaults: Vec<String>, flags: &[&str]) -> Vec<String> {
+    defaults.retain(|default| flags.iter().all(|flag| flag_name(flag) != flag_name(default)));
+    defaults.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    defaults
+}
+
+pub(super) fn flag_name(flag: &str) -> &str {
+    flag.split_once('=').map_or(flag, |(name, _)| name)
+}
+
 /// Runs a `coracle` command that must succeed, and returns its trimmed stdout.
 pub(crate) fn output(data: &Path, arguments: &[&str]) -> String {
     stdout(&mut coracle(data, arguments)).trim().to_owned()

@@ -1,45 +1,43 @@
 //! The cluster harness: starts `coracle` processes, waits for them, connects to them and stops them.
 //!
-//! [`Process`] owns a child process, and [`Shell`] runs scripts. [`Cluster`] combines them for `coracle up`, and
-//! [`Testbed`] and [`Machines`] for separate servers and agents. The harness imports nothing from test modules.
+//! [`Cluster`] is the only launcher. Its methods are spread over these modules by subject. [`Process`] owns a child
+//! process, and [`Shell`] runs scripts. The harness imports nothing from test modules.
 
 mod api;
 mod applications;
+mod builder;
 mod cluster;
 mod command;
-mod components;
+mod credentials;
 mod faulty_disk;
 mod guests;
 mod guides;
 mod machines;
 mod network;
+mod objects;
 mod power;
 mod process;
 mod procfs;
 mod rest;
+mod runbooks;
+mod shared;
 mod shell;
 #[cfg(target_os = "linux")]
 mod small_disk;
-mod testbed;
 mod traffic;
 mod wait;
 
-pub(crate) use self::api::{
-    client_of, create_pod, ready_condition, send, send_json, try_client_of, wait_for_node, wait_for_pod,
-    wait_until_ready,
-};
-pub(crate) use self::cluster::{Cluster, WITH_WORKERS, ephemeral_cluster, local_cluster, testkit_cluster};
+pub(crate) use self::api::{client_of, ready_condition, send, send_json, try_client_of, url_of};
+pub(crate) use self::builder::Builder;
+pub(crate) use self::cluster::Cluster;
 pub(crate) use self::command::{
     IGNORE_DISK_USAGE, cold, coracle, coracle_binary, expect_exit, failure, output, run_to_exit, stdout,
-    try_stdout,
-};
-pub(crate) use self::components::{
-    agent_token, device_token, spawn_agent, start_runtime, start_server, url_of,
+    try_stdout, wrap,
 };
 pub(crate) use self::faulty_disk::{DiskFault, FaultyDisk};
 pub(crate) use self::guests::{GUEST_P2, GUEST_P3, exponential_component, typed_module};
 pub(crate) use self::guides::{Steps, guide};
-pub(crate) use self::machines::{AGENTS, Machines, SERVERS};
+pub(crate) use self::machines::{AGENTS, SERVERS};
 pub(crate) use self::network::{in_own_network, unique_ip};
 pub(crate) use self::power::{Machine, WITHOUT_WORKERS, cut_power};
 pub(crate) use self::process::{Process, spawn_until_line};
@@ -49,9 +47,6 @@ pub(crate) use self::procfs::stat_field;
 #[cfg(target_os = "linux")]
 pub(crate) use self::procfs::{peak_memory_mib, peak_memory_with_workers_mib, pid_of, worker_of};
 pub(crate) use self::shell::Shell;
-#[cfg(target_os = "linux")]
-pub(crate) use self::small_disk::SmallDisk;
-pub(crate) use self::testbed::Testbed;
 pub(crate) use self::traffic::{assert_sheds_idle_connections, get_ok, get_web, wait_for_response};
 pub(crate) use self::wait::{TIMEOUT, retry, retry_within};
 

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use coracle_test_support::captured;
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::machines::DATA_DIR;
 use super::{TIMEOUT, retry};
 
 /// How the line starts that reports readiness: of `server` and `up`, of `agent`, and of `up -o json`.
@@ -173,9 +174,11 @@ impl Drop for Process {
     }
 }
 
-/// Names a process in the test's output after its data directory, working directory or program.
+/// Names a process in the test's output after its machine, data directory, working directory or program.
 fn label(command: &Command) -> String {
     let data = command.get_envs().find_map(|(name, value)| value.filter(|_| name == "CORACLE_DATA_DIR"));
     let path = data.map(Path::new).or(command.get_current_dir()).unwrap_or(command.get_program().as_ref());
+    let path = path.to_string_lossy();
+    let path = Path::new(path.strip_suffix(DATA_DIR).unwrap_or(&path));
     path.file_name().unwrap_or_default().display().to_string()
 }

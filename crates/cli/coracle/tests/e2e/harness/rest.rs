@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Cluster, url_of};
+use super::Cluster;
 
 /// A client with a token.
 pub(crate) struct Rest<'a> {
@@ -13,26 +13,29 @@ pub(crate) struct Rest<'a> {
 impl Cluster {
     /// Creates a token with these arguments of `coracle admin token create`.
     pub(crate) fn rest(&self, arguments: &str) -> Rest<'_> {
-        Rest { cluster: self, token: self.run(&format!("coracle admin token create {arguments}")) }
+        Rest { cluster: self, token: self.sh(&format!("coracle admin token create {arguments}")) }
     }
 }
 
 impl Rest<'_> {
-    /// A curl command for `request`, which is a method and a path. A relative path is in the namespace `default`.
+    /// A curl command for `request`, which is a method and a path. A relative path is in the test's namespace.
     pub(crate) fn curl(&self, request: &str, flags: &str) -> String {
         let (method, path) = request.split_once(' ').unwrap();
-        let prefix = if path.starts_with('/') { "" } else { "/coracle/v1/namespaces/default/" };
+        let prefix = match path.starts_with('/') {
+            true => String::new(),
+            false => format!("/coracle/v1/namespaces/{}/", self.cluster.namespace()),
+        };
         format!(
             "curl -sS -g --cacert {}/pki/ca.crt -H 'Authorization: Bearer {}' -X {method} {flags} '{}{prefix}{path}'",
-            self.cluster.data.display(),
+            self.cluster.data_dir().display(),
             self.token,
-            url_of(&self.cluster.data),
+            self.cluster.url(),
         )
     }
 
     /// Returns the status code and the body. A body that is not JSON becomes a string.
     pub(crate) fn send(&self, request: &str, flags: &str) -> (u16, Value) {
-        let printed = self.cluster.run(&self.curl(request, &format!("{flags} -w '%{{http_code}}'")));
+        let printed = self.cluster.sh(&self.curl(request, &format!("{flags} -w '%{{http_code}}'")));
         let (body, code) = printed.split_at(printed.len() - 3);
         (code.parse().unwrap(), serde_json::from_str(body).unwrap_or_else(|_| body.into()))
     }

@@ -42,12 +42,12 @@ impl Shell {
     }
 
     /// Runs a script that must succeed, and returns its trimmed stdout.
-    pub(crate) fn run(&self, script: &str) -> String {
-        self.try_run(script).unwrap()
+    pub(crate) fn sh(&self, script: &str) -> String {
+        self.try_sh(script).unwrap()
     }
 
     /// Runs a script and returns its trimmed stdout, or an error with its stderr.
-    pub(crate) fn try_run(&self, script: &str) -> Result<String> {
+    pub(crate) fn try_sh(&self, script: &str) -> Result<String> {
         let printed = try_stdout(&mut self.script(script)).map_err(|error| anyhow!("{script}: {error}"))?;
         Ok(printed.trim().to_owned())
     }
@@ -55,17 +55,17 @@ impl Shell {
     /// Repeats a script until it succeeds and its stdout contains `expected`. Returns that stdout.
     pub(crate) async fn until(&self, script: &str, expected: &str) -> String {
         let check = || async {
-            let output = self.try_run(script)?;
+            let output = self.try_sh(script)?;
             ensure!(output.contains(expected), "expected {expected:?} in: {output}");
             Ok(output)
         };
         eventually(script, check).await.unwrap()
     }
 
-    pub(crate) fn apply(&self, manifest: &str) {
+    pub(crate) fn kubectl_apply(&self, manifest: &str) {
         // kubectl 1.32 parses input that starts with a brace as JSON.
         self.write("manifest.yaml", &format!("---\n{manifest}"));
-        self.run("kubectl apply -f manifest.yaml");
+        self.sh("kubectl apply -f manifest.yaml");
     }
 
     /// Returns a command that runs a script up to its first failure.

@@ -1,15 +1,38 @@
 //! Raw HTTP requests and connections to pods and listeners.
 
 use std::io::Write as _;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::retry;
+use super::{Cluster, retry};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Long enough for a pod to start from zero replicas.
+const COLD_START_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Cluster {
+    /// Sends a GET from the host, like a client outside the cluster. Returns the status code and the raw body.
+    pub(crate) async fn http_get(&self, address: Ipv4Addr, port: u16, path: &str) -> Result<(u16, String)> {
+        let exchange = async {
+            let mut stream = TcpStream::connect((address, port)).await?;
+            let request =
+                format!("GET {path} HTTP/1.1\r\nHost: {address}:{port}\r\nConnection: close\r\n\r\n");
+            stream.write_all(request.as_bytes()).await?;
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await?;
+            anyhow::Ok(String::from_utf8_lossy(&response).into_owned())
+        };
+        let response = tokio::time::timeout(COLD_START_TIMEOUT, exchange).await??;
+
+        let (head, body) = response.split_once("\r\n\r\n").context("no HTTP response")?;
+        let code = head.split(' ').nth(1).context("no status code")?;
+        Ok((code.parse()?, body.to_owned()))
+    }
+}
 
 /// Polls a web server until its raw response satisfies `condition`.
 pub(crate) fn wait_for_response(address: &str, condition: &dyn Fn(&str) -> bool) {

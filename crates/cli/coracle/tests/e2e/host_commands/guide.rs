@@ -43,7 +43,7 @@ async fn an_operator_runs_with_leader_election_rbac_and_a_webhook() {
     let manager =
         format!("#!/bin/sh\nexec '{}' -B {OPERATOR}/manager.py \"$@\"\n", Path::new(&python).display());
     write_executable(&cluster.path("bin/manager"), &manager);
-    cluster.run(&format!("cp -r {OPERATOR}/config .; {deploy}"));
+    cluster.sh(&format!("cp -r {OPERATOR}/config .; {deploy}"));
 
     let create = |name: &str, size: i32| {
         let widget = format!(
@@ -59,25 +59,25 @@ async fn an_operator_runs_with_leader_election_rbac_and_a_webhook() {
     // Another replica takes over when the leader is deleted.
     let kubectl = "kubectl -n widget-system";
     let holder = format!("{kubectl} get lease widget.example.com -o jsonpath='{{.spec.holderIdentity}}'");
-    let leader = cluster.run(&holder);
+    let leader = cluster.sh(&holder);
     cluster
-        .run(&format!("{kubectl} scale deployment --all --replicas 2; {kubectl} rollout status deployment"));
-    assert_eq!(cluster.run(&holder), leader);
-    cluster.run(&format!("{kubectl} delete pod {leader}"));
+        .sh(&format!("{kubectl} scale deployment --all --replicas 2; {kubectl} rollout status deployment"));
+    assert_eq!(cluster.sh(&holder), leader);
+    cluster.sh(&format!("{kubectl} delete pod {leader}"));
     cluster.until(&create("second", 4), "widget").await;
     cluster.until(&size("second"), "4").await;
-    assert_ne!(cluster.run(&holder), leader);
+    assert_ne!(cluster.sh(&holder), leader);
 
     // Without its permission to create ConfigMaps, the operator stops working.
     let account = "system:serviceaccount:widget-system:widget-controller-manager";
-    cluster.run(r#"kubectl patch clusterrole widget-manager-role --type json -p '[{"op": "remove", "path": "/rules/0"}]'"#);
+    cluster.sh(r#"kubectl patch clusterrole widget-manager-role --type json -p '[{"op": "remove", "path": "/rules/0"}]'"#);
     cluster.until(&format!("! kubectl auth can-i create configmaps --as {account}"), "no").await;
     cluster.until(&create("third", 5), "widget").await;
     let logs = cluster
         .until(&format!("{kubectl} logs -l control-plane --tail 100"), "failed to reconcile third: 403")
         .await;
     assert!(logs.contains(account), "{logs}");
-    assert!(cluster.try_run(&size("third")).unwrap_err().to_string().contains("NotFound"));
+    assert!(cluster.try_sh(&size("third")).unwrap_err().to_string().contains("NotFound"));
 }
 
 #[tokio::test]
@@ -104,11 +104,11 @@ async fn postgresql_serves_behind_a_service_and_keeps_its_data() {
     cluster.until(&connect, "PostgreSQL").await;
 
     let psql = "PGPASSWORD=secret psql -h $CORACLE_NODE_IP -p 30432 -U postgres -Atc";
-    cluster.run(&format!("{psql} \"CREATE TABLE words AS SELECT 'persisted'\""));
+    cluster.sh(&format!("{psql} \"CREATE TABLE words AS SELECT 'persisted'\""));
     let uid = "kubectl get pod postgres-0 -o jsonpath={.metadata.uid}";
-    let deleted = cluster.run(uid);
+    let deleted = cluster.sh(uid);
     // kubectl can mistake the replacement for the deleted pod and wait forever.
-    cluster.run("kubectl delete pod postgres-0 --wait=false");
+    cluster.sh("kubectl delete pod postgres-0 --wait=false");
     let logs = format!("current=$({uid}) && test $current != {deleted} && kubectl logs postgres-0");
     cluster.until(&logs, "database system was shut down at").await;
     cluster.until(&format!("{psql} 'SELECT * FROM words'"), "persisted").await;

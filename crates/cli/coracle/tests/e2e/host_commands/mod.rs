@@ -29,7 +29,7 @@ fn start(rules: &str, flags: &[&str]) -> Option<Cluster> {
         up
     });
     cluster.shell.is_strict = true;
-    cluster.shell.export("CORACLE_NODE_IP", cluster.ready["nodeIPs"][0].as_str().unwrap());
+    cluster.shell.export("CORACLE_NODE_IP", cluster.ready_json["nodeIPs"][0].as_str().unwrap());
     Some(cluster)
 }
 
@@ -61,7 +61,7 @@ fn is_running(pid: &str) -> bool {
 #[tokio::test]
 async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
     let Some(cluster) = start(SHELL_RULES, &[]) else { return };
-    cluster.run("kubectl create configmap settings --from-literal key=of-the-map");
+    cluster.sh("kubectl create configmap settings --from-literal key=of-the-map");
     let script = r#"env; cat /etc/app/key "$FILE" "$TMPDIR/nested/key"; touch /run/app/x /cache/x || exit; echo bye >&2
         printf 'last words' > /dev/termination-log; exit 42"#;
     let mut object = pod("app", "shell", script);
@@ -83,7 +83,7 @@ async fn commands_get_the_pods_environment_and_volumes_but_not_the_runners() {
     apply(&cluster, &object).await;
     container_status(&cluster, "app", "state.terminated.exitCode", "42").await;
     container_status(&cluster, "app", "state.terminated.message", "last words").await;
-    let log = cluster.run("kubectl logs app");
+    let log = cluster.sh("kubectl logs app");
     for expected in
         ["WORD=of-the-pod", &"of-the-map".repeat(3), "bye", "HTTPS_PROXY=http://", "HTTP_PROXY=socks5://"]
     {
@@ -103,7 +103,7 @@ async fn the_service_accounts_files_are_readable_at_their_usual_path() {
         test -s $dir/token -a -r $dir/token -a ! -e $dir/other && ! touch $dir/other 2>&- && cat $dir/namespace";
     apply(&cluster, &pod("app", "client", script)).await;
     container_status(&cluster, "app", "state", "terminated").await;
-    assert_eq!(cluster.run("kubectl logs app"), "ca.crt\nnamespace\ntoken\n7\ndefault");
+    assert_eq!(cluster.sh("kubectl logs app"), "ca.crt\nnamespace\ntoken\n7\ndefault");
 }
 
 #[tokio::test]
@@ -152,20 +152,20 @@ async fn exec_probes_hooks_and_input_require_an_opt_in() {
         apply(&cluster, &object).await;
     }
     container_status(&cluster, "debug", "ready", "true").await;
-    assert_eq!(cluster.run("echo piped | kubectl exec -i debug -- cat"), "piped");
+    assert_eq!(cluster.sh("echo piped | kubectl exec -i debug -- cat"), "piped");
     let copy = "echo copied >in; kubectl cp in debug:/example; kubectl cp debug:/example out; cat out/in";
-    assert_eq!(cluster.run(copy), "copied");
-    assert_eq!(cluster.run("kubectl exec debug -- /entrypoint -c 'exit 7' || echo $?"), "7");
-    let error = cluster.try_run("kubectl exec debug -- coracle:profile").unwrap_err().to_string();
+    assert_eq!(cluster.sh(copy), "copied");
+    assert_eq!(cluster.sh("kubectl exec debug -- /entrypoint -c 'exit 7' || echo $?"), "7");
+    let error = cluster.try_sh("kubectl exec debug -- coracle:profile").unwrap_err().to_string();
     assert!(error.contains("the container is a host command"), "{error}");
-    cluster.run("echo typed | kubectl attach -i debug");
+    cluster.sh("echo typed | kubectl attach -i debug");
     cluster.until("kubectl logs debug", "input: typed.").await;
 
     cluster.until("kubectl logs shell", "input: .").await;
     cluster.until("kubectl get events --field-selector involvedObject.name=shell", "allowExec").await;
-    assert!(cluster.try_run("kubectl exec shell -- true").unwrap_err().to_string().contains("allowExec"));
-    cluster.run("kubectl delete pod shell debug");
-    assert_eq!(cluster.run("echo *-hook *-probe"), "debug-hook debug-probe");
+    assert!(cluster.try_sh("kubectl exec shell -- true").unwrap_err().to_string().contains("allowExec"));
+    cluster.sh("kubectl delete pod shell debug");
+    assert_eq!(cluster.sh("echo *-hook *-probe"), "debug-hook debug-probe");
 }
 
 #[tokio::test]
@@ -181,10 +181,10 @@ async fn commands_restart_and_get_sigterm_before_sigkill() {
     let child = format!("trap 'touch {}' TERM; echo started; sleep 600 & wait", marker.display());
     apply(&cluster, &pod("stubborn", "shell", &format!("({child}) & trap '' TERM; sleep 600"))).await;
     cluster.until("kubectl logs stubborn", "started").await;
-    cluster.run("kubectl delete pod stubborn --grace-period 600 --wait=false");
+    cluster.sh("kubectl delete pod stubborn --grace-period 600 --wait=false");
     cluster.until("ls", "marker").await;
     container_status(&cluster, "stubborn", "state", "running").await;
-    cluster.run("kubectl delete pod stubborn --grace-period 1 --timeout 2m");
+    cluster.sh("kubectl delete pod stubborn --grace-period 1 --timeout 2m");
 }
 
 #[tokio::test]
@@ -198,7 +198,7 @@ async fn no_descendant_outlives_its_container_or_a_killed_cluster() {
         |log: String| log.replace("started", "").split_whitespace().map(str::to_owned).collect::<Vec<_>>();
 
     container_status(&cluster, "exits", "state.terminated.reason", "Completed").await;
-    let exited = pids(cluster.run("kubectl logs exits"));
+    let exited = pids(cluster.sh("kubectl logs exits"));
     assert!(exited.len() == 2 && !exited.iter().any(|pid| is_running(pid)), "{exited:?}");
 
     let running = pids(cluster.until("kubectl logs stays", "started").await);
@@ -228,17 +228,17 @@ print(server.server_port, 'is open', flush=True); server.serve_forever()";
     apply(&cluster, &server).await;
     let log = cluster.until("kubectl logs server", "is open").await;
     let port = log.split(' ').next().unwrap();
-    cluster.run(&format!("kubectl expose pod server --port 80 --target-port {port}"));
+    cluster.sh(&format!("kubectl expose pod server --port 80 --target-port {port}"));
     cluster
         .until("kubectl get --raw /api/v1/namespaces/default/services/server:80/proxy/", "served by the host")
         .await;
 
     // The gateway leaves ports 8080 and 8443 to host commands.
-    cluster.run("kubectl create ingress server --rule '/*=server:80'");
+    cluster.sh("kubectl create ingress server --rule '/*=server:80'");
     cluster.until("curl -sS --noproxy '*' http://$CORACLE_NODE_IP:65080/", "served by the host").await;
 
     let request = format!("kubectl get --raw /api/v1/namespaces/default/pods/server:{unrelated_port}/proxy/");
-    let error = cluster.try_run(&format!("{request} --request-timeout 1m")).unwrap_err().to_string();
+    let error = cluster.try_sh(&format!("{request} --request-timeout 1m")).unwrap_err().to_string();
     assert!(error.contains("refused"), "{error}");
 
     let script = "import urllib.request as r; print(r.urlopen('http://server.default.svc').read())";

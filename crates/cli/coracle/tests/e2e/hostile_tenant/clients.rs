@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use crate::harness::{SmallDisk, client_of, get_ok, worker_of};
+use crate::harness::{Cluster, client_of, get_ok, worker_of};
 use crate::hostile_images::inputs::Tenant;
 
 /// More than a container accepts. With full buffers, they would take more than its worker's limit.
@@ -18,20 +18,20 @@ const UNREAD_RESPONSES: usize = 100;
 
 /// Leaves unfinished requests and unread responses with servers in a separate namespace, whose limits are small.
 /// Returns their connections.
-pub(super) async fn flood(cluster: &SmallDisk) -> Result<Vec<TcpStream>> {
+pub(super) async fn flood(cluster: &Cluster) -> Result<Vec<TcpStream>> {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     rustix::process::setrlimit(
         rustix::process::Resource::Nofile,
         rustix::process::Rlimit { current: limit.maximum, ..limit },
     )?;
 
-    let flooded = Tenant::create(client_of(&cluster.data).await, "flooded").await?;
-    let address = flooded.serve_hello(&cluster.node_ip).await?;
-    let worker = worker_of(&cluster.process, flooded.namespace)?;
+    let flooded = Tenant::create(client_of(cluster.data_dir()).await, "flooded").await?;
+    let address = flooded.serve_hello(&cluster.node_ip(0).to_string()).await?;
+    let worker = worker_of(cluster.process(), flooded.namespace)?;
     let mut connections = Vec::new();
 
     let image = flooded.push_image(media::SPIN_APPLICATION, large_static_response()).await?;
-    let spin = flooded.serve("spin", &image, 80, &cluster.node_ip).await?;
+    let spin = flooded.serve("spin", &image, 80, &cluster.node_ip(0).to_string()).await?;
     for _ in 0..UNREAD_RESPONSES {
         let mut connection = TcpStream::connect(&spin).await?;
         connection.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await?;
@@ -49,7 +49,7 @@ pub(super) async fn flood(cluster: &SmallDisk) -> Result<Vec<TcpStream>> {
     for address in [address, spin] {
         eventually("the server to accept another client", || get_ok(&address)).await?;
     }
-    ensure!(worker_of(&cluster.process, flooded.namespace)? == worker, "the worker was killed");
+    ensure!(worker_of(cluster.process(), flooded.namespace)? == worker, "the worker was killed");
     for pod in ["pods/web", "pods/spin"] {
         let pod: Value = serde_json::from_str(&flooded.wait_for(pod, "running").await?)?;
         ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0, "{pod}");

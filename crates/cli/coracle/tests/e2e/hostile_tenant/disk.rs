@@ -9,20 +9,21 @@ use http::Request;
 use serde_json::{Value, json};
 
 use super::objects::pod;
-use crate::harness::{SmallDisk, client_of, get_ok, send, send_json};
+use crate::harness::{Cluster, client_of, get_ok, send, send_json};
 use crate::hostile_images::inputs::{Tenant, expanding_layer};
 
 const TOOLBOX: &str = "coracle.local/samples/toolbox";
 
 #[tokio::test]
 async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> {
-    let Some(cluster) = SmallDisk::start(200)? else { return Ok(()) };
-    let staying = Tenant::create(client_of(&cluster.data).await, "staying").await?;
-    let leaving = Tenant::create(client_of(&cluster.data).await, "leaving").await?;
-    let application = staying.serve_hello(&cluster.node_ip).await?;
-    leaving.serve_hello(&cluster.node_ip).await?;
+    let Some(builder) = Cluster::start().small_disk(200) else { return Ok(()) };
+    let cluster = builder.await?;
+    let staying = Tenant::create(client_of(cluster.data_dir()).await, "staying").await?;
+    let leaving = Tenant::create(client_of(cluster.data_dir()).await, "leaving").await?;
+    let application = staying.serve_hello(&cluster.node_ip(0).to_string()).await?;
+    leaving.serve_hello(&cluster.node_ip(0).to_string()).await?;
 
-    let filler = cluster.data.join("filler");
+    let filler = cluster.data_dir().join("filler");
     let mut file = std::fs::File::create(&filler)?;
     while file.write_all(&[1; 4096]).is_ok() {}
     drop(file);
@@ -44,7 +45,8 @@ async fn deletions_work_on_a_full_disk_and_the_cluster_recovers() -> Result<()> 
 
 #[tokio::test]
 async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
-    let Some(cluster) = SmallDisk::start(300)? else { return Ok(()) };
+    let Some(builder) = Cluster::start().small_disk(300) else { return Ok(()) };
+    let cluster = builder.await?;
     cluster.preload_toolbox()?;
     let write_to_new_claim = async |tenant: &Tenant, name: &str, size: &str, command: &str| {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
@@ -58,7 +60,7 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
         tenant.wait_for(&format!("pods/{name}/log"), "status=").await
     };
 
-    let attacker = Tenant::create(client_of(&cluster.data).await, "attacker").await?;
+    let attacker = Tenant::create(client_of(cluster.data_dir()).await, "attacker").await?;
     for round in 0..5 {
         write_to_new_claim(
             &attacker,
@@ -68,7 +70,7 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
         )
         .await?;
     }
-    let victim = Tenant::create(client_of(&cluster.data).await, "victim").await?;
+    let victim = Tenant::create(client_of(cluster.data_dir()).await, "victim").await?;
     let log =
         write_to_new_claim(&victim, "data", "11Mi", "dd if=/dev/zero of=/data/file bs=1M count=10").await?;
     ensure!(log.contains("status=0"), "{log}");
@@ -77,20 +79,21 @@ async fn series_of_claims_leaves_space_for_other_namespaces() -> Result<()> {
 
 #[tokio::test]
 async fn restores_and_projected_volumes_leave_space() -> Result<()> {
-    let Some(cluster) = SmallDisk::start(300)? else { return Ok(()) };
-    let tenant = Tenant::create(client_of(&cluster.data).await, "tenant").await?;
+    let Some(builder) = Cluster::start().small_disk(300) else { return Ok(()) };
+    let cluster = builder.await?;
+    let tenant = Tenant::create(client_of(cluster.data_dir()).await, "tenant").await?;
     tenant
         .post("configmaps", &json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(900_000)}}))
         .await?;
-    tenant.serve_hello(&cluster.node_ip).await?;
+    tenant.serve_hello(&cluster.node_ip(0).to_string()).await?;
 
-    let unreserved = || Unreserved::at(&cluster.data).map(|disk| disk.bytes);
+    let unreserved = || Unreserved::at(cluster.data_dir()).map(|disk| disk.bytes);
     let archive = expanding_layer(usize::try_from(unreserved()? >> 20)? * 2 / 3, 0);
     let request = Request::put("/api/v1/nodes/node-1/proxy/volumes/pvc-restored?namespace=tenant");
     let (code, body) = send(&tenant.client, request.body(archive)?).await?;
     ensure!(code == 422 && body.contains("share of the disk"), "{code}: {body}");
 
-    std::fs::write(cluster.data.join("filler"), vec![1; usize::try_from(unreserved()?)? - (40 << 20)])?;
+    std::fs::write(cluster.data_dir().join("filler"), vec![1; usize::try_from(unreserved()?)? - (40 << 20)])?;
     let items: Vec<_> = (0..60).map(|number| json!({"key": "a", "path": format!("copy-{number}")})).collect();
     let mut pod = script("projected", "true");
     pod["spec"]["volumes"] = json!([{"name": "data", "configMap": {"name": "large", "items": items}}]);

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use coracle_images::media;
 use coracle_testkit::eventually;
 
-use crate::harness::{SmallDisk, client_of, get_ok, worker_of};
+use crate::harness::{Cluster, client_of, get_ok, worker_of};
 use crate::hostile_images::inputs::{
     SlowRegistry, Tenant, expanding_layer, memory_hungry_upload, slow_layer, sparse_component,
 };
@@ -22,13 +22,14 @@ const DISK_MIB: u64 = 400;
 
 #[tokio::test]
 async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
-    let Some(cluster) = SmallDisk::start(DISK_MIB)? else { return Ok(()) };
+    let Some(builder) = Cluster::start().small_disk(DISK_MIB) else { return Ok(()) };
+    let cluster = builder.await?;
     cluster.preload_toolbox()?;
-    let device = StolenDevice::steal(&cluster.data).await?;
-    let victim = Tenant::create(client_of(&cluster.data).await, "victim").await?;
-    let attacker = Tenant::create(client_of(&cluster.data).await, "attacker").await?;
-    let application = victim.serve_hello(&cluster.node_ip).await?;
-    let worker = worker_of(&cluster.process, victim.namespace)?;
+    let device = StolenDevice::steal(cluster.data_dir()).await?;
+    let victim = Tenant::create(client_of(cluster.data_dir()).await, "victim").await?;
+    let attacker = Tenant::create(client_of(cluster.data_dir()).await, "attacker").await?;
+    let application = victim.serve_hello(&cluster.node_ip(0).to_string()).await?;
+    let worker = worker_of(cluster.process(), victim.namespace)?;
 
     let requests = async {
         loop {
@@ -57,7 +58,7 @@ async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
         victim.deploy_site("shop").await?;
         attacker.delete_namespace().await?;
         eventually("the attacker's volumes to be deleted", || async {
-            ensure!(std::fs::read_dir(cluster.data.join("node-1/kubelet/local-path"))?.count() == 0);
+            ensure!(std::fs::read_dir(cluster.data_dir().join("node-1/kubelet/local-path"))?.count() == 0);
             Ok(())
         })
         .await
@@ -68,7 +69,7 @@ async fn all_attacks_together_harm_only_the_attacker() -> Result<()> {
     };
     outcome?;
     ensure!(
-        worker_of(&cluster.process, victim.namespace)? == worker,
+        worker_of(cluster.process(), victim.namespace)? == worker,
         "the application's worker was replaced"
     );
     Ok(())

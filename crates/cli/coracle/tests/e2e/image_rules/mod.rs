@@ -87,7 +87,7 @@ async fn helm_installs_upgrades_and_rolls_back_a_simulated_chart() {
     );
     wait_for(&cluster, "get apiservice v1.metrics.example.com -oyaml", "reason: Simulated").await;
     assert!(!kubectl(&cluster, "api-resources").contains("metrics.example.com"));
-    let summary = coracle_image_rules::report::summary(&cluster.data).unwrap().unwrap();
+    let summary = coracle_image_rules::report::summary(cluster.data_dir()).unwrap().unwrap();
     assert!(summary.contains("widgets/test\n    widgets/smoke-test/check"), "{summary}");
 
     // The webhooks and the APIService outlive their Service.
@@ -124,7 +124,7 @@ async fn rules_apply_per_container() {
     let rules =
         "rules: [{builtin: [busybox, pause, nginx]}, {images: ['*'], except: ['*/real'], simulate: {}}]";
     let Some(cluster) = start(rules) else { return };
-    output(&cluster.data, &["image", "load", HELLO, "registry.invalid/hello:v1"]);
+    output(cluster.data_dir(), &["image", "load", HELLO, "registry.invalid/hello:v1"]);
     let probe = |port: u16| json!({"httpGet": {"port": port}, "periodSeconds": 1});
     let containers = json!([
         {"name": "module", "image": "registry.invalid/hello:v1", "readinessProbe": probe(8080)},

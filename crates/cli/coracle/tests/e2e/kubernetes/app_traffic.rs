@@ -31,10 +31,7 @@ subjects: [{kind: User, name: ann}]
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sums_gateways_and_reveals_only_the_applications_own_requests() -> Result<()> {
-    let cluster = Cluster::start()
-        .agents(2)
-        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(0), Some(0)))
-        .await?;
+    let cluster = Cluster::start().agents(2).free_gateway_ports().await?;
     cluster.apply(VIEWER).await?;
     deploy(&cluster).await?;
     for node in ["node-1", "node-2"] {

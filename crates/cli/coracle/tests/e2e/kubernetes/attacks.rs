@@ -29,6 +29,13 @@ const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Fewer than the server allows on one HTTP/2 connection.
 const STREAMS_PER_CONNECTION: usize = 200;
+const EVERY_USER_IS_ADMIN: &str = "
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: every-user-is-admin}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cluster-admin}
+subjects: [{apiGroup: rbac.authorization.k8s.io, kind: Group, name: 'system:authenticated'}]
+";
 
 /// A cluster and its keys, as an attacker with the data directory would have them.
 struct Target {
@@ -41,6 +48,21 @@ struct Target {
 impl Target {
     async fn start(agents: u16) -> Result<Self> {
         Self::start_with(Cluster::start().agents(agents)).await
+    }
+
+    /// Starts a cluster that authorizes every request of an authenticated user.
+    async fn start_permissive(agents: u16) -> Result<Self> {
+        let target = Self::start(agents).await?;
+        target.cluster.apply(EVERY_USER_IS_ADMIN).await?;
+
+        let user = target.pki.issue(&CertRequest::client("probe", None))?;
+        eventually("the role binding to take effect", || async {
+            let (code, _) = target.get(Some(&user), CONFIG_MAPS, &[]).await?;
+            ensure!(code == 200, "{code}");
+            Ok(())
+        })
+        .await?;
+        Ok(target)
     }
 
     async fn start_with(builder: Builder) -> Result<Self> {
@@ -484,8 +506,7 @@ async fn request_bodies_are_limited_per_client() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_floods_do_not_lock_out_users_at_the_same_address() -> Result<()> {
-    let builder =
-        Cluster::start().agents(0).security(|security| security.max_connections_per_client = Some(4));
+    let builder = Cluster::start().agents(0).flag("--max-connections-per-client=4");
     let target = Target::start_with(builder).await?;
     let mut held = Vec::new();
     for _ in 0..10 {
@@ -545,7 +566,7 @@ async fn nodes_get_tokens_only_for_audiences_of_their_pods() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_registry_requests_are_limited_per_client() -> Result<()> {
-    let target = Target::start_with(Cluster::start().agents(0).always_allow()).await?;
+    let target = Target::start_permissive(0).await?;
     let [greedy, other] = ["greedy", "other"].map(|name| target.pki.issue(&CertRequest::client(name, None)));
     let path = format!("/v2/a/x/blobs/uploads/?digest=sha256:{}", "0".repeat(64));
     let mut stalled = futures::stream::FuturesUnordered::new();
@@ -561,13 +582,14 @@ async fn stalled_registry_requests_are_limited_per_client() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_running_requests_buffer_no_body() -> Result<()> {
-    let target = Target::start_with(Cluster::start().agents(0).always_allow()).await?;
+    let target = Target::start_permissive(0).await?;
+    let user = target.pki.issue(&CertRequest::client("user", None))?;
     for (path, expected) in [
         ("/api/v1/watch/namespaces/default/configmaps", 405),
         ("/api/v1/namespaces/default/configmaps/a/proxy", 404),
     ] {
         // The response arrives although the body never does.
-        let status = read_status(target.begin_post(None, path, 3 << 20, "").await?);
+        let status = read_status(target.begin_post(Some(&user), path, 3 << 20, "").await?);
         let status = tokio::time::timeout(Duration::from_secs(60), status).await??;
         ensure!(status == expected, "{path}: {status}");
     }
@@ -577,7 +599,7 @@ async fn long_running_requests_buffer_no_body() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_responses_are_limited_per_client() -> Result<()> {
-    let target = Target::start_with(Cluster::start().agents(0).always_allow()).await?;
+    let target = Target::start_permissive(0).await?;
     let greedy = target.pki.issue(&CertRequest::client("greedy", None))?;
     let other = target.pki.issue(&CertRequest::client("other", None))?;
     ensure!(target.post(Some(&other), CONFIG_MAPS, &large_config_map("a").to_string()).await? == 201);
@@ -592,7 +614,7 @@ async fn unread_responses_are_limited_per_client() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_watches_and_writes_count_toward_the_limit() -> Result<()> {
-    let target = Target::start_with(Cluster::start().agents(0).always_allow()).await?;
+    let target = Target::start_permissive(0).await?;
     let greedy = target.pki.issue(&CertRequest::client("greedy", None))?;
     let other = target.pki.issue(&CertRequest::client("other", None))?;
     ensure!(target.post(Some(&other), CONFIG_MAPS, &large_config_map("a").to_string()).await? == 201);
@@ -619,7 +641,7 @@ async fn unread_watches_and_writes_count_toward_the_limit() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_streams_are_limited_per_client() -> Result<()> {
-    let target = Target::start_with(Cluster::start().agents(1).always_allow()).await?;
+    let target = Target::start_permissive(1).await?;
     let greedy = target.pki.issue(&CertRequest::client("greedy", None))?;
     let other = target.pki.issue(&CertRequest::client("other", None))?;
     target.cluster.load_image(

@@ -63,7 +63,7 @@ async fn wait_for_pods(cluster: &Cluster, node: &str, image: &str, count: usize)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offline_node_retains_pods_without_blocking_rollouts() -> Result<()> {
-    let cluster = Cluster::start().agents(0).fake_nodes(2, "{}")?.await?;
+    let cluster = Cluster::start().agents(0).fake_nodes(2, "{}").await?;
     cluster.apply(&workloads("old")).await?;
     wait_for_pods(&cluster, "fake-1", "old", 4).await?;
     wait_for_pods(&cluster, "fake-2", "old", 4).await?;

@@ -160,13 +160,9 @@ impl Fixture {
         let directory = format!("https://localhost:{}/dir", acme.port());
         let webhook = dns_webhook(dns_management).await?;
         let cluster = Cluster::start()
-            .acme(coracle_controllers::AcmeConfig {
-                directory: directory.clone(),
-                email: Some("ann@example.com".into()),
-                ca_pem: std::fs::read_to_string(ca_file)?,
-                dns_webhook: Some(webhook),
-                domain: None,
-            })
+            .flags(&["--acme-directory", &directory, "--acme-dns-webhook", &webhook])
+            .flag("--acme-email=ann@example.com")
+            .path_flag("--acme-ca-file", &ca_file)
             .await?;
         // This Ingress keeps the gateway's ports open, since Pebble needs their numbers.
         cluster

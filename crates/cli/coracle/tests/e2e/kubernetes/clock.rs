@@ -19,7 +19,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cron_job_runs_on_schedule_and_job_expires() -> Result<()> {
     let (cluster, other) = tokio::try_join!(
-        Cluster::start().agents(0).fake_nodes(1, "{}")?.into_future(),
+        Cluster::start().agents(0).fake_nodes(1, "{}").into_future(),
         Cluster::start().agents(0).into_future()
     )?;
     let controls = cluster.controls();

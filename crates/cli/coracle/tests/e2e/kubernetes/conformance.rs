@@ -89,7 +89,7 @@ async fn a_container_sees_its_mounts_and_kernel_parameters() -> Result<()> {
 async fn privileged_containers_run_where_host_paths_are_allowed() -> Result<()> {
     let mut container = shell("echo ran");
     container["securityContext"] = json!({"privileged": true});
-    let open = Cluster::start().node(|settings| settings.allow_host_path = true).await?;
+    let open = Cluster::start().flag("--allow-host-path").await?;
     create(&open, "privileged", json!({}), container.clone()).await?;
     assert_eq!(output(&open, "privileged").await?, "ran\n");
     open.stop().await;

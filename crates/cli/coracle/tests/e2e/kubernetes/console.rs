@@ -157,7 +157,7 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
-    let mut cluster = Cluster::start().servers(2).agents(0).await?;
+    let mut cluster = Cluster::start().separate().servers(2).agents(0).await?;
     let admin = Browser::admin(&cluster, 0).await?;
     let ann = Browser::ann(&cluster).await?;
     let get = async |path: &str| admin.ok(Request::get(path), json!(null)).await;
@@ -179,7 +179,7 @@ async fn server_status_needs_permission_but_no_quorum() -> Result<()> {
     })
     .await?;
 
-    ensure!(cluster.stop_server(1).await);
+    cluster.stop_machine("server-2");
     eventually("the session to show the lost quorum", || async {
         let status = get("/coracle/v1/servers").await?;
         ensure!(status["servers"][0]["datastoreAvailable"] == false, "{status}");
@@ -288,9 +288,7 @@ async fn namespace_user_deploys_file_without_access_to_other_namespaces() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_requests_appear_in_route_history() -> Result<()> {
-    let cluster = Cluster::start()
-        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(0), Some(0)))
-        .await?;
+    let cluster = Cluster::start().free_gateway_ports().await?;
     deploy(&cluster, "default", "coracle.local/samples/hello").await?;
     let admin = Browser::admin(&cluster, 0).await?;
     admin.history("kinds=node", |line| line["time"].is_i64()).await?;
@@ -400,15 +398,13 @@ async fn server_queries_issuer_and_prometheus_for_console() -> Result<()> {
         "jwt": [{"issuer": issuer, "claimMappings": {"username": {"claim": "sub", "prefix": "oidc:"}}}],
     });
     let authentication = file("authentication", &authentication.to_string())?;
-    let console = coracle_server::ConsoleConfig {
-        oidc_client_id: Some("console".into()),
-        oidc_client_secret_file: Some(file("secret", "s3cret\n")?),
-        prometheus_url: Some(url.clone()),
-        prometheus_ca_file: Some(file("ca", pki.ca_pem())?),
-        ..Default::default()
-    };
-    let cluster = Cluster::start().agents(0).console(console);
-    let cluster = cluster.security(|security| security.authentication_config = Some(authentication)).await?;
+    let cluster = Cluster::start()
+        .agents(0)
+        .path_flag("--authentication-config", &authentication)
+        .flags(&["--console-oidc-client-id=console", "--console-prometheus-url", &url])
+        .path_flag("--console-oidc-client-secret-file", &file("secret", "s3cret\n")?)
+        .path_flag("--console-prometheus-ca-file", &file("ca", pki.ca_pem())?)
+        .await?;
     let anonymous = Browser::at(&cluster, 0, "");
     let config = anonymous.ok(Request::get("/ui/api/config"), json!(null)).await?;
     ensure!(config["oidc"] == true && config["prometheus"] == true, "{config}");

@@ -10,7 +10,7 @@ use crate::harness::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workloads_leave_the_same_traces_as_in_kubernetes() -> Result<()> {
-    let cluster = Cluster::start().agents(0).fake_nodes(1, "{}")?.await?;
+    let cluster = Cluster::start().agents(0).fake_nodes(1, "{}").await?;
     for kind in ["StatefulSet", "DaemonSet"] {
         let template =
             format!("{{metadata: {{labels: {{a: {kind}}}}}, spec: {{containers: [{{name: c, image: a}}]}}}}");

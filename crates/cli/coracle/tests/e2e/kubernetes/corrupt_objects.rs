@@ -1,7 +1,7 @@
 //! A cluster with corrupt objects in its store starts, reports them, and can be repaired.
 
 use anyhow::{Result, ensure};
-use coracle_store::{Op, PutRequest, TxnRequest};
+use coracle_store::{Kv as _, Op, PutRequest, TxnRequest};
 use coracle_testkit::eventually;
 use http::{Method, Request};
 
@@ -27,16 +27,17 @@ async fn status(cluster: &Cluster, method: Method, uri: &str) -> Result<u16> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_starts_with_corrupt_objects_and_can_be_repaired() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let cluster = Cluster::start().agents(0).data_dir(dir.path()).await?;
+    let mut cluster = Cluster::start().agents(0).etcd_api().await?;
+    let store = cluster.store().await?;
     for (group, plural, namespace, name) in OBJECTS {
         let key = format!("/coracle/registry/{group}/{plural}/{namespace}/{name}").replace("//", "/");
         let success = vec![Op::Put(PutRequest::new(key, "garbage"))];
-        cluster.store()?.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+        store.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
     }
-    cluster.stop().await;
+    store.shutdown();
+    cluster.stop_machine("server-1");
 
-    let cluster = Cluster::start().agents(0).data_dir(dir.path()).await?;
+    cluster.start_server("server-1", "--backup-interval=0s");
     ensure!(status(&cluster, Method::GET, "/apis/x.test/v1/lamps").await? == 500);
     for (group, plural, namespace, name) in OBJECTS {
         let uri = format!("/apis/{group}/v1/namespaces/{namespace}/{plural}/{name}");
@@ -52,6 +53,5 @@ async fn server_starts_with_corrupt_objects_and_can_be_repaired() -> Result<()> 
         Ok(())
     })
     .await?;
-    cluster.stop().await;
     Ok(())
 }

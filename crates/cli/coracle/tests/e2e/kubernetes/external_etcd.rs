@@ -66,7 +66,10 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     let Some(mut etcd) = Etcd::start() else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
-    let cluster = Cluster::start().data_dir(&data).datastore(etcd.endpoints()).await?;
+    let cluster = Cluster::start()
+        .data_dir(&data)
+        .flags(&["--datastore-endpoints", &etcd.endpoints().join(",")])
+        .await?;
     cluster.apply(HELLO).await?;
     wait_for_response(&cluster, "hello to respond").await?;
     ensure!(!data.join("store").exists(), "the embedded store should not be created");
@@ -102,7 +105,10 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
 
     // Restart both etcd and the API server.
     blocking(|| etcd.restart(0));
-    let cluster = Cluster::start().data_dir(&data).datastore(etcd.endpoints()).await?;
+    let cluster = Cluster::start()
+        .data_dir(&data)
+        .flags(&["--datastore-endpoints", &etcd.endpoints().join(",")])
+        .await?;
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     ensure!(maps.get("before").await? == before);
     wait_for_response(&cluster, "hello to respond again").await?;

@@ -55,7 +55,7 @@ spec:
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workloads_spread_and_run_without_disk_files() -> Result<()> {
     let spec = "nodes: [{weight: 3}, {capacity: {cpu: 2, example.com/gpu: 1}, taints: [{key: gpu, effect: NoSchedule}]}]";
-    let cluster = Cluster::start().agents(0).fake_nodes(12, spec)?.await?;
+    let cluster = Cluster::start().agents(0).fake_nodes(12, spec).await?;
     cluster
         .apply(
             "apiVersion: apps/v1
@@ -134,7 +134,7 @@ spec:
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_follow_configured_stages() -> Result<()> {
     let spec = "stages: [{selector: {matchLabels: {app: missing}}, pullError: no such image}]";
-    let cluster = Cluster::start().agents(0).fake_nodes(1, spec)?.await?;
+    let cluster = Cluster::start().agents(0).fake_nodes(1, spec).await?;
     let probe = "readinessProbe: {tcpSocket: {port: 80}}";
     for (name, stages, also) in [
         ("missing", "[]", ""),
@@ -189,7 +189,7 @@ spec:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claims_bind_and_run_once_pods_complete() -> Result<()> {
-    let cluster = Cluster::start().agents(0).fake_nodes(2, "{}")?.await?;
+    let cluster = Cluster::start().agents(0).fake_nodes(2, "{}").await?;
     cluster.apply(CLAIM_AND_TEST_POD).await?;
     wait_for_pod_fields(&cluster, "check", &[("/status/phase", json!("Succeeded"))]).await?;
     let pods = Api::<Pod>::default_namespaced(cluster.client());

@@ -20,7 +20,7 @@ fn only(resource: &str) -> RequestMatch {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_node_stops_guests_and_recovers() -> Result<()> {
-    let cluster = Cluster::start().fake_nodes(1, "{}")?.await?;
+    let cluster = Cluster::start().fake_nodes(1, "{}").await?;
     let pod = "apiVersion: v1
 kind: Pod
 metadata: {name: door}

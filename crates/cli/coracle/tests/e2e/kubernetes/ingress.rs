@@ -60,10 +60,7 @@ spec:
 /// Starts a cluster with the application. Also returns each node's HTTP and HTTPS addresses from the Ingress
 /// status.
 async fn start(agents: u16, manifest: &str) -> Result<(Cluster, Vec<[SocketAddr; 2]>)> {
-    let cluster = Cluster::start()
-        .agents(agents)
-        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(0), Some(0)))
-        .await?;
+    let cluster = Cluster::start().agents(agents).free_gateway_ports().await?;
     cluster.apply(manifest).await?;
     let ingresses: Api<Ingress> = Api::default_namespaced(cluster.client());
     let addresses = eventually("all nodes in the status", || async {

@@ -163,7 +163,7 @@ spec:
     let mut follower = tokio::process::Command::new(&program)
         .args(["logs", "-f", "talker"])
         .env("KUBECONFIG", cluster.kubeconfig())
-        .envs(home_variables(&cluster.data_dir().join("home")))
+        .envs(home_variables(&cluster.path("home")))
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
@@ -250,7 +250,7 @@ fn session_comparison_ignores_column_widths() {
 static TAINTING: Mutex<()> = Mutex::const_new(());
 
 async fn session(cluster: &Cluster, program: &Path, namespace: &str) -> Result<()> {
-    let home = cluster.data_dir().join(format!("home-{namespace}"));
+    let home = cluster.path(&format!("home-{namespace}"));
     std::fs::create_dir_all(&home)?;
     let session = SESSION.replace("NS", namespace);
     for (at, step) in steps(&session).iter().enumerate() {

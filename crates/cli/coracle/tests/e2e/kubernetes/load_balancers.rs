@@ -92,7 +92,7 @@ async fn reports_port_used_by_another_process() -> Result<()> {
 async fn each_service_gets_an_address_of_the_range_for_tcp_and_udp() -> Result<()> {
     // Test nodes use addresses below 127.255.0.0.
     let address = |last| Ipv4Addr::new(127, 255, std::process::id().to_le_bytes()[0], last);
-    let cluster = Cluster::start().load_balancer_range(&format!("{}/28", address(0)))?.await?;
+    let cluster = Cluster::start().flag(format!("--load-balancer-range={}/28", address(0))).await?;
     cluster.apply(WEB).await?;
     cluster.apply(&service("any", "")).await?;
     cluster.apply(&service("chosen", &format!("loadBalancerIP: {}", address(9)))).await?;

@@ -174,7 +174,7 @@ spec:
     ensure!(message.contains("host PID namespace"), "{message}");
     closed.stop().await;
 
-    let cluster = Cluster::start().node(|node| node.allow_host_network = true).await?;
+    let cluster = Cluster::start().flag("--allow-host-network").await?;
     cluster.apply(&pod("open", "hostNetwork: true")).await?;
     let status = cluster.ready_pod("default", "open").await?.status.context("no status")?;
     ensure!(status.pod_ip.is_some() && status.pod_ip == status.host_ip, "{:?}", status.pod_ip);

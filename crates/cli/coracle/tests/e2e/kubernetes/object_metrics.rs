@@ -1,7 +1,7 @@
 //! `/metrics/objects` describes the objects of a real cluster.
 
 use anyhow::{Result, ensure};
-use coracle_store::{Op, PutRequest, TxnRequest};
+use coracle_store::{Kv as _, Op, PutRequest, TxnRequest};
 use coracle_testkit::eventually;
 use http::Request;
 use k8s_openapi::api::core::v1::ResourceQuota;
@@ -53,7 +53,7 @@ const EXPECTED: [(&str, &str); 13] = [
     ("kube_pod_status_phase", r#"phase="Running"} 1"#),
     ("kube_pod_status_ready", r#"condition="true"} 1"#),
     ("kube_pod_owner", r#"owner_is_controller="true"} 1"#),
-    ("kube_pod_container_resource_requests", r#"node="node-1",resource="cpu",unit="core"} 0.01"#),
+    ("kube_pod_container_resource_requests", r#"node="agent-1",resource="cpu",unit="core"} 0.01"#),
     ("kube_replicaset_owner", r#"owner_kind="Deployment",owner_name="web",owner_is_controller="true"} 1"#),
     ("kube_deployment_status_replicas_available", r#"{namespace="default",deployment="web"} 1"#),
     ("kube_horizontalpodautoscaler_spec_min_replicas", r#"horizontalpodautoscaler="web"} 1"#),
@@ -61,7 +61,7 @@ const EXPECTED: [(&str, &str); 13] = [
     ("kube_persistentvolumeclaim_resource_requests_storage_bytes", r#"persistentvolumeclaim="data"} 1024"#),
     ("kube_resourcequota", r#"resourcequota="few",resource="services",type="hard"} 7"#),
     ("kube_job_failed", r#"job_name="late",condition="true"} 1"#),
-    ("kube_node_status_condition", r#"{node="node-1",condition="Ready",status="true"} 1"#),
+    ("kube_node_status_condition", r#"{node="agent-1",condition="Ready",status="true"} 1"#),
     ("kube_namespace_status_phase", r#"{namespace="default",phase="Active"} 1"#),
 ];
 
@@ -71,7 +71,7 @@ async fn scrape(cluster: &Cluster) -> kube::Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn describes_current_objects_and_fails_rather_than_omitting_any() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::start().etcd_api().await?;
     cluster.apply(MANIFEST).await?;
     let text = eventually("the metrics to describe the objects", || async {
         let text = scrape(&cluster).await?;
@@ -101,9 +101,8 @@ async fn describes_current_objects_and_fails_rather_than_omitting_any() -> Resul
 
     let success =
         vec![Op::Put(PutRequest::new("/coracle/registry/batch/cronjobs/default/corrupt", "garbage"))];
-    cluster.store()?.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+    cluster.store().await?.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
     let failed = scrape(&cluster).await;
     ensure!(matches!(&failed, Err(kube::Error::Api(status)) if status.code == 500), "{failed:?}");
-    cluster.stop().await;
     Ok(())
 }

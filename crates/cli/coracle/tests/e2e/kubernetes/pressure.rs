@@ -1,7 +1,5 @@
 //! Resource pressure: preemption, node-pressure eviction and node shutdown.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result, ensure};
 use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -54,9 +52,7 @@ async fn higher_priority_pod_preempts_another() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_pressure_is_reported_and_evicts_pod() -> Result<()> {
-    let short = "memory.available<1000Ti".parse::<coracle_kubelet::plan::eviction::Thresholds>();
-    let short = short.map_err(anyhow::Error::msg)?.0;
-    let cluster = Cluster::start().node(|node| node.eviction.thresholds = short).await?;
+    let cluster = Cluster::start().flag("--eviction-hard=memory.available<1000Ti").await?;
     let nodes: Api<Node> = Api::all(cluster.client());
     let tolerant = "  nodeName: node-1\n  tolerations: [{operator: Exists}]\n";
     cluster.apply(&pod("hungry", tolerant, "")).await?;
@@ -90,8 +86,7 @@ async fn memory_pressure_is_reported_and_evicts_pod() -> Result<()> {
 async fn pods_terminate_before_node_shutdown() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
-    let grace = Duration::from_secs(5);
-    let cluster = Cluster::start().data_dir(&data).node(|node| node.shutdown_grace = grace).await?;
+    let cluster = Cluster::start().data_dir(&data).flag("--shutdown-grace-period=5s").await?;
     cluster.apply(&pod("last", "", "")).await?;
     cluster.ready_pod("default", "last").await?;
     cluster.apply(&pod("waits", "", "").replace("samples/hello", "samples/nothing")).await?;

@@ -536,7 +536,7 @@ subjects: [{kind: ServiceAccount, name: ci, namespace: team}]
 async fn server_fetches_blobs_from_peer() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
     let (first, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
-    let second = ClusterRegistry { url: cluster.url_of(1).to_owned(), tls: first.tls.clone() };
+    let second = ClusterRegistry { url: cluster.url_of(1), tls: first.tls.clone() };
     let image = "coracle.local/app:v1";
     puller_of(&first)?.push_module(CLI.into(), image, &credentials, &Progress::default()).await?;
     let pulled = puller_of(&second)?;
@@ -625,7 +625,8 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn collects_unused_images_when_disk_is_full() -> Result<()> {
-    let cluster = Cluster::start().aggressive_image_gc().await?;
+    let always_full = ["--image-gc-high-threshold=0", "--image-gc-low-threshold=0"];
+    let cluster = Cluster::start().flags(&always_full).flag("--minimum-image-ttl-seconds=1").await?;
     let (own, credentials) = registry_of(&CurrentContext::read(&cluster.kubeconfig())?)?;
     let puller = puller_of(&own)?;
     for name in ["used", "idle"] {

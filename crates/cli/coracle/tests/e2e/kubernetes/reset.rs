@@ -29,7 +29,7 @@ async fn names(cluster: &Cluster, path: &str) -> Result<Vec<Value>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn namespace_reset_preserves_other_namespaces() -> Result<()> {
-    let cluster = Cluster::start().agents(0).fake_nodes(1, "{}")?.await?;
+    let cluster = Cluster::start().agents(0).fake_nodes(1, "{}").await?;
     let around = "apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: things.example.com}

@@ -135,10 +135,8 @@ async fn webhooks_authenticate_and_authorize() -> Result<()> {
     let may = kubeconfig("may")?;
     let cluster = Cluster::start()
         .agents(0)
-        .security(|security| {
-            security.authentication_token_webhook_config_file = Some(who);
-            security.authorization_webhook_config_file = Some(may);
-        })
+        .path_flag("--authentication-token-webhook-config-file", &who)
+        .path_flag("--authorization-webhook-config-file", &may)
         .await?;
     let base = format!("{}/api/v1/namespaces/default", server(&cluster)?);
     for (token, path, wanted) in [
@@ -218,7 +216,11 @@ type: kubernetes.io/service-account-token
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flagz_reports_always_allow() -> Result<()> {
-    let cluster = Cluster::start().agents(0).always_allow().await?;
+    // `coracle up` has no flag for the authorization mode.
+    let patch = json!({"kind": "ClusterConfiguration", "apiServer": {"extraArgs": {"authorization-mode": "AlwaysAllow"}}});
+    let config = json!({"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4", "kubeadmConfigPatches": [patch.to_string()]});
+    let builder = Cluster::start().file("kind.yaml", &config.to_string()).flag("--kind-config=kind.yaml");
+    let cluster = builder.omit("--servers").omit("--agents").await?;
     let flags = cluster.client().request_text(Request::get("/flagz").body(Vec::new())?).await?;
     ensure!(flags.contains("authorization-mode=[AlwaysAllow]"), "{flags}");
     cluster.stop().await;

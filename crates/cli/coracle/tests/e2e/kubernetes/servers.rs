@@ -37,7 +37,7 @@ async fn servers_in_endpoints(client: &Client, expected: usize) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_visible_on_all_servers() -> Result<()> {
-    let mut cluster = Cluster::start().servers(3).agents(0).await?;
+    let mut cluster = Cluster::start().separate().servers(3).agents(0).await?;
     let maps = |n: usize| Api::<ConfigMap>::default_namespaced(cluster.client_of(n));
     servers_in_endpoints(&cluster.client_of(1), 3).await?;
 
@@ -71,9 +71,9 @@ async fn writes_are_visible_on_all_servers() -> Result<()> {
     let refused = maps(2).replace("m0", &PostParams::default(), &with(old, "stale")).await;
     ensure!(matches!(&refused, Err(kube::Error::Api(status)) if status.code == 409), "{refused:?}");
 
-    ensure!(cluster.stop_server(1).await);
-    servers_in_endpoints(&cluster.client_of(1), 2).await?;
-    Api::<ConfigMap>::default_namespaced(cluster.client_of(1))
+    cluster.stop_machine("server-2");
+    servers_in_endpoints(&cluster.client_of(2), 2).await?;
+    Api::<ConfigMap>::default_namespaced(cluster.client_of(2))
         .create(&PostParams::default(), &map("after")?)
         .await?;
     cluster.stop().await;

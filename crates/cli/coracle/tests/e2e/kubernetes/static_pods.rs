@@ -33,7 +33,7 @@ async fn static_pod_runs_and_is_mirrored() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("web.yaml");
     std::fs::write(&file, manifest("one"))?;
-    let cluster = Cluster::start().node(|node| node.static_pods = Some(dir.path().to_owned())).await?;
+    let cluster = Cluster::start().path_flag("--pod-manifest-path", dir.path()).await?;
     let pods: Api<Pod> = Api::namespaced(cluster.client(), "kube-system");
     let first = cluster.ready_pod("kube-system", "web-node-1").await?;
     let owner = first.metadata.owner_references.as_ref().and_then(|all| all.first()).context("no owner")?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use coracle_store::{KeyRange, RangeRequest};
+use coracle_store::{KeyRange, Kv as _, RangeRequest};
 use coracle_testkit::eventually;
 use http::Request;
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
@@ -56,7 +56,7 @@ async fn outcome(cluster: &Cluster, name: &str, expected: &str) -> Result<String
 /// How many objects are stored as `v1`.
 async fn stored_as_v1(cluster: &Cluster) -> Result<usize> {
     let range = RangeRequest::new(KeyRange::prefix("/coracle/registry/example.com/tides/"));
-    let stored = cluster.store()?.range(range).await?.kvs;
+    let stored = cluster.store().await?.range(range).await?.kvs;
     let is_v1 = |value: &[u8]| {
         let text = String::from_utf8_lossy(value);
         text.split_once("example.com/").is_some_and(|(_, version)| version.starts_with("v1"))
@@ -72,7 +72,7 @@ async fn stored_versions(cluster: &Cluster) -> Result<Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rewrites_custom_resources_and_updates_stored_versions() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    let cluster = Cluster::start().agents(0).etcd_api().await?;
     define(&cluster, "v1").await?;
     eventually("the resource to be served", || create_tide(&cluster, "first")).await?;
     for n in 1..OBJECTS {

@@ -82,9 +82,7 @@ async fn gateway(cluster: &Cluster) -> Result<SocketAddr> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_and_certificates_stay_with_the_first_namespace() -> Result<()> {
-    let cluster = Cluster::start()
-        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(0), Some(0)))
-        .await?;
+    let cluster = Cluster::start().free_gateway_ports().await?;
     set_up(&cluster).await?;
     cluster.apply(&ingress("a", "own.test", "/")).await?;
     cluster.apply(&ingress("b", "shop.test", "/")).await?;
@@ -116,9 +114,8 @@ async fn hosts_and_certificates_stay_with_the_first_namespace() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_cannot_take_the_gateways_port() -> Result<()> {
     let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();
-    let cluster = Cluster::start()
-        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(port), Some(0)))
-        .await?;
+    let cluster =
+        Cluster::start().flags(&[&format!("--gateway-http-port={port}"), "--gateway-https-port=0"]).await?;
     set_up(&cluster).await?;
     // The gateway has not opened its port yet, as just after a restart.
     let spec = format!("{{type: LoadBalancer, ports: [{{port: {port}}}]}}");

@@ -13,7 +13,7 @@ use crate::kubernetes::conformance::{create, output, shell};
 /// The cases share one cluster, to compile the toolbox only once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_see_what_they_do_upstream() -> Result<()> {
-    let cluster = Cluster::start().node(|settings| settings.allow_host_network = true).await?;
+    let cluster = Cluster::start().flag("--allow-host-network").await?;
     tokens_belong_to_the_user_and_fs_group(&cluster).await?;
     sub_paths_belong_to_the_fs_group(&cluster).await?;
     hostname_override_replaces_the_subdomain(&cluster).await?;

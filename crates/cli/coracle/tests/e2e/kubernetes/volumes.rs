@@ -215,7 +215,7 @@ async fn host_path_requires_node_opt_in() -> Result<()> {
     ensure!(message.contains("--allow-host-path"), "{message}");
     closed.stop().await;
 
-    let cluster = Cluster::start().node(|node| node.allow_host_path = true).await?;
+    let cluster = Cluster::start().flag("--allow-host-path").await?;
     cluster.apply(&pod("direct", "'cat:/data/a'", &direct)).await?;
     ensure!(printed(&cluster, "direct").await? == "of the host");
     let volume = format!(

@@ -8,7 +8,7 @@ use coracle_test_support::isolated;
 use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
-use crate::harness::{Process, Testbed, coracle, coracle_binary, output, send_json, try_client_of};
+use crate::harness::{Cluster, Process, coracle, coracle_binary, output, send_json, try_client_of};
 
 /// Timeout for one API request, after which it is repeated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -17,14 +17,14 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Servers are numbered from 1; a fourth can join.
 pub(super) struct Trio {
     servers: [Option<Process>; 5],
-    bed: Testbed,
+    bed: Cluster,
     pub(super) token: String,
 }
 
 impl Trio {
     /// Reserves directories and addresses without starting a server.
     pub(super) fn empty() -> Self {
-        Self { servers: Default::default(), bed: Testbed::new(), token: String::new() }
+        Self { servers: Default::default(), bed: Cluster::machines(), token: String::new() }
     }
 
     pub(super) fn new() -> Result<Self> {
@@ -42,7 +42,7 @@ impl Trio {
     }
 
     pub(super) fn ip(&self, n: usize) -> String {
-        self.bed.ip(u8::try_from(n).unwrap())
+        self.bed.ip(&format!("m{n}"))
     }
 
     pub(super) fn data(&self, n: usize) -> PathBuf {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::harness::{
-    Process, Testbed, exponential_component, get_ok, output, peak_memory_mib, send_json, worker_of,
+    Cluster, Process, exponential_component, get_ok, output, peak_memory_mib, send_json, worker_of,
 };
 
 const NAMESPACE: &str = "/api/v1/namespaces/hostile";
@@ -37,13 +37,13 @@ const PODS: [(&str, &str, &str); 9] = [
 
 #[tokio::test]
 async fn application_is_unaffected_by_a_hostile_namespace() -> Result<()> {
-    let testbed = Testbed::new();
-    let _server = testbed.start_server();
-    load_images(&testbed)?;
+    let cluster = Cluster::machines();
+    let _server = cluster.launch_server(&[]);
+    load_images(&cluster)?;
     // 1,024 descriptors, and address space for about 100 instances.
     let limits = format!("-n 1024 && ulimit -v {}", (1_u64 << 39) / 1024);
-    let agent = Process::try_start(&mut testbed.limited_agent_command("node", 2, &limits))?;
-    let application = testbed.serve_hello("default").await?;
+    let agent = Process::try_start(&mut cluster.limited_agent_command("node", &limits))?;
+    let application = cluster.serve_hello("node", "default").await?;
     let agent_peak = || peak_memory_mib(agent.pid().as_raw_pid());
     // The application's worker shows what a worker needs without hostile pods.
     let baseline = agent_peak()? + peak_memory_mib(worker_of(&agent, "default")?)?;
@@ -56,7 +56,7 @@ async fn application_is_unaffected_by_a_hostile_namespace() -> Result<()> {
     };
     let outcome: Result<u64> = tokio::select! {
         lost = requests => lost,
-        done = attack_and_delete(&testbed, &agent) => done,
+        done = attack_and_delete(&cluster, &agent) => done,
     };
     let peak = outcome.with_context(|| agent.output())? + agent_peak()?;
     let allowed = OVERHEAD_MIB + PODS.len() as u64 * LIMIT_MIB * 5 / 4;
@@ -64,7 +64,7 @@ async fn application_is_unaffected_by_a_hostile_namespace() -> Result<()> {
     Ok(())
 }
 
-fn load_images(testbed: &Testbed) -> Result<()> {
+fn load_images(cluster: &Cluster) -> Result<()> {
     for (name, wasm) in [
         ("headers", wat::parse_str(include_str!("headers.wat"))?),
         ("batch", wat::parse_str(include_str!("batch.wat"))?),
@@ -73,10 +73,10 @@ fn load_images(testbed: &Testbed) -> Result<()> {
         ("connections", wat::parse_str(include_str!("connections.wat"))?),
         ("nesting", exponential_component()),
     ] {
-        let file = testbed.data("module.wasm");
+        let file = cluster.path("module.wasm");
         std::fs::write(&file, wasm)?;
         output(
-            &testbed.data("node"),
+            &cluster.data("node"),
             &["image", "load", &file.to_string_lossy(), &format!("hostile:{name}")],
         );
     }
@@ -84,35 +84,37 @@ fn load_images(testbed: &Testbed) -> Result<()> {
 }
 
 /// Returns the peak memory of the hostile namespace's worker in MiB.
-async fn attack_and_delete(testbed: &Testbed, agent: &Process) -> Result<u64> {
-    testbed.apply("{apiVersion: v1, kind: Namespace, metadata: {name: hostile}}").await?;
-    let flooded = testbed.serve_hello("hostile").await?;
+async fn attack_and_delete(cluster: &Cluster, agent: &Process) -> Result<u64> {
+    cluster.apply_eventually("{apiVersion: v1, kind: Namespace, metadata: {name: hostile}}").await?;
+    let flooded = cluster.serve_hello("node", "hostile").await?;
     let worker = worker_of(agent, "hostile")?;
     let mut idle = Vec::new();
     for _ in 0..IDLE_CONNECTIONS {
         idle.extend(TcpStream::connect(&flooded).await);
     }
-    let admin = testbed.admin().await;
+    let admin = cluster.client();
     objects::push_zstd_bomb(&admin).await?;
     for object in objects::expensive_objects() {
-        testbed.apply(&object.to_string()).await?;
+        cluster.apply_eventually(&object.to_string()).await?;
     }
     for (name, image, _) in PODS {
-        testbed.apply(&objects::pod(name, image).to_string()).await?;
+        cluster.apply_eventually(&objects::pod(name, image).to_string()).await?;
     }
     for (name, _, expected) in PODS {
         let has_reached = |pod: &Value| pod["status"]["containerStatuses"].to_string().contains(expected);
-        testbed.until(&format!("{NAMESPACE}/pods/{name}"), has_reached).await?;
+        cluster.until_object(&format!("{NAMESPACE}/pods/{name}"), has_reached).await?;
     }
     for expected in ["volumes exceed", "used up its share", "TooManyHosts"] {
-        testbed.until(&format!("{NAMESPACE}/events"), |events| events.to_string().contains(expected)).await?;
+        cluster
+            .until_object(&format!("{NAMESPACE}/events"), |events| events.to_string().contains(expected))
+            .await?;
     }
     let peak = peak_memory_mib(worker).context("a guest has crashed its worker")?;
 
     send_json(&admin, "DELETE", NAMESPACE, &Value::Null).await?;
     eventually("the namespace and its volumes to be deleted", || async {
         ensure!(send_json(&admin, "GET", NAMESPACE, &Value::Null).await?.0 == 404);
-        ensure!(std::fs::read_dir(testbed.data("node/node/kubelet/pods"))?.count() == 1);
+        ensure!(std::fs::read_dir(cluster.data("node").join("node/kubelet/pods"))?.count() == 1);
         Ok(peak)
     })
     .await

@@ -109,10 +109,10 @@ fn components_get_what_the_manifest_grants() {
         unexpected.filter(|(_, expected, response)| !response.starts_with(**expected)).collect();
     assert!(unexpected.is_empty(), "{unexpected:#?}");
 
-    assert_eq!(machine.run(&format!("curl -s -w '%{{http_code}}' {url}/private")), "404");
+    assert_eq!(machine.sh(&format!("curl -s -w '%{{http_code}}' {url}/private")), "404");
     let forged = format!("curl -s -H 'spin-path-match-id: 1' '{url}/async/?header,spin-path-match-id'");
-    assert_eq!(machine.run(&forged), "none");
-    let log = machine.run("kubectl logs -l app.kubernetes.io/name=shop --tail 100");
+    assert_eq!(machine.sh(&forged), "none");
+    let log = machine.sh("kubectl logs -l app.kubernetes.io/name=shop --tail 100");
     for expected in
         ["add \"http://127.0.0.1:8080\" to", "fermyon:spin/llm@2.0.0#infer, which Coracle does not"]
     {
@@ -133,7 +133,7 @@ fn components_get_what_the_manifest_grants() {
         ("-w ' %{redirect_url}' -d body", "/redirect", format!("body {url}/hello").as_str()),
         ("-w '%{http_code}' -X PURGE", "/redirect", "405"),
     ] {
-        assert_eq!(machine.run(&format!("curl -s {options} '{url}{path}'")), expected);
+        assert_eq!(machine.sh(&format!("curl -s {options} '{url}{path}'")), expected);
     }
     let message = failure(&data, &["deploy", &path("redirect.wasm")]);
     assert!(message.contains("deploy the module with a spin.toml"), "{message}");

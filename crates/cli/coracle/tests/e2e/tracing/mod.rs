@@ -66,10 +66,10 @@ async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
         fs::write(machine.path(name), content)?;
     }
     let stock = machine.deploy("coracle deploy stock.wasm");
-    machine.run("coracle image push till.wasm default/till:v1");
-    machine.apply(TILL);
-    machine.run("kubectl expose deployment till --port 80 --target-port 8080");
-    machine.run("kubectl create ingress till --rule 'till.localhost/*=till:80'");
+    machine.sh("coracle image push till.wasm default/till:v1");
+    machine.kubectl_apply(TILL);
+    machine.sh("kubectl expose deployment till --port 80 --target-port 8080");
+    machine.sh("kubectl create ingress till --rule 'till.localhost/*=till:80'");
     machine.wait_for_rollout("till");
     let till = stock.replace("stock", "till");
     let shop = machine.deploy("coracle deploy spin.toml");
@@ -77,29 +77,29 @@ async fn receiver_shows_complete_traces_and_pod_logs() -> Result<()> {
     // One instance handles several of these at a time, and each waits between its two calls.
     let requests =
         (1..=12).map(|trace| format!("{} &", curl(trace, &format!("{shop}/?delete,default,secret"))));
-    machine.run(&format!("{} wait", requests.collect::<String>()));
+    machine.sh(&format!("{} wait", requests.collect::<String>()));
     for trace in 1..=12 {
         let tree =
             "coracle-gateway: GET default/shop\n shop: GET\n  shop: delete default\n  shop: exists default\n";
         receiver.wait_for_trace(trace, |actual| actual.replace("  shop: instantiate\n", "") == tree).await?;
     }
 
-    machine.run("coracle deploy spin.toml --scale-to-zero 5s");
+    machine.sh("coracle deploy spin.toml --scale-to-zero 5s");
     eventually("the application to scale to zero", || async {
-        let pods = machine.run("kubectl get pods -l app.kubernetes.io/name=shop -o name");
+        let pods = machine.sh("kubectl get pods -l app.kubernetes.io/name=shop -o name");
         ensure!(pods.is_empty(), "{pods}");
         Ok(())
     })
     .await?;
     let url = format!("'{shop}/?fetch,http://stock/?get,default,secret'");
-    assert_eq!(machine.run(&guide(GUIDE)[1].replace("http://shop.localhost:8080/", &url)), "none");
+    assert_eq!(machine.sh(&guide(GUIDE)[1].replace("http://shop.localhost:8080/", &url)), "none");
     let page = fs::read_to_string(Path::new(env!("CORACLE_ROOT")).join("docs").join(GUIDE))?;
     let documented =
         page.split("```text\n").nth(1).and_then(|rest| rest.split("```").next()).context("no trace")?;
     // The guide indents by four spaces.
     receiver.wait_for_trace(GUIDE_TRACE, |actual| actual == documented.replace("    ", " ")).await?;
 
-    machine.run(&curl(20, &till));
+    machine.sh(&curl(20, &till));
     let tree = "coracle-gateway: GET default/till (failed)\n payments: GET (failed)\n  payments: checkout\n   \
                 payments: exists default\n  payments: instantiate\n  payments: exists default\n";
     receiver.wait_for_trace(20, |actual| actual == tree).await?;
@@ -144,11 +144,11 @@ async fn stalled_collector_does_not_block_pods() -> Result<()> {
     let Some(machine) = Cluster::local(&[], &env) else { return Ok(()) };
     fs::write(machine.path("web.wasm"), GUEST_P2)?;
     let url = machine.deploy("coracle deploy web.wasm");
-    assert_eq!(machine.run(&format!("curl -s -m 120 '{url}/?log,line-[1-20]'")), "logged".repeat(20));
-    assert_eq!(machine.run("kubectl logs deployment/web").matches("guest: line-").count(), 20);
+    assert_eq!(machine.sh(&format!("curl -s -m 120 '{url}/?log,line-[1-20]'")), "logged".repeat(20));
+    assert_eq!(machine.sh("kubectl logs deployment/web").matches("guest: line-").count(), 20);
     eventually("exported spans and no dropped logs", || async {
         ensure!(machine.get(&url) == "ok");
-        let metrics = machine.run(&guide(GUIDE)[3]);
+        let metrics = machine.sh(&guide(GUIDE)[3]);
         let value = |series: &str| -> Option<u32> {
             metrics.split(series).nth(1)?.lines().next()?.trim().parse().ok()
         };

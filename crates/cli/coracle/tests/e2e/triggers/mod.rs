@@ -23,7 +23,7 @@ async fn failed_message_is_retried_and_reaches_the_next_release() {
     broker.address.set_ip(Ipv4Addr::LOCALHOST.into());
     let port = broker.address.port();
     let Some(machine) = Cluster::local(&[&format!("--expose-host-ports={port}")], &[]) else { return };
-    machine.run("mosquitto_passwd -c -b users alarms PASSWORD");
+    machine.sh("mosquitto_passwd -c -b users alarms PASSWORD");
     broker.start(&format!("password_file {}", machine.path("users").display())).await;
 
     let handler = typed_module(include_str!("handler.wat"), include_str!("handler.wit"));
@@ -34,11 +34,11 @@ async fn failed_message_is_retried_and_reaches_the_next_release() {
         .replace("mqtts://broker.example.com", &format!("mqtt://host.coracle.internal:{port}"))
         .replace("0 */5", "* *");
     machine.write("spin.toml", &format!("{manifest}environment.FAIL = '1'"));
-    let printed = machine.run(&guide("guides/applications/triggers.md")[0]);
+    let printed = machine.sh(&guide("guides/applications/triggers.md")[0]);
     assert!(printed.contains("alarms is running as a worker"), "{printed}");
     machine.until(LOGS, "subscribed to MQTT topic").await;
     let publish = format!("mosquitto_pub -h 127.0.0.1 -p {port} -u alarms -P PASSWORD -t sensors/a -q 1");
-    machine.run(&format!("{publish} -m first; {publish} -m second"));
+    machine.sh(&format!("{publish} -m first; {publish} -m second"));
     machine.until(&format!("{LOGS} | grep -o 'MQTT message: .*'"), "first\nMQTT message: first").await;
     machine.until(LOGS, "tick").await;
 
@@ -47,10 +47,10 @@ async fn failed_message_is_retried_and_reaches_the_next_release() {
     machine.until(&format!("{LOGS} | grep ^handled"), "handled first\nhandled second").await;
     machine.until(&format!("curl -s '{url}/web?env,ROLE'"), "web").await;
     // Mosquitto sends at most 20 unacknowledged messages.
-    machine.run(&format!("seq 30 | {publish} -l"));
+    machine.sh(&format!("seq 30 | {publish} -l"));
     machine.until(LOGS, "handled 30").await;
 
-    let error = machine.try_run("coracle deploy spin.toml --scale-to-zero 1m").unwrap_err();
+    let error = machine.try_sh("coracle deploy spin.toml --scale-to-zero 1m").unwrap_err();
     assert!(format!("{error:#}").contains("need a running pod"), "{error:#}");
 }
 
@@ -81,19 +81,19 @@ async fn message_that_always_traps_is_set_aside_and_reported() {
         ),
     );
     machine.write("runtime-config.toml", "mqtt_set_aside.attempts = 3");
-    machine.run("kubectl create secret generic settings --from-file runtime-config.toml");
+    machine.sh("kubectl create secret generic settings --from-file runtime-config.toml");
     // Without a volume, the message goes to a key-value store.
     for flags in ["", "--volume 10Mi"] {
         machine
-            .run(&format!("coracle deploy spin.toml --runtime-config settings --health-timeout 1s {flags}"));
+            .sh(&format!("coracle deploy spin.toml --runtime-config settings --health-timeout 1s {flags}"));
         machine.until("kubectl get pods --no-headers | wc -l | sed 's/.*/pods=&./'", "pods=1.").await;
         machine.until(LOGS, "subscribed to MQTT topic").await;
         machine
-            .run(&format!("printf 'poison\\nnext\\n' | mosquitto_pub -h 127.0.0.1 -p {port} -t in -q 1 -l"));
+            .sh(&format!("printf 'poison\\nnext\\n' | mosquitto_pub -h 127.0.0.1 -p {port} -t in -q 1 -l"));
         machine.until(LOGS, "handled next").await;
 
         let list = "kubectl exec deploy/alarms -- coracle:set-aside";
-        let printed: serde_json::Value = serde_json::from_str(&machine.run(list)).unwrap();
+        let printed: serde_json::Value = serde_json::from_str(&machine.sh(list)).unwrap();
         assert_eq!(printed["payload"], "poison");
 
         let metrics = "kubectl get --raw /api/v1/nodes/node-1/proxy/metrics/cadvisor | sed 's/{.*}//'";
@@ -103,8 +103,8 @@ async fn message_that_always_traps_is_set_aside_and_reported() {
             machine.until("coracle app status alarms", "messages set aside: 1; handler failures: 3").await;
         }
 
-        machine.run(&format!("{list} --delete {}", printed["id"].as_str().unwrap()));
-        assert_eq!(machine.run(list), "");
+        machine.sh(&format!("{list} --delete {}", printed["id"].as_str().unwrap()));
+        assert_eq!(machine.sh(list), "");
     }
 }
 
@@ -123,7 +123,7 @@ async fn cron_trigger_runs_once_for_the_application_or_for_each_node() {
         .replace(print, &format!("{round} {} {} {print}", letter(34, 4), letter(35, 0)));
     fs::write(machine.path("handler.wasm"), typed_module(&handler, include_str!("handler.wit"))).unwrap();
 
-    machine.run("kubectl label nodes --all cron=yes");
+    machine.sh("kubectl label nodes --all cron=yes");
     for (name, flags) in [("once", "--replicas 4"), ("everywhere", "--each-node cron=yes")] {
         machine.write(
             "spin.toml",
@@ -134,17 +134,17 @@ async fn cron_trigger_runs_once_for_the_application_or_for_each_node() {
              component.c.source = 'handler.wasm'"
             ),
         );
-        machine.run(&format!("coracle deploy spin.toml --health-timeout 1s {flags}"));
+        machine.sh(&format!("coracle deploy spin.toml --health-timeout 1s {flags}"));
     }
     let nodes = "kubectl get pods -l app.kubernetes.io/name=once -o jsonpath='{..nodeName}'";
-    let nodes = machine.run(nodes);
+    let nodes = machine.sh(nodes);
     assert!(nodes.contains("node-1") && nodes.contains("node-2"), "{nodes}");
 
     let runs =
         |name: &str| format!("kubectl logs -l app.kubernetes.io/name={name} --tail -1 | grep ^ti | sort");
     machine.until(&format!("{} | uniq -d | sed s/.*/twice/", runs("everywhere")), "twice").await;
     machine.until(&format!("{} | uniq | sed -n 4s/.*/enough/p", runs("once")), "enough").await;
-    let counts = machine.run(&format!("{} | uniq -c", runs("once")));
+    let counts = machine.sh(&format!("{} | uniq -c", runs("once")));
     let repeated = counts.lines().filter(|line| !line.trim_start().starts_with("1 ")).count();
     // On a busy machine, a handler can start so late that it prints the time of the next run.
     assert!(repeated * 2 < counts.lines().count(), "{counts}");
@@ -170,10 +170,10 @@ async fn release_fails_only_if_its_handlers_fail() {
             ),
         );
         fs::write(machine.path("handler.wasm"), typed_module(handler, include_str!("handler.wit"))).unwrap();
-        let deployed = machine.try_run("coracle deploy spin.toml --health-timeout 5s");
+        let deployed = machine.try_sh("coracle deploy spin.toml --health-timeout 5s");
         let Some(expected) = expected else {
             assert!(deployed.unwrap_err().to_string().contains("release 1 failed"));
-            let reason = machine.run(&format!("kubectl get release {name}-1 -o jsonpath={{.status.reason}}"));
+            let reason = machine.sh(&format!("kubectl get release {name}-1 -o jsonpath={{.status.reason}}"));
             assert_eq!(reason, "TriggersFailing");
             continue;
         };
@@ -184,6 +184,6 @@ async fn release_fails_only_if_its_handlers_fail() {
         let report =
             format!("kubectl get {pods} -o jsonpath='{{{condition}.status}} {{{condition}.reason}}'");
         machine.until(&report, expected).await;
-        machine.run(&format!("kubectl wait {pods} --for condition=Ready --timeout 0"));
+        machine.sh(&format!("kubectl wait {pods} --for condition=Ready --timeout 0"));
     }
 }

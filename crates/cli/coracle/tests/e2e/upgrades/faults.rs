@@ -11,7 +11,7 @@ use coracle_util::datadir::FORMAT;
 use coracle_util::disk_reserve::Unreserved;
 
 use super::{Signer, UPGRADES, exec_coracle, reports, upgrade, version};
-use crate::harness::{Process, Testbed, failure, output};
+use crate::harness::{Cluster, Process, failure, output};
 
 #[tokio::test]
 async fn a_node_without_space_delays_no_other_and_upgrades_later() -> Result<()> {
@@ -22,38 +22,38 @@ async fn a_node_without_space_delays_no_other_and_upgrades_later() -> Result<()>
         skip("unshare", "this user cannot create mount namespaces");
         return Ok(());
     }
-    let testbed = Testbed::new();
-    let signer = Signer::new(testbed.data("signer"))?;
-    ["server", "a", "b"].into_iter().try_for_each(|name| signer.install_public_key(&testbed.data(name)))?;
-    let _server = testbed.start_server();
-    let token = testbed.token();
-    let _b = testbed.start_agent("b", 2, &token, &[]);
+    let cluster = Cluster::machines();
+    let signer = Signer::new(cluster.path("signer"))?;
+    ["server-1", "a", "b"].into_iter().try_for_each(|name| signer.install_public_key(&cluster.data(name)))?;
+    let _server = cluster.launch_server(&[]);
+    let token = cluster.token();
+    let _b = cluster.launch_agent("b", &token, &[]);
 
-    let agent = testbed.agent_command("a", 1);
+    let agent = cluster.agent_command("a", &[]);
     let mut small = isolated(unshare);
     let mount = r#"mount -t tmpfs -o size=32m,mode=700 none "$CORACLE_DATA_DIR" && exec "$@""#;
     small.args(["-Urm", "sh", "-c", mount, "sh"]).arg(agent.get_program()).args(agent.get_args());
     small.envs(agent.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    let a = Process::start(small.args(["--server", &testbed.url(), "--token", &token]));
+    let a = Process::start(small.args(["--server", &cluster.url(), "--token", &token]));
     let disk =
-        PathBuf::from(format!("/proc/{}/root{}", a.pid().as_raw_nonzero(), testbed.data("a").display()));
+        PathBuf::from(format!("/proc/{}/root{}", a.pid().as_raw_nonzero(), cluster.data("a").display()));
     signer.install_public_key(&disk)?;
-    for machine in ["server-m", "node-a", "node-b"] {
-        reports(&testbed, machine, "Idle").await?;
+    for machine in ["server-server-1", "node-a", "node-b"] {
+        reports(&cluster, machine, "Idle").await?;
     }
 
     // The tarball fits, but the binary would use the reserve.
     let new = version(1);
     let release = signer.release(&new, FORMAT, &format!("{}\n{}", exec_coracle(), "#".repeat(4 << 20)))?;
     fill(&disk, "filler", 2 << 20)?;
-    let printed = output(&testbed.data("server"), &upgrade(&["--from", &release]));
+    let printed = output(&cluster.data("server-1"), &upgrade(&["--from", &release]));
     ensure!(printed.contains(&format!("node/b runs {new}")), "{printed}");
     ensure!(printed.contains("node/a will be updated when its disk allows it"), "{printed}");
     ensure!(fs::read_dir(disk.join("releases"))?.count() == 0);
 
     fs::remove_file(disk.join("filler"))?;
-    testbed.until(UPGRADES, |list| list["items"][0]["status"]["phase"] == "Complete").await?;
-    ensure!(reports(&testbed, "node-a", "Done").await?["status"]["version"] == new);
+    cluster.until_object(UPGRADES, |list| list["items"][0]["status"]["phase"] == "Complete").await?;
+    ensure!(reports(&cluster, "node-a", "Done").await?["status"]["version"] == new);
 
     // This release is small, but needs a backup of data that does not fit twice.
     fs::write(disk.join("images/ballast"), vec![0; 4 << 20])?;
@@ -75,37 +75,37 @@ fn fill(disk: &Path, name: &str, left: u64) -> Result<()> {
 #[tokio::test]
 async fn the_current_version_starts_with_a_corrupt_or_unwritable_state() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
-    let testbed = Testbed::new();
-    let signer = Signer::new(testbed.data("signer"))?;
-    let data = testbed.data("server");
+    let cluster = Cluster::machines();
+    let signer = Signer::new(cluster.path("signer"))?;
+    let data = cluster.data("server-1");
     let releases = data.join("releases");
     signer.install_public_key(&data)?;
-    let server = testbed.start_server();
-    reports(&testbed, "server-m", "Idle").await?;
+    let server = cluster.launch_server(&[]);
+    reports(&cluster, "server-server-1", "Idle").await?;
     let new = version(1);
     output(&data, &upgrade(&["--local", "--from", &signer.release(&new, FORMAT, &exec_coracle())?]));
     ensure!(server.stop().success());
 
     // The staged release cannot be tried, and the corrupt file cannot be replaced.
-    let untried = signer.release(&new, FORMAT, &format!("touch '{}'", testbed.data("tried").display()))?;
+    let untried = signer.release(&new, FORMAT, &format!("touch '{}'", cluster.path("tried").display()))?;
     output(&data, &upgrade(&["--local", "--from", &untried]));
     fs::write(releases.join("state.json"), "{}")?;
     fs::set_permissions(&releases, Permissions::from_mode(0o500))?;
-    let server = testbed.start_server();
+    let server = cluster.launch_server(&[]);
     let reports_corruption = async |version: &str, text: &str| {
         let is_reported = |object: &serde_json::Value| {
             let status = &object["status"];
             status["version"] == version
                 && status["warning"].as_str().is_some_and(|warning| warning.contains(text))
         };
-        testbed.until(&format!("{}/server-m", super::MACHINES), is_reported).await
+        cluster.until_object(&format!("{}/server-server-1", super::MACHINES), is_reported).await
     };
     let reported = reports_corruption(&new, "recovered it from the other copy").await;
     fs::set_permissions(&releases, Permissions::from_mode(0o700))?;
     reported?;
-    ensure!(!testbed.data("tried").exists() && server.stop().success());
+    ensure!(!cluster.path("tried").exists() && server.stop().success());
 
     fs::write(releases.join("state-copy.json"), "")?;
-    let _server = testbed.start_server();
+    let _server = cluster.launch_server(&[]);
     reports_corruption(&version(0), "returning to the installed binary").await.map(drop)
 }

@@ -6,27 +6,27 @@ use coracle_testkit::eventually;
 use coracle_util::datadir::{self, FORMAT};
 
 use super::{Signer, exec_coracle, reports, upgrade, version};
-use crate::harness::{Testbed, failure, output};
+use crate::harness::{Cluster, failure, output};
 
 #[tokio::test]
 async fn directory_is_committed_only_after_the_trial() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
-    let testbed = Testbed::new();
-    let signer = Signer::new(testbed.data("signer"))?;
-    let data = testbed.data("server");
+    let cluster = Cluster::machines();
+    let signer = Signer::new(cluster.path("signer"))?;
+    let data = cluster.data("server-1");
     signer.install_public_key(&data)?;
-    testbed.start_server().stop();
+    cluster.launch_server(&[]).stop();
     datadir::set_format(&data, FORMAT - 1)?;
     let release = signer.release(&version(1), FORMAT, &exec_coracle())?;
 
     output(&data, &upgrade(&["--local", "--from", &release, "--min-ready=10m", "--timeout=20m"]));
-    let server = testbed.start_server();
-    reports(&testbed, "server-m", "Trying").await?;
+    let server = cluster.launch_server(&[]);
+    reports(&cluster, "server-server-1", "Trying").await?;
     server.stop();
     ensure!(datadir::is_readable_by(&data, FORMAT - 1));
 
     // The installed binary takes over, and has no trial to pass.
-    let _server = testbed.start_server();
+    let _server = cluster.launch_server(&[]);
     let printed = failure(&data, &upgrade(&["--local", "--rollback", &version(0), "--restore-data"]));
     ensure!(printed.contains("is the installed binary"), "{printed}");
     eventually("the directory to be committed", || async {

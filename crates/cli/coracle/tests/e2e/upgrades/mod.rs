@@ -17,7 +17,7 @@ use coracle_testkit::eventually;
 use coracle_util::datadir::FORMAT;
 use serde_json::Value;
 
-use crate::harness::{Process, Testbed, coracle, coracle_binary, failure, get_ok, output};
+use crate::harness::{Cluster, Process, coracle, coracle_binary, failure, get_ok, output};
 
 const MACHINES: &str = "/apis/upgrade.coracle.dev/v1alpha1/machineupgrades";
 const UPGRADES: &str = "/apis/upgrade.coracle.dev/v1alpha1/upgrades";
@@ -93,28 +93,28 @@ fn upgrade<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// Waits until a machine, such as `node-a`, reports `phase`. Returns its MachineUpgrade.
-async fn reports(testbed: &Testbed, machine: &str, phase: &str) -> Result<Value> {
-    testbed.until(&format!("{MACHINES}/{machine}"), |object| object["status"]["phase"] == phase).await
+async fn reports(cluster: &Cluster, machine: &str, phase: &str) -> Result<Value> {
+    cluster.until_object(&format!("{MACHINES}/{machine}"), |object| object["status"]["phase"] == phase).await
 }
 
 #[tokio::test]
 async fn up_is_upgraded_with_its_node() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
-    let testbed = Testbed::new();
-    let signer = Signer::new(testbed.data("signer"))?;
-    let data = testbed.data("server");
+    let cluster = Cluster::machines();
+    let signer = Signer::new(cluster.path("signer"))?;
+    let data = cluster.data("server-1");
     signer.install_public_key(&data)?;
-    let address = testbed.ip(0);
+    let address = cluster.ip("server-1");
     let _up = Process::start(&mut coracle(
         &data,
-        &["up", "--name=m", "--bind-address", &address, "--node-ip", &address],
+        &["up", "--name=server-1", "--bind-address", &address, "--node-ip", &address],
     ));
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: web},
         spec: {containers: [{name: c, image: coracle.local/samples/hello,
             readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}";
-    testbed.apply(pod).await?;
-    testbed.ready(POD).await?;
-    reports(&testbed, "server-m", "Idle").await?;
+    cluster.apply_eventually(pod).await?;
+    cluster.ready(POD).await?;
+    reports(&cluster, "server-server-1", "Idle").await?;
     let new = version(1);
 
     // Under this release, the server works but the pod is never ready.
@@ -123,58 +123,61 @@ async fn up_is_upgraded_with_its_node() -> Result<()> {
     ensure!(printed.contains("was rolled back") && printed.contains("is no longer ready"), "{printed}");
 
     let good = signer.release(&new, FORMAT, &exec_coracle())?;
-    ensure!(output(&data, &upgrade(&["--from", &good])) == format!("server/m runs {new}"));
+    ensure!(output(&data, &upgrade(&["--from", &good])) == format!("server/server-1 runs {new}"));
     Ok(())
 }
 
 #[tokio::test]
 async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
-    let testbed = Testbed::new();
-    let signer = Signer::new(testbed.data("signer"))?;
-    let data = testbed.data("server");
-    ["server", "a", "b"].into_iter().try_for_each(|name| signer.install_public_key(&testbed.data(name)))?;
-    let _server = testbed.start_server();
-    let token = testbed.token();
-    let _a = testbed.start_agent("a", 1, &token, &[]);
-    let b = testbed.start_agent("b", 2, &token, &[]);
+    let cluster = Cluster::machines();
+    let signer = Signer::new(cluster.path("signer"))?;
+    let data = cluster.data("server-1");
+    ["server-1", "a", "b"].into_iter().try_for_each(|name| signer.install_public_key(&cluster.data(name)))?;
+    let _server = cluster.launch_server(&[]);
+    let token = cluster.token();
+    let _a = cluster.launch_agent("a", &token, &[]);
+    let b = cluster.launch_agent("b", &token, &[]);
     for node in ["a", "b"] {
-        testbed.ready(&format!("/api/v1/nodes/{node}")).await?;
-        reports(&testbed, &format!("node-{node}"), "Idle").await?;
+        cluster.ready(&format!("/api/v1/nodes/{node}")).await?;
+        reports(&cluster, &format!("node-{node}"), "Idle").await?;
     }
-    reports(&testbed, "server-m", "Idle").await?;
+    reports(&cluster, "server-server-1", "Idle").await?;
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: web},
         spec: {nodeName: a, containers: [{name: c, image: coracle.local/samples/hello,
             ports: [{containerPort: 8080, hostPort: 18080}], readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}";
-    testbed.apply(pod).await?;
-    let pod = testbed.ready(POD).await?;
+    cluster.apply_eventually(pod).await?;
+    let pod = cluster.ready(POD).await?;
     let old = version(0);
     let new = version(1);
 
-    let forged = Signer::new(testbed.data("forger"))?.release(&new, FORMAT, &exec_coracle())?;
+    let forged = Signer::new(cluster.path("forger"))?.release(&new, FORMAT, &exec_coracle())?;
     let printed = failure(&data, &upgrade(&["--from", &forged]));
-    ensure!(printed.contains("server/m: SHA256SUMS is not signed by a key"), "{printed}");
+    ensure!(printed.contains("server/server-1: SHA256SUMS is not signed by a key"), "{printed}");
     let good = signer.release(
         &new,
         FORMAT,
-        &format!("echo $1 >> {}/started; {}", testbed.dir.path().display(), exec_coracle()),
+        &format!("echo $1 >> {}/started; {}", cluster.shell.home.display(), exec_coracle()),
     )?;
     ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("servers first"));
-    ensure!(output(&data, &upgrade(&["--from", &good, "--servers-only"])) == format!("server/m runs {new}"));
+    ensure!(
+        output(&data, &upgrade(&["--from", &good, "--servers-only"]))
+            == format!("server/server-1 runs {new}")
+    );
 
     // The first node rolls back automatically, and the second is never upgraded.
     let printed =
         failure(&data, &upgrade(&["--from", &signer.release(&new, FORMAT, "exit 3")?, "--nodes-only"]));
     ensure!(printed.contains(&format!("node/a: {new} failed and was rolled back to {old}")), "{printed}");
-    ensure!(!testbed.data("b").join("releases").exists());
+    ensure!(!cluster.data("b").join("releases").exists());
 
     // Under this release, the agent works but the pod is never ready.
-    let address = format!("{}:18080", testbed.ip(1));
+    let address = format!("{}:18080", cluster.ip("a"));
     eventually("the pod to respond", || get_ok(&address)).await?;
     let broken = signer.release(&new, FORMAT, &format!("ulimit -v 3000000; {}", exec_coracle()))?;
     let printed = failure(&data, &upgrade(&["--from", &broken, "--nodes-only", "--timeout=15s"]));
     ensure!(printed.contains("pod default/web is no longer ready"), "{printed}");
-    ensure!(!testbed.data("b").join("releases").exists());
+    ensure!(!cluster.data("b").join("releases").exists());
 
     // A node that does not respond delays no other node, and never installs a release that is withdrawn meanwhile.
     drop(b);
@@ -183,17 +186,20 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
             .contains("updated later")
     );
     output(&data, &upgrade(&["--rollback", &new, "--nodes-only"]));
-    let b = testbed.start_agent("b", 2, &token, &[]);
-    ensure!(reports(&testbed, "node-b", "Idle").await?["spec"]["order"].is_null());
-    ensure!(fs::read_to_string(testbed.data("started"))? == "server\n");
+    let b = cluster.launch_agent("b", &token, &[]);
+    ensure!(reports(&cluster, "node-b", "Idle").await?["spec"]["order"].is_null());
+    ensure!(fs::read_to_string(cluster.path("started"))? == "server\n");
 
-    testbed.ready("/api/v1/nodes/a").await?;
+    cluster.ready("/api/v1/nodes/a").await?;
     let printed = output(&data, &upgrade(&["--from", &good]));
-    ensure!(printed == format!("server/m runs {new}\nnode/a runs {new}\nnode/b runs {new}"), "{printed}");
+    ensure!(
+        printed == format!("server/server-1 runs {new}\nnode/a runs {new}\nnode/b runs {new}"),
+        "{printed}"
+    );
     // The installed binary also launches the release after a reboot.
     drop(b);
-    let _b = testbed.start_agent("b", 2, &token, &[]);
-    ensure!(fs::read_to_string(testbed.data("started"))? == "server\nagent\nagent\nagent\n");
+    let _b = cluster.launch_agent("b", &token, &[]);
+    ensure!(fs::read_to_string(cluster.path("started"))? == "server\nagent\nagent\nagent\n");
 
     let printed = output(&data, &upgrade(&["--rollback", &new, "--nodes", "a", "--nodes-only"]));
     ensure!(printed == format!("node/a runs {old}"), "{printed}");
@@ -204,17 +210,17 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
             && container["restartCount"] != 0
             && container["ready"] == true
     };
-    testbed.until(POD, is_back).await.map(drop)
+    cluster.until_object(POD, is_back).await.map(drop)
 }
 
 #[tokio::test]
 async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
-    let testbed = Testbed::new();
-    let signer = Signer::new(testbed.data("signer"))?;
-    let data = testbed.data("server");
-    let _server = testbed.start_server();
-    testbed.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: kept}}").await?;
+    let cluster = Cluster::machines();
+    let signer = Signer::new(cluster.path("signer"))?;
+    let data = cluster.data("server-1");
+    let _server = cluster.launch_server(&[]);
+    cluster.apply_eventually("{apiVersion: v1, kind: ConfigMap, metadata: {name: kept}}").await?;
     let old = version(0);
     let new = version(1);
     let rejection = |release: &str, more: &[&str]| {
@@ -247,14 +253,14 @@ async fn standalone_machine_upgrades_from_file_and_restores_data() -> Result<()>
         "{printed}"
     );
     let kept = "/api/v1/namespaces/default/configmaps/kept";
-    testbed.until(kept, |_| true).await?;
+    cluster.until_object(kept, |_| true).await?;
 
     ensure!(output(&data, &upgrade(&["--local", "--from", &good])) == format!("this machine runs {new}"));
     fs::write(data.join("VERSION"), converted)?;
-    testbed.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: lost}}").await?;
+    cluster.apply_eventually("{apiVersion: v1, kind: ConfigMap, metadata: {name: lost}}").await?;
     ensure!(failure(&data, &upgrade(&["--local", "--rollback", &new])).contains("--restore-data"));
     let printed = output(&data, &upgrade(&["--local", "--rollback", &new, "--restore-data"]));
     ensure!(printed == format!("this machine runs {old}"), "{printed}");
     let is_unchanged = |list: &Value| list.to_string().contains("kept") && !list.to_string().contains("lost");
-    testbed.until("/api/v1/namespaces/default/configmaps", is_unchanged).await.map(drop)
+    cluster.until_object("/api/v1/namespaces/default/configmaps", is_unchanged).await.map(drop)
 }

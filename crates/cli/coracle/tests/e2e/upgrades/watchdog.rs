@@ -11,7 +11,7 @@ use coracle_util::datadir::FORMAT;
 use rustix::process::Signal;
 
 use super::{Signer, exec_coracle, reports, upgrade, version};
-use crate::harness::{Process, TIMEOUT, Testbed, output};
+use crate::harness::{Cluster, Process, TIMEOUT, output};
 
 /// A healthy agent sends a notification every 50 ms.
 const WATCHDOG_USEC: &str = "300000";
@@ -19,28 +19,28 @@ const WATCHDOG_USEC: &str = "300000";
 #[tokio::test]
 async fn an_agent_notifies_the_watchdog_unless_it_hangs() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
-    let testbed = Testbed::new();
-    let signer = Signer::new(testbed.data("signer"))?;
-    let data = testbed.data("a");
+    let cluster = Cluster::machines();
+    let signer = Signer::new(cluster.path("signer"))?;
+    let data = cluster.data("a");
     signer.install_public_key(&data)?;
-    let server = testbed.start_server();
-    let token = testbed.token();
-    let manager = UnixDatagram::bind(testbed.data("notify"))?;
+    let server = cluster.launch_server(&[]);
+    let token = cluster.token();
+    let manager = UnixDatagram::bind(cluster.path("notify"))?;
 
     // It waits for a server that does not respond.
     server.signal(Signal::STOP);
-    let agent = testbed.agent_command("a", 1);
+    let agent = cluster.agent_command("a", &[]);
     let mut service = isolated("sh");
     service
         .args(["-c", r#"WATCHDOG_PID=$$ exec "$@""#, "sh"])
         .arg(agent.get_program())
         .args(agent.get_args());
     service.envs(agent.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    service.env("NOTIFY_SOCKET", testbed.data("notify")).env("WATCHDOG_USEC", WATCHDOG_USEC);
-    let agent = Process::spawn(service.args(["--server", &testbed.url(), "--token", &token]));
+    service.env("NOTIFY_SOCKET", cluster.path("notify")).env("WATCHDOG_USEC", WATCHDOG_USEC);
+    let agent = Process::spawn(service.args(["--server", &cluster.url(), "--token", &token]));
     keeps_notifying(&manager)?;
     server.signal(Signal::CONT);
-    reports(&testbed, "node-a", "Idle").await?;
+    reports(&cluster, "node-a", "Idle").await?;
 
     // It is offline, and then a child of the launcher.
     drop(server);

@@ -14,7 +14,7 @@ const REQUESTS: &str = "/apis/certificates.k8s.io/v1/namespaces/default/podcerti
 
 /// A cluster with the pod `p`, its node's user name, and a valid request for it, apart from the key.
 async fn start() -> Result<(Cluster, String, Value)> {
-    let cluster = Cluster::start().agents(0).fake_nodes(1, "{}")?.await?;
+    let cluster = Cluster::start().agents(0).fake_nodes(1, "{}").await?;
     cluster.apply(&pod("p", &json!([]))).await?;
     let Pod { metadata, spec, .. } = cluster.ready_pod("default", "p").await?;
     let name = spec.and_then(|spec| spec.node_name).context("no node")?;
