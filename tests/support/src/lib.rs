@@ -15,5 +15,5 @@ mod skip;
 pub use cache::{CODE_CACHE_VARIABLE, cache_variables, code_cache_dir, external_binary, home_variables};
 pub use go::Go;
 pub use mosquitto::Mosquitto;
-pub use output::{Logs, captured, isolated};
+pub use output::{captured, isolated};
 pub use skip::{python_client, skip, tool};

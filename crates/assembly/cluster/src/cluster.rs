@@ -186,15 +186,6 @@ impl Cluster {
         &self.servers
     }
 
-    /// Stops the server at `index`. Returns `false` if `index` is 0 or out of range.
-    pub async fn stop_server(&mut self, index: usize) -> bool {
-        if index == 0 || index >= self.servers.len() {
-            return false;
-        }
-        self.servers.remove(index).stop(stop_deadline()).await;
-        true
-    }
-
     /// An in-process client with administrator permissions.
     #[must_use]
     pub fn admin_client(&self) -> kube::Client {
@@ -247,15 +238,6 @@ impl Cluster {
     #[must_use]
     pub fn proxy_url(&self) -> Option<&ProxyUrl> {
         self.host_proxy.as_ref().map(host_proxy::Handle::url)
-    }
-
-    /// Imports a module or component under a name that every node can run.
-    ///
-    /// # Errors
-    /// If the bytes are not WebAssembly, the reference is malformed, or the write fails.
-    pub fn load_image(&self, wasm: &[u8], reference: &str) -> Result<()> {
-        self.images.load_module(wasm.to_vec().into(), reference)?;
-        Ok(())
     }
 
     /// The absolute path of the directory with compiled code, if the cluster caches any.

@@ -19,12 +19,6 @@ pub struct Datastore {
 }
 
 impl Datastore {
-    /// An etcd without TLS.
-    #[must_use]
-    pub fn plain(endpoints: Vec<String>) -> Self {
-        Self { endpoints, ca_file: None, cert_file: None, key_file: None }
-    }
-
     pub(crate) fn config(&self) -> Result<ExternalConfig> {
         Ok(ExternalConfig {
             ca_pem: read("--datastore-cafile", self.ca_file.as_deref())?,
