@@ -1,4 +1,5 @@
-//! Style checks that no lint covers: module docs, file length, hints, doctests, purity and the use of `kube::Api`.
+//! Style checks that no lint covers: module docs, file length, hints, doctests, purity, the use of `kube::Api`,
+//! and the comments that link tests to the threat model.
 
 use std::path::{Path, PathBuf};
 
@@ -7,8 +8,11 @@ use anyhow::{Context as _, Result, bail};
 /// Maximum lines per source file, excluding tests (see `docs/contributing/code-style.md`).
 const FILE_LINES_MAX: usize = 800;
 
-/// The document that names a test, as `module::function`, for each of its guarantees.
+/// The document whose resources and guarantees each need a test.
 const THREAT_MODEL: &str = "docs/concepts/threat-model.md";
+
+/// Starts the comment above a test that names what it covers in [`THREAT_MODEL`]. Semicolons separate the names.
+const THREAT_COMMENT: &str = "// Threat model:";
 
 /// Where `kube::Api` is allowed: the watchers of untyped objects, and crates that are not part of the binary.
 const KUBE_API_USERS: [&str; 4] = [
@@ -29,10 +33,10 @@ pub fn check_source(name: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Checks that the tests named in [`THREAT_MODEL`] exist.
+/// Checks that the comments above tests name parts of [`THREAT_MODEL`], and that each of its rows has a test.
 ///
 /// # Errors
-/// Lists those that do not.
+/// Lists the invalid comments and the rows without a test.
 pub fn check_threat_model(root: &Path) -> Result<()> {
     let mut files = Vec::new();
     for directory in ["crates", "tests"] {
@@ -42,16 +46,14 @@ pub fn check_threat_model(root: &Path) -> Result<()> {
     for file in &files {
         let text =
             std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
-        // A `mod.rs` takes the name of its directory.
-        let named = if file.ends_with("mod.rs") { file.parent().unwrap_or(file) } else { file };
-        let module = named.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        sources.push((module, text));
+        let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
+        sources.push((name, text));
     }
 
     let threat_model = root.join(THREAT_MODEL);
     let text = std::fs::read_to_string(&threat_model)
         .with_context(|| format!("failed to read {}", threat_model.display()))?;
-    let violations = missing_tests(&text, &sources);
+    let violations = check_threat_comments(&text, &sources);
     if !violations.is_empty() {
         bail!("{}", violations.join("\n"));
     }
@@ -124,16 +126,56 @@ fn check_doctests(name: &str, text: &str) -> Vec<String> {
     violations
 }
 
-/// Returns the tests named in `page` that do not exist. `sources` holds module names and contents.
-fn missing_tests(page: &str, sources: &[(String, String)]) -> Vec<String> {
-    let named = page.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::"));
-    let missing = named.filter(|(module, function)| {
-        let start = format!("fn {function}(");
-        !sources.iter().any(|(name, text)| name == module && text.contains(&start))
-    });
-    missing
-        .map(|(module, function)| format!("{THREAT_MODEL}: test {module}::{function} does not exist"))
-        .collect()
+/// Compares the threat model's `page` with the comments in `sources`, which holds file names and contents.
+fn check_threat_comments(page: &str, sources: &[(String, String)]) -> Vec<String> {
+    let rows = threat_rows(page);
+    let headings = page.lines().filter(|line| line.starts_with("##"));
+    let sections: Vec<&str> = headings.map(|line| line.trim_start_matches('#').trim()).collect();
+
+    let mut violations = Vec::new();
+    let mut untested = rows.clone();
+    for (file, text) in sources {
+        let mut lines = text.lines().map(str::trim).zip(1_usize..).peekable();
+        while let Some((line, number)) = lines.next() {
+            let Some(names) = line.strip_prefix(THREAT_COMMENT) else { continue };
+            if !lines.peek().is_some_and(|(next, _)| next.starts_with("#[")) {
+                violations.push(format!("{file}:{number}: expected a test's attributes after this comment"));
+                continue;
+            }
+
+            for name in names.split(';').map(str::trim) {
+                untested.retain(|row| *row != name);
+                if !rows.contains(&name) && !sections.contains(&name) {
+                    violations
+                        .push(format!("{file}:{number}: {THREAT_MODEL} has no row or section {name:?}"));
+                }
+            }
+        }
+    }
+
+    for row in untested {
+        violations.push(format!("{THREAT_MODEL}: no test has the comment `{THREAT_COMMENT} {row}`"));
+    }
+    violations
+}
+
+/// Returns the names of the table rows under "Resources", and of the list items under "Guarantees".
+fn threat_rows(page: &str) -> Vec<&str> {
+    let mut rows = Vec::new();
+    let mut chapter = "";
+    for line in page.lines() {
+        chapter = line.strip_prefix("## ").unwrap_or(chapter);
+        let row = match chapter {
+            "Resources" if !line.starts_with("| Resource |") => line.strip_prefix("| "),
+            "Guarantees" => line.strip_prefix("- "),
+            _ => None,
+        };
+
+        let Some(row) = row else { continue };
+        let name = row.split([':', '|']).next().unwrap_or_default();
+        rows.push(name.trim_matches([' ', '*']));
+    }
+    rows
 }
 
 /// Returns the part of a source file above its inline test module.
@@ -161,7 +203,18 @@ pub fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{check_doctests, check_file, check_hints, missing_tests};
+    use super::{check_doctests, check_file, check_hints, check_threat_comments, threat_rows};
+
+    const THREAT_PAGE: &str = concat!(
+        "## Trust boundaries\n| Agent | Its pods |\n",
+        "## Resources\n- A gap.\n### Memory\n| Resource | Owner |\n|---|---|\n| Logs: rotated | Pod |\n",
+        "## Guarantees\n### Nodes\n- **Stolen keys:** They expire.\n  More text.\n",
+        "## Known weaknesses\n- **Disks are shared.**\n",
+    );
+
+    fn threat_violations(source: &str) -> Vec<String> {
+        check_threat_comments(THREAT_PAGE, &[("a.rs".to_owned(), source.to_owned())])
+    }
 
     #[test]
     fn rejects_doctests_but_not_other_code_blocks() {
@@ -188,10 +241,30 @@ mod tests {
     }
 
     #[test]
-    fn reports_cited_tests_that_do_not_exist() {
-        let sources = [("a".to_owned(), "fn it_holds() {}".to_owned())];
-        assert!(missing_tests("- kept, see `a::it_holds` and `--flag`", &sources).is_empty());
-        assert_eq!(missing_tests("`a::it_holds` `b::it_holds`", &sources).len(), 1);
+    fn only_resources_and_guarantees_are_threat_rows() {
+        assert_eq!(threat_rows(THREAT_PAGE), ["Logs", "Stolen keys"]);
+    }
+
+    #[test]
+    fn accepts_threat_comments_that_name_rows_and_sections() {
+        let source = "    // Threat model: Logs; Stolen keys\n    #[test]\n// Threat model: Nodes\n#[test]\n";
+        assert_eq!(threat_violations(source), Vec::<String>::new());
+    }
+
+    #[test]
+    fn reports_invalid_threat_comments_and_untested_rows() {
+        for (source, expected) in [
+            ("// Threat model: Logs; Stolen keys; Agent\n#[test]", "no row or section \"Agent\""),
+            ("// Threat model: Logs; Nodes\n#[test]", "`// Threat model: Stolen keys`"),
+            (
+                "// Threat model: Logs; Stolen keys\n#[test]\n// Threat model: Logs\nfn f() {}",
+                "a.rs:3: expected",
+            ),
+        ] {
+            let violations = threat_violations(source);
+            assert_eq!(violations.len(), 1, "{source}: {violations:?}");
+            assert!(violations[0].contains(expected), "{source}: {violations:?}");
+        }
     }
 
     #[test]
