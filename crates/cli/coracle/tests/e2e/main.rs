@@ -29,6 +29,7 @@ mod console;
 mod controls;
 mod corruption;
 mod databases;
+mod deploy;
 mod devices;
 mod diagnostics;
 mod differential;
@@ -48,7 +49,6 @@ mod hostile_tenant;
 mod identity;
 mod image_rules;
 // These read the memory and CPU time of a process from /proc.
-mod deploy;
 #[cfg(target_os = "linux")]
 mod host_functions;
 #[cfg(target_os = "linux")]

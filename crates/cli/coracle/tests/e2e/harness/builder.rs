@@ -92,9 +92,12 @@ impl Builder {
         Self { servers, ..self }
     }
 
-    /// Stores the state on disk, in a directory that is deleted with the cluster.
+    /// Stores the state on disk. Without [`Builder::data_dir`], that directory is deleted with the cluster.
     pub(crate) fn persistent(self) -> Self {
-        Self { mode: Mode::Persistent(None), ..self }
+        match self.mode {
+            Mode::Persistent(_) => self,
+            _ => Self { mode: Mode::Persistent(None), ..self },
+        }
     }
 
     /// Stores the state in `dir`, from which another cluster can start later.

@@ -132,6 +132,11 @@ impl Cluster {
         try_stdout(coracle(&self.data_dir, &["image", "load"]).arg(file.path()).arg(reference)).map(drop)
     }
 
+    /// Like [`Cluster::load_image`], for an archive that names its images.
+    pub(crate) fn load_archive(&self, archive: &Path) -> Result<()> {
+        try_stdout(coracle(&self.data_dir, &["image", "load"]).arg(archive)).map(drop)
+    }
+
     /// Runs a program, such as kubectl, in the cluster's [`Shell`]. Returns its stdout, or an error with its output.
     pub(crate) async fn run(&self, program: &Path, arguments: &[&str]) -> Result<String> {
         let output = self.run_raw(program, arguments).await?;

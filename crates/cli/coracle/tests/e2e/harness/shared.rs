@@ -137,10 +137,16 @@ impl Tenancy {
     async fn delete_namespaces(&self) -> Result<()> {
         let client = Clients::default().get(&self.shared.data_dir.join("kubeconfig"));
         let namespaces = self.namespaces.lock().unwrap().clone();
+        let api = Api::<Namespace>::all(client.clone());
         for namespace in &namespaces {
+            // The test may have deleted it.
+            if api.get_opt(namespace).await?.is_none() {
+                continue;
+            }
+
             // Unlike a deletion, a reset waits for neither grace periods nor finalizers.
             Controls::new(client.clone()).reset_namespace(namespace).await?;
-            Api::<Namespace>::all(client.clone()).delete(namespace, &DeleteParams::default()).await?;
+            api.delete(namespace, &DeleteParams::default()).await?;
         }
         Ok(())
     }
